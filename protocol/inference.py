@@ -16,6 +16,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from .limits import compute as limits
+from .limits.conversation import PREFILL_BYTES_PER_S_MIN, QUIET_MAX_S
 from .limits.shared import MICRO
 
 ModelName = Annotated[str, Meta(max_length=limits.MODEL_NAME_MAX_CHARS, pattern=r"^[A-Za-z0-9][A-Za-z0-9._:/-]*\Z")]
@@ -131,7 +132,7 @@ class InferTask(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     tool_choice: Literal["required"] | UnsetType = UNSET  # absent if the model decides whether to call a tool
     single_call: bool | UnsetType = UNSET  # allow at most one call per response
     date: Annotated[str, Meta(max_length=10, pattern=r"^[0-9]{4}-[0-9]{2}-[0-9]{2}\Z")] | UnsetType = UNSET
-    """The date that the chat template sees, as YYYY-MM-DD, so that a verifier renders the same prompt on a later day."""
+    """The date that the chat template sees, as YYYY-MM-DD, so that a verifier renders the same prompt later."""
 
     def dialogue(self, index: int) -> tuple[Turn, ...]:
         """Return the input for one prompt: the system prompt if there is one, the earlier turns, and the prompt.
@@ -182,6 +183,16 @@ def max_prompt_tokens(task: InferTask) -> int:
     shared_tokens += limits.FRAMING_TOKENS_MAX + parts * limits.TURN_TOKENS_MAX
     shared_tokens += len(task.images) * limits.IMAGE_TOKENS_MAX
     return sum(len(prompt.encode()) + shared_tokens for prompt in task.prompts)
+
+
+def max_quiet_s(task: InferTask, *, has_output: bool = False) -> float:
+    """Return how long a slow model may need for a task before its first output or, with `has_output`, its next one.
+
+    It has to read the prompt first. A tool call may be held back until it is complete, as Ollama does.
+    """
+    prefill_s = 0 if has_output else max_prompt_tokens(task) / PREFILL_BYTES_PER_S_MIN
+    call_s = task.num_predict / limits.TOKENS_PER_S_ASSUMED if task.tools else 0
+    return min(prefill_s + call_s, QUIET_MAX_S)
 
 
 def max_billable_tokens(task: InferTask) -> int:

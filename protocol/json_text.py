@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import re
 
+import msgspec
+
 # Escaped backslashes and whole surrogate pairs are matched first, so that only a lone half reaches the group.
 _ESCAPES = re.compile(
     rb"\\\\|\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|(\\u[dD][89a-fA-F][0-9a-fA-F]{2})"
@@ -22,3 +24,11 @@ def replace_lone_surrogates(document: bytes) -> bytes:
     if b"\\ud" not in document and b"\\uD" not in document:
         return document
     return _ESCAPES.sub(lambda match: rb"\ufffd" if match[1] else match[0], document)
+
+
+def is_json_object(text: str) -> bool:
+    """Return whether `text` is a JSON object."""
+    try:
+        return isinstance(msgspec.json.decode(text), dict)
+    except (msgspec.MsgspecError, RecursionError):
+        return False

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from .chat_messages import tool_definition
 from .errors import LocalError
 from .inference import CallDelta, Image, InferTask, ToolCall, Turn
+from .json_text import is_json_object
 from .limits.compute import CALLS_MAX, SCHEMA_MAX_BYTES
 
 _OPEN = "<tool_call>"
@@ -38,6 +39,17 @@ _CALL_REQUIRED_PROMPT = """\
 Call a function now: answer with a json object of its name and arguments, and with nothing else."""
 _CALL_OR_JSON_PROMPT = """\
 Answer with json and nothing else: either the name and arguments of a function to call, or what the user asked for."""
+
+
+def needs_text_tools(task: InferTask) -> bool:
+    """Return whether a task needs the text form even where tools are supported.
+
+    llama.cpp and Ollama cannot let a model choose between a call and structured output. They also reject an earlier
+    call whose arguments are not a JSON object, such as one that was cut off.
+    """
+    if task.tools and task.form:
+        return True
+    return not all(is_json_object(call.arguments) for turn in task.turns for call in turn.calls or ())
 
 
 def task_with_text_tools(task: InferTask, check_schema: Callable[[str], object] | None) -> InferTask:

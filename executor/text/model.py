@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
+from datetime import date
 from hashlib import sha256
 from typing import Annotated, Literal, Protocol, get_args
 
@@ -13,7 +14,8 @@ from msgspec import Meta
 
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from ...protocol.inference import InferTask, ModelKind, ModelName
+from ...protocol.inference import InferTask, ModelKind, ModelName, Turn
+from ...protocol.json_text import is_json_object
 from ...protocol.limits import compute as limits
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.compute import InferenceSession
@@ -32,7 +34,7 @@ _FIXES = {
     "context_length": f"from 2 to {limits.CONTEXT_MAX}",
     "prompts": f"1 to {limits.PROMPTS_MAX} texts of {_TEXT_LIMIT}",
     "system": _TEXT_LIMIT,
-    "turns": f"at most {limits.TURNS_MAX}, each of a role (system, user or assistant) and {_TEXT_LIMIT}",
+    "turns": f"at most {limits.TURNS_MAX}, each of a role (system, user, assistant or tool) and {_TEXT_LIMIT}",
     "begun": _TEXT_LIMIT,
     "plain": "true or false",
     "form": f"a JSON schema of at most {limits.SCHEMA_MAX_BYTES} bytes",
@@ -44,8 +46,24 @@ _FIXES = {
     "num_predict": f"from 1 to {limits.PREDICT_MAX}",
     "seed": "from 0 to 2^53",
     "dimensions": f"from 0 (text generation) to {limits.DIMENSIONS_MAX}",
+    "tools": f"at most {limits.TOOLS_MAX}, with names of at most {limits.TOOL_NAME_MAX_CHARS} characters",
+    "tool_choice": "'required', or leave it out",
+    "single_call": "true or false",
+    "date": "a date such as 2026-01-31",
     "cut": "true or false",
     "logprobs": f"from 0 to {limits.TOP_LOGPROBS_MAX}, or none",
+}
+_TURN_FIX = (
+    f"a known role, at most {limits.CALLS_MAX} calls, names and ids of up to {limits.TOOL_NAME_MAX_CHARS} characters"
+)
+_IMAGE_FIX = "send a PNG, JPEG, GIF or WebP file"
+_IMAGE_SIGNATURE = re.compile(rb"(?s)\x89PNG\r\n\x1a\n|\xff\xd8\xff|GIF8[79]a|RIFF....WEBP")
+_ROLES_BY_FIELD = {
+    "reasoning": ("assistant",),
+    "calls": ("assistant",),
+    "call_id": ("tool",),
+    "name": ("tool",),
+    "images": ("user", "tool"),
 }
 _ERROR_LOCATION = re.compile(r"(?s)(.*?)(?: - at `\$\.?(.*)`)?")
 
@@ -128,18 +146,72 @@ def check_task(task: InferTask) -> None:
     for field in prompts:
         if not sizes[field] and not ends_in_turns:
             raise LocalError("is empty", field=f"task.{field}", fix="write at least one character")
+    _check_tools(task)
+    _check_turns(task)
+    if task.date:
+        try:
+            date.fromisoformat(task.date)
+        except ValueError:
+            raise LocalError("is not a date", field="task.date", fix=_FIXES["date"]) from None
+    has_dialogue = bool(shared_texts or task.images or ends_in_turns)
     if task.dimensions:
-        return _check_embedding_task(task, sum(sizes.values()), any(shared_texts.values()))
+        return _check_embedding_task(task, sum(sizes.values()), has_dialogue)
     dialogue_bytes = sum(sizes[field] for field in shared_texts) + max(sizes[field] for field in prompts)
     if dialogue_bytes > limits.DIALOGUE_MAX_BYTES:
         fix = f"at most {limits.DIALOGUE_MAX_BYTES}: remove the oldest turns"
         raise LocalError(f"has {dialogue_bytes} bytes with its prompt", field="task.turns", fix=fix)
-    if task.plain and any(shared_texts.values()):
+    if task.plain and has_dialogue:
         raise LocalError("cannot be used with a plain text completion", field="task.system", fix="remove it")
 
 
+def _check_tools(task: InferTask) -> None:
+    if task.tool_choice and not task.tools:
+        raise LocalError("requires a call, but there are no tools", field="task.tool_choice", fix="add one to tools")
+    if task.tools and task.form and not is_json_object(task.form):
+        raise LocalError("is not a JSON object", field="task.form", fix=_FIXES["form"])
+    for index, tool in enumerate(task.tools or ()):
+        _check_bounds(tool, f"task.tools[{index}]", _FIXES["tools"])
+        if not tool.name:
+            raise LocalError("is empty", field=f"task.tools[{index}].name", fix="name the tool")
+        if not is_json_object(tool.parameters):
+            raise LocalError("is not a JSON object", field=f"task.tools[{index}].parameters", fix="write a JSON schema")
+
+
+def _check_turns(task: InferTask) -> None:
+    images = task.images
+    image_bytes = sum(len(image.data) for image in images)
+    if len(images) > limits.IMAGES_MAX or image_bytes > limits.IMAGES_MAX_BYTES:
+        fix = f"at most {limits.IMAGES_MAX} images of {limits.IMAGES_MAX_BYTES} bytes in total"
+        raise LocalError(f"has {len(images)} images of {image_bytes} bytes", field="task.turns", fix=fix)
+    call_count = sum(len(turn.calls or ()) for turn in task.turns)
+    if call_count > limits.TURNS_MAX:
+        raise LocalError(f"has {call_count} tool calls", field="task.turns", fix=f"at most {limits.TURNS_MAX}")
+    for index, turn in enumerate(task.turns):
+        _check_turn(turn, f"task.turns[{index}]")
+
+
+def _check_turn(turn: Turn, path: str) -> None:
+    _check_bounds(turn, path, _TURN_FIX)
+    for name, roles in _ROLES_BY_FIELD.items():
+        if getattr(turn, name) and turn.role not in roles:
+            fix = f"move it to a turn with the role {' or '.join(roles)}"
+            raise LocalError(f"does not apply to the role {turn.role}", field=f"{path}.{name}", fix=fix)
+    for index, call in enumerate(turn.calls or ()):
+        _check_bounds(call, f"{path}.calls[{index}]", _TURN_FIX)
+    offset = 0
+    for index, image in enumerate(turn.images or ()):
+        field = f"{path}.images[{index}]"
+        _check_bounds(image, field, _IMAGE_FIX)
+        # Back ends choose a decoder by content, so this keeps all their other decoders out of a buyer's reach.
+        if not _IMAGE_SIGNATURE.match(image.data):
+            raise LocalError("is not an image of a supported format", field=field, fix=_IMAGE_FIX)
+        if not offset <= image.offset <= len(turn.text):
+            raise LocalError(f"is {image.offset}", field=f"{field}.offset", fix=f"from {offset} to {len(turn.text)}")
+        offset = image.offset
+
+
 def _check_embedding_task(task: InferTask, size: int, has_dialogue: bool) -> None:
-    """Check that an embedding task fits into one message and has no generation settings."""
+    """Check that an embedding task is within the size limit and has no generation settings."""
     if size > limits.DIALOGUE_MAX_BYTES:
         raise LocalError(
             f"have {size} bytes", field="task.prompts", fix=f"at most {limits.DIALOGUE_MAX_BYTES} per request"
@@ -159,7 +231,7 @@ def _checked_size(field: str, text: str) -> int:
     return size
 
 
-def _check_bounds(value: msgspec.Struct, prefix: str) -> None:
+def _check_bounds(value: msgspec.Struct, prefix: str, fix: str = "") -> None:
     """Apply a struct's declared constraints, which msgspec only checks when decoding, to a value built in Python."""
     fields = {name: getattr(value, name) for name in value.__struct_fields__}
     fields = {name: field for name, field in fields.items() if field is not msgspec.UNSET}
@@ -168,5 +240,5 @@ def _check_bounds(value: msgspec.Struct, prefix: str) -> None:
     except (msgspec.ValidationError, UnicodeEncodeError) as error:
         match = _ERROR_LOCATION.fullmatch(str(error))
         message, where = (match[1], match[2] or "") if match else (str(error), "")
-        fix = _FIXES.get(re.split(r"[.\[]", where)[0], "see docs/inference.md")
+        fix = fix or _FIXES.get(re.split(r"[.\[]", where)[0], "see docs/inference.md")
         raise LocalError(shortened(message, 120), field=f"{prefix}.{where}".rstrip("."), fix=fix) from None

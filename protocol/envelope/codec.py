@@ -27,17 +27,17 @@ def encode(message: msgspec.Struct) -> bytes:
     return msgspec.msgpack.encode(message, order="deterministic")
 
 
-def decode(data: bytes, kind: type[T], *, max_bytes: int) -> T:
+def decode(data: bytes, kind: type[T], *, max_bytes: int, max_items: int = MAX_ITEMS) -> T:
     """Parse untrusted `data` as a message of type `kind`. Raises RemoteError."""
     if len(data) > max_bytes:
         raise RemoteError(f"{kind.__name__}: {len(data)} bytes, at most {max_bytes} are allowed")
-    count = _container_counter()
+    count = _container_counter(max_items)
     try:
         raw = msgpack.unpackb(
             data,
             raw=False,
             strict_map_key=True,
-            max_array_len=MAX_ITEMS,
+            max_array_len=max_items,
             max_map_len=MAX_ITEMS,
             max_ext_len=0,
             max_str_len=max_bytes,
@@ -55,13 +55,18 @@ def decode(data: bytes, kind: type[T], *, max_bytes: int) -> T:
     return message
 
 
-def _container_counter() -> Callable[[Any], Any]:
-    """Return a decoder hook that allows MAX_ITEMS containers. An empty one takes 64 times its encoded size."""
-    budget = iter(range(MAX_ITEMS))
+def _container_counter(max_containers: int) -> Callable[[Any], Any]:
+    """Return a decoder hook that limits containers and their entries. An empty one takes 64 times its encoded size."""
+    containers = entries = 0
 
     def count(container: Any) -> Any:
-        if next(budget, None) is None:
-            raise ValueError(f"more than {MAX_ITEMS} containers")
+        nonlocal containers, entries
+        containers += 1
+        entries += len(container)
+        if containers > max_containers:
+            raise ValueError(f"more than {max_containers} containers")
+        if entries > MAX_ITEMS**2:
+            raise ValueError(f"more than {MAX_ITEMS**2} entries")
         return container
 
     return count

@@ -35,6 +35,7 @@ KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in (
     deal.UnpaidRequest, deal.Unpaid, deal.AcceptRequest, deal.PrefetchRequest,
     queue.QueueBid, queue.QueueRequest, queue.QueueList, hosting.HostRequest, hosting.HostStatus,
     conversation.Prompt, conversation.Stop, conversation.Piece, conversation.Answered,
+    conversation.PromptPart, conversation.Replay,
 )}  # fmt: skip
 """The message types that an envelope can carry, by their name on the wire."""
 

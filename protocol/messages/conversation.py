@@ -13,7 +13,14 @@ from msgspec import UNSET, Meta, UnsetType
 
 from ..inference import CallDelta, InferTask, TokenLogprobs
 from ..limits.compute import CALLS_MAX, CONTEXT_MAX, DIMENSIONS_MAX, PREDICT_MAX, PROMPTS_MAX
-from ..limits.conversation import PIECE_MAX_CHARS, PIECES_MAX, REPLY_MAX_BYTES
+from ..limits.conversation import (
+    PART_BYTES,
+    PIECE_MAX_CHARS,
+    PIECE_TOKENS_MAX,
+    PIECES_MAX,
+    REPLY_MAX_BYTES,
+    REQUEST_MAX_BYTES,
+)
 from ..units import Bytes32
 from .fields import Count, JobMessage, Text, UInt53
 
@@ -43,6 +50,29 @@ class Prompt(JobMessage, frozen=True):
             raise ValueError("embeddings cannot be verified in a conversation")
 
 
+class PromptPart(JobMessage, frozen=True):
+    """A slice of a large encoded Prompt. The parts are sent in order, and all but the last have PART_BYTES."""
+
+    number: Number
+    size: Annotated[int, Meta(ge=1, le=REQUEST_MAX_BYTES)]  # of the whole encoded prompt
+    offset: Annotated[int, Meta(ge=0, lt=REQUEST_MAX_BYTES)]
+    data: Annotated[bytes, Meta(min_length=1, max_length=PART_BYTES)]
+
+    def __post_init__(self) -> None:
+        if len(self.data) != min(PART_BYTES, self.size - self.offset):
+            raise ValueError("the part's length does not fit its offset and the prompt's size")
+
+    @property
+    def is_last(self) -> bool:
+        return self.offset + len(self.data) == self.size
+
+
+class Replay(JobMessage, frozen=True):
+    """Asks for a response again without repeating its large prompt. It fails if the worker no longer has it."""
+
+    number: Number
+
+
 class Stop(JobMessage, frozen=True):
     """Stops a response early. The buyer pays for what was generated."""
 
@@ -55,14 +85,14 @@ class Piece(JobMessage, frozen=True):
     number: Number  # the prompt's number
     sequence: Annotated[int, Meta(ge=0, lt=PIECES_MAX)]
     text: Annotated[str, Meta(max_length=PIECE_MAX_CHARS)]
-    tokens: Annotated[bytes, Meta(max_length=4 * PREDICT_MAX)]  # little-endian uint32; empty for text-only backends
+    tokens: Annotated[bytes, Meta(max_length=4 * PIECE_TOKENS_MAX)]  # little-endian uint32, if the backend has ids
     vector: Annotated[bytes, Meta(max_length=4 * DIMENSIONS_MAX)] = b""  # float32, little-endian
     logprobs: Annotated[
-        tuple[TokenLogprobs, ...], Meta(max_length=PREDICT_MAX)
+        tuple[TokenLogprobs, ...], Meta(max_length=PIECE_TOKENS_MAX)
     ] = ()  # for each of `tokens`, if that was asked
     reasoning: Annotated[str, Meta(max_length=PIECE_MAX_CHARS)] | UnsetType = UNSET
     calls: Annotated[tuple[CallDelta, ...], Meta(max_length=CALLS_MAX)] | UnsetType = UNSET
-    status: Text | UnsetType = UNSET  # what the worker is doing before the first token, for people to read
+    status: Text | UnsetType = UNSET  # what the worker is doing while there is no output, for people to read
 
 
 class Answered(JobMessage, frozen=True):
@@ -73,6 +103,6 @@ class Answered(JobMessage, frozen=True):
     prompt_tokens: Annotated[int, Meta(ge=0, le=PROMPTS_MAX * CONTEXT_MAX)]
     generated_tokens: Annotated[int, Meta(ge=0, le=PREDICT_MAX)]
     units: Count  # contract units for this response and all earlier ones
-    digest: Bytes32  # SHA-256 of the UTF-8 text and the embeddings, so this message identifies what was sold
+    digest: Bytes32  # SHA-256 of the whole output, so this message identifies what was sold
     excess_ppm: UInt53  # the deviation of a verified response; above 10^6 the response is invalid
     reason: Text

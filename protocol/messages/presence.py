@@ -63,6 +63,7 @@ class ModelOffer(Message, frozen=True):
     at_once: Annotated[int, Meta(ge=1, le=CONVERSATIONS_MAX)] = 1  # maximum concurrent conversations
     image_tokens: Annotated[int, Meta(ge=1, le=IMAGE_TOKENS_MAX)] | UnsetType = UNSET
     """The input tokens that an image is expected to take. It is absent if the model cannot read images."""
+    thinking: bool | UnsetType = UNSET  # true if the model is known to reason before it responds
 
     def cost(self, tokens: int) -> int:
         """Return the price of this many billable tokens, in micro-CYX."""

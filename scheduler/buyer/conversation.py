@@ -6,6 +6,7 @@ decides which worker to try next.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -19,17 +20,20 @@ from ...protocol.envelope import codec
 from ...protocol.envelope.envelope import Signed, open_any
 from ...protocol.errors import LocalError, PeerUnreachable, RemoteError, TransientError
 from ...protocol.evidence.replies import Reply
-from ...protocol.inference import InferTask
+from ...protocol.inference import InferTask, max_quiet_s
 from ...protocol.limits.conversation import ANSWER_SILENT_S, REJOIN_DELAYS_S
 from ...protocol.limits.shared import FRAME_MAX_BYTES, MICRO
-from ...protocol.messages.conversation import Answered, Piece, Prompt, Stop
+from ...protocol.messages.conversation import Answered, Piece, Prompt, Replay, Stop
 from ...protocol.messages.deal import AcceptAnswer
 from ...protocol.order import ConversationOrder
+from ...protocol.plain_chat import PLAIN_TEXT_MAX_BYTES, UPDATE_FIX, is_plain_release, plain_task
 from ...protocol.ports.transport import Stream
+from ...protocol.tool_text import ToolTextParser
 from ...protocol.units import base58
-from ..contract.usage import LogprobsCallback, MeteredResponse, TextCallback, UsageMeter, overcharged
+from ..contract.prompt_parts import split_prompt
+from ..contract.usage import CallCallback, LogprobsCallback, MeteredResponse, TextCallback, UsageMeter, overcharged
 from ..contract.watcher import ContractWatcher
-from ..wire.protocols import CONVERSATION
+from ..wire.protocols import CONVERSATION, PLAIN_CONVERSATION
 
 CLEANUP_TIMEOUT_S = 2.0
 log = structlog.get_logger()
@@ -43,6 +47,32 @@ class ConversationEnded(TransientError):
 
 
 @dataclass(slots=True)
+class _Exchange:
+    """A prompt and its response, across all streams that carry them."""
+
+    prompt: Prompt
+    response: MeteredResponse
+    on_status: TextCallback = lambda _: None
+    is_complete: Callable[[], bool] = lambda: False  # Whether the rest of the response is of no use.
+    was_sent: bool = False
+    _quiet_until_s: float | None = None
+
+    def take(self, piece: Piece) -> None:
+        """Add a chunk to the response. A status is passed on only while the task can explain the lack of output."""
+        self.response.take(piece)
+        now_s = trio.current_time()
+        if piece.text or piece.tokens or piece.reasoning or piece.calls:
+            self._quiet_until_s = now_s + max_quiet_s(self.prompt.task, has_output=True)
+            if self.prompt.task.tools and not (piece.text or piece.reasoning or piece.calls):
+                self.on_status("writing a tool call")
+        elif piece.status:
+            if self._quiet_until_s is None:
+                self._quiet_until_s = now_s + max_quiet_s(self.prompt.task)
+            if now_s < self._quiet_until_s:
+                self.on_status("".join(filter(str.isprintable, piece.status)))
+
+
+@dataclass(slots=True)
 class Conversation:
     """An open conversation contract, which handles one prompt at a time. Create it with `open_conversation`."""
 
@@ -51,35 +81,75 @@ class Conversation:
     usage: UsageMeter
     unfinished: Prompt | None = None  # a prompt whose answer was not signed for when `ask` was cancelled
     tokens: int = 0  # Tokens received for the latest response, or 0 if the server returns only text.
+    is_plain: bool = False  # The worker runs release 0.4.0, and reads only plain chats.
+    _is_sending: bool = False
+    _is_stopped: bool = False
     _stream: Stream | None = None
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def ask(
-        self, task: InferTask, on_text: TextCallback = lambda _: None, on_logprobs: LogprobsCallback = lambda _: None
+        self,
+        task: InferTask,
+        on_text: TextCallback = lambda _: None,
+        on_logprobs: LogprobsCallback = lambda _: None,
+        *,
+        on_reasoning: TextCallback = lambda _: None,
+        on_call: CallCallback = lambda _: None,
+        on_status: TextCallback = lambda _: None,
     ) -> MeteredResponse:
         """Send the prompt of `task`, sign for the response, and return it.
+
+        `on_status` is called every few seconds while the prompt is sent or read, or a tool call is held back.
 
         Raises LocalError if the prompt is refused or the contract does not cover it, TransientError if the worker is
         gone, has failed or has ended the conversation, and RemoteError if it overcharges.
         """
-
-        def count_tokens(text: str) -> None:
-            self.tokens = response.count or 0
-            on_text(text)
-
-        response = MeteredResponse(task, count_tokens, on_logprobs)
-        answered = await self._ask(task, b"", response)
-        response.end(answered, self.usage.order.units_of(answered.prompt_tokens, answered.generated_tokens))
+        response = MeteredResponse(task, on_text, on_logprobs, on_reasoning=on_reasoning, on_call=on_call)
+        if self.is_plain and task.tools:
+            await self._ask_with_text_tools(task, response, on_logprobs, on_status)
+        else:
+            await self._ask(plain_task(task) if self.is_plain else task, b"", response, on_status)
         return response
+
+    async def _ask_with_text_tools(
+        self, task: InferTask, response: MeteredResponse, on_logprobs: LogprobsCallback, on_status: TextCallback
+    ) -> None:
+        """Describe the tools in the prompt, and parse the worker's text into `response`."""
+        parser = ToolTextParser(task)
+
+        def parse(text: str) -> None:
+            visible_text, calls = parser.feed(text)
+            if not (visible_text or calls):
+                on_status("writing a tool call")
+            response.add_output(visible_text, calls)
+
+        # Only the worker knows which schemas it supports, and a refusal is free.
+        strict_task = plain_task(task, lambda schema: None)
+        text_response = MeteredResponse(strict_task, parse, on_logprobs)
+        try:
+            answered = await self._ask(strict_task, b"", text_response, on_status, lambda: parser.overrun)
+        except LocalError:
+            if (loose_task := plain_task(task)) == strict_task:
+                raise
+            answered = await self._ask(loose_task, b"", text_response, on_status)
+        response.add_output(*parser.feed("", last=True))
+        response.end(
+            msgspec.structs.replace(answered, outcome="end") if parser.overrun else answered, text_response.units
+        )
+        response.signed = text_response.signed
 
     async def judge(self, task: InferTask, reply: Reply) -> str:
         """Have this worker verify another worker's reply to `task`. Return why it is invalid, or an empty string."""
-        answered = await self._ask(task, codec.encode(reply), MeteredResponse(task))
+        encoded_reply = codec.encode(reply)
+        if self.is_plain and (plain_task(task) != task or len(encoded_reply) > PLAIN_TEXT_MAX_BYTES):
+            raise LocalError("cannot be verified by a node of release 0.4.0", field="answer", fix=UPDATE_FIX)
+        answered = await self._ask(task, encoded_reply, MeteredResponse(task))
         return (answered.reason or "the response is invalid") if answered.excess_ppm > MICRO else ""
 
     async def stop(self) -> None:
         """Stop the current response early. `ask` then returns the output so far."""
-        if self._stream is not None and self.unfinished is not None:
+        self._is_stopped = True
+        if self._stream is not None and self.unfinished is not None and not self._is_sending:
             await self._send(self._stream, Stop(job=self.contract.job, number=self.unfinished.number))
 
     async def close(self) -> None:
@@ -95,7 +165,14 @@ class Conversation:
             except (TransientError, RemoteError) as error:
                 log.info("no goodbye", job=base58(self.contract.job), cause=str(error))
 
-    async def _ask(self, task: InferTask, reply: bytes, response: MeteredResponse) -> Answered:
+    async def _ask(
+        self,
+        task: InferTask,
+        reply: bytes,
+        response: MeteredResponse,
+        on_status: TextCallback = lambda _: None,
+        is_complete: Callable[[], bool] = lambda: False,
+    ) -> Answered:
         async with self._lock:
             await self._finish_cancelled()
             if not self.usage.covers(task, reply):
@@ -103,46 +180,44 @@ class Conversation:
                 raise LocalError("the contract has too few units left", field="task.num_predict", fix=fix)
             prompt = Prompt(job=self.contract.job, number=self.usage.number + 1, task=task, reply=reply)
             self.unfinished = prompt
-            return await self._exchange(prompt, response)
+            self._is_stopped = False
+            units_before = self.usage.units
+            answered = await self._exchange(_Exchange(prompt, response, on_status, is_complete))
+            response.end(answered, answered.units - units_before)
+            return answered
 
     async def _finish_cancelled(self) -> None:
         """Stop and pay for the response of a cancelled `ask`, if there is one."""
         if self.unfinished is not None:
+            self._is_stopped = True
             with suppress(LocalError):
-                await self._exchange(self.unfinished, MeteredResponse(self.unfinished.task), stop=True)
+                await self._exchange(_Exchange(self.unfinished, MeteredResponse(self.unfinished.task), was_sent=True))
 
-    async def _exchange(self, prompt: Prompt, response: MeteredResponse, *, stop: bool = False) -> Answered:
+    async def _exchange(self, exchange: _Exchange) -> Answered:
         """Receive and pay for the response to a prompt, reconnecting if the stream fails."""
         cause = ""
         for delay_s in REJOIN_DELAYS_S:
             await trio.sleep(delay_s)
             try:
-                return await self._pay(prompt, response, await self._receive_response(prompt, response, stop=stop))
+                return await self._pay(exchange.prompt, exchange.response, await self._receive_response(exchange))
             except PeerUnreachable as error:
                 cause = str(error)
         raise TransientError(f"the connection to the worker was lost: {cause}")
 
-    async def _receive_response(self, prompt: Prompt, response: MeteredResponse, *, stop: bool) -> Answered:
+    async def _receive_response(self, exchange: _Exchange) -> Answered:
         """Send a prompt and receive its whole response on a single stream."""
         stream = await self._ensure_stream()
-        response.reset()
+        prompt = exchange.prompt
+        parts = [] if self.is_plain else split_prompt(prompt)
         try:
-            await self._send(stream, prompt)
-            if stop:
-                await self._send(stream, Stop(job=prompt.job, number=prompt.number))
-            while True:
-                signed = await self._next_message(stream)
-                message = signed.message
-                match message:
-                    case Piece(number=prompt.number):
-                        response.take(message)
-                    case Answered(number=prompt.number):
-                        response.signed = signed.raw
-                        return message
-                    case _:
-                        raise RemoteError(
-                            f"the worker sent an unexpected {type(message).__name__} message", peer=stream.peer
-                        )
+            if parts and exchange.was_sent:
+                answered = await self._request(stream, [Replay(job=prompt.job, number=prompt.number)], exchange)
+                if answered.outcome != "failed":
+                    return answered
+                if self._is_stopped:  # The prompt never arrived, so there is nothing to stop or pay.
+                    return msgspec.structs.replace(answered, outcome="refused", reason="it was cancelled")
+            exchange.was_sent = True
+            return await self._request(stream, parts or [prompt], exchange)
         except BaseException as error:
             if isinstance(error, trio.Cancelled):
                 with _cleanup_scope(), suppress(PeerUnreachable):
@@ -150,9 +225,35 @@ class Conversation:
             await self._reset_stream()
             raise
 
+    async def _request(self, stream: Stream, messages: Sequence[msgspec.Struct], exchange: _Exchange) -> Answered:
+        """Send the messages of a request, and receive its response from the beginning."""
+        number = exchange.prompt.number
+        response = exchange.response
+        response.reset()
+        self._is_sending = True  # The worker would ignore a Stop that overtakes the prompt.
+        for index, request in enumerate(messages):
+            if index:
+                exchange.on_status(f"sending the prompt: {index / len(messages):.0%}")
+            await self._send(stream, request)
+        self._is_sending = False
+        if self._is_stopped:
+            await self.stop()
+        while True:
+            signed = await self._next_message(stream)
+            message = signed.message
+            if not isinstance(message, Piece | Answered) or message.number != number:
+                raise RemoteError(f"the worker sent an unexpected {type(message).__name__} message", peer=stream.peer)
+            if isinstance(message, Answered):
+                response.signed = signed.raw
+                return message
+            self.tokens = (len(response.tokens) + len(message.tokens)) // 4
+            exchange.take(message)
+            if exchange.is_complete() and not self._is_stopped:
+                await self.stop()
+
     async def _pay(self, prompt: Prompt, response: MeteredResponse, answered: Answered) -> Answered:
         """Check the worker's bill against the response, and sign the new total unless the response was free."""
-        if reason := overcharged(self.usage, prompt, response, answered):
+        if reason := overcharged(self.usage, prompt, response, answered, is_plain=self.is_plain):
             await self._reset_stream()
             raise RemoteError(reason, peer=self.contract.worker)
         self.unfinished = None
@@ -171,7 +272,8 @@ class Conversation:
 
     async def _ensure_stream(self) -> Stream:
         if self._stream is None:
-            stream = await self.chain.party.wire.transport.open_stream(self.contract.worker, CONVERSATION)
+            protocol = PLAIN_CONVERSATION if self.is_plain else CONVERSATION
+            stream = await self.chain.party.wire.transport.open_stream(self.contract.worker, protocol)
             await self._sign(stream)
             self._stream = stream
         return self._stream
@@ -183,7 +285,9 @@ class Conversation:
         await self._send(stream, AcceptAnswer(job=self.contract.job, units=units, signature=signature))
 
     async def _send(self, stream: Stream, message: msgspec.Struct) -> None:
-        await stream.send(self.chain.party.wire.seal(message))
+        with trio.move_on_after(ANSWER_SILENT_S):
+            return await stream.send(self.chain.party.wire.seal(message))
+        raise PeerUnreachable(f"the worker accepted no data for {ANSWER_SILENT_S:.0f} s")
 
     async def _next_message(self, stream: Stream) -> Signed[msgspec.Struct]:
         with trio.move_on_after(ANSWER_SILENT_S):
@@ -209,6 +313,8 @@ def _cleanup_scope() -> trio.CancelScope:
     return trio.CancelScope(shield=True, deadline=trio.current_time() + CLEANUP_TIMEOUT_S)
 
 
-def open_conversation(chain: ContractWatcher, contract: Contract, order: ConversationOrder) -> Conversation:
-    """Return a Conversation for an open contract. It connects to the worker on first use."""
-    return Conversation(chain, contract, UsageMeter(order, contract.terms.units))
+def open_conversation(
+    chain: ContractWatcher, contract: Contract, order: ConversationOrder, release: str = ""
+) -> Conversation:
+    """Return a Conversation for an open contract with a worker of `release`. It connects on first use."""
+    return Conversation(chain, contract, UsageMeter(order, contract.terms.units), is_plain=is_plain_release(release))

@@ -133,7 +133,8 @@ class BuyerService:
             if isinstance(outcome, Unsold):
                 raise LocalError(f"no worker accepted the job: {outcome.cause}", field="model", fix=outcome.fix)
             run.recorder.emit(Kept("order", encode_order(order)))  # for the receipts of its answers
-            conversation = open_conversation(chain, outcome.contract, order)
+            release = await self.presence.exchange.release_of(outcome.contract.worker)
+            conversation = open_conversation(chain, outcome.contract, order, release)
             try:
                 yield conversation
             finally:

@@ -7,15 +7,18 @@ signs for a response that it did not receive.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from hashlib import sha256
+from io import StringIO
+
+import msgspec
 
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.evidence.replies import Reply
-from ...protocol.inference import InferTask, TokenLogprobs, max_prompt_tokens
+from ...protocol.inference import CallDelta, InferTask, TokenLogprobs, ToolCall, max_prompt_tokens
 from ...protocol.limits.compute import PREDICT_MAX, TOKEN_TEXT_MAX_BYTES
-from ...protocol.limits.conversation import SILENT_TOKENS_MAX
+from ...protocol.limits.conversation import MARKUP_TOKENS_MAX, OUTPUT_MAX_CHARS, SILENT_TOKENS_MAX, UNBILLED_TOKENS_MAX
 from ...protocol.messages.conversation import Answered, Outcome, Piece, Prompt
 from ...protocol.order import ConversationOrder
 
@@ -23,6 +26,46 @@ UNITS_SIGNED_MAX = 2**31 - 1  # The largest total that an AcceptAnswer can hold.
 FREE: tuple[Outcome, ...] = ("refused", "failed")
 TextCallback = Callable[[str], None]  # called with each piece of text
 LogprobsCallback = Callable[[Sequence[TokenLogprobs]], None]  # called with the tokens' logprobs, before their text
+CallCallback = Callable[[CallDelta], None]  # called with each part of a tool call
+
+
+@dataclass(frozen=True, slots=True)
+class ResponseOutput:
+    """Everything that a response delivers."""
+
+    text: str
+    vectors: tuple[bytes, ...] = ()
+    reasoning: str = ""
+    calls: tuple[ToolCall, ...] = ()
+
+    @property
+    def digest(self) -> bytes:
+        """The digest that `Answered` states."""
+        if not (self.reasoning or self.calls):
+            return sha256(self.text.encode() + b"".join(self.vectors)).digest()
+        # A MessagePack array begins with a byte that no UTF-8 text begins with, so the two forms cannot collide.
+        calls = [(call.name, call.arguments) for call in self.calls]
+        return sha256(msgspec.msgpack.encode((self.text, self.reasoning, calls))).digest()
+
+    @property
+    def size(self) -> int:
+        """The UTF-8 bytes of the text, the reasoning and the calls."""
+        texts = (self.text, self.reasoning, *(call.name + call.arguments for call in self.calls))
+        return sum(len(text.encode()) for text in texts)
+
+    @property
+    def max_tokens(self) -> int:
+        """The most output tokens that a buyer pays for: one per byte, plus allowances for tokens without text."""
+        return self.size + SILENT_TOKENS_MAX + MARKUP_TOKENS_MAX * (len(self.calls) + bool(self.reasoning))
+
+
+def billable_tokens(prompt: Prompt, output: ResponseOutput, input_tokens: int, output_tokens: int) -> tuple[int, int]:
+    """Limit a response's input and output tokens to what its buyer can account for without a tokenizer."""
+    task = prompt.task
+    if prompt.reply:
+        return min(input_tokens, max_prompt_tokens(task) + task.num_predict), 0
+    max_output_tokens = 0 if task.dimensions else min(task.num_predict, output.max_tokens)
+    return min(input_tokens, max_prompt_tokens(task)), min(output_tokens, max_output_tokens)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +100,30 @@ class UsageMeter:
         return self.units + self.order.units_of(prompt_tokens, generated_tokens)
 
 
+class _ReplayedText:
+    """A streamed text that may start over, and must then repeat itself."""
+
+    def __init__(self) -> None:
+        self._buffer = StringIO()
+
+    @property
+    def text(self) -> str:
+        """The text received since the last restart."""
+        return self._buffer.getvalue()[: self._buffer.tell()]
+
+    def restart(self) -> None:
+        self._buffer.seek(0)
+
+    def add(self, text: str) -> str:
+        """Append `text`, and return the part that is new. Raises RemoteError if it contradicts an earlier stream."""
+        repeated_text = self._buffer.read(len(text))
+        if not text.startswith(repeated_text):
+            raise RemoteError("the worker started a different response")
+        new_text = text[len(repeated_text) :]
+        self._buffer.write(new_text)
+        return new_text
+
+
 class MeteredResponse:
     """Assembles and validates a streamed response on the buyer's side.
 
@@ -65,12 +132,22 @@ class MeteredResponse:
     """
 
     def __init__(
-        self, task: InferTask, on_text: TextCallback = lambda _: None, on_logprobs: LogprobsCallback = lambda _: None
+        self,
+        task: InferTask,
+        on_text: TextCallback = lambda _: None,
+        on_logprobs: LogprobsCallback = lambda _: None,
+        *,
+        on_reasoning: TextCallback = lambda _: None,
+        on_call: CallCallback = lambda _: None,
     ) -> None:
         self._task = task
         self._on_text = on_text
         self._on_logprobs = on_logprobs
-        self._emitted_text = ""
+        self._on_reasoning = on_reasoning
+        self._on_call = on_call
+        self._text = _ReplayedText()
+        self._reasoning = _ReplayedText()
+        self._calls = list[tuple[str, _ReplayedText]]()  # the name and arguments of each call
         self._emitted_logprobs = 0
         self.outcome: Outcome = "failed"  # Replaced when the response ends.
         self.prompt_tokens = self.generated_tokens = self.units = 0
@@ -79,16 +156,36 @@ class MeteredResponse:
 
     def reset(self) -> None:
         """Reset the received data, because the worker is sending the response from its beginning."""
-        self.text = ""
+        for text in (self._text, self._reasoning, *(arguments for _, arguments in self._calls)):
+            text.restart()
+        self._call_count = 0
+        self._char_count = 0
         self.tokens = b""
         self._piece_count = 0
         self._logprob_count = 0
         self.vectors: tuple[bytes, ...] = ()
 
+    @property
+    def text(self) -> str:
+        return self._text.text
+
+    @property
+    def reasoning(self) -> str:
+        return self._reasoning.text
+
+    @property
+    def calls(self) -> tuple[ToolCall, ...]:
+        return tuple(ToolCall(name, arguments.text) for name, arguments in self._calls[: self._call_count])
+
+    @property
+    def output(self) -> ResponseOutput:
+        return ResponseOutput(self.text, self.vectors, self.reasoning, self.calls)
+
     def end(self, answered: Answered, units: int) -> None:
         """Record the outcome and token counts of the completed response, and its cost in `units`."""
-        self.prompt_tokens = answered.prompt_tokens
-        self.generated_tokens = answered.generated_tokens
+        unbilled_tokens = UNBILLED_TOKENS_MAX * (1 + len(self._task.images))
+        self.prompt_tokens = min(answered.prompt_tokens, max_prompt_tokens(self._task) + unbilled_tokens)
+        self.generated_tokens = min(answered.generated_tokens, self._task.num_predict)
         self.outcome = answered.outcome
         self.units = units
 
@@ -105,7 +202,7 @@ class MeteredResponse:
     @property
     def count(self) -> int | None:
         """The number of tokens received, or None if only text was received."""
-        return len(self.tokens) // 4 if self.tokens or not self.text else None
+        return len(self.tokens) // 4 if self.tokens or not self._char_count else None
 
     def take(self, piece: Piece) -> None:
         """Append the next chunk of the response.
@@ -116,13 +213,9 @@ class MeteredResponse:
             raise RemoteError(f"received response chunk {piece.sequence}, expected chunk {self._piece_count}")
         if len(piece.tokens) % 4:
             raise RemoteError("received a truncated token id")
-        repeated_text = self._emitted_text[len(self.text) : len(self.text) + len(piece.text)]
-        self.text += piece.text
         self.tokens += piece.tokens
         self._piece_count += 1
-        if not piece.text.startswith(repeated_text):
-            raise RemoteError("the worker started a different response")
-        if len(self.text) > TOKEN_TEXT_MAX_BYTES * self._task.num_predict or len(self.tokens) > 4 * PREDICT_MAX:
+        if len(self.tokens) > 4 * PREDICT_MAX:
             raise RemoteError("received more output than was requested")
         if piece.vector:
             if len(piece.vector) != 4 * self._task.dimensions or len(self.vectors) == len(self._task.prompts):
@@ -130,13 +223,39 @@ class MeteredResponse:
             self.vectors += (piece.vector,)
         if piece.logprobs:
             self._add_logprobs(piece.logprobs)
-        if new_text := piece.text[len(repeated_text) :]:
-            self._emitted_text = self.text
+        self.add_output(piece.text, piece.calls or (), piece.reasoning or "")
+
+    def add_output(self, text: str, calls: Sequence[CallDelta], reasoning: str = "") -> None:
+        """Append output, and pass what is new to the callbacks. Raises RemoteError as `take` does."""
+        self._char_count += len(text) + len(reasoning) + sum(len(call.name) + len(call.arguments) for call in calls)
+        if self._char_count > min(TOKEN_TEXT_MAX_BYTES * self._task.num_predict, OUTPUT_MAX_CHARS):
+            raise RemoteError("received more output than was requested")
+        if new_reasoning := self._reasoning.add(reasoning):
+            self._on_reasoning(new_reasoning)
+        if new_text := self._text.add(text):
             self._on_text(new_text)
+        for delta in calls:
+            self._add_call(delta)
+
+    def _add_call(self, delta: CallDelta) -> None:
+        if not self._task.tools or (self._task.single_call and delta.index):
+            raise RemoteError("received a tool call that was not requested")
+        self._call_count += bool(delta.name)
+        if delta.index != self._call_count - 1:
+            raise RemoteError("received a tool call out of order")
+        is_new = delta.index == len(self._calls)
+        if is_new:
+            self._calls.append((delta.name, _ReplayedText()))
+        name, arguments = self._calls[delta.index]
+        if delta.name not in ("", name):
+            raise RemoteError("the worker started a different response")
+        new_arguments = arguments.add(delta.arguments)
+        if is_new or new_arguments:
+            self._on_call(CallDelta(delta.index, name if is_new else "", new_arguments))
 
     def _add_logprobs(self, logprobs: tuple[TokenLogprobs, ...]) -> None:
         max_alternatives = 0 if self._task.logprobs is None else self._task.logprobs + 1
-        max_positions = self.count or PREDICT_MAX  # A model server may return logprobs without token ids.
+        max_positions = self.count or self._task.num_predict  # A model server may return no token ids.
         if self._logprob_count + len(logprobs) > max_positions or any(
             len(alternatives) > max_alternatives for alternatives in logprobs
         ):
@@ -148,15 +267,13 @@ class MeteredResponse:
             self._on_logprobs(new_logprobs)
 
 
-def digest_of(text: str, vectors: Iterable[bytes]) -> bytes:
-    """Return the digest of a response's text and embeddings, as used in `Answered`."""
-    return sha256(text.encode() + b"".join(vectors)).digest()
-
-
-def overcharged(usage: UsageMeter, prompt: Prompt, response: MeteredResponse, answered: Answered) -> str:
+def overcharged(
+    usage: UsageMeter, prompt: Prompt, response: MeteredResponse, answered: Answered, *, is_plain: bool = False
+) -> str:
     """Return the reason why the buyer must not sign for a response, or an empty string if the bill is correct.
 
     An empty response may still be billed, because a model server counts the end-of-sequence token without returning it.
+    A worker of release 0.4.0 (`is_plain`) bills all input tokens, which is accepted within the request's maximum cost.
     """
     input_tokens = answered.prompt_tokens
     output_tokens = answered.generated_tokens
@@ -166,20 +283,19 @@ def overcharged(usage: UsageMeter, prompt: Prompt, response: MeteredResponse, an
         return "" if answered.units == usage.units else "the worker charged for a response that was not delivered"
     if (answered.outcome == "judged") != bool(prompt.reply):
         return "the worker charged for a different request"
-    if answered.units != usage.total(input_tokens, output_tokens) or answered.units - usage.units > usage.max_units(
-        prompt.task, prompt.reply
-    ):
-        charged = answered.units - usage.units
+    output = response.output
+    charged = answered.units - usage.units
+    billed_input, billed_output = billable_tokens(prompt, output, input_tokens, output_tokens)
+    units_due = usage.order.units_of(input_tokens if is_plain else billed_input, billed_output)
+    if charged > units_due and output_tokens > output.max_tokens:
+        return f"the worker charged for {output_tokens} tokens but delivered {output.size} bytes of text"
+    if charged != units_due or charged > usage.max_units(prompt.task, prompt.reply):
         return f"the worker charged {charged} units for {input_tokens} input tokens and {output_tokens} output tokens"
-    is_empty = not (received_tokens or response.text or prompt.reply or prompt.task.dimensions)
+    is_empty = not (received_tokens or output.size or prompt.reply or prompt.task.dimensions)
     if received_tokens is not None and output_tokens != received_tokens and not is_empty:
         return f"the worker charged for {output_tokens} tokens but delivered {received_tokens}"
     if prompt.task.dimensions and answered.outcome != "stopped" and vectors != len(prompt.task.prompts):
         return f"received {vectors} embeddings for {len(prompt.task.prompts)} texts"
-    if output_tokens > len(response.text.encode()) + SILENT_TOKENS_MAX:
-        return (
-            f"the worker charged for {output_tokens} tokens but delivered {len(response.text.encode())} bytes of text"
-        )
-    if (answered.job, answered.digest) != (prompt.job, digest_of(response.text, response.vectors)):
+    if (answered.job, answered.digest) != (prompt.job, output.digest):
         return "the worker signed a different response than it delivered"
     return ""

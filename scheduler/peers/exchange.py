@@ -117,6 +117,13 @@ class PeerExchange:
             self.presence.known_peers.record_response(peer, offer.addresses, offer.execution_class)
         return True
 
+    async def release_of(self, node: NodeId) -> str:
+        """Return the release that a provider runs, asking it if necessary. It is empty if the node does not say."""
+        if self._capability_of(node, []) is None:
+            await self.ask(node, within_s=PROBE_TIMEOUT_S)
+        capability = self._capability_of(node, [])
+        return capability.version if capability is not None else ""
+
     def other_versions(self) -> dict[NodeId, int]:
         """Return the protocol version of each running peer that cannot work with this node."""
         alive = self.presence.alive()

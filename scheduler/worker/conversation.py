@@ -10,7 +10,9 @@ is generated again if the buyer repeats the prompt, or paid if the buyer has alr
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from hashlib import sha256
 
 import msgspec
@@ -28,16 +30,17 @@ from ...protocol.errors import Refusal
 from ...protocol.limits import conversation as limits
 from ...protocol.limits.deal import LEAVING_S
 from ...protocol.limits.shared import FRAME_MAX_BYTES
-from ...protocol.messages.conversation import Prompt, Stop
+from ...protocol.messages.conversation import Answered, Prompt, PromptPart, Replay, Stop
 from ...protocol.messages.deal import AcceptAnswer
 from ...protocol.order import ConversationOrder, decode_order, encode_order
 from ...protocol.ports.compute import Models
 from ...protocol.ports.machine import Journal
 from ...protocol.ports.transport import Stream
 from ...protocol.units import JobId, base58
-from ..contract.usage import UsageMeter
+from ..contract.prompt_parts import PromptAssembler
+from ..contract.usage import ResponseOutput, UsageMeter
 from ..contract.watcher import ContractWatcher, FollowedContract
-from ..wire.protocols import CONVERSATION
+from ..wire.protocols import CONVERSATION, PLAIN_CONVERSATION
 from ..wire.supervision import plain_nursery, supervised
 from .bidding import Bidder
 from .response import PendingResponse
@@ -73,8 +76,17 @@ class ServedConversation:
     ended: trio.Event = field(default_factory=trio.Event)
     paid: trio.Event = field(default_factory=trio.Event)  # the contract is finished
     leaving: bool = False  # The current response is the last one.
+    node_held_bytes: Callable[[], int] = lambda: 0  # The sum of `held_bytes` over the node's conversations.
+    _assembler: PromptAssembler = field(default_factory=PromptAssembler)
+    _upload: Stream | None = None  # The stream whose parts `_assembler` collects.
+    _prompt_bytes: int = 0  # The size of the prompt of `response`, if it came in parts.
     _last_activity_s: float = field(default_factory=trio.current_time)
     _activity: trio.Event = field(default_factory=trio.Event)
+
+    @property
+    def held_bytes(self) -> int:
+        """The size of the prompts that arrived in parts and are still in memory."""
+        return self._assembler.size + (self._prompt_bytes if self.response is not None else 0)
 
     @property
     def _buyer_timeout_s(self) -> float:
@@ -112,7 +124,7 @@ class ServedConversation:
         self._activity.set()
         self._activity = trio.Event()
 
-    async def serve_stream(self, stream: Stream) -> None:
+    async def serve_stream(self, stream: Stream, *, is_plain: bool = False) -> None:
         """Serve one stream from the buyer, until the buyer closes it or the conversation ends."""
         wire = self.chain.party.wire
         delivery_slot = trio.Semaphore(1)
@@ -127,14 +139,61 @@ class ServedConversation:
                         self.accept(acceptance)
                     case Stop(number=number) if self.response is not None and self.response.prompt.number == number:
                         self.response.stop()
-                    case Prompt() as prompt:
+                    case PromptPart() as part if not part.is_last:
+                        self._add_part(part, stream)
+                    case Prompt() | PromptPart() | Replay() as request:
                         # Deliver one response at a time, or unread responses could fill our memory.
                         await delivery_slot.acquire()
-                        nursery.start_soon(self._deliver, self._response_to(prompt), stream, delivery_slot)
+                        response = self._find_response(request, stream, is_plain)
+                        nursery.start_soon(self._deliver, response, stream, delivery_slot)
             self.end()
 
-    async def _deliver(self, response: PendingResponse, stream: Stream, delivery_slot: trio.Semaphore) -> None:
-        await response.deliver(stream, self.chain.party.wire.seal)
+    def _add_part(self, part: PromptPart, stream: Stream) -> Prompt | None:
+        """Collect a part, and return the prompt once it is complete.
+
+        A prompt is discarded if another stream begins one, or if the node has no memory left for it.
+        """
+        if not part.offset:
+            self._upload = stream
+        if part.offset and self.node_held_bytes() + len(part.data) > limits.REQUESTS_HELD_MAX_BYTES:
+            self._upload = None
+            self._assembler.clear()
+        return self._assembler.add(part) if self._upload is stream else None
+
+    def _find_response(
+        self, request: Prompt | PromptPart | Replay, stream: Stream, is_plain: bool
+    ) -> PendingResponse | Answered:
+        """Return the response to a complete request, starting it unless it exists, or else the failure."""
+        prompt = self._add_part(request, stream) if isinstance(request, PromptPart) else request
+        if self.response is not None and self.response.prompt.number == request.number:
+            return self.response
+        if prompt is None:
+            return self._failure(request, "the node is busy with other large prompts: retry later")
+        if isinstance(prompt, Replay):
+            return self._failure(request, "the node has no response to this prompt")
+        if reason := self._rejection_reason(prompt):
+            return self._failure(request, reason)
+        self._prompt_bytes = request.size if isinstance(request, PromptPart) else 0
+        return self._start_response(prompt, is_plain)
+
+    def _failure(self, request: Prompt | PromptPart | Replay, reason: str) -> Answered:
+        return Answered(
+            job=request.job,
+            number=request.number,
+            outcome="failed",
+            prompt_tokens=0,
+            generated_tokens=0,
+            units=self.usage.units,
+            digest=ResponseOutput("").digest,
+            excess_ppm=0,
+            reason=reason,
+        )
+
+    async def _deliver(
+        self, response: PendingResponse | Answered, stream: Stream, delivery_slot: trio.Semaphore
+    ) -> None:
+        seal = self.chain.party.wire.seal
+        await (stream.send(seal(response)) if isinstance(response, Answered) else response.deliver(stream, seal))
         delivery_slot.release()
 
     async def _close_when_ended(self, stream: Stream, scope: trio.CancelScope) -> None:
@@ -172,15 +231,11 @@ class ServedConversation:
             return self.usage.units
         return self.response.answered.units if self.response.answered is not None else math.inf
 
-    def _response_to(self, prompt: Prompt) -> PendingResponse:
-        """Return the response to a prompt, starting it unless it exists. An invalid prompt gets a failed response."""
-        if self.response is not None and self.response.prompt.number == prompt.number:
-            return self.response
-        response = PendingResponse(self.usage, self._salted(prompt))
+    def _start_response(self, prompt: Prompt, is_plain: bool) -> PendingResponse:
+        """Start generating the response to a valid prompt."""
+        response = PendingResponse(self.usage, self._salted(prompt), is_plain)
         pool = model_pool(self.usage.order.model)
-        if reason := self._rejection_reason(prompt):
-            response.end("failed", reason=reason)
-        elif self.bidder is not None and not self.bidder.take(self.contract.job, "converse", pool):
+        if self.bidder is not None and not self.bidder.take(self.contract.job, "converse", pool):
             self.end()  # Another buyer has taken the slot in the meantime.
         else:
             self.response = response
@@ -269,7 +324,7 @@ class ConversationWorker:
         assert isinstance(stored_order, ConversationOrder)
         usage = UsageMeter(stored_order, contract.terms.units, record.units, record.number)
         conversation = self._conversations[contract.job] = ServedConversation(
-            self.chain, self.models, contract, usage, bidder, record.signature
+            self.chain, self.models, contract, usage, bidder, record.signature, node_held_bytes=self._held_bytes
         )
         self.models.prepare(stored_order.model)
         followed = FollowedContract(self.chain, contract)
@@ -286,6 +341,9 @@ class ConversationWorker:
             del self._conversations[contract.job]
         await conversation.settle(followed)
         return is_fully_signed
+
+    def _held_bytes(self) -> int:
+        return sum(conversation.held_bytes for conversation in self._conversations.values())
 
     async def resume(self) -> None:
         """Resume the previous process's open conversations in the background."""
@@ -316,19 +374,20 @@ class ConversationWorker:
             if not conversation.leaving:
                 conversation.end(now=False)
 
-    async def answer(self, stream: Stream) -> None:
+    async def answer(self, stream: Stream, *, is_plain: bool = False) -> None:
         """Handle a stream from a buyer, whose first message is the buyer's latest signature."""
         opening = await self.chain.party.wire.receive(stream, AcceptAnswer, within_s=limits.STREAM_ATTACH_TIMEOUT_S)
         conversation = self._conversations.get(JobId(opening.message.job))
         if conversation is None or opening.sender != conversation.contract.requester:
             raise Refusal("this node has no such conversation", peer=stream.peer)
         conversation.accept(opening.message)
-        await conversation.serve_stream(stream)
+        await conversation.serve_stream(stream, is_plain=is_plain)
 
 
 async def open_worker(chain: ContractWatcher, models: Models) -> ConversationWorker:
     """Start serving conversations, and resume those that a crash interrupted."""
     worker = ConversationWorker(chain, models)
     chain.party.wire.transport.serve_stream(CONVERSATION, worker.answer)
+    chain.party.wire.transport.serve_stream(PLAIN_CONVERSATION, partial(worker.answer, is_plain=True))
     await worker.resume()
     return worker

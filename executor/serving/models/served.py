@@ -82,5 +82,6 @@ class ServedModel:
             warm=self.warm,
             dimensions=self.availability.dimensions,
             image_tokens=self.availability.image_tokens or UNSET,
+            thinking=self.availability.thinking or UNSET,
             at_once=record.at_once,
         )

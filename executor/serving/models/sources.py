@@ -32,6 +32,7 @@ class AvailableModel:
     dimensions: int = 0  # the embedding size, or 0 for a generative model
     uses_gpu: bool = False  # whether its back end can run it on the GPU of its slot
     image_tokens: int = 0  # the input tokens that an image is expected to take; 0 if the model cannot read images
+    thinking: bool = False  # whether it is known to reason before it responds
 
 
 class ModelHandle(Protocol):
