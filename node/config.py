@@ -241,10 +241,10 @@ class ProviderConfig(PeerConfig):
     no_models: bool = setting(False, "Serve no language models, even if some are registered.", group=Heading.MODELS)
     models_memory: int | None = setting(
         None,
-        "Maximum memory for all loaded language models.",
+        "Maximum RAM for all loaded language models, in addition to the free VRAM.",
         metavar="MIB",
         type=click.IntRange(1, 2**24),
-        show_default="a quarter of all memory",
+        show_default="half of the RAM",
         group=Heading.MODELS,
     )
     simulated: float | None = setting(None, "Simulate work, in seconds per unit.", type=float, hidden=True, env=False)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import trio
 
 from ..executor.serving.models.registry import ModelRegistry
+from ..executor.serving.models.slot import ModelSlot
 from ..executor.slot_set import SlotSet
 from ..executor.worker.runner import ProcessRunner
 from ..protocol.slots import main_slot
@@ -30,6 +32,13 @@ class Devices:
     slots: SlotSet
     runners: Sequence[ProcessRunner] = ()
     models: ModelRegistry | None = None
+    model_slot: ModelSlot | None = None
+
+    def share_with(self, node: Node) -> None:
+        """Let the models and the node's jobs take each other's memory into account."""
+        if self.models is not None and self.model_slot is not None:
+            self.model_slot.demand = partial(node.sharing.demand, self.model_slot.capacity.slot().name)
+            node.sharing.model_fits = self.models.fits
 
 
 @dataclass(frozen=True, slots=True)

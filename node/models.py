@@ -6,36 +6,56 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import psutil
 import structlog
 import trio
 
+from ..executor.device.cores import default_threads
+from ..executor.device.memory import host_memory
+from ..executor.local_slots import SlotPlan
+from ..executor.serving.backends.llama_cpp.options import ANY_GPU
 from ..executor.serving.models.kinds.table import BACKENDS
+from ..executor.serving.models.placement import ModelPlacement
 from ..executor.serving.models.registry import ModelRegistry, open_registry
+from ..executor.serving.models.slot import ModelSlot
 from ..executor.worker.runner import ProcessRunner
 from ..executor.worker.sandbox import SandboxChoice
 from ..protocol.limits.shared import MICRO
 from .legacy.models import migrate_models
 
-MODELS_MEMORY_PPM = 250_000
+MODELS_MEMORY_PPM = 500_000
 """The default share of the machine's RAM for loaded models, in parts per million."""
 _log = structlog.get_logger()
 
 
 def memory_budget(limit_mib: int | None) -> int:
-    """Return the bytes that all loaded models may use together."""
+    """Return the bytes of RAM that all loaded models may use together."""
     if limit_mib is not None:
         return limit_mib * 1024**2
-    return int(psutil.virtual_memory().total) * MODELS_MEMORY_PPM // MICRO
+    return host_memory().total_bytes * MODELS_MEMORY_PPM // MICRO
+
+
+def model_slot(runner: ProcessRunner, plan: SlotPlan) -> ModelSlot:
+    """Return a runner's slot as models use it. On a GPU, they get threads for the layers that remain on the CPU."""
+    slot = runner.slot
+    if slot.kind == "cpu":
+        gpu = ANY_GPU if plan.device == "auto" else ""  # llama.cpp also runs on GPUs that jobs cannot use.
+        return ModelSlot(runner.capacity, ModelPlacement(slot.threads, slot.cores, gpu))
+    threads = plan.threads or default_threads()
+    placement = ModelPlacement(threads, gpu=slot.gpu_id or ANY_GPU, disabled_layers=plan.disable_gpu_sandbox)
+    return ModelSlot(runner.capacity, placement)
 
 
 @asynccontextmanager
 async def open_models(
-    runner: ProcessRunner, folders: list[Path], budget: int, sandbox: SandboxChoice = "auto"
+    runner: ProcessRunner,
+    folders: list[Path],
+    budget: int,
+    sandbox: SandboxChoice = "auto",
+    slot: ModelSlot | None = None,
 ) -> AsyncIterator[ModelRegistry]:
     """Open a node's model registry, after migrating any records of release 0.1.0."""
     for path, reason in (await trio.to_thread.run_sync(migrate_models, folders)).items():
         _log.warning("a model is not served", record=str(path), reason=reason)
     sources = {kind: backend.open(runner, sandbox) for kind, backend in BACKENDS.items()}
-    async with open_registry(folders, sources, budget=budget, ahead=True) as registry:
+    async with open_registry(folders, sources, budget=budget, ahead=True, slot=slot) as registry:
         yield registry

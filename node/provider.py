@@ -39,7 +39,7 @@ from .expected_gpu import DeviceRecord, GpuMissing, gpu_required, has_gpu
 from .hub import allowed_hubs
 from .lan import wants_lan
 from .legacy.wallet import affordable_stake
-from .models import memory_budget, open_models
+from .models import memory_budget, model_slot, open_models
 from .monitor import open_monitor
 from .owner.enforcer import RuleEnforcer
 from .owner.eviction import serve_evictions
@@ -134,6 +134,7 @@ async def open_provider(
         open_monitor(node, discovery, folder, endpoints, config.metrics, notify) as url,
         plain_nursery() as nursery,
     ):
+        devices.share_with(node)
         nursery.start_soon(
             report_reachability, as_measured_transport(ports.transport), notify, node.presence.announce_capability, port
         )
@@ -224,5 +225,6 @@ async def _open_compute(
             return
         folders = registry_folders(config.profile.home, config.profile.name)
         budget = owner.memory_share(memory_budget(config.models_memory))
-        async with open_models(runner, folders, budget, config.sandbox) as registry:
-            yield make_compute(registry), Devices(slots, runners, registry)
+        slot = model_slot(runner, plan if config.ray is None else replace(plan, device="cpu"))
+        async with open_models(runner, folders, budget, config.sandbox, slot) as registry:
+            yield make_compute(registry), Devices(slots, runners, registry, slot)

@@ -22,7 +22,7 @@ class DeviceSlot:
     devices: tuple[str, ...]  # as torch names them in the slot's sandbox: ("cpu",) or ("cuda:0",)
     ram_mb: int
     judging_mb: int  # the memory of the largest job that this node verifies
-    vram_mb: int = 0
+    vram_mb: int = 0  # includes that of idle language models, which are unloaded on demand
     fingerprint: bytes = b""  # slots with equal fingerprints compute equal bits; empty where that holds for all
     mflop_per_s: Mapping[str, int] = field(default_factory=dict)  # by precision; one that is missing is not measured
     precisions: tuple[str, ...] = ("float32",)  # the precisions in which it computes and verifies jobs
@@ -81,6 +81,15 @@ class Placement:
 
 
 @dataclass(frozen=True, slots=True)
+class JobDemand:
+    """What trainings and predictions need of a slot that they share with language models."""
+
+    memory_mb: int = 0  # the announced device memory of the job that holds the slot
+    is_starting: bool = False  # that job has not passed its trial, so its memory is not measured yet
+    is_waiting_for_memory: bool = False  # a queued job could start if more memory were free
+
+
+@dataclass(frozen=True, slots=True)
 class SlotStatus:
     """A slot as its owner sees it. All fields are plain JSON values."""
 
@@ -95,7 +104,7 @@ class SlotStatus:
     vram_free_mb: int
     vram_reserved_mb: int
     mflop_per_s: int  # in float32, as bids assume it
-    jobs: tuple[str, ...]  # in base58; several only where they are conversations
+    jobs: tuple[str, ...]  # in base58; at most one is not a conversation
     utilization: float | None
     paused: str  # why it takes no jobs: a rule of the owner, or a failure; empty while it does
 

@@ -51,6 +51,7 @@ from .worker.queue_bids import QueueBidder
 from .worker.queue_listing import QueueListing
 from .worker.queued_contracts import QueuedContracts
 from .worker.session import SessionHandle
+from .worker.slot_sharing import SlotSharing
 from .worker.throughput import Throughput
 from .worker.worker import Worker
 
@@ -122,6 +123,10 @@ class Node:
         self.bidder.starts_small = self.worker.starts_small = settings.stake_grows
         self.queued = QueuedContracts(self.queue, self.bidder, self._run_contract)
         self.listing = QueueListing(party.wire, self.queue, self.queued, self.worker.runs)
+        self.sharing = SlotSharing(self.queue, self.listing)
+        self.bidder.sharing_obstacle = self.sharing.obstacle
+        if conversations is not None:
+            self.queue.give_way = conversations.give_way
         queue_bidder = QueueBidder(self.bidder, self.offers, self.queue, self.queued, self.listing)
         self.queue.resumption_mb = self._resumption_mb
         self.queue.suitable_slots = queue_bidder.suitable_slots

@@ -9,6 +9,7 @@ from typing import Any
 
 import trio
 
+from cyxnode.executor.serving.models.placement import DEFAULT_PLACEMENT, ModelPlacement
 from cyxnode.executor.serving.models.record import ModelRecord, RegisteredModel, write_record
 from cyxnode.executor.serving.models.registry import ModelRegistry
 from cyxnode.executor.serving.models.sources import AvailableModel
@@ -71,7 +72,7 @@ class CountingSource:
             raise self.down[name]
         return AvailableModel(BACKEND.execution_class, self.sizes[name], self.stamps.get(name, ""))
 
-    async def load(self, registered: RegisteredModel) -> CountingModel:
+    async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> CountingModel:
         name = registered.record.manifest.name
         self.loads.append(name)
         await trio.sleep(3.0)

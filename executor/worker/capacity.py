@@ -21,6 +21,7 @@ from ..limits import SLOT_THREADS_MAX
 from .budget import HostBudget
 from .family import ProcessFamily
 from .pipes import WorkerPipe
+from .resident_models import ModelVram, ResidentModels
 from .spare_memory import STEP_BYTES, SpareMemory
 from .wire import MemoryLease, Ready
 
@@ -90,6 +91,10 @@ class SlotCapacity:
         )
         self._spare_ram = SpareMemory(min(budget.memory_bytes, self._judging_bytes))
         self._spare_vram = SpareMemory(self._judging_bytes)
+        self.idle_vram_bytes = 0 if gpu is None else max(self._judging_bytes, gpu.free_bytes)
+        self._node_vram_bytes = 0 if gpu is None else gpu.free_bytes
+        self.models: ResidentModels | None = None
+        """The language models, if they run on this slot."""
 
     def slot(self) -> DeviceSlot:
         """Return a snapshot of the slot's current state."""
@@ -117,9 +122,9 @@ class SlotCapacity:
             cores=self._cores,
             threads=self._threads,
             reserved_ram_mb=lease.ram_bytes // MICRO,
-            reserved_vram_mb=lease.vram_bytes // MICRO,
+            reserved_vram_mb=(lease.vram_bytes + self._model_vram().busy_bytes) // MICRO,
             also_computes=self._also_computes,
-            capacity_mb=(ram_share_bytes if gpu is None else max(self._judging_bytes, gpu.free_bytes)) // MICRO,
+            capacity_mb=(ram_share_bytes if gpu is None else self.idle_vram_bytes) // MICRO,
             ram_capacity_mb=ram_share_bytes // MICRO,
         )
 
@@ -175,10 +180,33 @@ class SlotCapacity:
         ram_bytes = sum(session.pipe.lease.ram_bytes // session.slot_count for session in live_sessions)
         return MemoryLease(ram_bytes, sum(session.pipe.lease.vram_bytes for session in live_sessions))
 
+    def leased_device_bytes(self) -> int:
+        """Return the measured VRAM of the work sessions, or their RAM on a CPU."""
+        lease = self._total_lease()
+        return lease.ram_bytes if self._ready.gpu is None else lease.vram_bytes
+
+    def free_ram_bytes(self) -> int:
+        return self._free_memory()[0]
+
+    def node_vram_bytes(self) -> int:
+        """Return the VRAM that other programs leave this node, as of the last moment when its own use was known."""
+        self._free_memory()
+        return self._node_vram_bytes
+
+    def _model_vram(self) -> ModelVram:
+        return ModelVram() if self.models is None else self.models.vram()
+
     def _vram_bytes(self) -> int:
         if (gpu := self._ready.gpu) is None:
             return 0
-        lease = self._total_lease().vram_bytes
+        unleased_bytes = max(0, gpu.total_bytes - self._total_lease().vram_bytes)
+        return min(unleased_bytes, self.free_vram_bytes() + self._model_vram().idle_bytes)
+
+    def free_vram_bytes(self) -> int:
+        """Return the VRAM that a process could have without unloading a model."""
+        if (gpu := self._ready.gpu) is None:
+            return 0
+        lease = self._total_lease().vram_bytes + self._model_vram().total_bytes
         free = self._free_memory()[1]
         # NVML cannot report every GPU's memory. The fallback is what CUDA reported at startup.
         return max(0, gpu.free_bytes - lease if free is None else min(free, gpu.total_bytes - lease))
@@ -196,8 +224,11 @@ class SlotCapacity:
         if (spare_ram := self._budget.spare_bytes(free_ram)) is None:
             return
         self._spare_ram.record(spare_ram, now_s)
-        if free_vram is not None:
-            self._spare_vram.record(free_vram + self._total_lease().vram_bytes, now_s)
+        models = self._model_vram()
+        if free_vram is not None and (gpu := self._ready.gpu) is not None and not models.is_changing:
+            own_bytes = self._total_lease().vram_bytes + models.total_bytes
+            self._node_vram_bytes = min(gpu.total_bytes, free_vram + own_bytes)
+            self._spare_vram.record(self._node_vram_bytes, now_s)
 
     def _cpu_utilization(self) -> float:
         return min(

@@ -171,7 +171,12 @@ class ProcessRunner:
 
         Raises DeviceFailed if our hardware cannot give a verdict, and DeviceBusy if it only lacks free memory.
         """
+        if (models := self.capacity.models) is None or self._is_released:
+            return await self._judge(order, task, result, show)
+        async with models.room_for_juror(task.memory_mb, needs_gpu=is_large(task.pool)):
+            return await self._judge(order, task, result, show)
 
+    async def _judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         async def verify(path: WorkerSettings) -> Finding:
             if path.device != "cpu" and self._is_released:
                 raise DeviceBusy("the owner has paused the GPU")
@@ -214,6 +219,9 @@ class ProcessRunner:
 
     @asynccontextmanager
     async def _work(self, order: Order, group: Sequence[ProcessRunner]) -> AsyncIterator[ProcessWork]:
+        for runner in group:
+            if runner.capacity.models is not None:
+                await runner.capacity.models.make_room_for_job()
         folder = self._settings.scratch
         contract_fingerprint = order.placement.fingerprint
         fingerprint = contract_fingerprint if contract_fingerprint in self.capacity.threads_of else self._fingerprint

@@ -30,11 +30,13 @@ MARKUP_TOKENS_MAX = 32  # billable tokens for the markup around a tool call or t
 UNBILLED_TOKENS_MAX = 16_384  # input tokens above the billable ones that a buyer believes, per prompt and per image
 SILENT_TOKENS_MAX = 8  # tokens that may add no text: control tokens, and an incomplete character
 SIGNING_TIMEOUT_S = 60.0  # time after a response in which the buyer must sign for it, reconnecting if necessary
-CONVERSATIONS_MAX = 64  # concurrent conversations per model on one node
+CONVERSATIONS_MAX = 64  # concurrent conversations on one node
 CONVERSATION_IDLE_S = 600.0  # the worker closes the contract after this long without a prompt
 IDLE_RESERVATION_S = 15.0
 """How long a node reserves capacity for an idle buyer. Afterwards the buyer can continue only until another buyer takes
 that capacity."""
+RESPONSE_GRACE_S = 120.0  # how long a job whose turn has come waits for the responses in progress
+STATED_WAIT_MIN_MS = 30_000  # a busy node states no shorter wait, so that the buyer waits for its bid
 ANSWER_SILENT_S = 150.0  # a buyer abandons a worker that sends nothing for this long
 assert ANSWER_SILENT_S > MODEL_SERVER_BUSY_S + MODEL_SERVER_SILENCE_S, "a worker that waits would be given up"
 MODEL_TRIAL_LOAD_S = 2.0  # a conversation whose model takes longer to load starts without a trial

@@ -103,6 +103,7 @@ class Bidder:
     seconds_left: Callable[[], float] = lambda: math.inf  # Returns the time until the node's working hours end.
     respond_with_queue: Callable[[JobId, Signed[Announce], AnnounceState, int], Awaitable[bool]] | None = None
     """Answers an announce directly, and returns False if the job cannot be queued: see `queue_bids.py`."""
+    sharing_obstacle: Callable[[bytes], str] = lambda pool: ""  # see `SlotSharing.obstacle`
     leases: Leases = field(default_factory=Leases)
     bid_log: BidLog = field(default_factory=BidLog)
     announces: BoundedDict[JobId, AnnounceState] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
@@ -213,23 +214,34 @@ class Bidder:
                 lease.disk_mb = disk_mb(
                     announce.kind, announce.data_mb, announce.state_mb, announce.units, announce.saved_mb or 0
                 )
+                lease.memory_mb = announce.memory_mb if precision_of(announce.pool) else 0
                 lease.stake = largest_deposit(terms, self.config)
         return award.job in self.active_leases
 
+    def take_for_prompt(self, job: JobId, pool: bytes) -> bool:
+        """Return whether a conversation may begin a response. Its lease does not suffice once a job wants the slot."""
+        return not self.sharing_obstacle(pool) and self.take(job, "converse", pool)
+
     def _lease(self, job: JobId, group: Group, kind: str, pool: bytes) -> Lease | None:
-        if job in self.active_leases:
+        if job in self.active_leases or not self._is_free(kind, pool, group):
             return None
-        concurrency = self._max_concurrency(kind, pool, group)
-        if not self.leases.is_free(group, concurrency):
-            return None
+        for lease in self.leases.on(group[0]).values():
+            lease.was_shared = True
         self.active_leases[job] = Lease(
-            tuple(slot.name for slot in group), concurrency, granted_at_ms=self.party.wire.clock.unix_ms()
+            tuple(slot.name for slot in group),
+            model_pool=pool if kind == "converse" else b"",
+            granted_at_ms=self.party.wire.clock.unix_ms(),
         )
         return self.active_leases[job]
 
-    def _max_concurrency(self, kind: str, pool: bytes, group: Group) -> int:
-        model = self.offer(pool, group).model if kind == "converse" else None
-        return 1 if model is None else model.at_once
+    def _is_free(self, kind: str, pool: bytes, group: Group) -> bool:
+        return not self._conversation_obstacle(pool, group) if kind == "converse" else self.leases.is_free(group)
+
+    def _conversation_obstacle(self, pool: bytes, group: Group) -> str:
+        model = self.offer(pool, group).model
+        if not self.leases.has_room_for_conversation(pool, 1 if model is None else model.at_once):
+            return "the model is busy with other conversations"
+        return self.sharing_obstacle(pool)
 
     def leave(self, job: JobId, units: int = 0) -> None:
         """Release a job's slots, and update the throughput estimate from the `units` that it completed."""
@@ -240,7 +252,7 @@ class Bidder:
         """Update the throughput estimate from the `units` that a job has completed without interruption."""
         group = self.group_of(job)
         lease = self.active_leases.get(job)
-        if lease is not None and lease.announce is not None and len(lease.slots) == 1:
+        if lease is not None and lease.announce is not None and len(lease.slots) == 1 and not lease.was_shared:
             self.throughput_of(group[0]).observe_job(lease.announce, units, self.now_ms() - lease.began_ms)
 
     def begin(self, job: JobId, announce: Announce, work_ms: int) -> None:
@@ -451,14 +463,19 @@ class Bidder:
         if situation.is_queued:
             return quote(job, announce, offer, situation)
         earlier_leases = self.leases.before(job)
-        is_free = job in self.active_leases or self.leases.is_free(
-            group, self._max_concurrency(announce.kind, announce.pool, group)
-        )
+        is_free = job in self.active_leases or self._is_free(announce.kind, announce.pool, group)
         own_purse = situation.own and replace(
             situation.own, free_stake=MicroCyx(max(0, situation.own.free_stake - reserved_stake))
         )
         remaining_offer = replace(offer, disk_mb=max(0, offer.disk_mb - sum(lease.disk_mb for lease in earlier_leases)))
         response = quote(job, announce, remaining_offer, replace(situation, own=own_purse, busy=not is_free))
+        if (
+            announce.kind == "converse"
+            and not is_free
+            and isinstance(response, NoBid)
+            and response.reason == Reason.BUSY
+        ):
+            return NoBid(job=job, reason=Reason.BUSY, hint=self._conversation_obstacle(announce.pool, group))
         if (
             isinstance(response, Bid)
             and (response.starts_in_ms + response.work_ms) / 1_000 + LEAVING_S > self.seconds_left()

@@ -359,10 +359,10 @@ class ContractRun:
                 self.stop(self._stop_reason)
 
         async def stop_at_overrun() -> None:
-            def reached() -> int:  # Loading, moving to another machine and the owner's rules are no overrun.
+            def reached() -> int:  # Loading, moving, the owner's rules and conversations cause no overrun.
                 is_loading = self.runner.is_moving or self.progress.latest is earlier_progress
-                is_stopped = self.turn.is_frozen or self.runner.is_pausing
-                return 0 if is_loading or is_stopped else max(0, self.progress.reached() - instalment.done)
+                is_held_up = self.turn.is_frozen or self.runner.is_pausing or self.turn.is_shared
+                return 0 if is_loading or is_held_up else max(0, self.progress.reached() - instalment.done)
 
             unit_s = max(1.0, terms.work_slots * self._chain.slot_s) / terms.units
             unit_s *= serial_slowdown(self.runner.slots())

@@ -235,7 +235,7 @@ class ServedConversation:
         """Start generating the response to a valid prompt."""
         response = PendingResponse(self.usage, self._salted(prompt), is_plain)
         pool = model_pool(self.usage.order.model)
-        if self.bidder is not None and not self.bidder.take(self.contract.job, "converse", pool):
+        if self.bidder is not None and not self.bidder.take_for_prompt(self.contract.job, pool):
             self.end()  # Another buyer has taken the slot in the meantime.
         else:
             self.response = response
@@ -365,6 +365,17 @@ class ConversationWorker:
         with trio.move_on_after(LEAVING_S):
             for conversation in conversations:
                 await conversation.paid.wait()
+
+    def give_way(self, job: JobId, is_overdue: bool) -> bool:
+        """Return whether a conversation can do without its slot. If it `is_overdue`, its response is aborted."""
+        if (conversation := self._conversations.get(job)) is None:
+            return False
+        if (response := conversation.response) is None or response.answered is not None:
+            return True
+        if is_overdue:
+            response.abort("a queued job needs the device")
+            conversation.end(now=False)
+        return is_overdue
 
     def interrupt(self, reason: str) -> None:
         """Stop accepting prompts and abort unfinished responses, without waiting."""

@@ -93,6 +93,11 @@ class DeviceTurn:
     def holds_device(self) -> bool:
         return self._runner.has_session or self._job in self._leases.by_job
 
+    @property
+    def is_shared(self) -> bool:
+        """Whether a conversation is using the contract's slots too."""
+        return bool(self._leases.conversations(self.slots))
+
     def update(self) -> None:
         """React to a change of the paused slots or of the contract's needs."""
         if self.is_paused:
@@ -203,7 +208,7 @@ class DeviceTurn:
         """Lease the contract's slots even if they are paused, so that no other job starts beside its session."""
         if self.has_queue and self._job not in self._leases.by_job:
             names = self._runner.place().slots
-            if not any(self._leases.on(slot) for slot in self._queue.slots() if slot.name in names):
+            if not any(self._leases.has_job(slot) for slot in self._queue.slots() if slot.name in names):
                 self._queue.take_now(self._job)
 
     @contextmanager

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
 
@@ -24,13 +24,19 @@ class Lease:
     """The resources that a job holds from its award until its last unit is computed."""
 
     slots: tuple[str, ...]
-    concurrency: int = 1  # The maximum number of jobs on these slots, including this one.
+    model_pool: bytes = b""  # The pool of a conversation's model, or empty for any other job.
+    memory_mb: int = 0  # The announced memory of a training or a prediction.
     disk_mb: int = 0
     stake: int = 0  # Stake reserved for the deposits of the job's claims.
     announce: Announce | None = None  # known once the contract has started
     began_ms: int = 0
     granted_at_ms: int = 0  # Unix time
     free_at_ms: int = 0  # when long work should end, Unix time
+    was_shared: bool = False  # A conversation has run beside the job, so its duration does not show the throughput.
+
+    @property
+    def is_conversation(self) -> bool:
+        return bool(self.model_pool)
 
 
 @dataclass(slots=True)
@@ -51,15 +57,22 @@ class Leases:
     def on(self, slot: DeviceSlot) -> dict[JobId, Lease]:
         return {job: lease for job, lease in self.by_job.items() if slot.name in lease.slots}
 
-    def is_free(self, group: Group, concurrency: int = 1) -> bool:
-        """Return whether a group can take another job.
+    def has_job(self, slot: DeviceSlot) -> bool:
+        """Return whether anything but conversations holds a slot."""
+        return any(not lease.is_conversation for lease in self.on(slot).values())
 
-        Only conversations share a slot, up to the model's concurrency.
-        """
-        if any(slot.name in self.reserved for slot in group):
-            return False
-        leases = [lease for slot in group for lease in self.on(slot).values()]
-        return len(leases) < min(concurrency, CONVERSATIONS_MAX, *(lease.concurrency for lease in leases))
+    def conversations(self, slots: Container[str]) -> list[JobId]:
+        """Return the conversations that hold any of the slots with these names."""
+        return [job for job, lease in self.by_job.items() if lease.is_conversation and lease.slots[0] in slots]
+
+    def is_free(self, group: Group) -> bool:
+        """Return whether a group can take a job that is not a conversation."""
+        return not any(slot.name in self.reserved or self.on(slot) for slot in group)
+
+    def has_room_for_conversation(self, pool: bytes, concurrency: int) -> bool:
+        """Return whether a model has fewer than `concurrency` conversations, and the node fewer than its limit."""
+        pools = [lease.model_pool for lease in self.by_job.values() if lease.is_conversation]
+        return pools.count(pool) < concurrency and len(pools) < CONVERSATIONS_MAX
 
     def before(self, job: JobId) -> list[Lease]:
         """Return the leases that were awarded before this job's, and so have priority for disk space and stake."""

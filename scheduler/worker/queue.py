@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -12,6 +12,7 @@ import trio
 from ...protocol.contract.footprint import disk_mb
 from ...protocol.errors import LocalError
 from ...protocol.limits import trade as limits
+from ...protocol.limits.conversation import RESPONSE_GRACE_S
 from ...protocol.messages.queue import QueueEnding
 from ...protocol.messages.trade import Announce
 from ...protocol.slots import DeviceSlot
@@ -44,6 +45,8 @@ class JobQueue:
     is_juror_waiting: Callable[[], bool] = lambda: False  # Whether a verification needs the device.
     is_almost_ready: Callable[[JobId], bool] = lambda job: False  # Whether a job is about to wait for its turn.
     close_unbegun: Callable[[JobId, QueueEnding, str], bool] = lambda job, ending, reason: False
+    give_way: Callable[[JobId, bool], bool] = lambda job, is_overdue: False  # see `ConversationWorker.give_way`
+    is_waiting_for_memory: bool = False  # Whether a ready job only lacks free memory.
     finishing: str = ""  # A pause with this reason holds back only the jobs that have not begun.
     resumption_mb: Callable[[JobId], int] = lambda job: 0  # The memory that a job needs to continue.
     is_restoring: bool = False  # After a restart, new jobs wait until the interrupted ones are back.
@@ -51,6 +54,7 @@ class JobQueue:
     store: QueueStore = field(init=False)
     _waiters: dict[JobId, trio.Event] = field(default_factory=dict)
     _jurors_first_until_s: float = math.inf
+    _grace_until_s: dict[JobId, float] = field(default_factory=dict)  # By conversation that holds up a job.
     _recheck: trio.CancelScope | None = None
 
     def __post_init__(self) -> None:
@@ -121,6 +125,9 @@ class JobQueue:
     def dispatch(self) -> None:
         """Give the free slots to the jobs whose turn it is. Call this whenever a slot may have become available."""
         self.leases.reserved.clear()
+        self.is_waiting_for_memory = False
+        earlier_grace = self._grace_until_s
+        self._grace_until_s = {}
         if not self.tickets:
             self._jurors_first_until_s = math.inf
             return
@@ -129,17 +136,28 @@ class JobQueue:
         order = TurnOrder(self.tickets.values(), self.store.last_turns)
         while open_slots and (ticket := order.pop(self._is_ready)) is not None:
             if (group := self._best_group(ticket, slots, open_slots)) is None:
+                self.is_waiting_for_memory |= self.lacks_memory(ticket, self.candidates(ticket, slots)[0])
                 continue
             names = {slot.name for slot in group}
             open_slots -= names
             order.count_turn(ticket)
+            if ticket.job in self._waiters and not any(map(self.leases.has_job, group)):
+                self._displace_conversations(names, earlier_grace)
             if self._can_start(ticket, group):
                 self._grant(ticket, group)
             else:
                 self.leases.reserved |= names
         if self._waiters or self.leases.reserved:
-            is_busy = bool(slots) and all(self.leases.on(slot) or self.pause_reason((slot,)) for slot in slots)
+            is_busy = bool(slots) and all(self.leases.has_job(slot) or self.pause_reason((slot,)) for slot in slots)
             self._dispatch_within(limits.TURN_BUSY_RECHECK_S if is_busy else limits.TURN_RECHECK_S)
+
+    def _displace_conversations(self, slots: set[str], earlier_grace: Mapping[JobId, float]) -> None:
+        """End the leases of idle conversations at once, and those of responding ones after RESPONSE_GRACE_S."""
+        now_s = trio.current_time()
+        for job in self.leases.conversations(slots):
+            self._grace_until_s[job] = earlier_grace.get(job, now_s + RESPONSE_GRACE_S)
+            if self.give_way(job, now_s >= self._grace_until_s[job]):
+                del self.leases.by_job[job]
 
     def _is_ready(self, ticket: Ticket) -> bool:
         job = ticket.job
@@ -154,9 +172,11 @@ class JobQueue:
         fitting_slots = [slot for slot in candidates if self._has_memory(ticket, slot) or self._is_in_use(slot)]
         groups = self.leases.groups(fitting_slots, count)
 
-        def rank(group: Group) -> tuple[int, bool, int]:
+        def rank(group: Group) -> tuple[int, int, bool, int]:
+            job_count = sum(map(self.leases.has_job, group))
             taken_count = sum(bool(self.leases.on(slot)) for slot in group)
-            return taken_count, not all(self._has_memory(ticket, slot) for slot in group), candidates.index(group[0])
+            lacks_memory = not all(self._has_memory(ticket, slot) for slot in group)
+            return job_count, taken_count, lacks_memory, candidates.index(group[0])
 
         return min(groups, key=rank, default=None)
 
@@ -190,6 +210,7 @@ class JobQueue:
     def _grant(self, ticket: Ticket, group: Group) -> None:
         lease = Lease(tuple(slot.name for slot in group), granted_at_ms=self.store.clock.unix_ms())
         if (announce := ticket.announce) is not None:
+            lease.memory_mb = announce.memory_mb
             lease.disk_mb = working_disk_mb(announce)
         self.leases.by_job[ticket.job] = lease
         self._jurors_first_until_s = math.inf

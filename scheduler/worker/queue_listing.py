@@ -169,7 +169,7 @@ class QueueListing:
             delay_ms = None if queue.lacks_memory(ticket, candidates) else self._download_ms(ticket)
             ready = self._unknown() if delay_ms is None else ExpectedTime(now.at_ms + delay_ms)
             demands[ticket] = Demand([slot.name for slot in candidates], count, work_ms, ready)
-        free_times = {slot.name: self._free_time(slot) for slot in slots}
+        free_times = {slot.name: self.free_time(slot) for slot in slots}
         return forecast(demands, queue.store.last_turns, free_times, queue.working_period)
 
     def _download_ms(self, ticket: Ticket) -> int | None:
@@ -192,10 +192,12 @@ class QueueListing:
         self._hub_bytes_per_s = download.bytes_per_s or self._hub_bytes_per_s
         return 1_000 * (download.total_bytes - download.done_bytes) // self._hub_bytes_per_s
 
-    def _free_time(self, slot: DeviceSlot) -> ExpectedTime:
+    def free_time(self, slot: DeviceSlot) -> ExpectedTime:
+        """Return when the job that holds a slot should end. Conversations give way, so they do not count."""
         if self._unresumed_jobs():
             return self._unknown()
-        remaining_ms = max(map(self._remaining_ms, self.queue.leases.on(slot)), default=0)
+        jobs = [job for job, lease in self.queue.leases.on(slot).items() if not lease.is_conversation]
+        remaining_ms = max(map(self._remaining_ms, jobs), default=0)
         return after_work(self._resumption(slot), remaining_ms, self.queue.working_period)
 
     def _resumption(self, slot: DeviceSlot) -> ExpectedTime:

@@ -96,6 +96,7 @@ class ExpectedTurn:
     position: int
     start: ExpectedTime
     end: ExpectedTime
+    slots: tuple[str, ...] = ()
 
 
 def after_work(start: ExpectedTime, work_ms: int, working_period: WorkingPeriod) -> ExpectedTime:
@@ -141,5 +142,5 @@ def forecast(
         start = after_work(earliest, 0, working_period)
         end = after_work(start, demand.work_ms, working_period)
         free_times.update(dict.fromkeys(names, end))
-        turns[ticket.job] = ExpectedTurn(len(turns) + 1, start, end)
+        turns[ticket.job] = ExpectedTurn(len(turns) + 1, start, end, tuple(names))
     return turns

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from ....protocol.errors import ExecutionFailed
+from ...limits import GAME_VRAM_BYTES, SMALL_MODEL_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +29,8 @@ def check_fits_budget(size: int, budget: int) -> None:
     """Raise ExecutionFailed if a model of `size` bytes exceeds the whole budget."""
     if size > budget:
         raise ExecutionFailed(
-            f"it needs {mebibytes(size)} MiB, but the memory limit for all models is {mebibytes(budget)} MiB"
+            f"it needs {mebibytes(size)} MiB, but the memory limit for all models is {mebibytes(budget)} MiB "
+            "(--models-memory)"
         )
 
 
@@ -44,6 +46,23 @@ def choose_evictions(size: int, budget: int, models: Iterable[LoadedModel]) -> t
             evictions.append(model.index)
             excess -= model.size
     return tuple(evictions) if excess <= 0 else None
+
+
+def vram_share(size: int, limit_bytes: int, used_bytes: int) -> int:
+    """Return the VRAM for a model of `size` bytes, when other models use `used_bytes` of the limit.
+
+    A small model evicts no other from the GPU, or embeddings and a chat would take turns at loading. A small share
+    would hold little more than the driver's own buffers.
+    """
+    if size <= limit_bytes - used_bytes:
+        return size
+    share = min(size, limit_bytes)
+    return share if share > SMALL_MODEL_BYTES else 0
+
+
+def is_crowded(lost_bytes: int, free_bytes: int) -> bool:
+    """Return whether other programs, which have just taken `lost_bytes` of VRAM, probably want more than is free."""
+    return lost_bytes >= min(GAME_VRAM_BYTES, max(GAME_VRAM_BYTES // 4, free_bytes))
 
 
 def idle(models: Iterable[LoadedModel], now_s: float, timeout_s: float) -> tuple[int, ...]:

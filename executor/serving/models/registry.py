@@ -16,13 +16,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 
 import structlog
 import trio
 
 from ....protocol.causes import shortened
+from ....protocol.contract.statements import model_pool
 from ....protocol.errors import CyxError, ExecutionFailed, TransientError
 from ....protocol.inference import InferTask, ModelKind
 from ....protocol.limits.compute import MODELS_OFFERED_MAX
@@ -36,6 +36,7 @@ from .proof import run_self_test
 from .record import UnreadableRecord, read_registry, short_id
 from .served import BackgroundLoad, ServedModel
 from .session import MeasuredSession, Speed
+from .slot import ModelSlot
 from .sources import AvailableModel, Evictable, ModelHandle, ModelSource
 
 log = structlog.get_logger()
@@ -52,6 +53,7 @@ class ModelRegistry:
         *,
         budget: int,
         ahead: bool = False,
+        slot: ModelSlot | None = None,
     ) -> None:
         self._ahead = ahead
         self._seen = set[bytes]()
@@ -59,7 +61,7 @@ class ModelRegistry:
         self._nursery = nursery
         self._folders = tuple(folders)
         self._sources = sources
-        self._loaded_models = LoadedModels(sources, budget)
+        self._loaded_models = LoadedModels(sources, budget, slot)
         self._served: dict[bytes, ServedModel] = {}
         self._faults: tuple[UnreadableRecord, ...] = ()
 
@@ -79,6 +81,11 @@ class ModelRegistry:
         """Return the current offers, sorted by name."""
         offers = (entry.offer() for entry in self._served.values())
         return tuple(offer for offer in offers if offer is not None)[:MODELS_OFFERED_MAX]
+
+    def fits(self, pool: bytes, later_job_mb: int | None = None) -> bool:
+        """Return whether the model of a pool can run beside the slot's current work, or beside a later job."""
+        entries = (entry for model, entry in self._served.items() if model_pool(model) == pool)
+        return all(self._loaded_models.fits(entry, later_job_mb) for entry in entries)
 
     def unavailable_reason(self, entry: ServedModel) -> str:
         """Return why a model is not offered, or '' if it is."""
@@ -115,7 +122,7 @@ class ModelRegistry:
             if source is None:
                 raise ExecutionFailed("this node has no backend for it")
             availability = await source.probe(entry.registered)
-            self._loaded_models.check(availability.size)
+            self._loaded_models.check(availability)
         except CyxError as error:
             entry.withdraw(str(error))
             return
@@ -137,7 +144,7 @@ class ModelRegistry:
                 if model in self._seen or entry.reason or entry.availability is None:
                     continue
                 self._seen.add(model)
-                if entry.loaded is None and self._loaded_models.has_capacity_for(entry.availability.size):
+                if entry.loaded is None and self._loaded_models.has_capacity_for(entry.availability):
                     await self._warm_up(entry)
 
     def _should_retry(self, failure: tuple[str, float, str], availability: AvailableModel) -> bool:
@@ -215,8 +222,7 @@ class ModelRegistry:
             async with self._loaded_models.use(entry) as loaded:
                 if isinstance(loaded, Evictable) and await loaded.is_evicted():
                     load.reloading = True
-                    await loaded.reload()
-                    entry.availability = entry.availability and replace(entry.availability, warm=True)
+                    await self._loaded_models.reload(entry, loaded)
         except CyxError as error:
             load.error = error
         finally:
@@ -258,7 +264,7 @@ class ModelRegistry:
             await self.unload_idle()
 
     def set_paused(self, is_paused: bool) -> None:
-        """Take our models out of their server's VRAM during a pause, and preload models again after it."""
+        """Unload our models during a pause, also from Ollama, and preload models again after it."""
         if is_paused and not self._loaded_models.is_paused:
             self._seen.clear()
             self._nursery.start_soon(self.unload_idle)
@@ -280,12 +286,13 @@ async def open_registry(
     *,
     budget: int,
     ahead: bool = False,
+    slot: ModelSlot | None = None,
 ) -> AsyncIterator[ModelRegistry]:
     """Open a registry that is refreshed once before it is yielded, and then periodically."""
     registry: ModelRegistry | None = None
     try:
         async with trio.open_nursery() as nursery:
-            registry = ModelRegistry(nursery, folders, sources, budget=budget, ahead=ahead)
+            registry = ModelRegistry(nursery, folders, sources, budget=budget, ahead=ahead, slot=slot)
             await registry.refresh()
             nursery.start_soon(registry.run)
             try:

@@ -17,6 +17,7 @@ from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import InferTask
 from ....protocol.ports.compute import InferenceSession
 from ...text.model import Inference
+from ..backends.llama_cpp.options import Placement
 from .placement import DEFAULT_PLACEMENT, ModelPlacement
 from .record import RegisteredModel
 
@@ -31,6 +32,7 @@ class AvailableModel:
     warm: bool | None = None  # whether its server has it loaded; None to go by the node's own state
     dimensions: int = 0  # the embedding size, or 0 for a generative model
     uses_gpu: bool = False  # whether its back end can run it on the GPU of its slot
+    server_vram_bytes: int = 0  # what a local Ollama holds for it while it is loaded
     image_tokens: int = 0  # the input tokens that an image is expected to take; 0 if the model cannot read images
     thinking: bool = False  # whether it is known to reason before it responds
 
@@ -53,6 +55,14 @@ class Evictable(Protocol):
     async def is_evicted(self) -> bool: ...
     async def reload(self) -> None: ...
     async def evict(self) -> None: ...
+
+
+@runtime_checkable
+class Offloaded(Protocol):
+    """A loaded model whose own process may hold VRAM."""
+
+    @property
+    def placement(self) -> Placement: ...
 
 
 class ModelSource(Protocol):

@@ -28,9 +28,9 @@ class SlowDisk(CountingSource):
         super().__init__(cold=5)
         self.load_s = load_s
 
-    async def load(self, registered: RegisteredModel) -> Any:
+    async def load(self, registered: RegisteredModel, placement: Any) -> Any:
         await trio.sleep(self.load_s)
-        return await super().load(registered)
+        return await super().load(registered, placement)
 
 
 @pytest.mark.parametrize("load_s", [20, 200, 400])

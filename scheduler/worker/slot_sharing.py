@@ -1,0 +1,80 @@
+"""Decides whether a conversation may run beside the job on the models' slot, and otherwise says when it can.
+
+Only members' jobs share their slot. On a public network, a job has a deadline that a stranger's chat must not spoil.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from ...protocol.contract.pools import precision_of
+from ...protocol.limits.conversation import STATED_WAIT_MIN_MS
+from ...protocol.messages.busy_hint import with_wait
+from ...protocol.slots import DeviceSlot, JobDemand, main_slot
+from .queue import JobQueue
+from .queue_listing import SHORTEST_REST_MS, QueueListing
+
+
+@dataclass(slots=True)
+class SlotSharing:
+    """Mediates between a node's jobs and its conversations.
+
+    `model_fits` returns whether the model of a pool fits beside a later job of so many MB, or with None beside the
+    slot's current work.
+    """
+
+    queue: JobQueue
+    listing: QueueListing
+    model_fits: Callable[[bytes, int | None], bool] = lambda pool, later_job_mb: True
+
+    def demand(self, slot_name: str) -> JobDemand:
+        """Return the memory that jobs need on a slot."""
+        memory_mb = 0
+        is_starting = False
+        for job, lease in self.queue.leases.by_job.items():
+            if slot_name not in lease.slots:
+                continue
+            if (run := self.listing.runs.get(job)) is None:
+                memory_mb += lease.memory_mb
+                is_starting |= bool(lease.memory_mb)
+            elif precision_of(run.contract.terms.pool):
+                memory_mb += max(lease.memory_mb, run.contract.terms.memory_mb)
+        return JobDemand(memory_mb, is_starting, self.queue.is_waiting_for_memory)
+
+    def obstacle(self, pool: bytes) -> str:
+        """Return why jobs or jurors keep a model from responding now, or an empty string if they do not."""
+        leases = self.queue.leases
+        slot = main_slot(self.queue.slots())
+        device = "GPU" if slot.kind == "cuda" else "CPU"
+        jobs = [job for job, lease in leases.on(slot).items() if not lease.is_conversation]
+        runs = [self.listing.runs[job] for job in jobs if job in self.listing.runs]
+        # A trial runs alone, because it measures the job's speed and memory.
+        if len(runs) < len(jobs) or (not jobs and slot.name in leases.reserved):
+            return f"another job is starting on the {device}"
+        if not runs:
+            return "" if self.model_fits(pool, None) else f"the {device} is in use for a verification"
+        job_pools = {run.contract.terms.pool for run in runs} - {pool}
+        if not self.listing.wire.members.has_list or not all(map(precision_of, job_pools)):
+            cause = f"another job is using the {device}"
+        elif not self.model_fits(pool, None):
+            work = "a training" if runs[0].progress.order.kind == "train" else "another job"
+            cause = f"{work} is using the {device}, and the model does not fit beside it"
+        else:
+            return ""
+        wait_ms = self._wait_ms(pool, slot)
+        return cause if wait_ms is None else with_wait(cause, wait_ms)
+
+    def _wait_ms(self, pool: bytes, slot: DeviceSlot) -> int | None:
+        """Return the time until the slot is free or runs a job that leaves room, or None if it is short or unknown."""
+        end = self.listing.free_time(slot)
+        for job, turn in sorted(self.listing.expected_turns().items(), key=lambda item: item[1].start):
+            if slot.name not in turn.slots:
+                continue
+            announce = self.queue.tickets[job].announce
+            memory_mb = self.queue.resumption_mb(job) if announce is None else announce.memory_mb
+            if turn.start.at_ms > end.at_ms + SHORTEST_REST_MS or self.model_fits(pool, memory_mb):
+                break
+            end = turn.end
+        wait_ms = end.at_ms - self.listing.wire.clock.unix_ms()
+        return wait_ms if end.is_known and wait_ms >= STATED_WAIT_MIN_MS else None
