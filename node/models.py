@@ -16,6 +16,7 @@ from ..executor.serving.backends.llama_cpp.options import ANY_GPU
 from ..executor.serving.models.kinds.table import BACKENDS
 from ..executor.serving.models.placement import ModelPlacement
 from ..executor.serving.models.registry import ModelRegistry, open_registry
+from ..executor.serving.models.served import ServedModel
 from ..executor.serving.models.slot import ModelSlot
 from ..executor.worker.runner import ProcessRunner
 from ..executor.worker.sandbox import SandboxChoice
@@ -43,6 +44,21 @@ def model_slot(runner: ProcessRunner, plan: SlotPlan) -> ModelSlot:
     threads = plan.threads or default_threads()
     placement = ModelPlacement(threads, gpu=slot.gpu_id or ANY_GPU, disabled_layers=plan.disable_gpu_sandbox)
     return ModelSlot(runner.capacity, placement)
+
+
+class UsedServers:
+    """Tells which model servers have worked for the node. It only reads, so a rule's thread may call it."""
+
+    def __init__(self, registry: ModelRegistry | None) -> None:
+        self._registry = registry
+        self._last_use_s = dict[ServedModel, float]()
+
+    def since_last_call(self) -> set[str]:
+        """Return the URLs of the servers that are in use, or have been since the last call."""
+        entries = () if self._registry is None else self._registry.served
+        used_entries = [entry for entry in entries if entry.users or entry.used_s != self._last_use_s.get(entry, 0.0)]
+        self._last_use_s = {entry: entry.used_s for entry in entries}
+        return {entry.registered.record.server for entry in used_entries} - {""}
 
 
 @asynccontextmanager

@@ -39,7 +39,7 @@ from .expected_gpu import DeviceRecord, GpuMissing, gpu_required, has_gpu
 from .hub import allowed_hubs
 from .lan import wants_lan
 from .legacy.wallet import affordable_stake
-from .models import memory_budget, model_slot, open_models
+from .models import UsedServers, memory_budget, model_slot, open_models
 from .monitor import open_monitor
 from .owner.enforcer import RuleEnforcer
 from .owner.eviction import serve_evictions
@@ -112,7 +112,9 @@ async def open_provider(
 
     async def final_settings(ports: Ports, compute: Compute) -> NodeSettings:
         # An unreadable sensor must fail before anything is staked.
-        rules.extend(rules_for(config.owner, folder, compute.slots, Sensors()))
+        rules.extend(
+            rules_for(config.owner, folder, compute.slots, Sensors(), UsedServers(devices.models).since_last_call)
+        )
         node_settings = await adjust(settings, compute) if adjust else settings
         if config.simulated is None and config.ray is None:
             DeviceRecord(folder).save(compute.slots)

@@ -81,7 +81,7 @@ class Server:
 
     async def _generate(self, stream: trio.SocketStream, request: dict[str, Any]) -> None:
         self.requests.append(request)
-        self.loaded = True
+        self.loaded = request.get("keep_alive") != 0
         if not request["stream"]:
             async with self.disk:
                 await self._reply(stream, 200, json.dumps(part("", done=True, done_reason="load")))

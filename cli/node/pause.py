@@ -36,6 +36,23 @@ def pause(profile: Profile, after_job: bool, as_json: bool) -> None:
     changed = _set_marker(profile, PAUSE_FILE, True)
     message = "paused: jobs save a checkpoint and free the device" if changed else "already paused"
     _report(as_json, f"{message}; `cyxnode resume` ends the pause", paused=True, changed=changed)
+    _warn_of_servers(profile)
+
+
+def _warn_of_servers(profile: Profile) -> None:
+    """Name the local model servers whose memory a pause cannot free."""
+    from ...client.local.models import registry_folders
+    from ...executor.device.local_servers import is_local
+    from ...executor.serving.models.record import read_registry
+
+    models, _ = read_registry(registry_folders(profile.home, profile.name))
+    for record in (model.record for model in models):
+        if record.manifest.kind == "server" and is_local(record.server):
+            click.echo(
+                f"note: unless it is Ollama, the server of {record.manifest.name} keeps its memory: "
+                "stop it yourself to free the GPU",
+                err=True,
+            )
 
 
 @click.command()

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from ...common.options import Heading, option
+from ...common.text import duration_text
+from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import terms_of
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, faucet_option, profile_options
@@ -61,7 +64,7 @@ class InferOptions(SubmitOptions):
 @generation_options(num_predict=128)
 @profile_options("requester")
 @seed_options(IN_HOME)
-@term_options("budget", "max_cost", "min_jurors", "no_jury", "node")
+@term_options("budget", "max_cost", "min_jurors", "no_jury", "node", "wait")
 @job_control_options
 @click.option(
     "--output", type=click.Path(path_type=Path), default=None, help="Folder for the responses and the receipt."
@@ -76,12 +79,24 @@ def submit_infer(options: InferOptions) -> int:
     model = parse_model(options.model)
     parse_budget(options.terms.get("budget"))
     task = options.task()
+    if options.terms.get("wait"):
+        options = options.check_network()
 
     async def make_request(service: BuyerService) -> JobRequest:
         from ...client.asking import find_model, inference_request
+        from ...scheduler.buyer.patience import with_deadline
 
-        terms = terms_of(options.terms)
+        clock = service.party.wire.clock
+        terms = with_deadline(replace(terms_of(options.terms), start_by_ms=options.start_by_ms), clock)
         sellers = await service.resolve(terms.sellers)
-        return inference_request(await find_model(service, model, judged=True, only=sellers.only), task, terms)
+        find = partial(find_model, service, model, judged=True, only=sellers.only)
+        try:
+            providers = await find()
+        except LocalError as error:
+            if options.estimate or (remaining_s := (terms.start_by_ms - clock.unix_ms()) // 1_000) <= 0:
+                raise
+            click.echo(f"{error.message}, so the job waits for up to {duration_text(remaining_s)}", err=True)
+            providers = await find(within_s=remaining_s)
+        return inference_request(providers, task, terms)
 
     return submit_job(options, make_request)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -15,6 +15,7 @@ from typing import NamedTuple
 import psutil
 
 from .gpus import used_by_others
+from .local_servers import server_processes
 
 
 class Usage(NamedTuple):
@@ -25,9 +26,19 @@ class Usage(NamedTuple):
 
 
 class ForeignUsage:
-    """Samples other programs' load. `card` reads their GPU utilization, like `used_by_others`."""
+    """Samples other programs' load.
 
-    def __init__(self, card: Callable[[Collection[int], int], float | None] = used_by_others) -> None:
+    `card` reads their GPU utilization, like `used_by_others`. `used_servers` returns the URLs of the model servers that
+    have worked for the node since its last call. Their load counts as the node's.
+    """
+
+    def __init__(
+        self,
+        card: Callable[[Collection[int], int], float | None] = used_by_others,
+        used_servers: Callable[[], Collection[str]] = tuple,
+    ) -> None:
+        self._used_servers = used_servers
+        self._server_cpu_s = dict[int, float]()
         self._process = psutil.Process()
         self._read_gpu_usage = card
         self._sampled_at_s = time.monotonic()
@@ -42,8 +53,13 @@ class ForeignUsage:
         total_cpu_s = _spent_s()
         own_cpu_s = self._read_own_cpu_s()
         own_delta_s = sum(cpu_s - self._own_cpu_s.get(process, 0.0) for process, cpu_s in own_cpu_s.items())
+        server_cpu_s = _cpu_s(
+            process for process in server_processes(self._used_servers()) if process.pid not in own_cpu_s
+        )
+        own_delta_s += sum(cpu_s - self._server_cpu_s.get(pid, cpu_s) for pid, cpu_s in server_cpu_s.items())
+        self._server_cpu_s = server_cpu_s
         cores = max(0.0, total_cpu_s - self._spent_s - own_delta_s) / max(1e-3, now_s - self._sampled_at_s)
-        card = self._read_gpu_usage(own_cpu_s, self._sampled_at_us)
+        card = self._read_gpu_usage(own_cpu_s | server_cpu_s, self._sampled_at_us)
         self._sampled_at_s = now_s
         self._sampled_at_us = now_us
         self._spent_s = total_cpu_s
@@ -51,15 +67,17 @@ class ForeignUsage:
         return Usage(cores, card)
 
     def _read_own_cpu_s(self) -> dict[int, float]:
-        """Return the CPU seconds of each of our processes by pid, excluding low-priority user time."""
-        seconds_by_pid = dict[int, float]()
-        for process in (self._process, *self._process.children(recursive=True)):
-            try:
-                times = process.cpu_times()
-                seconds_by_pid[process.pid] = times.system + (times.user if process.nice() <= 0 else 0.0)
-            except psutil.NoSuchProcess:
-                continue
-        return seconds_by_pid
+        return _cpu_s((self._process, *self._process.children(recursive=True)))
+
+
+def _cpu_s(processes: Iterable[psutil.Process]) -> dict[int, float]:
+    """Return the CPU seconds of each process by pid, excluding low-priority user time."""
+    seconds_by_pid = dict[int, float]()
+    for process in processes:
+        with suppress(psutil.Error):
+            times = process.cpu_times()
+            seconds_by_pid[process.pid] = times.system + (times.user if process.nice() <= 0 else 0.0)
+    return seconds_by_pid
 
 
 def family_memory_bytes(exact_above: int = 0) -> int:

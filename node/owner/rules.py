@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -191,7 +191,13 @@ class IdleRule(Rule):
         return [StopReason(f"waiting until nobody has used this machine for {self.idle_s / 60:g} min")] * self._in_use
 
 
-def rules_for(config: OwnerConfig, folder: Path, slots: Sequence[DeviceSlot], sensors: Sensors) -> list[Rule]:
+def rules_for(
+    config: OwnerConfig,
+    folder: Path,
+    slots: Sequence[DeviceSlot],
+    sensors: Sensors,
+    used_servers: Callable[[], Collection[str]] = tuple,
+) -> list[Rule]:
     """Build the rules for a node with these slots. Raises LocalError if a rule's sensor is unreadable."""
     rules: list[Rule] = [PauseRule(folder)]
     local = [slot for slot in slots if not slot.host and not slot.failure]
@@ -215,7 +221,7 @@ def rules_for(config: OwnerConfig, folder: Path, slots: Sequence[DeviceSlot], se
         rules.append(MemoryRule(config.max_memory))
     if config.when_idle is not None:
         read_gpus = partial(used_by_others, required=[slot.gpu_id for slot in local if slot.kind == "cuda"])
-        rules.append(IdleRule(60 * config.when_idle, ForeignUsage(read_gpus).look))
+        rules.append(IdleRule(60 * config.when_idle, ForeignUsage(read_gpus, used_servers).look))
     return rules
 
 

@@ -217,6 +217,14 @@ class OllamaInference:
         contexts = [model.context_length for model in loaded if model.model in (name, f"{name}:latest")]
         return any(context is None or length in (0, context) for length in contexts)
 
+    async def listed_model(self, name: str, *, loaded: bool) -> api.ListedModel | None:
+        """Return a model's entry among the server's loaded or stored models, or None if it reports none."""
+        try:
+            models = await self._list("/api/ps" if loaded else "/api/tags")
+        except ExecutionFailed:
+            return None
+        return next((model for model in models if model.model in (name, f"{name}:latest")), None)
+
     async def load(self, name: str, context: int | None, *, embeds: bool = False) -> None:
         """Have the server load a model with the context that its sessions ask for. Cancelling aborts the load."""
         path = "/api/embed" if embeds else "/api/generate"

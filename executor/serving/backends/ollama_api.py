@@ -56,7 +56,9 @@ class Embeddings(msgspec.Struct):
 class ListedModel(msgspec.Struct):
     model: str = ""
     digest: str | None = None
+    size: int = 0  # bytes of the files in /api/tags
     context_length: int = 0  # in /api/ps only
+    size_vram: int = 0  # in /api/ps only
 
 
 class ModelList(msgspec.Struct):

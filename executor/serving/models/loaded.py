@@ -162,16 +162,19 @@ class LoadedModels:
         availability = entry.availability
         assert availability is not None
         vram_bytes = await self._evict_for(availability)
+        spare_bytes = self._spare_bytes(availability, vram_bytes)
+        vram_bytes += spare_bytes if vram_bytes else 0
+        placement = self._placement(availability, vram_bytes, spare_bytes)
         source = self._sources[entry.registered.record.manifest.kind]
         with self._loading(vram_bytes or self._wanted_server_vram(availability)):
             try:
-                entry.loaded = await source.load(entry.registered, self._placement(availability, vram_bytes))
+                entry.loaded = await source.load(entry.registered, placement)
             except CyxError as error:
                 if not isinstance(error, TransientError):
                     entry.load_failure = (availability.stamp, trio.current_time(), str(error))
                 entry.withdraw(str(error))
                 raise
-            entry.size = availability.size
+            entry.size = availability.size + spare_bytes
             entry.load_failure = None
             entry.stale = entry.removed
             entry.availability = availability if availability.warm is None else replace(availability, warm=True)
@@ -195,11 +198,22 @@ class LoadedModels:
     def _wanted_server_vram(self, availability: AvailableModel) -> int:
         return 0 if availability.size or availability.warm else self._wanted_vram(availability)
 
-    def _placement(self, availability: AvailableModel, vram_bytes: int) -> ModelPlacement:
+    def _spare_bytes(self, availability: AvailableModel, vram_bytes: int) -> int:
+        """Return a model's memory for concurrent requests: up to half of what it leaves free on its device."""
+        if vram_bytes:
+            free_bytes = self._vram_limit() - self.vram().total_bytes
+        else:
+            free_bytes = self._ram_limit() - sum(map(self._ram_of, self._loaded))
+        return max(0, min(availability.spare_size, (free_bytes - availability.size) // 2))
+
+    def _placement(self, availability: AvailableModel, vram_bytes: int, spare_bytes: int) -> ModelPlacement:
         placement = DEFAULT_PLACEMENT if self._slot is None else self._slot.placement
         if placement.gpu and self._gpu_slot is None and availability.uses_gpu and not self.is_paused:
-            vram_bytes = availability.size  # Jobs cannot use this GPU, so the model counts against the RAM budget.
-        return replace(placement, vram_bytes=vram_bytes) if vram_bytes else replace(placement, gpu="")
+            # Jobs cannot use this GPU, so the model counts against the RAM budget.
+            vram_bytes = availability.size + spare_bytes
+        return replace(
+            placement, gpu=placement.gpu if vram_bytes else "", vram_bytes=vram_bytes, spare_bytes=spare_bytes
+        )
 
     @contextmanager
     def _loading(self, vram_bytes: int) -> Iterator[None]:
@@ -338,7 +352,7 @@ class LoadedModels:
             return False
         granted_bytes = self._loaded[entry].vram_limit_bytes
         room_bytes = self._vram_limit() - self.vram().total_bytes + self._vram_of(entry)
-        return granted_bytes < min(entry.size, granted_bytes + limits.SMALL_MODEL_BYTES) <= room_bytes
+        return granted_bytes < min(entry.availability.size, granted_bytes + 2 * limits.SMALL_MODEL_BYTES) <= room_bytes
 
     # Unloading
 

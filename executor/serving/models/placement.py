@@ -15,6 +15,7 @@ class ModelPlacement:
     cores: tuple[int, ...] = ()  # The logical CPUs that the process is pinned to, or none for any.
     gpu: str = ""  # The GPU as CUDA_VISIBLE_DEVICES takes it, or empty for the CPU.
     vram_bytes: int = 0  # The VRAM limit. Layers that exceed it stay in RAM.
+    spare_bytes: int | None = None  # The granted part of `AvailableModel.spare_size`, or None for all of it.
     disabled_layers: tuple[SandboxLayer, ...] = ()  # The sandbox layers that the owner has disabled for the GPU.
 
 

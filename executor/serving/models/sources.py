@@ -32,6 +32,7 @@ class AvailableModel:
     warm: bool | None = None  # whether its server has it loaded; None to go by the node's own state
     dimensions: int = 0  # the embedding size, or 0 for a generative model
     uses_gpu: bool = False  # whether its back end can run it on the GPU of its slot
+    spare_size: int = 0  # further bytes with which it can decode several requests at once
     server_vram_bytes: int = 0  # what a local Ollama holds for it while it is loaded
     image_tokens: int = 0  # the input tokens that an image is expected to take; 0 if the model cannot read images
     thinking: bool = False  # whether it is known to reason before it responds

@@ -15,6 +15,7 @@ from ...backends.llama_cpp.options import Hardware, LoadOptions, files_digest
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..gguf import GgufHeader, read_gguf_header
 from ..gguf_files import check_projector, model_shards
+from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel
 from ..sources import AvailableModel, stat_files
 
@@ -78,7 +79,13 @@ class LlamaSource:
         )
 
     async def load(
-        self, registered: RegisteredModel, *, hardware: Hardware | None = None, adapter: str = "", template: str = ""
+        self,
+        registered: RegisteredModel,
+        placement: ModelPlacement = DEFAULT_PLACEMENT,
+        *,
+        hardware: Hardware | None = None,
+        adapter: str = "",
+        template: str = "",
     ) -> LlamaModel:
         """Verify the file's digest and load it."""
         availability = await self.probe(registered)

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import re
 
+import trio
+
 from .....protocol.errors import ExecutionFailed, LocalError
 from .....protocol.limits.compute import MODEL_SERVER_LOAD_S
-from ....limits import MODEL_POLL_TIMEOUT_S
+from ....device.local_servers import is_local
+from ....limits import MODEL_POLL_TIMEOUT_S, OLLAMA_CACHE_BYTES_PER_TOKEN, OLLAMA_UNLOAD_POLL_S
 from ....text.model import ModelManifest
 from ...backends.ollama import OllamaInference, num_ctx_of, open_ollama
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
@@ -37,8 +40,35 @@ async def draft_ollama(name: str, server: str, model: str, price: int = 0, *, co
     return ModelDraft(checked_record(manifest, price, server=server, server_model=model))
 
 
+class OllamaVram:
+    """Remembers the VRAM of Ollama's models, which the server reports only while they are loaded."""
+
+    def __init__(self) -> None:
+        self._bytes_by_model = dict[bytes, int]()
+
+    async def read(self, backend: OllamaInference, registered: RegisteredModel) -> int:
+        """Return the VRAM of this machine that a model takes when loaded. It is an estimate until the first load."""
+        record = registered.record
+        if not is_local(record.server):
+            return 0
+        if (loaded_model := await backend.listed_model(record.server_model, loaded=True)) is not None:
+            # Of a model that is partly on the GPU now, Ollama would offload all next time.
+            self._bytes_by_model[registered.id] = loaded_model.size_vram and max(
+                loaded_model.size, loaded_model.size_vram
+            )
+            return loaded_model.size_vram
+        if registered.id not in self._bytes_by_model:
+            stored_model = await backend.listed_model(record.server_model, loaded=False)
+            cache_bytes = OLLAMA_CACHE_BYTES_PER_TOKEN * record.manifest.context_length
+            self._bytes_by_model[registered.id] = cache_bytes + (stored_model.size if stored_model else 0)
+        return self._bytes_by_model[registered.id]
+
+
 class OllamaSource:
-    """Serves models through Ollama, which loads and unloads them. They use none of the node's memory budget."""
+    """Serves models through Ollama, which loads and unloads them. They use none of the node's RAM budget."""
+
+    def __init__(self) -> None:
+        self._vram = OllamaVram()
 
     async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the server answers and has the model with the manifest's digest."""
@@ -46,7 +76,10 @@ class OllamaSource:
         async with open_ollama(record.server, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
             await _check_digest(backend, registered)
             warm = await backend.in_memory(record.server_model)
-            return AvailableModel(backend.execution_class, 0, backend.execution_class.hex(), warm)
+            vram_bytes = await self._vram.read(backend, registered)
+            return AvailableModel(
+                backend.execution_class, 0, backend.execution_class.hex(), warm, server_vram_bytes=vram_bytes
+            )
 
     async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> ModelHandle:
         """Have the server load the model."""
@@ -71,10 +104,13 @@ class OllamaLoaded(ServerLoaded):
             return await backend.in_memory(record.server_model, num_ctx_of(record.manifest)) is False
 
     async def evict(self) -> None:
-        """Have the server unload the model, which frees its VRAM."""
+        """Have the server unload the model, and wait briefly until its VRAM is free."""
         record = self._registered.record
         async with open_ollama(record.server, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
             await backend.unload(record.server_model)
+            with trio.move_on_after(MODEL_POLL_TIMEOUT_S):
+                while await backend.in_memory(record.server_model):  # noqa: ASYNC110 -- the server sends no event
+                    await trio.sleep(OLLAMA_UNLOAD_POLL_S)
 
     async def reload(self) -> None:
         """Have the server load the model, and wait until it has."""

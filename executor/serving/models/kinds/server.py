@@ -17,7 +17,7 @@ from ..adding import ModelDraft, checked_record, context_length
 from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel
 from ..sources import AvailableModel, ModelHandle
-from .ollama import OllamaLoaded
+from .ollama import OllamaLoaded, OllamaVram
 from .remote import ServerLoaded
 
 
@@ -58,6 +58,9 @@ async def draft_server(name: str, url: str, price: int = 0, *, context: int | No
 class ServerSource:
     """Serves models through OpenAI-compatible servers, which manage their own memory."""
 
+    def __init__(self) -> None:
+        self._ollama_vram = OllamaVram()
+
     async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the server answers and still has the model, with the same chat template as when it was added."""
         name = registered.record.server_model
@@ -70,10 +73,14 @@ class ServerSource:
                 fix = "add it again"
                 raise ExecutionFailed(f"the chat template of the model server's {name} has changed (fix: {fix})")
         warm = True
+        vram_bytes = 0
         if await is_ollama(server):
             async with open_ollama(server, silence_max_s=MODEL_POLL_TIMEOUT_S) as ollama:
                 warm = await ollama.in_memory(name) is not False
-        return AvailableModel(backend.execution_class, 0, name, warm, registered.record.dimensions)
+                vram_bytes = await self._ollama_vram.read(ollama, registered)
+        return AvailableModel(
+            backend.execution_class, 0, name, warm, registered.record.dimensions, server_vram_bytes=vram_bytes
+        )
 
     async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> ModelHandle:
         """Return a handle for the model. An Ollama server is used through its native API; see `backends/ollama.py`."""
