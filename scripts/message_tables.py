@@ -22,7 +22,7 @@ CONVERSATION_STREAM = f"`{CONVERSATION}`"
 SUMMONS = f"`{protocols.SUMMONS}`"
 ROUTES: dict[str, str] = {
     "Heartbeat": PRESENCE,
-    "Capability": f"{PRESENCE}; inside PeersRequest and PeersAnswer",
+    "Capability": f"{PRESENCE}; inside PeersRequest and PeersAnswer; answer to `{protocols.OFFERS}`",
     "PeersRequest": f"`{wire.PEERS}`",
     "PeersAnswer": f"answer to `{wire.PEERS}`",
     "Announce": f"{POOL}; inside Award",
@@ -54,6 +54,8 @@ ROUTES: dict[str, str] = {
     "Shown": "answer to ShowRequest",
     "AcceptAnswer": f"{CONVERSATION_STREAM}, buyer to worker",
     "Prompt": f"{CONVERSATION_STREAM}, buyer to worker",
+    "PromptPart": f"{CONVERSATION_STREAM}, buyer to worker",
+    "Replay": f"{CONVERSATION_STREAM}, buyer to worker",
     "Stop": f"{CONVERSATION_STREAM}, buyer to worker",
     "Piece": f"{CONVERSATION_STREAM}, worker to buyer",
     "Answered": f"{CONVERSATION_STREAM}, worker to buyer",
@@ -66,6 +68,10 @@ NESTED_TYPES: dict[str, tuple[type[msgspec.Struct], str]] = {
     "ConversationOrder": (order.ConversationOrder, "encoded, inside OrderAnswer"),
     "InferTask": (inference.InferTask, "inside AnswerOrder and Prompt"),
     "Turn": (inference.Turn, "inside InferTask"),
+    "Tool": (inference.Tool, "inside InferTask"),
+    "ToolCall": (inference.ToolCall, "inside Turn and Reply"),
+    "Image": (inference.Image, "inside Turn"),
+    "CallDelta": (inference.CallDelta, "inside Piece"),
     "Penalties": (inference.Penalties, "inside InferTask"),
     "ClaimFile": (deal.ClaimFile, "encoded, inside ApprovedClaim and Summons; its sha256 is on the chain"),
     "ApprovedClaim": (deal.ApprovedClaim, "inside Claimed; a list of them is the blob that `history` names"),

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import msgspec
 
+from cyxnode.protocol import plain_chat
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, kind_of, seal
 from cyxnode.protocol.envelope.gossip import pack
@@ -16,8 +17,32 @@ TESTS = Path(__file__).parent
 PRESENCE = ("Capability", "Heartbeat")
 ADDITIONS_PATH = TESTS / "vectors" / "additions.json"
 """The vectors of kinds that were added to a released protocol version, under protocol ids that its release lacks."""
-ADDED_FIELDS = {("ApprovedClaim", "acceptance"), ("ShowRequest", "offset")}
+ADDED_FIELDS = {
+    ("ApprovedClaim", "acceptance"),
+    ("ShowRequest", "offset"),
+    *(("InferTask", name) for name in ("tools", "tool_choice", "single_call", "date")),
+    *(("Turn", name) for name in ("reasoning", "calls", "call_id", "name", "images")),
+    *(("Piece", name) for name in ("reasoning", "calls", "status")),
+    *(("ModelOffer", name) for name in ("image_tokens", "thinking")),
+}
 """Optional fields that were added to a released protocol version. Nodes of its release are never sent them."""
+_PLAIN_TEXT = {"max_length": plain_chat.PLAIN_TEXT_MAX_BYTES}
+RELEASED_BOUNDS = {
+    ("InferTask", "prompts"): {"item_type": msgspec.inspect.StrType(**_PLAIN_TEXT)},
+    ("InferTask", "system"): _PLAIN_TEXT,
+    ("InferTask", "begun"): _PLAIN_TEXT,
+    ("InferTask", "turns"): {"max_length": plain_chat.PLAIN_TURNS_MAX},
+    ("InferTask", "num_predict"): {"le": plain_chat.PLAIN_PREDICT_MAX},
+    ("Turn", "role"): {"values": ("assistant", "system", "user")},
+    ("Turn", "text"): _PLAIN_TEXT,
+    ("Penalties", "window"): {"le": plain_chat.PLAIN_CONTEXT_MAX},
+    ("Prompt", "reply"): _PLAIN_TEXT,
+    ("Piece", "sequence"): {"lt": 2 * plain_chat.PLAIN_PREDICT_MAX},
+    ("Answered", "prompt_tokens"): {"le": 64 * plain_chat.PLAIN_CONTEXT_MAX},
+    ("Answered", "generated_tokens"): {"le": plain_chat.PLAIN_PREDICT_MAX},
+    ("ModelOffer", "context_length"): {"le": plain_chat.PLAIN_CONTEXT_MAX},
+}
+"""The bounds that have been widened since the release. What its nodes are sent stays within them."""
 
 
 def vectors_path(version):
@@ -42,9 +67,17 @@ def released_vectors():
 def message_types_digest():
     """Hash the types, bounds, allowed values and defaults of all messages, without the additions."""
 
+    def as_released(kind, field):
+        bounds = RELEASED_BOUNDS.get((kind.__name__, field.name), {})
+        return msgspec.structs.replace(field, type=msgspec.structs.replace(field.type, **bounds))
+
     def described(value):
         if isinstance(value, msgspec.inspect.StructType):
-            fields = tuple(field for field in value.fields if (value.cls.__name__, field.name) not in ADDED_FIELDS)
+            fields = tuple(
+                as_released(value.cls, field)
+                for field in value.fields
+                if (value.cls.__name__, field.name) not in ADDED_FIELDS
+            )
             value = msgspec.structs.replace(value, fields=fields)
         if isinstance(value, msgspec.Struct):
             return {name: described(one) for name, one in msgspec.structs.asdict(value).items() if name != "cls"} | {

@@ -101,6 +101,8 @@ MESSAGES: tuple[Message, ...] = (
     deal.Cancel(job=JOB),
     deal.ClaimRequest(job=JOB, digest=run(19)),
     conversation.Prompt(job=JOB, number=3, task=InferTask(prompts=("Why?",)), reply=b""),
+    conversation.PromptPart(job=JOB, number=3, size=131_075, offset=131_072, data=b"end"),
+    conversation.Replay(job=JOB, number=3),
     conversation.Stop(job=JOB, number=3),
     conversation.Piece(job=JOB, number=3, sequence=0, text="Be", tokens=bytes(4)),
     conversation.Answered(

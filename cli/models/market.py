@@ -228,6 +228,7 @@ async def observe(
     wire = Wire(transport, key, config.genesis, SystemClock(), members=transport.members)
     async with transport.run(), open_presence(wire, SystemRandomness(), peers) as presence:
         await wait_for_nodes(presence, wait_s)
+        await presence.refresh_models()
         return dict(presence.alive())
 
 

@@ -30,6 +30,9 @@ assert OBSERVER_FORGETS_MS > 1_100 * EXCHANGE_INTERVAL_S, "live nodes would be f
 CLOCK_TRUST_MS = HEARTBEAT_INTERVAL_MS  # assumed maximum lag of an author's clock, until a faster record shows less
 CLOCK_DRIFT_MS = 1_000  # allowed additional lag per record, so that a clock that was set back recovers
 PROBE_TIMEOUT_S = 2.0
+DETAILS_TIMEOUT_S = 4.0  # for a provider's whole model offers, including the time to dial it
+DETAILS_AGE_MAX_S = 300.0  # after which a buyer asks for them again
+DETAILS_AT_ONCE = 64  # providers that one survey asks for them
 # scheduler: partition detection
 SPLIT_MEMORY_MS = 150_000  # retention of our own membership views, longer than the age of any forwarded digest
 SPLIT_VIEWS_MAX = 1_024

@@ -235,9 +235,13 @@ class PeerExchange:
                     # If nobody is heard, the registered jurors may run another release.
                     jurors = () if self.presence.alive() else sorted(self.presence.state.staked)[:VERSION_PROOFS_MAX]
                     await self.ask_all(bootstrap_nodes, execution_class, wanted=tuple(jurors))
+        if not execution_class:
+            await self.presence.refresh_models()
 
     def is_fresh(self, execution_class: bytes) -> bool:
-        """Return whether a pool was surveyed within the last heartbeat interval."""
+        """Return whether a pool was surveyed within the last heartbeat interval, and no model has appeared since."""
+        if not execution_class and self.presence.model_details.has_new_models(self.presence.state.alive()):
+            return False
         return trio.current_time() < self._surveyed_at_s.get(execution_class, -math.inf) + HEARTBEAT_INTERVAL_MS / 1000
 
     @property

@@ -22,6 +22,7 @@ from ...protocol.limits.shared import CAPABILITY_INTERVAL_MS, DEAD_AFTER_MS, GOS
 from ...protocol.messages.presence import Capability, Heartbeat
 from ..presence.cells import Cell, cell_of, coarser
 from ..presence.split import PartitionDetector
+from ..wire.protocols import OFFERS
 from ..wire.wire import PEERS
 from .connections import Connections
 from .exchange import PeerExchange
@@ -59,6 +60,7 @@ class PresenceService(PeerView):
         self.wire.transport.serve(PEERS, self.exchange.answer)
         async with trio.open_nursery() as nursery:
             if self.offer is not None:
+                self.wire.transport.serve(OFFERS, self.serve_offers)
                 await nursery.start(self._maintain_shard, nursery)
                 nursery.start_soon(self._send_heartbeats)
                 nursery.start_soon(self.duplicate_guard.run, self._query_neighbours)

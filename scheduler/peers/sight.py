@@ -19,6 +19,7 @@ from ..presence.machine import Member, Presence
 from ..presence.split import PartitionDetector
 from ..wire.wire import Wire
 from .known import KnownPeers
+from .model_details import ModelDetails, without_details
 
 RegistryReader = Callable[[bytes], Awaitable[tuple[frozenset[NodeId], int]]]
 log = structlog.get_logger()
@@ -94,6 +95,7 @@ class PeerView:
     changed: trio.Event = field(default_factory=trio.Event)
     split: PartitionDetector = field(init=False)
     duplicate_guard: DuplicateGuard = field(init=False)
+    model_details: ModelDetails = field(init=False)
     own_record: bytes = b""
     own_heartbeat: bytes = b""
     cell: Cell = Cell(b"")  # noqa: RUF009 - frozen. This node's gossip shard.
@@ -108,6 +110,7 @@ class PeerView:
 
     def __post_init__(self) -> None:
         self.duplicate_guard = DuplicateGuard(self.wire.clock.unix_ms())
+        self.model_details = ModelDetails(self.wire)
         self.split = PartitionDetector(self.wire.me)
         if self.offer is None:
             self.state.forget_after_ms = OBSERVER_FORGETS_MS
@@ -115,8 +118,20 @@ class PeerView:
     def alive(self, execution_class: bytes = b"") -> dict[NodeId, Capability]:
         """Return the capabilities of the live, tracked nodes of one pool, or of all pools by default."""
         nodes = self.state.alive(execution_class)
+        nodes |= {node: self.model_details.completed(node, offer) for node, offer in nodes.items() if offer.models}
         members = self.wire.members
         return {node: offer for node, offer in nodes.items() if members.admits(node)} if members.has_list else nodes
+
+    async def refresh_models(self) -> None:
+        """Complete the model offers that `alive` returns, by asking their providers."""
+        await self.model_details.refresh(self.state.alive())
+
+    async def serve_offers(self, peer: NodeId, payload: bytes) -> bytes:
+        """Return our signed capability record with its whole model offers."""
+        await trio.lowlevel.checkpoint()
+        assert self.offer is not None, "only providers serve this"
+        # With the sequence number 0, nobody can pass it on as our latest record.
+        return self.wire.seal(self.offer(0, 0))
 
     def is_tracked(self, node: NodeId, execution_class: bytes) -> bool:
         """Return whether we track the liveness of `node`. Providers track their own shard, and observers all nodes."""
@@ -162,7 +177,7 @@ class PeerView:
         assert self.offer is not None
         now_ms = self.wire.clock.unix_ms()
         record = self.offer(self._next_sequence(now_ms), now_ms)
-        self.own_record = self.wire.seal(record)
+        self.own_record = self.wire.seal(without_details(record))
         self._record_at_ms = self.wire.clock.monotonic_ms()
         self._record_activity = self.activity()
         return record

@@ -17,6 +17,7 @@ ACCEPT = "/cyx/1/accept"
 METRICS = "/cyx/1/metrics"
 QUEUE = "/cyx/1/queue"
 HOSTING = "/cyx/1/hosting"
+OFFERS = "/cyx/1/offers"  # Release 0.4.0 cannot read the newer fields of a ModelOffer.
 CONVERSATION = "/cyx/1/chat"
 PLAIN_CONVERSATION = "/cyx/1/conversation"  # Release 0.4.0 knows no tools, reasoning, images or large prompts.
 # Buyer and worker serve the order to jurors. Nodes that store a paid claim serve it to the buyer.
