@@ -284,6 +284,9 @@ def overcharged(
     if (answered.outcome == "judged") != bool(prompt.reply):
         return "the worker charged for a different request"
     output = response.output
+    is_empty = not (received_tokens or output.size or prompt.reply or prompt.task.dimensions)
+    if received_tokens is not None and output_tokens != received_tokens and not is_empty:
+        return f"the worker charged for {output_tokens} tokens but delivered {received_tokens}"
     charged = answered.units - usage.units
     billed_input, billed_output = billable_tokens(prompt, output, input_tokens, output_tokens)
     units_due = usage.order.units_of(input_tokens if is_plain else billed_input, billed_output)
@@ -291,9 +294,6 @@ def overcharged(
         return f"the worker charged for {output_tokens} tokens but delivered {output.size} bytes of text"
     if charged != units_due or charged > usage.max_units(prompt.task, prompt.reply):
         return f"the worker charged {charged} units for {input_tokens} input tokens and {output_tokens} output tokens"
-    is_empty = not (received_tokens or output.size or prompt.reply or prompt.task.dimensions)
-    if received_tokens is not None and output_tokens != received_tokens and not is_empty:
-        return f"the worker charged for {output_tokens} tokens but delivered {received_tokens}"
     if prompt.task.dimensions and answered.outcome != "stopped" and vectors != len(prompt.task.prompts):
         return f"received {vectors} embeddings for {len(prompt.task.prompts)} texts"
     if (answered.job, answered.digest) != (prompt.job, output.digest):

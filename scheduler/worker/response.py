@@ -194,6 +194,10 @@ class PendingResponse:
         if self.is_plain:
             text, self._is_reasoning = inline_reasoning(reasoning, text, self._is_reasoning)
             reasoning = ""
+        if text:  # The tokens and their log probabilities belong with the text.
+            for part in _slices(reasoning, PIECE_MAX_CHARS):
+                self._add_piece(reasoning=part)
+            reasoning = ""
         contents: list[dict[str, Any]] = [{"reasoning": part} for part in _slices(reasoning, PIECE_MAX_CHARS)]
         contents += [{"text": part} for part in _slices(text, PIECE_MAX_CHARS)]
         for delta in event.calls:

@@ -15,8 +15,14 @@ import trio
 
 from ....protocol.causes import cause_of, shortened
 from ....protocol.errors import ExecutionFailed, TransientError
-from ....protocol.limits.compute import MODEL_SERVER_BUSY_S
-from ...limits import MODEL_SERVER_CONNECT_S, MODEL_SERVER_REPLY_MAX_BYTES, MODEL_SERVER_RETRY_INTERVAL_S
+from ....protocol.inference import InferTask, max_quiet_s
+from ....protocol.limits.compute import MODEL_SERVER_BUSY_S, MODEL_SERVER_SILENCE_S
+from ...limits import (
+    MODEL_SERVER_CONNECT_S,
+    MODEL_SERVER_REPLY_MAX_BYTES,
+    MODEL_SERVER_RETRY_INTERVAL_S,
+    MODEL_SERVER_TOKEN_MAX_BYTES,
+)
 from .openai_api import BUSY_STATUSES, server_error
 from .repeated_text import abort_stream
 
@@ -36,6 +42,14 @@ class ModelServerClient:
         self.url = url
         self._silence_max_s = silence_max_s
         self._start_hint = start_hint
+        self._reply_max_bytes = MODEL_SERVER_REPLY_MAX_BYTES
+
+    def for_task(self, task: InferTask) -> ModelServerClient:
+        """Return a client that allows the time and the response size that a long task needs."""
+        extra_s = max(0.0, max_quiet_s(task) - MODEL_SERVER_SILENCE_S / 2)  # the other half is for loading the model
+        client = ModelServerClient(self._client, self.url, self._silence_max_s + extra_s, self._start_hint)
+        client._reply_max_bytes = max(self._reply_max_bytes, task.num_predict * MODEL_SERVER_TOKEN_MAX_BYTES)
+        return client
 
     async def get(self, path: str) -> httpx2.Response:
         """Send a GET request and return the response, whatever its status."""
@@ -56,8 +70,10 @@ class ModelServerClient:
             try:
                 async for part in parts:
                     size += len(part)
-                    if size > MODEL_SERVER_REPLY_MAX_BYTES:
-                        raise ExecutionFailed(f"the model server sent more than {MODEL_SERVER_REPLY_MAX_BYTES} bytes")
+                    if size > self._reply_max_bytes:
+                        raise ExecutionFailed(f"the model server sent more than {self._reply_max_bytes} bytes")
+                    if len(partial_line) > MODEL_SERVER_REPLY_MAX_BYTES:
+                        raise ExecutionFailed("the model server sent an endless line")
                     *lines, partial_line = (partial_line + part).split(b"\n")
                     for line in lines:
                         yield line
@@ -88,8 +104,12 @@ class ModelServerClient:
     async def _post_with_retries(self, path: str, body: dict[str, Any], index: int) -> AsyncIterator[httpx2.Response]:
         """Post a request and yield its successful response, retrying for a while if the server is busy."""
         deadline = trio.current_time() + MODEL_SERVER_BUSY_S
+        timeout = httpx2.Timeout(self._silence_max_s, connect=MODEL_SERVER_CONNECT_S)
         while True:
-            async with self.translate_errors(), self._client.stream("POST", self._resolve(path), json=body) as response:
+            async with (
+                self.translate_errors(),
+                self._client.stream("POST", self._resolve(path), json=body, timeout=timeout) as response,
+            ):
                 if response.status_code not in BUSY_STATUSES or trio.current_time() >= deadline:
                     if not response.is_success:
                         raise server_error(response.status_code, await response.aread(), index)

@@ -17,15 +17,17 @@ import numpy as np
 import trio
 
 from ....protocol.errors import ExecutionFailed, LocalError
-from ....protocol.inference import Generated, InferTask, StopReason, TokenLogprobs, TokensGenerated
+from ....protocol.inference import Generated, InferTask, StopReason, TokensGenerated
 from ....protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_SILENCE_S
+from ....protocol.tool_text import needs_text_tools
 from ...device.class_digest import class_digest
 from ...limits import MODEL_CONTEXT_DEFAULT, MODEL_POLL_TIMEOUT_S
 from ...text.model import ModelFiles, ModelManifest, check_manifest, check_task
 from . import ollama_api as api
+from .features import ModelFeatures
 from .http_client import ModelServerClient, open_client
-from .openai_api import chunk_logprobs, text_of
-from .repeated_text import Emit, RepeatingSession, refuse_partial_json
+from .repeated_text import Emit, RepeatingSession, check_output_schema, with_text_tools
+from .server_response import ServerResponse
 
 _CONTINUED_TOKENS_MAX = 2
 """The most tokens that a one-letter prefill adds to a prompt, unless the template opens a new turn after it."""
@@ -43,9 +45,10 @@ def num_ctx_of(manifest: ModelManifest) -> int | None:
 class OllamaSession(RepeatingSession):
     """Runs one task on a model of the server. Cancelling closes the connection, which stops the generation."""
 
-    def __init__(self, client: ModelServerClient, model: ModelFiles, task: InferTask) -> None:
+    def __init__(self, client: ModelServerClient, model: ModelFiles, task: InferTask, features: ModelFeatures) -> None:
         super().__init__(model, task)
         self._client = client
+        self._features = features
         self._num_ctx = num_ctx_of(model.manifest)
 
     async def _answer(self, index: int, emit: Emit | None) -> Generated:
@@ -54,47 +57,31 @@ class OllamaSession(RepeatingSession):
         return await self._complete(index, emit)
 
     async def _complete(self, index: int, emit: Emit | None) -> Generated:
-        started = trio.current_time()
-        pieces = list[str]()
-        is_thinking = False
-        logprobs = tuple[TokenLogprobs, ...]()
-        logprobs_ok = self._task.logprobs is None
-        path, request = await self._request(index)
+        task = self._task
+        # Ollama cannot require a call, and does not parse the calls that follow a raw prompt with a prefill.
+        is_native = self._features.tools and not (needs_text_tools(task) or task.tool_choice or task.begun)
+        response = ServerResponse(task, index, emit, "this version of Ollama", text_tools=not is_native)
+        path, request = await self._request(task if is_native else await with_text_tools(task), index)
         last: api.Completion | None = None
         async with self._client.translate_errors(), aclosing(self._client.lines(path, request, index)) as lines:
             async for line in lines:
                 part = api.read_completion(line, index)
-                choice = part.as_choice()
-                text, is_thinking = text_of(choice, is_thinking)
-                logprobs += chunk_logprobs(choice, self._task.logprobs)
-                logprobs_ok = logprobs_ok or bool(logprobs)
-                if text and not logprobs_ok:
-                    fix = "remove it, or use another model"
-                    raise LocalError("is not supported by this version of Ollama", field="task.logprobs", fix=fix)
-                if emit is not None and (text or part.done):
-                    await emit(
-                        TokensGenerated(index, len(pieces), (), text, part.done, logprobs=logprobs if text else ())
-                    )
-                if text:
-                    pieces.append(text)
-                    logprobs = ()
-                if part.done:
+                await response.add(part.as_choice())
+                if part.done or response.is_complete:
                     last = part
+                if response.is_complete:
+                    break
         if last is None:
             raise ExecutionFailed("the model server's response was truncated")
-        count = last.eval_count or len(pieces)
-        stop: StopReason = "end"
-        if last.done_reason == "length":
-            stop = "length" if count >= self._task.num_predict else "context"
-        return Generated(index, "".join(pieces), (), last.prompt_eval_count or 0, count, stop, _ms_since(started), b"")
+        response.prompt_tokens = last.prompt_eval_count or 0
+        return await response.finish(last.eval_count or 0, is_cut_off=last.done_reason == "length")
 
-    async def _request(self, index: int) -> tuple[str, dict[str, Any]]:
+    async def _request(self, task: InferTask, index: int) -> tuple[str, dict[str, Any]]:
         """Return the path and body of the request for one prompt."""
-        task = self._task
         request = api.completion_request(task, index, self._model.name, self._num_ctx)
-        if not task.turns and not task.begun:
+        if not (task.turns or task.begun or task.tools):
             return "/api/generate", request | {"prompt": task.prompts[index], "system": task.system, "raw": task.plain}
-        request["messages"] = [{"role": turn.role, "content": turn.text} for turn in task.dialogue(index)]
+        request["messages"] = [api.chat_message(turn) for turn in task.dialogue(index)]
         return await self._prefill_request(request, index) if task.begun else ("/api/chat", request)
 
     async def _prefill_request(self, request: dict[str, Any], index: int) -> tuple[str, dict[str, Any]]:
@@ -118,6 +105,9 @@ class OllamaSession(RepeatingSession):
         if closed.debug_info is not None and continued.debug_info is not None:
             if continued.debug_info.rendered_template.endswith(prefill):
                 return "/api/chat", ending_with(prefill)
+            if self._task.images:
+                fix = "end the conversation with a user message"
+                raise LocalError("cannot be continued after images with this model", field="task.begun", fix=fix)
             raw = {name: value for name, value in request.items() if name != "messages"}
             return "/api/generate", raw | {"prompt": closed.debug_info.rendered_template + prefill, "raw": True}
         added_tokens = ((await render(ending_with("A"))).prompt_eval_count or 0) - (closed.prompt_eval_count or 0)
@@ -172,7 +162,7 @@ class OllamaInference:
         manifest = model.manifest
         check_manifest(manifest)
         check_task(task)
-        refuse_partial_json(task)
+        await check_output_schema(task)
         if manifest.kind not in ("ollama", "server"):
             raise LocalError(f"is {manifest.kind}", field="model.kind", fix="this backend runs ollama models")
         digest = await self.digest_of(manifest.name)
@@ -180,7 +170,19 @@ class OllamaInference:
             raise ExecutionFailed(
                 f"the model server's {manifest.name} is a different model: its digest is {digest.hex()}"
             )
-        yield OllamaSession(self._client, model, task)
+        features = await self.features(manifest.name) if task.uses_tools or task.images else ModelFeatures()
+        features.check(task)
+        yield OllamaSession(self._client.for_task(task), model, task, features)
+
+    async def features(self, name: str) -> ModelFeatures:
+        """Return what a model can do. A server that lists no capabilities gets tools as text, and no images."""
+        capabilities = (await self._show(name)).capabilities or ()
+        return ModelFeatures("tools" in capabilities, "vision" in capabilities, "thinking" in capabilities)
+
+    async def _show(self, name: str) -> api.ModelInfo:
+        with suppress(ExecutionFailed, LocalError):
+            return await self._client.post("/api/show", {"model": name}, api.ModelInfo)
+        return api.ModelInfo()
 
     async def digests(self) -> dict[str, bytes]:
         """Return the digest of each of the server's models, empty if it reports none. Raises TransientError."""
@@ -196,10 +198,7 @@ class OllamaInference:
 
     async def model_details(self, name: str) -> tuple[str, int]:
         """Return a model's quantisation and trained context length, or '' and 0 if the server does not report them."""
-        try:
-            info = await self._client.post("/api/show", {"model": name}, api.ModelInfo)
-        except (ExecutionFailed, LocalError):
-            return "", 0
+        info = await self._show(name)
         quantisation = (info.details and info.details.quantization_level) or ""
         lengths = [
             value

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import struct
+from base64 import b64encode
 from hashlib import sha256
 from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta
 
-from ....protocol.inference import InferTask, Penalties
+from ....protocol.chat_messages import tool_definition
+from ....protocol.inference import InferTask, Penalties, Turn
 from ....protocol.json_text import replace_lone_surrogates
 from ....protocol.limits.compute import CONTEXT_MAX
 from ....protocol.limits.shared import MICRO
 from ...limits import MODEL_IDLE_MAX_S
-from .openai_api import Delta, Logprobs, ServerChoice, Token, server_error
+from .openai_api import Delta, Logprobs, ServerCall, ServerChoice, Token, server_error
 
 _SEEDS = 2**31
 
@@ -22,6 +24,7 @@ _SEEDS = 2**31
 class ChatMessage(msgspec.Struct):
     content: str = ""
     thinking: str = ""
+    tool_calls: list[ServerCall] | None = None
 
 
 class DebugInfo(msgspec.Struct):
@@ -44,7 +47,11 @@ class Completion(msgspec.Struct):
 
     def as_choice(self) -> ServerChoice:
         """Convert this line to a choice in OpenAI's format."""
-        delta = Delta(content=self.response or self.message.content, reasoning=self.thinking or self.message.thinking)
+        delta = Delta(
+            content=self.response or self.message.content,
+            reasoning=self.thinking or self.message.thinking,
+            tool_calls=self.message.tool_calls,
+        )
         return ServerChoice(delta=delta, logprobs=Logprobs(self.logprobs))
 
 
@@ -71,6 +78,7 @@ class ModelDetails(msgspec.Struct):
 
 class ModelInfo(msgspec.Struct):
     details: ModelDetails | None = None
+    capabilities: list[str] | None = None
     model_info: dict[str, Any] | None = None
 
 
@@ -89,6 +97,21 @@ def exceeds_context(error: object) -> bool:
 def load_request(model: str, num_ctx: int | None) -> dict[str, Any]:
     """Return the request fields that decide how a model is loaded. Ollama reloads it whenever they change."""
     return {"model": model, "keep_alive": MODEL_IDLE_MAX_S, "options": {"num_ctx": num_ctx} if num_ctx else {}}
+
+
+def chat_message(turn: Turn) -> dict[str, Any]:
+    """Return a turn as a message of /api/chat. Ollama puts its images before its text."""
+    fields = {
+        "thinking": turn.reasoning,
+        "images": [b64encode(image.data).decode() for image in turn.images or ()],
+        "tool_calls": [
+            {"id": call.id, "function": {"name": call.name, "arguments": msgspec.json.decode(call.arguments)}}
+            for call in turn.calls or ()
+        ],
+        "tool_call_id": turn.call_id,
+        "tool_name": turn.name,
+    }
+    return {"role": turn.role, "content": turn.text} | {name: value for name, value in fields.items() if value}
 
 
 def completion_request(task: InferTask, index: int, model: str, num_ctx: int | None) -> dict[str, Any]:
@@ -113,6 +136,8 @@ def completion_request(task: InferTask, index: int, model: str, num_ctx: int | N
         "num_predict": task.num_predict,
         "seed": int.from_bytes(digest[:8], "little") % _SEEDS,
     }
+    if task.tools:
+        request["tools"] = [tool_definition(tool) for tool in task.tools]
     if task.form:
         request["format"] = msgspec.json.decode(task.form)
     # Reasoning models think by default, and other models refuse `true`. Reasoning would break structured output.

@@ -6,6 +6,7 @@ several of them.
 
 from __future__ import annotations
 
+import re
 import struct
 from hashlib import sha256
 from typing import Annotated, Any
@@ -14,6 +15,7 @@ import msgspec
 from msgspec import Meta
 
 from ....protocol.causes import shortened
+from ....protocol.chat_messages import chat_fields
 from ....protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
 from ....protocol.inference import InferTask, Penalties, TokenLogprob, TokenLogprobs
 from ....protocol.limits.compute import CONTEXT_MAX, TOKEN_TEXT_MAX_BYTES
@@ -21,8 +23,13 @@ from ....protocol.limits.shared import MICRO
 
 BUSY_STATUSES = 429, 503  # the server is at capacity or is loading its model
 _SEEDS = 2**31
-_THINK_TAGS = "<think>\n", "\n</think>\n\n"
-"""The tags that the model wrote around its reasoning, which servers strip and report separately."""
+_REQUEST_FAULTS = re.compile(
+    "too large to process|requires --jinja|Jinja Exception|Failed to parse (tool|message|input)"
+    "|image input is not supported|failed to (load|decode|process) (image|inputs)|unknown format"
+    "|error parsing tool call",
+    re.IGNORECASE,
+)
+"""Errors that llama-server and Ollama report with status 500, although the request has caused them."""
 
 
 class Token(msgspec.Struct):
@@ -41,10 +48,28 @@ class Logprobs(msgspec.Struct):
     content: list[Token] | None = None
 
 
+class ServerFunction(msgspec.Struct):
+    name: str | None = None
+    arguments: str | dict[str, Any] | None = None  # Ollama sends an object
+
+    @property
+    def arguments_text(self) -> str:
+        return (
+            msgspec.json.encode(self.arguments).decode() if isinstance(self.arguments, dict) else self.arguments or ""
+        )
+
+
+class ServerCall(msgspec.Struct):
+    index: int | None = None
+    id: str | None = None
+    function: ServerFunction = msgspec.field(default_factory=ServerFunction)
+
+
 class Delta(msgspec.Struct):
     content: str | None = None
     reasoning_content: str | None = None
     reasoning: str | None = None
+    tool_calls: list[ServerCall] | None = None
 
 
 class ServerChoice(msgspec.Struct):
@@ -60,9 +85,22 @@ class ServerUsage(msgspec.Struct):
     completion_tokens: int = 0
 
 
+class PromptProgress(msgspec.Struct):
+    processed: int = 0
+
+
+class ServerProperties(msgspec.Struct):
+    """The response to llama-server's /props."""
+
+    chat_template: str = ""
+    chat_template_caps: dict[str, Any] = {}
+    modalities: dict[str, Any] = {}
+
+
 class Chunk(msgspec.Struct):
     choices: list[ServerChoice] = []
     usage: ServerUsage | None = None
+    prompt_progress: PromptProgress | None = None
     error: Any = None
 
 
@@ -134,6 +172,7 @@ def request_of(task: InferTask, index: int, model: str) -> tuple[str, dict[str, 
         "stream": True,
         "stream_options": {"include_usage": True, "continuous_usage_stats": True},
         "return_token_ids": True,  # vLLM
+        "return_progress": True,  # llama-server
     }
     if task.salt:
         body["cache_salt"] = task.salt  # vLLM, SGLang
@@ -149,25 +188,12 @@ def prompt_fields(task: InferTask, index: int) -> dict[str, Any]:
     """Return the request fields that make up the model's input for one prompt."""
     if task.plain:
         return {"prompt": task.prompts[index]}
-    messages = [{"role": turn.role, "content": turn.text} for turn in task.dialogue(index)]
-    fields: dict[str, Any] = {"messages": messages}
+    fields = chat_fields(task, index)
     if isinstance(task.thinking, bool):  # templates use either of these two names
         fields["chat_template_kwargs"] = {"enable_thinking": task.thinking, "thinking": task.thinking}
     if not task.begun:
         return fields
-    messages.append({"role": "assistant", "content": task.begun})
     return fields | {"add_generation_prompt": False, "continue_final_message": True}
-
-
-def text_of(choice: ServerChoice, is_thinking: bool) -> tuple[str, bool]:
-    """Return the text that a chunk adds, with reasoning tags restored, and whether the model is still reasoning."""
-    reasoning = choice.delta.reasoning_content or choice.delta.reasoning or ""
-    text = choice.delta.content or choice.text or ""
-    if reasoning:
-        reasoning = reasoning if is_thinking else _THINK_TAGS[0] + reasoning
-    if text and (is_thinking or reasoning):
-        text = _THINK_TAGS[1] + text
-    return reasoning + text, not text and (is_thinking or bool(reasoning))
 
 
 def chunk_logprobs(choice: ServerChoice, top_count: int | None) -> tuple[TokenLogprobs, ...]:
@@ -189,9 +215,9 @@ def read_chunk(data: bytes, index: int) -> Chunk:
 
 def server_error(status: int, body: bytes, index: int) -> CyxError:
     """Convert a server's error response to the exception that says whose fault it is."""
-    detail = shortened(" ".join(body.decode(errors="replace").split()), 200)
-    # llama-server returns 500 for an embedding input that is longer than its batch size.
-    if status in (400, 413, 422) or "too large to process" in detail:
+    text = " ".join(body.decode(errors="replace").split())
+    detail = shortened(text.rpartition("Jinja Exception: ")[2], 200)
+    if status in (400, 413, 422) or _REQUEST_FAULTS.search(text):
         fix = "shorten or change the prompt"
         return LocalError(f"the model server rejected the request: {detail}", field=f"task.prompts[{index}]", fix=fix)
     if status in BUSY_STATUSES:

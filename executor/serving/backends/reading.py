@@ -46,10 +46,10 @@ async def template_suffix(server: Server, model: str) -> tuple[int, ...]:
 async def check(server: Server, model: ModelManifest, task: InferTask, claim: Generated) -> InferenceCheck:
     """Check whether the model could have generated a response.
 
-    Raises LocalError if the task has penalties or an output schema, which change the model's distribution.
+    Raises LocalError if the task has penalties, an output schema, tools or images, which scoring cannot apply.
     """
-    if task.penalties is not None or task.form:
-        field = "task.form" if task.form else "task.penalties"
+    obstacles = {"form": task.form, "penalties": task.penalties, "tools": task.uses_tools, "images": task.images}
+    if field := next((f"task.{name}" for name, value in obstacles.items() if value), ""):
         raise LocalError(
             "makes the response unverifiable on a model server",
             field=field,
@@ -72,7 +72,7 @@ async def check(server: Server, model: ModelManifest, task: InferTask, claim: Ge
         )
     except LocalError as error:
         return _invalid(f"tokens: {error}")
-    if not text_matches(claim.text, decoded_text):
+    if not text_matches(claim.reasoning + claim.text, decoded_text):
         return _invalid("text: does not match the decoded tokens")
     positions = [(logprobs or {}, str(token)) for token, logprobs in zip(all_tokens, prompt_logprobs, strict=False)][
         len(prompt) :

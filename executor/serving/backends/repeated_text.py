@@ -16,6 +16,7 @@ import trio
 from ....protocol.errors import LocalError
 from ....protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ....protocol.limits.shared import MICRO
+from ....protocol.tool_text import task_with_text_tools
 from ...text.grammar import check_schema
 from ...text.model import ModelFiles
 
@@ -26,11 +27,8 @@ class RepeatingSession(ABC):
     """Base class of sessions that both generate and verify by running one prompt at a time."""
 
     def __init__(self, model: ModelFiles, task: InferTask) -> None:
-        """Check the output schema. Raises LocalError if our own engines would refuse it, since it may hang a server."""
         self._model = model.manifest
         self._task = task
-        if task.form:
-            check_schema(task.form)
 
     @abstractmethod
     async def _answer(self, index: int, emit: Emit | None) -> Generated:
@@ -51,11 +49,20 @@ class RepeatingSession(ABC):
         return compare(generated, await self._answer(generated.prompt_index, None))
 
 
-def refuse_partial_json(task: InferTask) -> None:
-    """Raise LocalError if the task continues a partial JSON document.
+async def with_text_tools(task: InferTask) -> InferTask:
+    """Return the task with its tools as text, for a server that cannot take them."""
+    text_task = await trio.to_thread.run_sync(task_with_text_tools, task, check_schema)
+    await check_output_schema(text_task)
+    return text_task
+
+
+async def check_output_schema(task: InferTask) -> None:
+    """Raise LocalError for a schema that might hang a server, or if the task continues a partial JSON document.
 
     A model server starts its grammar at the first new token, so it would write a second document into the first.
     """
+    if task.form:
+        await trio.to_thread.run_sync(check_schema, task.form)
     if task.form and task.begun.lstrip().startswith(("{", "[", '"')):
         raise LocalError(
             "is a partial JSON document, which this server cannot continue", field="task.begun", fix="remove it"
@@ -76,7 +83,7 @@ def compare(claim: Generated, rerun: Generated) -> InferenceCheck:
         if actual == expected
         else f"{unit}[{prefix_length}]: differs from a rerun with the same hardware fingerprint"
     )
-    for name in ("tokens", "text", "vector", "prompt_tokens", "generated_tokens", "stop_reason"):
+    for name in ("tokens", "text", "reasoning", "calls", "vector", "prompt_tokens", "generated_tokens", "stop_reason"):
         if not reason and getattr(claim, name) != getattr(rerun, name):
             reason = f"{name}: differs from a rerun with the same hardware fingerprint"
     return InferenceCheck(not reason, exact_ppm, reason, rerun.trace)

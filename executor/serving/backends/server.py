@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from hashlib import sha256
 from typing import Any, TypeVar
 
@@ -19,24 +19,26 @@ import numpy as np
 import trio
 
 from ....protocol.errors import ExecutionFailed, LocalError
-from ....protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokenLogprobs, TokensGenerated
+from ....protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokensGenerated
 from ....protocol.limits.compute import MODEL_SERVER_SILENCE_S
+from ....protocol.tool_text import needs_text_tools
 from ...device.class_digest import class_digest
 from ...limits import MODEL_POLL_TIMEOUT_S
 from ...text.model import ModelFiles, check_manifest, check_task
+from .features import ModelFeatures
 from .http_client import ModelServerClient, open_client
 from .openai_api import (
     Chunk,
     ServerEmbeddings,
     ServerModels,
+    ServerProperties,
     ServerUsage,
-    chunk_logprobs,
     read_chunk,
     request_of,
-    text_of,
 )
 from .reading import check
-from .repeated_text import Emit, RepeatingSession, refuse_partial_json
+from .repeated_text import Emit, RepeatingSession, check_output_schema, with_text_tools
+from .server_response import ServerResponse
 
 T = TypeVar("T")
 _ABORTED_REASONS = "", "abort", "error"  # finish reasons that the model did not choose
@@ -89,64 +91,52 @@ class ServerSession(RepeatingSession):
         return Generated(index, "", (), prompt_tokens, 0, stop, elapsed_ms, b"", vector)
 
     async def _complete(self, index: int, emit: Emit | None) -> Generated:
-        started = trio.current_time()
-        pieces = list[str]()
-        is_thinking = False
+        task = self._task
+        features = await self._server.features() if task.uses_tools or task.images else ModelFeatures()
+        features.check(task)
+        if not task.uses_tools or (features.tools and not needs_text_tools(task)):
+            response = ServerResponse(task, index, emit, "this model's server", text_tools=False)
+            try:
+                return await self._read(task, index, response)
+            except LocalError:
+                # vLLM refuses tools unless it was started with a parser for them.
+                if response.output_chunks or not task.uses_tools:
+                    raise
+        response = ServerResponse(task, index, emit, "this model's server", text_tools=True)
+        return await self._read(await with_text_tools(task), index, response)
+
+    async def _read(self, task: InferTask, index: int, response: ServerResponse) -> Generated:
+        """Send `task`, and stream the server's chunks into `response`."""
         usage = ServerUsage()
         reason = ""
-        logprobs = tuple[TokenLogprobs, ...]()
-        logprobs_ok = self._task.logprobs is None
-        tokens = list[int]()
-        emitted_count = 0
-        async with aclosing(self._chunks(index)) as chunks:
+        async with aclosing(self._chunks(task, index)) as chunks:
             async for chunk in chunks:
                 usage = chunk.usage or usage
+                if chunk.prompt_progress is not None:
+                    await response.report_progress(chunk.prompt_progress.processed)
+                response.prompt_tokens = usage.prompt_tokens or response.prompt_tokens
                 for choice in chunk.choices[:1]:
                     reason = choice.finish_reason or reason
-                    text, is_thinking = text_of(choice, is_thinking)
-                    # The log-probabilities of a token inside a character or tag may arrive before its text.
-                    logprobs += chunk_logprobs(choice, self._task.logprobs)
-                    tokens += (self._reports_token_ids and choice.token_ids) or ()
-                    if not text:
-                        continue
-                    logprobs_ok = logprobs_ok or bool(logprobs)
-                    if not logprobs_ok:
-                        fix = "remove it, or use another model"
-                        raise LocalError("is not supported by this model's server", field="task.logprobs", fix=fix)
-                    if emit is not None:
-                        prompt_tokens = usage.prompt_tokens
-                        new_tokens = tuple(tokens[emitted_count:])
-                        position = emitted_count if tokens else len(pieces)
-                        await emit(
-                            TokensGenerated(index, position, new_tokens, text, False, prompt_tokens, logprobs=logprobs)
-                        )
-                    pieces.append(text)
-                    logprobs = ()
-                    emitted_count = len(tokens)
-        if reason in _ABORTED_REASONS:
+                    await response.add(choice, (self._reports_token_ids and choice.token_ids) or ())
+                if response.is_complete:
+                    break
+        if reason in _ABORTED_REASONS and not response.is_complete:
             raise ExecutionFailed("the model server's response was truncated")
-        # A server that reports no counts usually sends one token per chunk.
-        count = len(tokens) or usage.completion_tokens or len(pieces)
-        stop: StopReason = "end"
-        if reason == "length":
-            stop = "length" if count >= self._task.num_predict else "context"
-        if emit is not None:
-            last_tokens = tuple(tokens[emitted_count:])
-            position = emitted_count if tokens else len(pieces)
-            await emit(TokensGenerated(index, position, last_tokens, "", True, usage.prompt_tokens, stop))
-        elapsed_ms = round(1000 * (trio.current_time() - started))
-        text = "".join(pieces)
-        return Generated(index, text, tuple(tokens), usage.prompt_tokens, count, stop, elapsed_ms, b"")
+        return await response.finish(usage.completion_tokens, is_cut_off=reason == "length")
 
-    async def _chunks(self, index: int) -> AsyncGenerator[Chunk, None]:
+    async def _chunks(self, task: InferTask, index: int) -> AsyncGenerator[Chunk, None]:
         """Yield the chunks of one response, retrying with a lower token limit if the context is too short for it."""
-        path, body = request_of(self._task, index, self._model.name)
+        path, body = request_of(task, index, self._model.name)
+        has_started = False
         try:
             async with aclosing(self._server.stream(path, body, index)) as chunks:
                 async for chunk in chunks:
+                    has_started = True
                     yield chunk
             return
         except LocalError:
+            if has_started:
+                raise
             # SGLang, and sometimes vLLM, refuse a request that could outgrow the context. A request for one token
             # reveals the prompt's length.
             prompt_tokens = 0
@@ -185,7 +175,7 @@ class ServerInference:
     async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[ServerSession]:
         check_manifest(model.manifest)
         check_task(task)
-        refuse_partial_json(task)
+        await check_output_schema(task)
         if task.plain and task.logprobs is not None:
             raise LocalError(
                 "is supported only in chat requests", field="task.logprobs", fix="remove it, or send a chat request"
@@ -196,7 +186,19 @@ class ServerInference:
                 "is supported only in chat requests", field="task.form", fix="remove it, or send a chat request"
             )
         await trio.lowlevel.checkpoint()
-        yield ServerSession(self, model, task)
+        yield ServerSession(ServerInference(self._client.for_task(task)), model, task)
+
+    async def features(self) -> ModelFeatures:
+        """Return what the server's model can do. Only llama-server tells, which silently drops unsupported tools."""
+        properties = ServerProperties()
+        with suppress(ExecutionFailed, msgspec.MsgspecError, UnicodeDecodeError):
+            properties = msgspec.json.decode((await self._client.get("/props")).content, type=ServerProperties)
+        template = properties.chat_template
+        return ModelFeatures(
+            tools=bool(properties.chat_template_caps.get("supports_tools", True)),
+            images=bool(properties.modalities.get("vision", True)),
+            thinking="<think>" in template or "enable_thinking" in template,
+        )
 
     async def models(self) -> dict[str, int]:
         """Return the context length of each of the server's models, or 0 where it is not reported."""

@@ -11,6 +11,7 @@ from .....protocol.limits.compute import MODEL_SERVER_LOAD_S
 from ....device.local_servers import is_local
 from ....limits import MODEL_POLL_TIMEOUT_S, OLLAMA_CACHE_BYTES_PER_TOKEN, OLLAMA_UNLOAD_POLL_S
 from ....text.model import ModelManifest
+from ...backends.features import ModelFeatures
 from ...backends.ollama import OllamaInference, num_ctx_of, open_ollama
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..placement import DEFAULT_PLACEMENT, ModelPlacement
@@ -64,21 +65,43 @@ class OllamaVram:
         return self._bytes_by_model[registered.id]
 
 
+class OllamaFeatures:
+    """Remembers what Ollama's models can do, because the server reads a model's file each time that it is asked."""
+
+    def __init__(self) -> None:
+        self._features = dict[tuple[bytes, bytes], ModelFeatures]()
+
+    async def read(self, backend: OllamaInference, name: str) -> ModelFeatures:
+        """Return a model's features, asking again if the model or the server's version has changed."""
+        key = backend.execution_class, await backend.digest_of(name)
+        if key not in self._features:
+            self._features[key] = await backend.features(name)
+        return self._features[key]
+
+
 class OllamaSource:
     """Serves models through Ollama, which loads and unloads them. They use none of the node's RAM budget."""
 
     def __init__(self) -> None:
         self._vram = OllamaVram()
+        self._features = OllamaFeatures()
 
     async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the server answers and has the model with the manifest's digest."""
         record = registered.record
         async with open_ollama(record.server, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
             await _check_digest(backend, registered)
+            features = await self._features.read(backend, record.server_model)
             warm = await backend.in_memory(record.server_model)
             vram_bytes = await self._vram.read(backend, registered)
             return AvailableModel(
-                backend.execution_class, 0, backend.execution_class.hex(), warm, server_vram_bytes=vram_bytes
+                backend.execution_class,
+                0,
+                backend.execution_class.hex(),
+                warm,
+                image_tokens=features.image_tokens,
+                thinking=features.thinking,
+                server_vram_bytes=vram_bytes,
             )
 
     async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> ModelHandle:

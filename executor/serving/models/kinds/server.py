@@ -17,7 +17,7 @@ from ..adding import ModelDraft, checked_record, context_length
 from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel
 from ..sources import AvailableModel, ModelHandle
-from .ollama import OllamaLoaded, OllamaVram
+from .ollama import OllamaFeatures, OllamaLoaded, OllamaVram
 from .remote import ServerLoaded
 
 
@@ -60,6 +60,7 @@ class ServerSource:
 
     def __init__(self) -> None:
         self._ollama_vram = OllamaVram()
+        self._ollama_features = OllamaFeatures()
 
     async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the server answers and still has the model, with the same chat template as when it was added."""
@@ -72,14 +73,23 @@ class ServerSource:
             if digest not in (digest_of(name), digest_of(name, await template_suffix(backend, name))):
                 fix = "add it again"
                 raise ExecutionFailed(f"the chat template of the model server's {name} has changed (fix: {fix})")
+            features = await backend.features()
         warm = True
         vram_bytes = 0
         if await is_ollama(server):
             async with open_ollama(server, silence_max_s=MODEL_POLL_TIMEOUT_S) as ollama:
                 warm = await ollama.in_memory(name) is not False
+                features = await self._ollama_features.read(ollama, name)
                 vram_bytes = await self._ollama_vram.read(ollama, registered)
         return AvailableModel(
-            backend.execution_class, 0, name, warm, registered.record.dimensions, server_vram_bytes=vram_bytes
+            backend.execution_class,
+            0,
+            name,
+            warm,
+            registered.record.dimensions,
+            image_tokens=0 if registered.record.dimensions else features.image_tokens,
+            thinking=features.thinking,
+            server_vram_bytes=vram_bytes,
         )
 
     async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> ModelHandle:

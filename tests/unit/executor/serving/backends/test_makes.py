@@ -92,7 +92,7 @@ async def test_odds_are_told_once_for_a_step_in_which_thoughts_end() -> None:
         backend.inference_session(MODEL, ask("Hello", logprobs=1)) as session,
     ):
         (claim,) = await session.generate(heard)
-    assert (claim.text, claim.generated_tokens) == ("<think>\nHm.\n</think>\n\nGood\nday", 6)
+    assert (claim.reasoning, claim.text, claim.generated_tokens) == ("Hm.", "Good\nday", 6)
     told = [[chosen[0].decode() for chosen, *_ in event.logprobs] for event in heard.events]
     assert told == [["Hm"], [".", "</think>", "Good"], [], ["\n", "day"], []]
 

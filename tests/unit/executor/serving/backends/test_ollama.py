@@ -222,7 +222,7 @@ async def test_a_begun_document_is_refused() -> None:
             await answers(backend, MODEL, ask("Hello", begun='{"a": ', form='{"type": "object"}'))
 
 
-async def test_thoughts_are_part_of_the_answer_and_can_be_turned_off() -> None:
+async def test_reasoning_is_separate_and_can_be_turned_off() -> None:
     async def script(_: dict[str, Any], send: Send) -> None:
         await send(part("", thinking="Hm."))
         await says_good_day(_, send)
@@ -231,7 +231,7 @@ async def test_thoughts_are_part_of_the_answer_and_can_be_turned_off() -> None:
     async with backend_of(server) as backend:
         (claim,) = await answers(backend, MODEL, ask("Hello"))
         await answers(backend, MODEL, ask("Hello", thinking=False))
-    assert claim.text == "<think>\nHm.\n</think>\n\nGood day."
+    assert (claim.reasoning, claim.text) == ("Hm.", "Good day.")
     assert [request.get("think") for request in server.requests] == [None, False]
 
 

@@ -37,7 +37,7 @@ async def backend_of(script: Script, *, status: int = 200, silence_max_s: float 
         yield backend
 
 
-async def test_thoughts_are_part_of_the_answer_and_pieces_are_counted_where_nobody_does() -> None:
+async def test_reasoning_is_separate_and_pieces_are_counted_where_nobody_does() -> None:
     async def script(_: dict[str, Any], send: Send) -> None:
         await send(b": a comment\n\n" + told(delta={"role": "assistant", "content": None}))
         for delta in ({"reasoning_content": "Hm"}, {"reasoning": "."}, {"content": "Good"}, {"content": " day"}):
@@ -49,7 +49,8 @@ async def test_thoughts_are_part_of_the_answer_and_pieces_are_counted_where_nobo
     heard = Heard()
     async with backend_of(script) as backend, backend.inference_session(MODEL, ask("Hello")) as session:
         (claim,) = await session.generate(heard)
-    assert claim.text == "<think>\nHm.\n</think>\n\nGood day" == "".join(event.text for event in heard.events)
+    assert claim.reasoning == "Hm." == "".join(event.reasoning for event in heard.events)
+    assert claim.text == "Good day" == "".join(event.text for event in heard.events)
     assert (claim.generated_tokens, claim.prompt_tokens, claim.stop_reason) == (4, 0, "end")
     assert [event.last for event in heard.events] == [False] * 4 + [True]
 

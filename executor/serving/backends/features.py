@@ -1,0 +1,30 @@
+"""What a model of an external server can do besides plain chat."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ....protocol.errors import LocalError
+from ....protocol.inference import InferTask
+
+_IMAGE_TOKENS_ASSUMED = 1_024  # servers do not report it, and for many models it depends on the image's size
+
+
+@dataclass(frozen=True, slots=True)
+class ModelFeatures:
+    """The defaults are for a server that does not tell. It gets tools and images, and may refuse them."""
+
+    tools: bool = True
+    images: bool = True
+    thinking: bool = False
+
+    @property
+    def image_tokens(self) -> int:
+        """The input tokens that an image is expected to take, or 0 if the model cannot read images."""
+        return _IMAGE_TOKENS_ASSUMED if self.images else 0
+
+    def check(self, task: InferTask) -> None:
+        """Raise LocalError if the task has images that the model cannot read. Its server might ignore them."""
+        if task.images and not self.images:
+            fix = "remove them, or use a vision model"
+            raise LocalError("has images, which this model cannot read", field="task.turns", fix=fix)
