@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 from cyxnode.executor.gguf.location import gguf_file
-from cyxnode.executor.serving.backends.llama_library import LoadedFile, open_library
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError
+from llama_logits import LoadedFile
 
 REPOSITORY = "HuggingFaceTB/SmolLM2-135M-Instruct"
 EMBEDDER = "sentence-transformers/all-MiniLM-L6-v2"  # makes vectors of texts
@@ -56,8 +56,7 @@ def small_model(context: int, quantisation: str = "Q8_0") -> ModelFiles:
 @contextmanager
 def loaded_gguf(path: Path, context: int = 256) -> Iterator[LoadedFile]:
     """A file in llama.cpp, in this process."""
-    library = open_library(pytest.importorskip("xllamacpp").xllamacpp.__file__)
-    file = LoadedFile(library, str(path), context, 1, lambda: None)
+    file = LoadedFile(pytest.importorskip("xllamacpp").xllamacpp.__file__, str(path), context)
     try:
         yield file
     finally:
@@ -68,8 +67,7 @@ def logits_of(file: LoadedFile, tokens: list[int]) -> Any:
     """After each token, as a tensor."""
     import torch
 
-    file.begin()
-    return torch.cat([torch.from_numpy(part) for part in file.read(tokens, size=len(tokens), first=0)])
+    return torch.from_numpy(file.logits(tokens))
 
 
 if __name__ == "__main__":

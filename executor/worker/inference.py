@@ -1,4 +1,4 @@
-"""An inference session with a torch or llama.cpp model in a separate process.
+"""An inference session with a torch model in a separate process.
 
 That process reads untrusted input and may be compromised. The message types therefore bound each value that it sends,
 and the session bounds its total output.

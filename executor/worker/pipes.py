@@ -12,7 +12,7 @@ import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from fcntl import F_SETPIPE_SZ, fcntl
-from typing import Self
+from typing import Any, Self
 
 import trio
 
@@ -37,7 +37,7 @@ _CRASH_SIGNALS = (signal.SIGKILL, signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS)
 
 
 class WorkerPipe:
-    """A connection to a worker or a fork server. Only one task may use it at a time."""
+    """A connection to a worker or a fork server. One task at a time may send, and one may receive."""
 
     def __init__(self, spawn: Callable[[int, int, int], WorkerProcess]) -> None:
         """Create the process by calling `spawn` with its descriptors for commands, reports and errors."""
@@ -127,12 +127,12 @@ class WorkerPipe:
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise ExecutionFailed(await self._cause_of_death()) from None
 
-    async def receive(self, *, silence_max_s: float) -> object:
+    async def receive(self, *, silence_max_s: float, kinds: dict[str, Any] = REPORTS) -> object:
         """Return the next message. Raises the worker's reported error, or ExecutionFailed on exit or timeout."""
         with trio.move_on_after(silence_max_s):
             # Thousands of frames may be buffered, so let the node's other tasks run in between.
             await trio.lowlevel.checkpoint()
-            message = decode_frame(await self._read_frame(), REPORTS)
+            message = decode_frame(await self._read_frame(), kinds, from_worker=True)
             if isinstance(message, MemoryLease):
                 self.lease = message
                 message = Alive()

@@ -94,13 +94,14 @@ def worker_command(
     *,
     gpu: bool,
     module: str = "cyxnode.executor.worker",
-    file: str = "",
+    files: Sequence[str] = (),
+    devices: Sequence[str] = (),
     all_gpus: bool = False,
 ) -> tuple[list[str], dict[str, str]]:
     """Return the command line and environment that start `python -m MODULE` in the sandbox.
 
-    `file` is an extra file that the worker may read. With `all_gpus`, it also gets the device files of GPUs that it
-    does not use.
+    The worker may read the extra `files`, and with a GPU use the extra `devices`. With `all_gpus`, it also gets the
+    device files of GPUs that it does not use.
     """
     python = [_python(), "-s", "-P", "-B", "-m", module, *arguments]
     if gpu:
@@ -115,7 +116,7 @@ def worker_command(
             "PATH": "/usr/bin:/bin",
         }
         # Keep bubblewrap's own environment minimal, because the worker can read it through /proc.
-        argv = bubblewrap(python, sandbox_environment, gpu=gpu, file=file, all_gpus=all_gpus)
+        argv = bubblewrap(python, sandbox_environment, gpu=gpu, files=files, devices=devices, all_gpus=all_gpus)
         return argv, {"PATH": os.environ.get("PATH", os.defpath)}
     host_environment = {
         name: os.environ[name] for name in ("PATH", "LD_LIBRARY_PATH", "PYTHONPATH") if name in os.environ
@@ -124,7 +125,13 @@ def worker_command(
 
 
 def bubblewrap(
-    command: Sequence[str], environment: Mapping[str, str], *, gpu: bool, file: str = "", all_gpus: bool = False
+    command: Sequence[str],
+    environment: Mapping[str, str],
+    *,
+    gpu: bool,
+    files: Sequence[str] = (),
+    devices: Sequence[str] = (),
+    all_gpus: bool = False,
 ) -> list[str]:
     """Wrap `command` in bubblewrap. The command must exit by itself when its standard input closes.
 
@@ -134,7 +141,8 @@ def bubblewrap(
     argv = ["bwrap", "--unshare-all", "--new-session", "--clearenv", "--cap-drop", "ALL"]
     argv += ["--uid", "65534", "--gid", "65534", "--hostname", "worker"]
     argv += ["--ro-bind", "/usr", "/usr", "--proc", "/proc", "--dev", "/dev", *_SCRATCH, "/tmp"]
-    argv += ["--ro-bind", file, file] if file else []
+    for file in files:
+        argv += ["--ro-bind", file, file]
     for name in ("lib", "lib32", "lib64", "bin", "sbin"):
         root = Path("/", name)
         if root.is_symlink():
@@ -148,7 +156,7 @@ def bubblewrap(
             argv += ["--ro-bind", prefix, prefix]
     argv += _interpreter_link()
     if gpu:
-        for node in gpu_files(environment.get("CUDA_VISIBLE_DEVICES", ""), all_gpus=all_gpus):
+        for node in (*gpu_files(environment.get("CUDA_VISIBLE_DEVICES", ""), all_gpus=all_gpus), *devices):
             argv += ["--dev-bind-try", node, node]
         # Debian links libcuda through /etc/alternatives.
         argv += ["--ro-bind-try", "/etc/alternatives", "/etc/alternatives"]

@@ -7,7 +7,8 @@ message queues, whose memory would escape the resource limits. Only x86-64 is su
 
 The CUDA driver opens its Unix sockets when it starts, so a GPU worker takes the same filter once its context exists.
 So do ranks on gloo, which has all its connections by then. NCCL connects while it runs, so ranks on GPUs keep sockets;
-bubblewrap leaves them no network but their own loopback, and no socket files.
+bubblewrap leaves them no network but their own loopback, and no socket files. llama.cpp's server `listens` while it
+starts, and takes the whole filter before its first request.
 """
 
 from __future__ import annotations
@@ -108,9 +109,10 @@ def _instruction(code: int, value: int, if_true: int = 0, if_false: int = 0) -> 
     return struct.pack("<HBBI", code, if_true, if_false, value)
 
 
-def program(*, gpu: bool = False, ranks: bool = False) -> bytes:
+def program(*, gpu: bool = False, ranks: bool = False, listens: bool = False) -> bytes:
     """Assemble the filter as classic BPF, with eight bytes per instruction."""
-    calls = [number for name, number in _DENIED.items() if not (gpu and ranks and name in _SOCKETS)]
+    keeps_sockets = listens or (gpu and ranks)
+    calls = [number for name, number in _DENIED.items() if not (keeps_sockets and name in _SOCKETS)]
     denied_calls = sorted([*calls, *(() if gpu else (_MEMFD_CREATE,))])
     body = [
         _instruction(_LOAD, _ARCH_OFFSET),
@@ -152,11 +154,11 @@ def set_no_new_privs() -> bool:
     return int(ctypes.CDLL(None).prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)) == 0
 
 
-def confine(*, gpu: bool = False, ranks: bool = False) -> bool:
+def confine(*, gpu: bool = False, ranks: bool = False, listens: bool = False) -> bool:
     """Permanently filter all threads of this process. Return False if the kernel or architecture lacks support."""
     if platform.system() != "Linux" or platform.machine() != "x86_64":
         return False
-    code = program(gpu=gpu, ranks=ranks)
+    code = program(gpu=gpu, ranks=ranks, listens=listens)
     buffer = ctypes.create_string_buffer(code, len(code))
     filter_program = _Program(len(code) // 8, ctypes.cast(buffer, ctypes.c_void_p))
     if not set_no_new_privs():

@@ -230,6 +230,7 @@ REPORTS = {
 _LARGE = {
     **{kind.__name__: PIECE_BYTES + WORKER_REPORT_MAX_BYTES for kind in (WorkDone, ShownState, ResultChunk)},
     GenerationDone.__name__: 2 * ANSWERS_MAX_BYTES,
+    **dict.fromkeys(("RequestChunk", "RequestDone"), 2 * ANSWERS_MAX_BYTES),  # reports of a GGUF model's process
 }
 """The size limits of the messages that may exceed WORKER_REPORT_MAX_BYTES."""
 _ENCODER = msgspec.msgpack.Encoder()
@@ -252,11 +253,11 @@ def frame_length(header: bytes) -> int:
     return length
 
 
-def decode_frame(payload: bytes | bytearray, kinds: dict[str, Any]) -> object:
+def decode_frame(payload: bytes | bytearray, kinds: dict[str, Any], *, from_worker: bool = False) -> object:
     """Decode a payload as one of the message types in `kinds`. Raises ExecutionFailed on anything else."""
     try:
         frame = _FRAMES.decode(payload)
-        if kinds is REPORTS and len(payload) > _LARGE.get(frame.kind, WORKER_REPORT_MAX_BYTES):
+        if (from_worker or kinds is REPORTS) and len(payload) > _LARGE.get(frame.kind, WORKER_REPORT_MAX_BYTES):
             raise ExecutionFailed(f"the worker process sent {len(payload)} bytes of {frame.kind[:20]}")
         return msgspec.msgpack.decode(frame.body, type=kinds[frame.kind])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, KeyError) as error:

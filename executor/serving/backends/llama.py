@@ -1,150 +1,226 @@
 """The llama.cpp backend (package `xllamacpp`, extra `llama`), which runs each GGUF model in its own process.
 
-The process has the same sandbox as a training worker. It can read its model file but not the node's files, so neither a
-bug in native code nor a crafted file exposes the node's key. If it dies, the pending request fails and the next session
-starts a new process. Sessions of a loaded model run one at a time. A session opened directly on the backend loads the
-model and frees it afterwards.
+The process has the same sandbox as a training worker. It can read its model's files but not the node's, so neither a
+bug in native code nor a crafted file exposes the node's key. Sessions of a loaded model run concurrently. If the
+process dies, the likeliest culprit fails, and the other responses continue in a new process.
 """
 
 from __future__ import annotations
 
+import os
 import platform
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from functools import partial
-from hashlib import sha256
-from pathlib import Path
-from typing import Any, cast
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import replace
+from importlib.metadata import version
+from importlib.util import find_spec
 
+import msgspec
 import structlog
 import trio
 
 from ....common.hints import extra_command
-from ....protocol.errors import CyxError, ExecutionFailed, LocalError
-from ....protocol.inference import InferTask
+from ....install import installed_llama_build
+from ....protocol.errors import ExecutionFailed, LocalError
+from ....protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
+from ....protocol.tool_text import needs_text_tools, task_with_text_tools
 from ...device.class_digest import class_digest
-from ...device.determinism import ENVIRONMENT
-from ...limits import (
-    MODEL_FILE_MAX_BYTES,
-    MODEL_SILENCE_MAX_S,
-    WORKER_EXIT_TIMEOUT_S,
-    WORKER_FORK_TIMEOUT_S,
-    WORKER_MEMORY_MAX_BYTES,
-    WORKER_TIME_MAX_S,
-)
-from ...text.model import ModelFiles, ModelManifest, check_manifest, check_task
+from ...limits import MODEL_FILE_MAX_BYTES, MODEL_RESUMES_MAX
+from ...text.grammar import check_schema
+from ...text.model import ModelFiles, check_manifest, check_task
 from ...worker import landlock
-from ...worker.conversation import WorkerExchange
-from ...worker.inference import ProcessInferenceSession
-from ...worker.pipes import WorkerPipe
-from ...worker.pool import first_frame
-from ...worker.sandbox import NO_SANDBOX, SandboxChoice, choose_sandbox, worker_command
-from ...worker.wire import LoadModel, Ready, StopTraining
-from .llama_cpp.options import LoadOptions
-from .llama_library import THREADS
+from ...worker.sandbox import NO_SANDBOX, SandboxChoice, choose_sandbox
+from ..models.placement import ModelPlacement
+from .llama_cpp.connection import Emit, ModelConnection, ProcessLost, start_process
+from .llama_cpp.messages import DeviceList, ModelRequest, RequestDone, StartServer
+from .llama_cpp.options import ANY_GPU, GpuDevice, LoadOptions, Placement, files_digest
 
 log = structlog.get_logger()
-_READ_BYTES = 1 << 20
+
+
+class LlamaSession:
+    """Runs one task on a loaded model."""
+
+    def __init__(self, model: LlamaModel, request: ModelRequest) -> None:
+        self._model = model
+        self._request = request
+
+    async def generate(self, emit: Emit) -> tuple[Generated, ...]:
+        """Respond to all prompts concurrently. Raises LocalError if one does not suit the model."""
+        task = self._request.task
+        count = 1 if task.dimensions else len(task.prompts)
+        indices = iter(range(count))
+        responses = list[Generated]()
+        errors = list[Exception]()
+        emit_lock = trio.Lock()
+
+        async def emit_in_turn(chunk: TokensGenerated) -> None:
+            async with emit_lock:
+                await emit(chunk)
+
+        async def respond() -> None:
+            try:
+                for index in indices:
+                    done = await self._model.run(self._request_for(index), emit_in_turn if count > 1 else emit)
+                    responses.extend(done.responses)
+            except Exception as error:  # callers expect the error itself, not a group
+                errors.append(error)
+                nursery.cancel_scope.cancel()
+
+        # Further prompts do not queue, so that another buyer gets the next free sequence.
+        async with trio.open_nursery() as nursery:
+            for _ in range(min(count, self._model.placement.sequences)):
+                nursery.start_soon(respond)
+        if errors:
+            raise errors[0]
+        responses.sort(key=lambda response: response.prompt_index)
+        if [response.prompt_index for response in responses] != list(range(len(task.prompts))):
+            raise ExecutionFailed("the model process did not return one response for each prompt")
+        return tuple(responses)
+
+    async def check(self, generated: Generated) -> InferenceCheck:
+        """Verify a claimed response by replaying it."""
+        request = replace(self._request_for(generated.prompt_index), claim=generated)
+        verdict = (await self._model.run(request, _discard)).verdict
+        if verdict is None:
+            raise ExecutionFailed("the model process returned no verdict")
+        return verdict
+
+    def _request_for(self, index: int) -> ModelRequest:
+        """Return the request for one prompt, without the texts of the others."""
+        task = self._request.task
+        if task.dimensions:
+            return self._request
+        prompts = tuple(prompt if number == index else "" for number, prompt in enumerate(task.prompts))
+        return replace(self._request, task=msgspec.structs.replace(task, prompts=prompts), index=index)
 
 
 class LlamaModel:
     """A GGUF model that stays loaded in its process until `free` is called."""
 
-    def __init__(self, start: Callable[[], Awaitable[WorkerPipe]], pipe: WorkerPipe, manifest: ModelManifest) -> None:
-        """Wrap the process behind `pipe`. `start` launches a replacement when one is needed."""
+    def __init__(self, start: Callable[[], Awaitable[ModelConnection]], connection: ModelConnection, name: str) -> None:
+        """Wrap the process behind `connection`. `start` launches a replacement when one is needed."""
         self._start = start
-        self._pipe = pipe
-        self._manifest = manifest
-        self._lock = trio.Lock()
+        self._connection = connection
+        self._name = name
+        self._restart_lock = trio.Lock()
+        self._session_ends = set[trio.Event]()
         self._freed = False
-        self._is_idle = True
-        """Whether the process has finished with the last task."""
+
+    @property
+    def placement(self) -> Placement:
+        """Where the model runs."""
+        return self._connection.placement
 
     def prepare(self) -> None:
         """Do nothing, because the process is already running."""
 
-    def session(self, task: InferTask) -> AbstractAsyncContextManager[ProcessInferenceSession]:
-        """Open a session once all earlier ones have ended. Entering raises LocalError if the task does not fit."""
+    def session(self, task: InferTask) -> AbstractAsyncContextManager[LlamaSession]:
+        """Open a session. Entering raises LocalError if the task or its schema is invalid."""
         return self._session(task)
 
     @asynccontextmanager
-    async def _session(self, task: InferTask) -> AsyncIterator[ProcessInferenceSession]:
+    async def _session(self, task: InferTask) -> AsyncIterator[LlamaSession]:
         check_task(task)
-        async with self._lock:
-            if self._freed:
-                raise ExecutionFailed("the model has been unloaded")
-            pipe = await self._ready_pipe()
-            load = LoadModel(self._manifest, b"", b"", task)
-            exchange = WorkerExchange(pipe, load, silence_max_s=MODEL_SILENCE_MAX_S, time_max_s=WORKER_TIME_MAX_S)
-            self._is_idle = False
-            try:
-                # A partly sent command would corrupt the next one.
-                with trio.CancelScope(shield=True):
-                    await exchange.load()
-                yield ProcessInferenceSession(exchange, task)
-            finally:
-                # Do not wait for the process to acknowledge the stop; the next session does that.
-                deadline = trio.current_time() + WORKER_EXIT_TIMEOUT_S
-                with trio.CancelScope(shield=True, deadline=deadline), suppress(ExecutionFailed):
-                    await pipe.send(StopTraining())
+        request = ModelRequest(task)
+        if task.form or task.uses_tools:
+            request = await trio.to_thread.run_sync(self._checked_request, task, abandon_on_cancel=True)
+        if self._freed:
+            raise ExecutionFailed("the model has been unloaded")
+        ended = trio.Event()
+        self._session_ends.add(ended)
+        try:
+            yield LlamaSession(self, request)
+        finally:
+            self._session_ends.remove(ended)
+            ended.set()
 
-    async def _ready_pipe(self) -> WorkerPipe:
-        """Wait until the process is ready for a task and return its pipe. Replace it if it is dead or unresponsive."""
-        with trio.move_on_after(WORKER_FORK_TIMEOUT_S), suppress(CyxError):
-            while not self._is_idle and self._pipe.alive:
-                self._is_idle = isinstance(await self._pipe.receive(silence_max_s=WORKER_FORK_TIMEOUT_S), Ready)
-        if not self._is_idle or not self._pipe.alive:
-            log.warning("model_process_replaced", model=self._manifest.name)
-            await self._pipe.close()
-            self._pipe = await self._start()
-            self._is_idle = True
-        return self._pipe
+    def _checked_request(self, task: InferTask) -> ModelRequest:
+        """Keep an invalid schema from the shared process, and put tools into text if the template cannot take them."""
+        if task.form:
+            check_schema(task.form)
+        if task.uses_tools and (not self.placement.tools or needs_text_tools(task)):
+            return ModelRequest(task_with_text_tools(task, check_schema), task_with_tools=task)
+        return ModelRequest(task)
+
+    async def run(self, request: ModelRequest, emit: Emit) -> RequestDone:
+        """Run a request. If another one crashes the process, continue after the last emitted token in a new process."""
+        sent_tokens = list[int]()
+        resumes_left = MODEL_RESUMES_MAX
+
+        async def emit_and_record(chunk: TokensGenerated) -> None:
+            nonlocal resumes_left
+            sent_tokens.extend(chunk.tokens)
+            if chunk.last or (not chunk.tokens and (chunk.text or chunk.reasoning or chunk.calls)):
+                resumes_left = 0
+            await emit(chunk)
+
+        while True:
+            connection = await self._live_connection()
+            try:
+                return await connection.run(replace(request, sent_tokens=tuple(sent_tokens)), emit_and_record)
+            except ProcessLost as error:
+                if error.is_suspect or not resumes_left:
+                    raise
+                resumes_left -= 1
+
+    async def _live_connection(self) -> ModelConnection:
+        async with self._restart_lock:
+            if not self._connection.alive:
+                log.warning("model_process_replaced", model=self._name)
+                await self._connection.close()
+                self._connection = await self._start()
+            return self._connection
 
     async def free(self) -> None:
-        """End the process once the running session is over. Calling this again has no effect."""
+        """End the process once the open sessions are over. Calling this again has no effect."""
+        self._freed = True
         with trio.CancelScope(shield=True):
-            async with self._lock:
-                self._freed = True
-                await self._pipe.close()
+            for ended in tuple(self._session_ends):
+                await ended.wait()
+            await self._connection.close()
 
 
 class LlamaInference:
     """Opens sessions of GGUF models. Raises LocalError if `xllamacpp` or the required sandbox is unavailable."""
 
     def __init__(self, sandbox: SandboxChoice = "auto") -> None:
-        package = _import_xllamacpp()
-        self._build_info = {
-            "llama": str(package.BUILD_INFO),
-            "package": str(package.__version__),
-            "machine": platform.machine(),
-            "system": str(package.get_system_info()),
-            "threads": str(THREADS),
-        }
+        # Importing the package would start the GPU's driver in the node's own process.
+        if find_spec("xllamacpp") is None:
+            raise LocalError("needs xllamacpp", field="backend", fix=extra_command("llama"))
+        build = installed_llama_build() or "cpu"
+        self.supports_gpu = build != "cpu" or bool(os.environ.get("GGML_BACKEND_PATH"))
+        self._build_info = {"package": version("xllamacpp"), "build": build, "machine": platform.machine()}
         self._sandbox = choose_sandbox(sandbox)
         if self.description["sandbox"] == "none":
             log.warning("models_without_sandbox", cause=NO_SANDBOX)
 
     @property
     def execution_class(self) -> bytes:
-        """The hardware fingerprint: a digest of the build, the CPU instruction sets and the thread count."""
+        """A digest of the build. Batching changes the rounding, so even one build does not repeat its logits."""
         return class_digest(self._build_info)
 
     @property
     def description(self) -> dict[str, str]:
-        """The inputs of the fingerprint, plus `device` and `sandbox` in the terms of `ProcessRunner`."""
+        """The inputs of the fingerprint, plus `sandbox` in the terms of `ProcessRunner`."""
         sandbox = "landlock" if self._sandbox == "none" and landlock.version() else self._sandbox
-        return {**self._build_info, "device": "cpu", "sandbox": sandbox}
+        return {**self._build_info, "sandbox": sandbox}
 
-    def inference_session(
-        self, model: ModelFiles, task: InferTask
-    ) -> AbstractAsyncContextManager[ProcessInferenceSession]:
+    async def devices(self, hardware: ModelPlacement | None = None) -> tuple[GpuDevice, ...]:
+        """Return the GPUs that llama.cpp finds in the sandbox. Raises ExecutionFailed if it does not start."""
+        command = self._command("", 0, 0, LoadOptions(hardware or ModelPlacement(gpu=ANY_GPU)))
+        pipe, reply = await start_process(self._sandbox, command, DeviceList)
+        await pipe.close()
+        return reply.devices
+
+    def inference_session(self, model: ModelFiles, task: InferTask) -> AbstractAsyncContextManager[LlamaSession]:
         """Open a session that loads the model on entry and frees it on exit."""
         return self._inference_session(model, task)
 
     @asynccontextmanager
-    async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[ProcessInferenceSession]:
+    async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[LlamaSession]:
         check_task(task)
-        loaded = await self.load(model)
+        loaded = await self.load(model, options=LoadOptions(sequences=1))
         try:
             async with loaded.session(task) as session:
                 yield session
@@ -154,49 +230,47 @@ class LlamaInference:
     async def load(
         self, model: ModelFiles, size: int = MODEL_FILE_MAX_BYTES, options: LoadOptions | None = None
     ) -> LlamaModel:
-        """Load a GGUF model that needs at most `size` bytes, including its KV cache.
+        """Load a GGUF model that needs about `size` bytes, including the KV cache of all its sequences.
 
-        Raises LocalError for the manifest of another kind of model, and ExecutionFailed if the file is missing, has the
+        Raises LocalError for the manifest of another kind of model, and ExecutionFailed if a file is missing, has the
         wrong digest or fails to load.
         """
-        check_manifest(model.manifest)
-        if model.manifest.kind != "gguf":
-            raise LocalError(f"is {model.manifest.kind}", field="model.kind", fix="this backend runs gguf models")
-        start = partial(self._start, model, size)
-        return LlamaModel(start, await start(), model.manifest)
-
-    async def _start(self, model: ModelFiles, size: int) -> WorkerPipe:
-        path = model.path
         manifest = model.manifest
-        await trio.to_thread.run_sync(check_digest, Path(path), manifest.digest)
-        # llama.cpp may keep a repacked copy of the weights in addition to the file.
-        arguments = [path, str(manifest.context_length), str(2 * size + WORKER_MEMORY_MAX_BYTES)]
-        module = "cyxnode.executor.serving.backends.llama_process"
-        command = worker_command(self._sandbox, arguments, ENVIRONMENT, gpu=False, module=module, file=path)
-        pipe = WorkerPipe.start(*command)
-        await first_frame(pipe, within_s=MODEL_SILENCE_MAX_S)
-        pipe.send_files(())
-        return pipe
+        check_manifest(manifest)
+        if manifest.kind != "gguf":
+            raise LocalError(f"is {manifest.kind}", field="model.kind", fix="this backend runs gguf models")
+        command = self._command(model.path, manifest.context_length, size, options or LoadOptions())
+        paths = command.options.model_files(model.path)
+        stamp = ""
+
+        async def start() -> ModelConnection:
+            nonlocal stamp
+            if not command.options.verified:
+                stamp = await trio.to_thread.run_sync(_check_digest, paths, manifest.digest, stamp)
+            pipe, placement = await start_process(self._sandbox, command, Placement)
+            return ModelConnection(pipe, placement)
+
+        return LlamaModel(start, await start(), manifest.name)
+
+    def _command(self, path: str, context: int, size: int, options: LoadOptions) -> StartServer:
+        if not options.hardware.gpu:  # a model on the CPU keeps all layers of the sandbox
+            options = replace(options, hardware=replace(options.hardware, disabled_layers=()))
+        return StartServer(path, context, size, options, private_tmp=self._sandbox == "bubblewrap")
 
 
-def check_digest(path: Path, digest: bytes) -> None:
-    """Raise ExecutionFailed unless the file exists and has this SHA-256."""
+async def _discard(chunk: TokensGenerated) -> None:
+    """Ignore a chunk of a replay."""
+
+
+def _check_digest(paths: Sequence[str], digest: bytes, verified_stamp: str) -> str:
+    """Raise ExecutionFailed unless the files have this digest. Return a stamp, which spares reading them again."""
     try:
-        if path.stat().st_size > MODEL_FILE_MAX_BYTES:
-            raise ExecutionFailed(f"{path} has more than {MODEL_FILE_MAX_BYTES} bytes")
-        hasher = sha256()
-        with path.open("rb") as file:
-            while part := file.read(_READ_BYTES):
-                hasher.update(part)
+        statuses = [os.stat(path) for path in paths]
+        if sum(status.st_size for status in statuses) > MODEL_FILE_MAX_BYTES:
+            raise ExecutionFailed(f"{paths[0]} has more than {MODEL_FILE_MAX_BYTES} bytes")
+        stamp = str([(status.st_ino, status.st_size, status.st_ctime_ns) for status in statuses])
+        if stamp != verified_stamp and (actual := files_digest(paths)) != digest:
+            raise ExecutionFailed(f"{paths[0]} does not match the model's manifest: its sha256 is {actual.hex()}")
     except OSError as error:
-        raise ExecutionFailed(f"the model file cannot be opened: {path}: {error.strerror}") from None
-    if hasher.digest() != digest:
-        raise ExecutionFailed(f"{path} does not match the model's manifest: its sha256 is {hasher.hexdigest()}")
-
-
-def _import_xllamacpp() -> Any:
-    try:
-        import xllamacpp
-    except ImportError:
-        raise LocalError("needs xllamacpp", field="backend", fix=extra_command("llama")) from None
-    return cast(Any, xllamacpp)
+        raise ExecutionFailed(f"the model file cannot be opened: {error.filename}: {error.strerror}") from None
+    return stamp

@@ -20,6 +20,8 @@ _NUMBER_FORMATS = {0: "B", 1: "b", 2: "<H", 3: "<h", 4: "<I", 5: "<i", 6: "<f", 
 _TEXT = 8
 _ARRAY = 9
 _STRING_MAX_BYTES = 256
+_TEMPLATE_KEY = "tokenizer.chat_template"
+_TEMPLATE_MAX_BYTES = 256 * 1024
 _FILE_TYPES = {
     0: "F32", 1: "F16", 2: "Q4_0", 3: "Q4_1", 7: "Q8_0", 8: "Q5_0", 9: "Q5_1", 10: "Q2_K", 11: "Q3_K_S", 12: "Q3_K_M",
     13: "Q3_K_L", 14: "Q4_K_S", 15: "Q4_K_M", 16: "Q5_K_S", 17: "Q5_K_M", 18: "Q6_K", 19: "IQ2_XXS", 20: "IQ2_XS",
@@ -41,6 +43,7 @@ class GgufHeader:
     shard_index: int = 0
     is_projector: bool = False  # whether the file encodes images or audio for a language model
     encodes_images: bool = False
+    chat_template: str = ""
 
 
 class _BoundedReader:
@@ -91,9 +94,9 @@ class _BoundedReader:
     def count(self) -> int:
         return int(self.number("<Q"))
 
-    def text(self) -> str:
+    def text(self, max_bytes: int = _STRING_MAX_BYTES) -> str:
         size = self.count()
-        if size > _STRING_MAX_BYTES:
+        if size > max_bytes:
             self.skip(size)
             return ""
         return self.take(size).decode(errors="replace")
@@ -132,6 +135,7 @@ def read_gguf_header(path: Path) -> GgufHeader:
         shard_index=positive_int("no", "split"),
         is_projector=architecture == "clip",
         encodes_images=metadata.get("clip.has_vision_encoder") is True,
+        chat_template=str(metadata.get(_TEMPLATE_KEY, "")),
     )
 
 
@@ -147,7 +151,9 @@ def _read_metadata(reader: _BoundedReader) -> dict[str, object]:
     metadata: dict[str, object] = {}
     for _ in range(keys):
         name = reader.text()
-        metadata[name] = _read_value(reader, int(reader.number("<I")))
+        kind = int(reader.number("<I"))
+        is_template = name == _TEMPLATE_KEY and kind == _TEXT
+        metadata[name] = reader.text(_TEMPLATE_MAX_BYTES) if is_template else _read_value(reader, kind)
     return metadata
 
 

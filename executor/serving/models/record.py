@@ -225,7 +225,7 @@ def check_record(record: ModelRecord) -> None:
         raise LocalError(f"does not apply to {kind}", field="model.dimensions", fix="remove it")
     if record.at_once > 1 and not uses_server:
         raise LocalError(
-            f"must be 1 for {kind}, which serves one request at a time", field="model.at_once", fix="remove it"
+            f"must be 1 for {kind}, whose concurrency the node sets", field="model.at_once", fix="remove it"
         )
     for name in ("shards", "projector"):
         if getattr(record, name) is not UNSET and not record.path:

@@ -83,5 +83,5 @@ class ServedModel:
             dimensions=self.availability.dimensions,
             image_tokens=self.availability.image_tokens or UNSET,
             thinking=self.availability.thinking or UNSET,
-            at_once=record.at_once,
+            at_once=max(record.at_once, self.availability.at_once),
         )

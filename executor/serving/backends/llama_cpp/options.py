@@ -10,32 +10,32 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from ...models.placement import DEFAULT_PLACEMENT, ModelPlacement
+
 SEQUENCES_MAX = 8
-ANY_GPU = "any"
+ANY_GPU = "any"  # as `ModelPlacement.gpu`: all GPUs that llama.cpp finds, and all their free VRAM unless limited
 _READ_BYTES = 1 << 20
 _Name = Annotated[str, Meta(max_length=200)]
 _Count = Annotated[int, Meta(ge=0, le=2**53)]
 
 
 @dataclass(frozen=True, slots=True)
-class Hardware:
-    """The part of the machine that a model may use."""
-
-    gpu: str = ""  # a value of CUDA_VISIBLE_DEVICES, ANY_GPU for all that llama.cpp finds, or empty for the CPU
-    threads: int = 1
-    vram_bytes: int | None = None  # None allows all that is free
-
-
-@dataclass(frozen=True, slots=True)
 class LoadOptions:
     """The settings of one model process."""
 
-    hardware: Hardware = Hardware()
+    hardware: ModelPlacement = DEFAULT_PLACEMENT
     shards: tuple[str, ...] = ()  # the files of a split model, except the first
     projector: str = ""  # the GGUF file of a vision encoder
     adapter: str = ""  # the GGUF file of a LoRA adapter, which applies to every request
     template: str = ""  # a Jinja chat template that replaces the model's own
     sequences: int = SEQUENCES_MAX  # the most requests to decode in one batch
+    sequence_bytes: int = 0  # the memory that each of them takes
+    stop_tokens: tuple[int, ...] = ()  # end a response, in addition to the model's own end tokens
+    verified: bool = False  # the caller has verified the files, so their digest is not checked
+
+    def model_files(self, path: str) -> tuple[str, ...]:
+        """Return the files that the manifest's digest covers, given the first one."""
+        return tuple(filter(None, (path, *self.shards, self.projector)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +62,7 @@ class Placement:
     context: _Count  # tokens of one sequence
     verifiable: bool  # whether jurors can replay its responses
     images: bool
+    tools: bool  # whether its chat template has a format for tools
 
 
 def files_digest(paths: Iterable[str | Path]) -> bytes:

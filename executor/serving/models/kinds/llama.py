@@ -11,13 +11,17 @@ from ....limits import MODEL_FILE_MAX_BYTES
 from ....text.model import ModelFiles, ModelManifest
 from ....worker.sandbox import SandboxChoice
 from ...backends.llama import LlamaInference, LlamaModel
-from ...backends.llama_cpp.options import Hardware, LoadOptions, files_digest
+from ...backends.llama_cpp.options import SEQUENCES_MAX, LoadOptions, files_digest
+from ...backends.llama_cpp.template import reasoning_tags
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..gguf import GgufHeader, read_gguf_header
 from ..gguf_files import check_projector, model_shards
 from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel
 from ..sources import AvailableModel, stat_files
+
+_GPU_BUFFER_BYTES = 512 * 1024**2  # for the intermediate results of one batch
+_IMAGE_TOKENS = 1_024  # typical of a photo; the true number depends on the projector and the image
 
 
 def draft_gguf(
@@ -58,8 +62,7 @@ def _digest(paths: tuple[Path, ...]) -> bytes:
 class LlamaSource:
     """Loads each GGUF file into its own llama.cpp process."""
 
-    def __init__(self, sandbox: SandboxChoice = "auto", hardware: Hardware | None = None) -> None:
-        self._hardware = hardware or Hardware()
+    def __init__(self, sandbox: SandboxChoice = "auto") -> None:
         self._sandbox = sandbox
         self._backend: LlamaInference | None = None
         self._headers: dict[str, GgufHeader] = {}
@@ -74,8 +77,18 @@ class LlamaSource:
             self._headers[stamp] = await trio.to_thread.run_sync(read_gguf_header, path)
         header = self._headers[stamp]
         cache_bytes = header.cache_bytes_per_token * registered.record.manifest.context_length
+        sequences = 1 if header.dimensions else SEQUENCES_MAX
+        uses_gpu = self._backend.supports_gpu
         return AvailableModel(
-            self._backend.execution_class, sum(sizes) + cache_bytes, stamp, dimensions=header.dimensions
+            self._backend.execution_class,
+            sum(sizes) + cache_bytes + (_GPU_BUFFER_BYTES if uses_gpu else 0),
+            stamp,
+            dimensions=header.dimensions,
+            uses_gpu=uses_gpu,
+            image_tokens=_IMAGE_TOKENS if registered.projector_path else 0,
+            thinking=reasoning_tags(header.chat_template) is not None,
+            spare_size=(sequences - 1) * cache_bytes,
+            at_once=SEQUENCES_MAX,
         )
 
     async def load(
@@ -83,20 +96,27 @@ class LlamaSource:
         registered: RegisteredModel,
         placement: ModelPlacement = DEFAULT_PLACEMENT,
         *,
-        hardware: Hardware | None = None,
         adapter: str = "",
         template: str = "",
+        stop_tokens: tuple[int, ...] = (),
+        verified: bool = False,
     ) -> LlamaModel:
-        """Verify the file's digest and load it."""
+        """Load the model with as many sequences as the placement has memory for. `LoadOptions` explains the rest."""
         availability = await self.probe(registered)
         assert self._backend is not None
+        sequence_bytes = availability.spare_size // (SEQUENCES_MAX - 1)
+        spare_bytes = availability.spare_size if placement.spare_bytes is None else placement.spare_bytes
+        extra_sequences = min(spare_bytes, availability.spare_size) // sequence_bytes if sequence_bytes else 0
         options = LoadOptions(
-            hardware or self._hardware,
+            placement,
             shards=tuple(map(str, registered.gguf_paths[1:])),
             projector=str(registered.projector_path or ""),
             adapter=adapter,
             template=template,
+            sequences=1 + extra_sequences,
+            sequence_bytes=sequence_bytes,
+            stop_tokens=stop_tokens,
+            verified=verified,
         )
-        return await self._backend.load(
-            ModelFiles(registered.record.manifest, path=registered.record.path), availability.size, options
-        )
+        files = ModelFiles(registered.record.manifest, path=registered.record.path)
+        return await self._backend.load(files, availability.size + extra_sequences * sequence_bytes, options)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
 from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
@@ -13,11 +12,8 @@ import pytest
 import trio
 
 from cyxnode.executor.serving.backends.llama import LlamaInference
-from cyxnode.executor.serving.backends.llama_library import THREADS, LoadedFile, open_library
-from cyxnode.executor.serving.backends.llama_process import LlamaEngine
 from cyxnode.executor.serving.backends.repeated_text import compare
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
-from cyxnode.executor.text.writing import TextGenerator, generate
 from cyxnode.executor.worker import landlock
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, PeerUnreachable
 from cyxnode.protocol.inference import Generated, TokensGenerated, Turn
@@ -62,40 +58,6 @@ async def test_it_reads_turns_and_goes_on_with_what_is_begun(model: ModelFiles) 
     assert half + rest.text == named.text
     (plain,) = await answers(LlamaInference(), model, ask("One, two, three, four,", plain=True, num_predict=3))
     assert plain.text.startswith(" five") and plain.prompt_tokens < 12
-
-
-@pytest.mark.slow
-def test_what_was_said_is_read_once_for_each_buyer() -> None:
-    library = open_library(pytest.importorskip("xllamacpp").xllamacpp.__file__)
-    kept, file = list[int](), LoadedFile(library, small_model(512).path, 512, THREADS, lambda: None)
-    engine, forget = LlamaEngine(file, 512), file.begin
-
-    def begin(text: Sequence[int] = ()) -> int:
-        kept.append(forget(text))
-        return kept[-1]
-
-    file.begin = begin  # type: ignore[method-assign]
-
-    def answer(salt: str) -> tuple[int, str]:
-        """How much was known of the second prompt, and the answer to it."""
-        said = (Turn("user", "What is the capital of France?"), Turn("assistant", "The capital of France is Paris."))
-        tasks = ask(said[0].text, num_predict=12), ask("Which language do they speak?", turns=said, num_predict=12)
-        for task in tasks:
-            engine.serve(salt)
-            written = generate(TextGenerator(engine, msgspec.structs.replace(task, salt=salt)))
-            with pytest.raises(StopIteration) as ended:
-                while True:
-                    next(written)
-        return kept[-1], ended.value.value[0].text
-
-    first, again = answer("mine"), answer("")
-    assert first[0] > 20 and again[0] == 0 and first[1] == again[1]
-    assert answer("mine")[0] == first[0]
-    engine.serve("yours")
-    engine.begin()
-    engine.advance(engine.encode(ask("What is the capital of France?"), 0))
-    assert kept[-1] == 0, "another buyer would hear by the clock what was asked"
-    file.free()
 
 
 @pytest.mark.slow
@@ -178,7 +140,7 @@ def test_a_node_without_any_walls_says_so(monkeypatch: pytest.MonkeyPatch, capsy
 
 def test_without_the_package_the_fix_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "xllamacpp", None)
-    with pytest.raises(LocalError, match=r"-m pip install .*xllamacpp"):
+    with pytest.raises(LocalError, match=r"--extras llama"):
         LlamaInference()
 
 

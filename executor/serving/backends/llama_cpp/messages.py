@@ -1,0 +1,71 @@
+"""The messages between a node and a model process. Requests run concurrently, so each message carries a request id."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from .....protocol.inference import Generated, InferenceCheck, InferTask, Tokens, TokensGenerated
+from ....worker.wire import WorkerFailure
+from .options import GpuDevice, LoadOptions, Placement
+
+
+@dataclass(frozen=True, slots=True)
+class StartServer:
+    """The first command. The reply is a `Placement`, or a `DeviceList` if `path` is empty."""
+
+    path: str
+    context: int
+    size: int  # the estimated bytes of weights, buffers and all sequences
+    options: LoadOptions
+    private_tmp: bool
+
+    @property
+    def files(self) -> tuple[str, ...]:
+        """The files that the process may read."""
+        return tuple(filter(None, (*self.options.model_files(self.path), self.options.adapter)))
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceList:
+    devices: tuple[GpuDevice, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ModelRequest:
+    """Asks for the response to one prompt, for the embeddings of all prompts, or for the verdict on `claim`."""
+
+    task: InferTask
+    index: int = 0
+    claim: Generated | None = None
+    sent_tokens: Tokens = ()  # the start of the response, which a crashed process has already streamed
+    task_with_tools: InferTask | None = None  # the original task, if `task` describes its tools in text
+
+
+@dataclass(frozen=True, slots=True)
+class RunRequest:
+    request_id: int
+    sequence: int
+    request: ModelRequest
+
+
+@dataclass(frozen=True, slots=True)
+class CancelRequest:
+    request_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class RequestChunk:
+    request_id: int
+    chunk: TokensGenerated
+
+
+@dataclass(frozen=True, slots=True)
+class RequestDone:
+    request_id: int
+    responses: tuple[Generated, ...] = ()
+    verdict: InferenceCheck | None = None
+    failure: WorkerFailure | None = None
+
+
+COMMANDS = {kind.__name__: kind for kind in (StartServer, RunRequest, CancelRequest)}
+REPORTS = {kind.__name__: kind for kind in (Placement, DeviceList, RequestChunk, RequestDone, WorkerFailure)}
