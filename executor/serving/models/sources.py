@@ -36,7 +36,6 @@ class AvailableModel:
     server_vram_bytes: int = 0  # what a local Ollama holds for it while it is loaded
     image_tokens: int = 0  # the input tokens that an image is expected to take; 0 if the model cannot read images
     thinking: bool = False  # whether it is known to reason before it responds
-    spare_size: int = 0  # further bytes with which it can decode several requests at once
     at_once: int = 1  # the concurrent conversations that its back end takes, unless its record allows more
 
 
