@@ -152,14 +152,14 @@ class GatewayContext:
         """
         started_at = trio.current_time()
         first_text_at = list[float]()
-        forward_text = stream.on_text
 
-        def on_text(text: str) -> None:
+        def on_text(forward_text: Callable[[str], None], text: str) -> None:
             if not first_text_at:
                 first_text_at.append(trio.current_time())
             forward_text(text)
 
-        stream.on_text = on_text
+        stream.on_text = partial(on_text, stream.on_text)
+        stream.on_reasoning = partial(on_text, stream.on_reasoning)
         stream.reserve = partial(self.budgets.reserve, key)
         stream.charge = partial(self.budgets.spend, key)
         salted_task = structs.replace(request.task, salt=key.digest)

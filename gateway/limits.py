@@ -1,5 +1,6 @@
 """The gateway's limits and timeouts."""
 
+from ..protocol.limits.compute import DIALOGUE_MAX_BYTES, IMAGES_MAX_BYTES
 from ..protocol.limits.conversation import ANSWER_SILENT_S, CONVERSATION_IDLE_S, FIRST_TOKEN_S
 
 CONNECTIONS_MAX = 64  # open contracts per model, and thus concurrent requests for it
@@ -32,9 +33,17 @@ RECEIPTS_MAX = 100_000  # recent responses that have a receipt; each takes 0.5 K
 OWN_NODES_MAX = 16  # identities of the gateway's home whose earnings it shows
 OWN_NODES_TTL_S = 30.0  # how long their balances are cached
 DEFAULT_MAX_TOKENS = 1_024  # output limit of a request that sets none
+DEFAULT_REASONING_MAX_TOKENS = 8_192  # replaces it for a model that reasons before it answers
+BUDGETED_TOKENS_MIN = 4_096  # a contract's budget may lower a request's output limit, but not below this
 STOP_WORDS_MAX = 64  # code completion tools send dozens
 STOP_WORD_MAX_CHARS = 256
-GATEWAY_BODY_MAX_BYTES = 1024 * 1024  # allows for JSON escapes of six bytes per character
+GATEWAY_BODY_MAX_BYTES = 1024 * 1024  # for a request without a prompt
+PROMPT_BODY_MAX_BYTES = 32 * 1024 * 1024
+assert PROMPT_BODY_MAX_BYTES > 3 * DIALOGUE_MAX_BYTES, "the longest dialogue would not fit with JSON escapes"
+assert PROMPT_BODY_MAX_BYTES > IMAGES_MAX_BYTES * 4 // 3, "the largest images would not fit as base64"
+PROMPT_BYTES_PER_TOKEN_MAX = 16  # a prompt with more bytes per token of context is refused without asking a node
+PROMPT_UNCHECKED_BYTES = 192 * 1024  # a smaller prompt is always left to the node, which counts exactly
+KEEP_ALIVE_INTERVAL_S = 10.0  # between the events of a stream while the model's output is withheld
 BODY_TIMEOUT_S = 30.0  # for receiving a request's body
 SEND_TIMEOUT_S = 10.0  # for a client to accept the next 64 KB of a response
 GATEWAY_REQUESTS_MAX = 256  # concurrent requests
@@ -61,4 +70,3 @@ CHOICES_MAX = 32  # responses per request, over all its prompts
 TEXTS_MAX = 2_048  # texts per embedding request
 EMBEDDING_BATCH_BYTES = 32 * 1024
 """The most text that a worker embeds at a time, unless one text is longer. A contract must cover a token per byte."""
-TOOLS_MAX = 128  # functions that one request may offer

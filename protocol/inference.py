@@ -94,6 +94,24 @@ class Turn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     images: Annotated[tuple[Image, ...], Meta(max_length=limits.IMAGES_MAX)] | UnsetType = UNSET  # user or tool
 
 
+def merge_turns(turns: Sequence[Turn]) -> Turn:
+    """Join consecutive turns of the system, the user or the assistant, with a blank line between their texts."""
+    text = ""
+    images = list[Image]()
+    for turn in turns:
+        if text and turn.text:
+            text += "\n\n"
+        images += [msgspec.structs.replace(image, offset=len(text) + image.offset) for image in turn.images or ()]
+        text += turn.text
+    return Turn(
+        turns[0].role,
+        text,
+        reasoning="\n\n".join(turn.reasoning for turn in turns if turn.reasoning) or UNSET,
+        calls=tuple(call for turn in turns for call in turn.calls or ()) or UNSET,
+        images=tuple(images) or UNSET,
+    )
+
+
 class Penalties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Penalties on repeated tokens. A negative penalty, or a repetition factor below 1, encourages repetition."""
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from .chat_messages import tool_definition
 from .errors import LocalError
-from .inference import CallDelta, Image, InferTask, ToolCall, Turn
+from .inference import CallDelta, Image, InferTask, ToolCall, Turn, merge_turns
 from .json_text import is_json_object
 from .limits.compute import CALLS_MAX, SCHEMA_MAX_BYTES
 
@@ -60,7 +60,8 @@ def task_with_text_tools(task: InferTask, check_schema: Callable[[str], object] 
     """
     if not task.uses_tools:
         return task
-    turns = _text_turns(task.turns)
+    has_one_prompt = len(task.prompts) == 1
+    turns = _text_turns(replace(task, system="").dialogue(0) if has_one_prompt else task.turns)
     text_task = replace(task, tools=UNSET, tool_choice=UNSET, single_call=UNSET)
     if task.tools and not task.system and turns and turns[0].role == "system":
         turns[0] = Turn("system", f"{turns[0].text}\n\n{_instructions(task)}")
@@ -68,7 +69,7 @@ def task_with_text_tools(task: InferTask, check_schema: Callable[[str], object] 
         text_task = replace(text_task, system="\n\n".join(filter(None, (task.system, _instructions(task)))))
     if _is_constrained(task):
         text_task = replace(text_task, form=_supported_schema(task, check_schema))
-    return replace(text_task, turns=tuple(turns)) if task.prompts[0] else text_task.with_dialogue(turns)
+    return text_task.with_dialogue(turns) if has_one_prompt else replace(text_task, turns=tuple(turns))
 
 
 class _GeneratedCall(msgspec.Struct):
@@ -157,19 +158,20 @@ def _instructions(task: InferTask) -> str:
 
 
 def _text_turns(turns: Sequence[Turn]) -> list[Turn]:
-    """Write calls and results into the turns' texts. Consecutive results form one turn of the user."""
+    """Write calls and results into the turns' texts. Results join the user's turn, so that roles alternate."""
     text_turns = list[Turn]()
     for is_result, group in groupby(turns, lambda turn: turn.role == "tool"):
         if is_result:
-            text_turns.append(_results_turn(list(group)))
+            text_turns.append(results_turn(list(group)))
             continue
         for turn in group:
-            text = "\n".join(filter(None, (turn.text, *map(_call_text, turn.calls or ()))))
+            text = "\n".join(filter(None, (turn.text, *map(call_text, turn.calls or ()))))
             text_turns.append(replace(turn, text=text, calls=UNSET))
-    return text_turns
+    return [merge_turns(list(group)) for _, group in groupby(text_turns, lambda turn: turn.role)]
 
 
-def _results_turn(results: Sequence[Turn]) -> Turn:
+def results_turn(results: Sequence[Turn]) -> Turn:
+    """Render the results of calls as one turn of the user."""
     text = ""
     images = list[Image]()
     for result in results:
@@ -179,7 +181,7 @@ def _results_turn(results: Sequence[Turn]) -> Turn:
     return Turn("user", text.rstrip(), images=tuple(images) or UNSET)
 
 
-def _call_text(call: ToolCall) -> str:
+def call_text(call: ToolCall) -> str:
     """Render an earlier call as the model would have written it. Arguments that are not JSON stay verbatim."""
     try:
         arguments = msgspec.json.format(call.arguments or "{}", indent=-1)

@@ -10,8 +10,7 @@ from threading import Thread
 from typing import Any
 
 MODEL, CONTEXT = "scripted", 65_536
-Turns = list[dict[str, str]]  # each with its role and content
-Script = Callable[[Turns], str]  # what the model says to a dialogue
+Script = Callable[[dict[str, Any]], dict[str, Any]]  # returns the only delta of the response to a request
 
 
 @contextmanager
@@ -24,11 +23,10 @@ def model_server(script: Script) -> Iterator[str]:
 
         def do_POST(self) -> None:
             asked = json.loads(self.rfile.read(int(self.headers["content-length"])))
-            said = script(asked.get("messages") or [{"role": "user", "content": asked.get("prompt", "")}])
-            text = {"text": said} if "prompt" in asked else {"delta": {"content": said}}
-            read = sum(len(turn["content"]) for turn in asked.get("messages", [])) // 4 + 1
-            usage = {"prompt_tokens": read, "completion_tokens": len(said) // 4 + 1}
-            self._reply("text/event-stream", {"choices": [{**text, "finish_reason": "stop"}], "usage": usage})
+            delta = script(asked)
+            choice = {"delta": delta, "finish_reason": "tool_calls" if "tool_calls" in delta else "stop"}
+            usage = {"prompt_tokens": len(json.dumps(asked["messages"])) // 4, "completion_tokens": 2}
+            self._reply("text/event-stream", {"choices": [choice], "usage": usage})
 
         def _reply(self, kind: str, told: dict[str, Any]) -> None:
             body = json.dumps(told).encode()

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import msgspec
 from starlette.requests import Request
 
+from cyxnode.executor.text.grammar import check_schema
 from cyxnode.gateway.dialects import ollama
 from cyxnode.gateway.dialects.reply import ReplyApp
 from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.tool_text import ToolTextParser, task_with_text_tools
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 
 SCHEMA = {"type": "object", "properties": {"city": {"type": "string"}}, "required": ["city"]}
@@ -32,21 +35,39 @@ FOR_ANTHROPIC = {
 
 @dataclass
 class Worker:
-    """Says `text` in small pieces, whatever it is asked."""
+    """Says `text` in small pieces, whatever it is asked, like a node whose chat template has no tools.
+
+    `asked` is the request as its model reads it, and `task` is what the gateway sent.
+    """
 
     text: str
     asked: InferenceRequest | None = None
+    task: InferTask | None = None
     seeds: list[int] = field(default_factory=list)
 
     async def answer(self, asked: InferenceRequest, spoken: ResponseStream) -> CompletedResponse:
-        self.asked = asked
+        self.task = spoken.start_attempt(asked.task)
+        self.asked = replace(asked, task=task_with_text_tools(self.task, check_schema))
+        parser = ToolTextParser(self.task)
         self.seeds.append(asked.task.seed)
         for start in range(0, len(self.text), 3):
-            spoken.take(self.text[start : start + 3])
+            text, calls = parser.feed(self.text[start : start + 3], last=start + 3 >= len(self.text))
+            spoken.take(text)
+            for call in calls:
+                spoken.take_call(call)
         spoken.finish()
         ended = "stop" if spoken.stop_sequence else "end"
         return CompletedResponse(
-            spoken.emitted_text, 1, 2, ended, spoken.stop_sequence, MicroCyx(3), JobId(bytes(32)), NodeId(bytes(32))
+            spoken.emitted_text,
+            1,
+            2,
+            ended,
+            spoken.stop_sequence,
+            MicroCyx(3),
+            JobId(bytes(32)),
+            NodeId(bytes(32)),
+            spoken.calls,
+            reasoning=spoken.reasoning,
         )  # type: ignore[arg-type]
 
 

@@ -19,7 +19,7 @@ async function answer(bubble) {
   for await (const [, chunk] of eventsOf(await call("v1/chat/completions", {method: "POST", body}))) {
     if (chunk.error) throw new Error(chunk.error.message);
     text += chunk.choices[0]?.delta.content ?? "";
-    bubble.firstChild.textContent = text.trimStart() || "…";
+    bubble.firstChild.textContent = text.trimStart() || (chunk.choices[0]?.delta.reasoning_content ? "Thinking…" : "…");
     origin = chunk.x_cyxnode ?? origin;
   }
   const seconds = ((performance.now() - startedAt) / 1000).toFixed(1);

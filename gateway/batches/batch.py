@@ -14,7 +14,7 @@ from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.json_text import replace_lone_surrogates
 from ..files.files import File, Files
-from ..limits import BATCH_LINES_MAX, BATCH_WINDOW_S, GATEWAY_BODY_MAX_BYTES
+from ..limits import BATCH_LINES_MAX, BATCH_WINDOW_S, PROMPT_BODY_MAX_BYTES
 
 Endpoint = Literal["/v1/chat/completions", "/v1/completions", "/v1/responses", "/v1/embeddings"]
 Status = Literal["in_progress", "completed", "cancelling", "cancelled", "expired", "failed"]
@@ -107,8 +107,8 @@ def lines_of(files: Files, file: File) -> Iterator[Line]:
 def _numbered_lines(files: Files, file: File) -> Iterator[tuple[int, Line]]:
     for number, text in files.lines(file):
         where = f"input_file_id: line {number}"
-        if len(text) > GATEWAY_BODY_MAX_BYTES:
-            raise LocalError(f"has {len(text)} bytes", field=where, fix=f"at most {GATEWAY_BODY_MAX_BYTES}")
+        if len(text) > PROMPT_BODY_MAX_BYTES:
+            raise LocalError(f"has {len(text)} bytes", field=where, fix=f"at most {PROMPT_BODY_MAX_BYTES}")
         try:
             line = msgspec.json.decode(replace_lone_surrogates(text), type=Line)
             streamed = msgspec.json.decode(line.body, type=_Body).stream

@@ -15,7 +15,7 @@ _PROMPT_FIELD = re.compile(r"(prompt|messages|system|input)(\[\d+\])?")
 _OVERFLOW = re.compile(
     r"context of the model is"  # torch and llama.cpp
     r"|context[ _](length|size|window)|maximum model length|max_model_len|too large to process"  # model servers
-    r"|^has \d+ bytes|^Expected `(str|array)` of length <=",  # the limits of a task
+    r"|^has \d+ bytes|^Expected `(str|array)` of length <=|too long for a node",  # the limits of a task
     re.IGNORECASE,
 )
 _COUNTS = re.compile(r"has (\d+) tokens.*context of the model is (\d+)")

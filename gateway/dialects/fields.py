@@ -39,10 +39,11 @@ class Body(Generic[T]):
     kind: type[T]
     neutral: Neutral = field(default_factory=dict)
     ignored: Collection[str] = ()
+    max_bytes: int = GATEWAY_BODY_MAX_BYTES
 
     async def read(self, request: Request) -> T:
         """Read and parse the request's body. Raises a LocalError that names the invalid field."""
-        return self.parse(await read_object(request))
+        return self.parse(await read_object(request, self.max_bytes))
 
     def parse(self, fields: dict[str, Any], parent: str = "") -> T:
         """Parse a decoded JSON object. If it is nested, `parent` is its field name for error messages."""
@@ -120,11 +121,10 @@ def _parse_float(text: str) -> float:
 _JSON = msgspec.json.Decoder(float_hook=_parse_float)
 
 
-async def read_object(request: Request) -> dict[str, Any]:
-    """Read the request's body as a JSON object of at most GATEWAY_BODY_MAX_BYTES."""
+async def read_object(request: Request, max_bytes: int = GATEWAY_BODY_MAX_BYTES) -> dict[str, Any]:
+    """Read the request's body as a JSON object of at most `max_bytes`."""
     parts = list[bytes]()
     size = 0
-    max_bytes = GATEWAY_BODY_MAX_BYTES
     try:
         with trio.fail_after(BODY_TIMEOUT_S):
             async with aclosing(request.stream()) as stream:

@@ -7,9 +7,10 @@ reported inside the stream. If the client disconnects, generation stops and the 
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Protocol
+from typing import Any, Literal, Protocol
 
 import msgspec
 import trio
@@ -21,12 +22,13 @@ from ...protocol.inference import TokenLogprobs
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import MicroCyx, base58, format_cyx
 from ...scheduler.wire.supervision import plain_nursery
+from ..limits import KEEP_ALIVE_INTERVAL_S
 from ..routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream, receipt_id
 from .logprobs import LogprobAligner
-from .tools import Tools
 
 Answer = Callable[[InferenceRequest, ResponseStream], Awaitable[CompletedResponse]]
 """A function that runs an inference request, like `Router.answer`."""
+_ChunkKind = Literal["text", "reasoning", "keep-alive"]
 
 
 class ResponseFormatter(Protocol):
@@ -45,6 +47,12 @@ class ResponseFormatter(Protocol):
     def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
         """Encode the next piece of text, with the log-probabilities of the tokens that end in it if requested."""
 
+    def format_reasoning(self, text: str) -> bytes:
+        """Encode the next piece of reasoning."""
+
+    def format_keep_alive(self) -> bytes:
+        """Encode an event without content, so that the client does not time out during a long tool call."""
+
     def format_end(self, response: CompletedResponse) -> bytes:
         """Encode the events that follow the last text."""
 
@@ -60,54 +68,67 @@ class _ResponseBuffer:
     generating.
     """
 
-    tools: Tools
     final_only: bool
+    shows_reasoning: bool
     stop_requested: trio.Event = field(default_factory=trio.Event)
     receipt: str = field(default_factory=receipt_id)
     response: CompletedResponse | None = None
     error: CyxError | None = None
     logprobs: list[TokenLogprobs] = field(default_factory=list)
-    _full_text: str = ""
-    _released_chars: int = 0
     _first_text_ns: int = 0
-    _unread: str = ""
+    _unread: deque[tuple[_ChunkKind, str]] = field(default_factory=deque)
+    _keep_alive_at: float = 0.0
     _changed: trio.Event = field(default_factory=trio.Event)
 
     def write(self, text: str) -> None:
-        """Append generated text, withholding anything that may be part of a tool call."""
-        self._full_text += text
-        self._first_text_ns = self._first_text_ns or time.monotonic_ns()
-        self._release(self.tools.visible_text(self._full_text))
-        if self.tools.calls_are_complete(self._full_text):
-            self.stop_requested.set()
+        """Append a piece of the answer."""
+        self._append("text", text)
+
+    def write_reasoning(self, text: str) -> None:
+        """Append a piece of reasoning, if the client is to see it."""
+        if self.shows_reasoning:
+            self._append("reasoning", text)
+        else:
+            self.keep_alive()
+
+    def keep_alive(self) -> None:
+        """Note output that is withheld, and append a keep-alive event if the stream has been silent for long."""
+        if trio.current_time() >= self._keep_alive_at:
+            self._append("keep-alive", "")
 
     def finish(self, response: CompletedResponse) -> None:
-        """Store the complete response, extract its tool calls and release the remaining text."""
-        self.response = self.tools.extract_calls(replace(response, first_text_ns=self._first_text_ns))
-        self._release(self.response.text)
+        """Store the complete response."""
+        reasoning = response.reasoning if self.shows_reasoning else ""
+        self.response = replace(response, first_text_ns=self._first_text_ns, reasoning=reasoning)
+        self._changed.set()
 
     def fail(self, error: CyxError) -> None:
         """End the response with an error."""
         self.error = error
         self._changed.set()
 
-    def _release(self, text: str) -> None:
-        if not self.final_only:
-            self._unread += text[self._released_chars :]
-            self._released_chars = max(self._released_chars, len(text))
-        if self._unread or self.response is not None:
-            self._changed.set()
+    def _append(self, kind: _ChunkKind, text: str) -> None:
+        self._first_text_ns = self._first_text_ns or time.monotonic_ns()
+        self._keep_alive_at = trio.current_time() + KEEP_ALIVE_INTERVAL_S
+        if self.final_only:
+            return
+        if self._unread and self._unread[-1][0] == kind:
+            text = self._unread.pop()[1] + text
+        self._unread.append((kind, text))
+        self._changed.set()
 
-    async def read(self) -> str:
-        """Wait for new text and return it, or '' at the end. If the response failed, raise its error after the text."""
+    async def wait(self) -> None:
+        """Wait for a chunk or the end. If the response has failed and all chunks are read, raise its error."""
         while not self._unread and self.response is None and self.error is None:
             self._changed = trio.Event()
             await self._changed.wait()
         if self.error is not None and not self._unread:
             raise self.error
-        text = self._unread
-        self._unread = ""
-        return text
+
+    async def read(self) -> tuple[_ChunkKind, str] | None:
+        """Wait for the next chunk and return it, or None at the end."""
+        await self.wait()
+        return self._unread.popleft() if self._unread else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,12 +153,15 @@ class ReplyApp:
     answer: Answer
     generations: Sequence[Generation]
     streamed: bool
-    tools: Tools = Tools()  # noqa: RUF009 - frozen
     join: Callable[[Sequence[Any]], object] = _first
+    shows_reasoning: bool = True
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send the response. Raises CyxError if generation fails before anything has been sent."""
-        buffers = [_ResponseBuffer(self.tools, final_only=not self.streamed) for _ in self.generations]
+        buffers = [
+            _ResponseBuffer(final_only=not self.streamed, shows_reasoning=self.shows_reasoning)
+            for _ in self.generations
+        ]
         async with plain_nursery() as nursery:
             nursery.start_soon(watch_disconnect, receive, [buffer.stop_requested for buffer in buffers])
             for generation, buffer in zip(self.generations, buffers, strict=True):
@@ -151,7 +175,13 @@ class ReplyApp:
 
     async def _generate(self, request: InferenceRequest, buffer: _ResponseBuffer) -> None:
         stream = ResponseStream(
-            request.stop, buffer.write, buffer.stop_requested, buffer.receipt, logprobs=buffer.logprobs
+            request.stop,
+            buffer.write,
+            buffer.stop_requested,
+            buffer.receipt,
+            logprobs=buffer.logprobs,
+            on_reasoning=buffer.write_reasoning,
+            on_call_progress=buffer.keep_alive,
         )
         try:
             buffer.finish(await self.answer(request, stream))
@@ -162,7 +192,7 @@ class ReplyApp:
         bodies = list[Any]()
         responses = list[CompletedResponse]()
         for generation, buffer in zip(self.generations, buffers, strict=True):
-            await buffer.read()
+            await buffer.wait()
             assert buffer.response is not None
             responses.append(buffer.response)
             bodies.append(generation.formatter.format_response(buffer.response))
@@ -170,7 +200,7 @@ class ReplyApp:
         return json_response(self.join(bodies), headers=headers)
 
     async def _stream(self, buffers: Sequence[_ResponseBuffer], send: Send) -> None:
-        text = await buffers[0].read()
+        await buffers[0].wait()
         headers = [
             (b"content-type", self.generations[0].formatter.media_type.encode()),
             (b"cache-control", b"no-store"),
@@ -179,22 +209,25 @@ class ReplyApp:
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         async with plain_nursery() as nursery:
             for generation, buffer in zip(self.generations, buffers, strict=True):
-                nursery.start_soon(
-                    _stream_response, generation.formatter, buffer, text if buffer is buffers[0] else None, send
-                )
+                nursery.start_soon(_stream_response, generation.formatter, buffer, send)
         await send({"type": "http.response.body", "body": b"", "more_body": False})
 
 
-async def _stream_response(formatter: ResponseFormatter, buffer: _ResponseBuffer, text: str | None, send: Send) -> None:
-    """Stream one response to its end. `text` is its first piece, if that has already been read."""
+async def _stream_response(formatter: ResponseFormatter, buffer: _ResponseBuffer, send: Send) -> None:
+    """Stream one response to its end."""
     data = formatter.format_start()
     aligner = LogprobAligner(buffer.logprobs)
     try:
-        text = await buffer.read() if text is None else text
-        while text:
-            await _send(send, data + formatter.format_delta(text, aligner.advance(text)))
+        while chunk := await buffer.read():
+            match chunk:
+                case "text", text:
+                    data += formatter.format_delta(text, aligner.advance(text))
+                case "reasoning", text:
+                    data += formatter.format_reasoning(text)
+                case _:
+                    data += formatter.format_keep_alive()
+            await _send(send, data)
             data = b""
-            text = await buffer.read()
     except CyxError as error:
         return await _send(send, data + formatter.format_error(error))
     assert buffer.response is not None

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, Any, Literal
+from typing import Annotated
 
 import msgspec
+import trio
 from msgspec import UNSET, Meta, UnsetType
 
 from ...executor.text.grammar import check_schema
@@ -13,94 +14,21 @@ from ...executor.text.model import check_task
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask, Turn
 from ...protocol.limits.compute import PREDICT_MAX
+from ...protocol.tool_text import call_text
 from ..limits import DEFAULT_MAX_TOKENS, STOP_WORD_MAX_CHARS, STOP_WORDS_MAX
+from .dialogue import normalize_dialogue
 from .sampling import SamplingOptions
-from .tools import Tools, call_text, result_text
+from .tools import Tools
 
-_TEXT_ONLY = "models on this network accept only text"
 _REQUEST_FIELDS = {
     "begun": "messages",
-    "form": "tools",
+    "form": "response_format",
     "num_predict": "max_tokens",
     "turns": "messages",
 }
 """Maps a task's field names to those of a request, for error messages."""
 Text = Annotated[str, Meta(extra_json_schema={"minLength": 1})]
 """A non-empty string. The limit only appears in `/openapi.json`; `validate_task` enforces it with a clearer error."""
-Content = str | list[dict[str, Any]] | None
-
-
-class DialogueMessage(msgspec.Struct, kw_only=True):
-    """One message of a dialogue, as OpenAI, Anthropic and Ollama write it."""
-
-    role: Literal["system", "developer", "user", "assistant", "tool", "function"]
-    content: Content = None
-    images: list[str] | None = None
-    tool_calls: list[ToolCall] | None = None
-    function_call: Function | None = None  # OpenAI's older form of one call
-    audio: dict[str, Any] | None = None
-    refusal: str | None = None  # sent in place of `content` when the assistant refused
-
-
-Messages = Annotated[list[DialogueMessage], Meta(extra_json_schema={"minItems": 1})]
-
-
-class Function(msgspec.Struct):
-    """The function of a tool call. OpenAI clients send the arguments as a JSON string, Ollama clients as an object."""
-
-    name: str
-    arguments: str | dict[str, Any] = ""
-
-
-class CustomCall(msgspec.Struct):
-    """A call of a tool that takes free text."""
-
-    name: str
-    input: str
-
-
-class ToolCall(msgspec.Struct):
-    """A tool call from an earlier response."""
-
-    function: Function | None = None
-    custom: CustomCall | None = None
-
-    def as_function(self, where: str) -> Function:
-        """Return the called function and its arguments. Raises LocalError if the call names no tool."""
-        if self.custom is not None:
-            return Function(self.custom.name, {"input": self.custom.input})
-        if self.function is None:
-            raise LocalError("has a call without a function", field=f"{where}.tool_calls", fix="add name and arguments")
-        return self.function
-
-
-def turn_of(message: DialogueMessage, where: str) -> Turn:
-    """Convert a message to a turn, rendering tool calls and results as text. Raises LocalError for images or audio."""
-    text = text_of(message.content, f"{where}.content") or message.refusal or ""
-    if message.images:
-        raise LocalError("are not text", field=f"{where}.images", fix=_TEXT_ONLY)
-    if message.audio:
-        raise LocalError("is not text", field=f"{where}.audio", fix=_TEXT_ONLY)
-    if message.role == "tool" or message.role == "function":
-        return Turn("user", result_text(text))
-    functions = [call.as_function(where) for call in message.tool_calls or ()] or filter(None, [message.function_call])
-    calls = [call_text(function.name, function.arguments) for function in functions]
-    role = "system" if message.role == "developer" else message.role
-    return Turn(role, "\n".join(filter(None, [text, *calls])))
-
-
-def text_of(content: object, where: str) -> str:
-    """Return the text of a message's content, which may be a list of parts. Raises LocalError for a non-text part."""
-    if isinstance(content, str) or content is None:
-        return content or ""
-    texts = []
-    for index, item in enumerate(content if isinstance(content, list) else [content]):
-        part = item if isinstance(item, dict) else {}
-        text = part.get("refusal" if part.get("type") == "refusal" else "text")
-        if part.get("type") not in ("text", "input_text", "output_text", "refusal") or not isinstance(text, str):
-            raise LocalError(f"{str(part.get('type'))[:64]!r} is not text", field=f"{where}[{index}]", fix=_TEXT_ONLY)
-        texts.append(text)
-    return "".join(texts)
 
 
 def task_of(
@@ -108,6 +36,7 @@ def task_of(
     *,
     tokens: int | None = None,
     tools: Tools = Tools(),  # noqa: B008 - frozen
+    output_schema: str = "",
     sampling: SamplingOptions,
     logprobs: int | None = None,
     thinking: bool | UnsetType = UNSET,
@@ -117,40 +46,27 @@ def task_of(
     A final assistant turn prefills the response, and a final system turn is treated as the user's. Raises LocalError
     for an invalid dialogue.
     """
-    dialogue = _merge_turns(turns)
-    prefill = dialogue.pop().text if dialogue and dialogue[-1].role == "assistant" else ""
-    if not dialogue or dialogue[-1].role == "assistant":
+    dialogue = normalize_dialogue(turns)
+    prefill = dialogue.pop() if dialogue and dialogue[-1].role == "assistant" else Turn("assistant", "")
+    if not dialogue:
         raise LocalError("contain no user prompt", field="messages", fix="end with a user message")
-    dialogue = tools.add_to_prompt([*dialogue[:-1], Turn("user", dialogue[-1].text)])
-    system_turns = next(index for index, turn in enumerate(dialogue) if turn.role != "system")
-    return validate_task(
-        InferTask(
-            prompts=(dialogue[-1].text,),
-            system="\n\n".join(turn.text for turn in dialogue[:system_turns]),
-            turns=tuple(dialogue[system_turns:-1]),
-            begun=prefill,
-            num_predict=output_token_limit(tokens),
-            form=tools.schema,
-            logprobs=logprobs,
-            thinking=thinking,
-            **sampling,
-        )
+    if dialogue[-1].role == "system":
+        dialogue[-1] = Turn("user", dialogue[-1].text)
+    system = dialogue.pop(0).text if dialogue[0].role == "system" else ""
+    task = InferTask(
+        prompts=("",),
+        system=system,
+        begun="\n".join(filter(None, (prefill.text, *map(call_text, prefill.calls or ())))),
+        num_predict=output_token_limit(tokens),
+        form="" if tools.required else output_schema,
+        logprobs=logprobs,
+        thinking=thinking,
+        tools=tools.definitions or UNSET,
+        tool_choice="required" if tools.required else UNSET,
+        single_call=tools.single or UNSET,
+        **sampling,
     )
-
-
-def _merge_turns(turns: Sequence[Turn]) -> list[Turn]:
-    """Merge consecutive turns of one role, and turn system turns after the start into user turns.
-
-    The chat templates of many models accept no other dialogues.
-    """
-    dialogue = list[Turn]()
-    for turn in turns:
-        role = "user" if turn.role == "system" and dialogue and dialogue[-1].role != "system" else turn.role
-        if dialogue and dialogue[-1].role == role:
-            dialogue[-1] = Turn(role, f"{dialogue[-1].text}\n\n{turn.text}")
-        else:
-            dialogue.append(Turn(role, turn.text))
-    return dialogue
+    return validate_task(task.with_dialogue(dialogue))
 
 
 def validate_task(task: InferTask, prompt_field: str = "messages") -> InferTask:
@@ -171,8 +87,7 @@ def validate_task(task: InferTask, prompt_field: str = "messages") -> InferTask:
 def output_token_limit(max_tokens: int | None) -> int:
     """Return the maximum number of output tokens for a request.
 
-    Values above PREDICT_MAX are capped, and a response that reaches the cap is reported as truncated. As on many
-    servers, -1 asks for the maximum.
+    As on many servers, -1 asks for the maximum. The router lowers the limit to what the model allows.
     """
     if max_tokens is None:
         return DEFAULT_MAX_TOKENS
@@ -188,7 +103,7 @@ def parse_stop_sequences(value: str | list[str] | None, field: str = "stop") -> 
     return sequences
 
 
-def parse_output_schema(output_format: object, field: str) -> str:
+async def parse_output_schema(output_format: object, field: str) -> str:
     """Convert any API's structured output option to a JSON schema, or to '' for free text.
 
     Raises LocalError if constrained decoding does not support the schema.
@@ -196,7 +111,7 @@ def parse_output_schema(output_format: object, field: str) -> str:
     schema = _schema(output_format, field)
     try:
         if schema:
-            check_schema(schema)
+            await trio.to_thread.run_sync(check_schema, schema)
     except LocalError as error:
         where = error.field.removeprefix("task.form")
         raise LocalError(error.message, field=f"{field}{where}", fix=error.fix) from None

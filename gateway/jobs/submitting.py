@@ -111,7 +111,7 @@ async def _prompts_request(market: Market, body: JobFields) -> JobRequest:
     task = InferTask(
         prompts=(body.prompt,) if isinstance(body.prompt, str) else tuple(body.prompt),
         system=body.system,
-        form=parse_output_schema(body.response_format, "response_format"),
+        form=await parse_output_schema(body.response_format, "response_format"),
         num_predict=output_token_limit(body.max_tokens),
         **body.sampling,
     )
@@ -119,4 +119,5 @@ async def _prompts_request(market: Market, body: JobFields) -> JobRequest:
     terms = terms_of(terms_given(body)).restricted_to(providers.sellers.only)
     sellers = await market.service.resolve(terms.sellers)
     providers = replace(providers, sellers=replace(providers.sellers, only=sellers.only))
+    task = msgspec.structs.replace(task, num_predict=min(task.num_predict, providers.context))
     return inference_request(providers, validate_task(task, "prompt"), terms)

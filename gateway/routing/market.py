@@ -67,6 +67,7 @@ class Market:
         Raises Refused, listing the available names, if no node serves it. Raises LocalError if the name is ambiguous,
         if `vectors` disagrees with whether it is an embedding model, or if `judged` is set and jurors cannot verify it.
         """
+        await self.service.presence.refresh_models()
         providers = self._resolve(name)
         if providers is None:  # the model may be newer than the last survey
             await self._force_survey()

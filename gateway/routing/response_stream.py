@@ -1,17 +1,25 @@
-"""Inference requests and responses, and a text stream that ends before the first stop sequence."""
+"""Inference requests and responses, and the stream that assembles a response from the output of workers."""
 
 from __future__ import annotations
 
+import re
 import secrets
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
+from itertools import accumulate, takewhile
+from operator import eq
 from typing import Any, Literal
 
+import msgspec
 import trio
 
-from ...protocol.inference import InferTask, TokenLogprobs
+from ...protocol.inference import CallDelta, InferTask, TokenLogprobs, merge_calls
+from ...protocol.tool_text import call_text
 from ...protocol.units import JobId, MicroCyx, NodeId
+from .think_tags import ThinkTagParser, partial_match_length
+
+CALL_ID_PATTERN = re.compile(r"call_[0-9a-f]{24}")  # matches the id of a `ResponseToolCall`
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +29,7 @@ class InferenceRequest:
     model: str
     task: InferTask
     stop: tuple[str, ...] = ()
+    default_limit: bool = False  # whether the client set no limit on output tokens
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +61,8 @@ class CompletedResponse:
     receipt: str = ""  # the receipt's id
     signed: bytes = b""  # the worker's Answered, in its envelope
     first_text_ns: int = 0  # time.monotonic_ns() when the first text reached a `ReplyApp`, or 0
+    reasoning: str = ""
+    reasoning_tokens: int = 0  # part of `generated_tokens`; an estimate if the worker reports no token ids
 
 
 def receipt_id() -> str:
@@ -61,10 +72,11 @@ def receipt_id() -> str:
 
 @dataclass(slots=True)
 class ResponseStream:
-    """A response in progress, which passes each piece of text to `on_text` once.
+    """A response in progress, which passes each piece of the answer to `on_text` once.
 
-    Text is held back while it could be the start of a stop sequence. Any task may set `stop_requested` to end the
-    response with the text received so far.
+    Stop sequences apply only to the answer, which is held back while it could be the start of one. Tool calls are kept
+    until the end, so that a client never gets half a call from a worker that fails. Any task may set `stop_requested`
+    to end the response with the output so far.
     """
 
     stop: tuple[str, ...]
@@ -79,16 +91,89 @@ class ResponseStream:
     reserve: Callable[[int], AbstractAsyncContextManager[None]] = lambda most: nullcontext()
     """Reserves a maximum cost in micro-CYX before anything is bought. Entering it may wait or raise Refused."""
     charge: Callable[[MicroCyx], None] = lambda cost: None  # called with the cost of each contributing worker
+    on_reasoning: Callable[[str], None] = lambda text: None
+    on_call_progress: Callable[[], None] = lambda: None
+    reasoning: str = ""
+    reasoning_tokens: int = 0
+    calls: tuple[ResponseToolCall, ...] = ()  # set by `finish`
+    _call_deltas: list[CallDelta] = field(default_factory=list)
+    _tool_names: frozenset[str] = frozenset()
+    _single_call: bool = False
+    _think_tags: ThinkTagParser = field(default_factory=ThinkTagParser)
+    _expected_reasoning: str = ""  # emitted already, but not yet repeated by the worker that took over
 
     @property
     def received_text(self) -> str:
         """The text so far, including what is held back."""
         return self.emitted_text + self._pending
 
-    def take(self, text: str) -> None:
+    def start_attempt(self, task: InferTask) -> InferTask:
+        """Prepare for the output of the first or a further worker, and return the task to send to it.
+
+        A further worker continues an answer. It starts reasoning and calls again, since a prefill cannot hold them.
+        """
+        if self.received_text:
+            task = msgspec.structs.replace(
+                task,
+                begun=task.begun + self.received_text,
+                num_predict=max(1, task.num_predict - self.tokens),
+                thinking=False if self.reasoning else task.thinking,
+            )
+        else:
+            self.tokens = 0
+            self.logprobs.clear()
+        self._call_deltas.clear()
+        self._tool_names = frozenset(tool.name for tool in task.tools or ())
+        self._single_call = bool(task.single_call)
+        self._think_tags = ThinkTagParser("answer" if task.plain or task.begun else "start")
+        self._expected_reasoning = self.reasoning
+        return task
+
+    def take(self, text: str, *, last: bool = False) -> None:
         """Add the next piece of generated text, and emit what cannot belong to a stop sequence."""
-        if self.stop_sequence:
+        reasoning, answer = self._think_tags.feed(text, last=last)
+        self.take_reasoning(reasoning)
+        self._take_answer(answer)
+
+    def take_reasoning(self, text: str) -> None:
+        """Emit the next piece of reasoning, unless it repeats what a failed worker wrote."""
+        if self.stop_sequence or not text:
             return
+        self.reasoning_tokens = self.tokens
+        repeated_chars = sum(takewhile(bool, map(eq, self._expected_reasoning, text)))
+        self._expected_reasoning = self._expected_reasoning[repeated_chars:]
+        if text := text[repeated_chars:]:
+            if self._expected_reasoning:
+                text = f"\n\n{text}"
+                self._expected_reasoning = ""
+            self.reasoning += text
+            self.on_reasoning(text)
+
+    def take_call(self, delta: CallDelta) -> None:
+        """Add the next part of a tool call."""
+        if not self.stop_sequence:
+            self._call_deltas.append(delta)
+            self.on_call_progress()
+
+    def finish(self, *, truncated: bool = False) -> None:
+        """Emit the text that was held back, and set `calls`.
+
+        A call that the client could not run, because it is cut off or names no tool of the request, becomes text.
+        """
+        self.take("", last=True)
+        for call in merge_calls(self._call_deltas)[: 1 if self._single_call else None]:
+            arguments = _parse_arguments(call.arguments if truncated else call.arguments or "{}")
+            if arguments is not None and call.name in self._tool_names:
+                self.calls += (ResponseToolCall(call.name, arguments),)
+            else:
+                self._pending += call_text(call)
+        self._emit(len(self._pending))
+
+    def _take_answer(self, text: str) -> None:
+        if self.stop_sequence or not text:
+            return
+        if not (self.emitted_text or self._pending):
+            self._drop_logprobs_before(text.encode())
         self._pending += text
         matches = [
             (start + len(sequence), start, sequence)
@@ -103,12 +188,16 @@ class ResponseStream:
         else:
             self._emit(
                 len(self._pending)
-                - max((_partial_match_length(self._pending, sequence) for sequence in self.stop), default=0)
+                - max((partial_match_length(self._pending, sequence) for sequence in self.stop), default=0)
             )
 
-    def finish(self) -> None:
-        """Emit the text that was held back, since no stop sequence can complete it now."""
-        self._emit(len(self._pending))
+    def _drop_logprobs_before(self, answer_start: bytes) -> None:
+        """Remove the log-probabilities of the reasoning and its tags, so that the rest lines up with the answer."""
+        token_texts = [position[0][0] for position in self.logprobs]
+        output = b"".join(token_texts)
+        if self.reasoning or not output.startswith(answer_start):
+            offset = output.rfind(answer_start)
+            del self.logprobs[: sum(end <= offset for end in accumulate(map(len, token_texts)))]
 
     def _emit(self, count: int) -> None:
         text = self._pending[:count]
@@ -118,7 +207,8 @@ class ResponseStream:
             self.on_text(text)
 
 
-def _partial_match_length(text: str, sequence: str) -> int:
-    """Return the length of the longest suffix of `text` that is a proper prefix of `sequence`."""
-    max_length = min(len(text), len(sequence) - 1)
-    return next((count for count in range(max_length, 0, -1) if text.endswith(sequence[:count])), 0)
+def _parse_arguments(text: str) -> dict[str, Any] | None:
+    try:
+        return msgspec.json.decode(text, type=dict[str, Any])
+    except (msgspec.MsgspecError, RecursionError):
+        return None

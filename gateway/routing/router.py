@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Literal
+from functools import partial
+from typing import Literal, TypeVar
 
-import msgspec
 import structlog
 import trio
 
@@ -42,10 +42,12 @@ from ..refusals import Refused
 from .connections import ConnectionPool, WorkerConnection
 from .latency import Latency, measure_latency
 from .market import Market
+from .model_limits import capable_providers, fit_task
 from .pools import ModelConnections
 from .response_stream import CompletedResponse, InferenceRequest, ResponseStream
 
 log = structlog.get_logger()
+T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -69,7 +71,8 @@ class Router:
         have failed.
         """
         providers = await self.market.find(request.model, vectors=bool(request.task.dimensions))
-        full_task = msgspec.structs.replace(request.task, num_predict=min(request.task.num_predict, providers.context))
+        providers = capable_providers(providers, request.task)
+        full_task = fit_task(request, providers, self.budget)
         # Reserve the budget first, so that a request does not hold a connection while it waits for funds.
         async with stream.reserve(providers.cost(max_billable_tokens(full_task))):
             return await self._answer_with_failover(providers, full_task, stream)
@@ -81,7 +84,7 @@ class Router:
         attempts = 0
         cause = CyxError()
         while attempts < WORKERS_TRIED_MAX:
-            task = _remaining_task(full_task, stream)
+            task = stream.start_attempt(full_task)
             connection = await self._acquire(providers, task)
             if stream.stop_requested.is_set():
                 self._release(providers, connection)
@@ -115,7 +118,7 @@ class Router:
                     connection.close()
                 else:
                     self._release(providers, connection)
-                stream.finish()
+                stream.finish(truncated=answer.outcome != "end")
                 if not providers.dimensions:
                     self.market.token_estimator.record(providers.model, task, answer.prompt_tokens)
                 if self.service.party.randomness.bytes(1)[0] % SPOT_CHECK_ONE_IN == 0:
@@ -268,7 +271,7 @@ async def _run_on_worker(
     first_token_at = list[float]()
     with trio.CancelScope(deadline=trio.current_time() + FIRST_TOKEN_TIMEOUT_S) as timeout:
 
-        def on_text(text: str) -> None:
+        def on_output(take: Callable[[T], None], output: T) -> None:
             now = trio.current_time()
             timeout.deadline = now + NEXT_TOKEN_TIMEOUT_S
             if not first_token_at:
@@ -276,11 +279,23 @@ async def _run_on_worker(
             stream.tokens = (
                 tokens_before + connection.conversation.tokens if connection.conversation.tokens else stream.tokens + 1
             )
-            stream.take(text)
+            take(output)
+
+        def on_status(_: str) -> None:
+            timeout.deadline = max(timeout.deadline, trio.current_time() + NEXT_TOKEN_TIMEOUT_S)
+            if first_token_at:
+                stream.on_call_progress()
 
         async with plain_nursery() as nursery:
             nursery.start_soon(_forward_stop, connection, stream.stop_requested)
-            answer = await connection.conversation.ask(task, on_text, stream.logprobs.extend)
+            answer = await connection.conversation.ask(
+                task,
+                partial(on_output, stream.take),
+                stream.logprobs.extend,
+                on_reasoning=partial(on_output, stream.take_reasoning),
+                on_call=partial(on_output, stream.take_call),
+                on_status=on_status,
+            )
             nursery.cancel_scope.cancel()
         return answer, measure_latency(
             started_at, next(iter(first_token_at), None), trio.current_time(), answer.generated_tokens
@@ -303,14 +318,6 @@ async def _forward_stop(connection: WorkerConnection, stop_requested: trio.Event
         await trio.sleep(STOP_RETRY_INTERVAL_S)
 
 
-def _remaining_task(task: InferTask, stream: ResponseStream) -> InferTask:
-    """Return the task that continues from the text received so far."""
-    if not stream.received_text:
-        return task
-    remaining_tokens = max(1, task.num_predict - stream.tokens)
-    return msgspec.structs.replace(task, begun=task.begun + stream.received_text, num_predict=remaining_tokens)
-
-
 def _build_response(
     connection: WorkerConnection, answer: MeteredResponse, stream: ResponseStream, usd_per_cyx: float
 ) -> CompletedResponse:
@@ -326,6 +333,9 @@ def _build_response(
         cost=MicroCyx(earned(contract.terms, units) - earned(contract.terms, units - answer.units)),
         job=contract.job,
         worker=contract.worker,
+        calls=stream.calls,
+        reasoning=stream.reasoning,
+        reasoning_tokens=min(stream.reasoning_tokens, answer.generated_tokens),
         vectors=answer.vectors,
         usd_per_cyx=usd_per_cyx,
         logprobs=tuple(stream.logprobs),

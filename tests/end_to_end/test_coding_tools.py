@@ -11,6 +11,7 @@ import json
 import os
 import subprocess
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ import httpx
 import pytest
 
 from commands import left_over, ready_line, started, until
-from model_server import CONTEXT, MODEL, Turns, model_server
+from model_server import CONTEXT, MODEL, model_server
 from node_packages import assert_no_registry, node_with
 from patience import HANG_S
 
@@ -26,24 +27,28 @@ PACKAGES = Path(__file__).parent / "coding_tools"
 MODULES = PACKAGES / "node_modules"
 QUESTION, WORD = "What is in word.txt?", "pomegranate"
 SHELLS = ("Bash", "bash", "exec_command", "shell", "shell_command")  # what the tools call it
+REASONING = "I should read the file."
 NOWHERE = "http://127.0.0.1:9"
 
 pytestmark = pytest.mark.long
 
 
-def answer(turns: Turns) -> str:
-    """Look into the file; then say what was found."""
-    _, called, found = turns[-1]["content"].rpartition("<tool_response>")
-    if called:
-        return f"It says {found.partition('</tool_response>')[0].split()[-1]}."
-    lines = [line for line in turns[0]["content"].splitlines() if line.startswith('{"type":"function"')]
-    for function in (json.loads(line)["function"] for line in lines):
+def answer(request: dict[str, Any]) -> dict[str, Any]:
+    """Reason and call a shell. Say what it found, if the client has sent the reasoning and the call back."""
+    for message, result in pairwise(request["messages"]):
+        if result["role"] == "tool":
+            sent_back = message.get("reasoning_content"), message["tool_calls"][0]["id"]
+            if sent_back != (REASONING, result["tool_call_id"]) or WORD not in result["content"]:
+                return {"content": f"The history is wrong: {message} {result}"}
+            return {"content": f"It says {WORD}."}
+    for function in (tool["function"] for tool in request.get("tools", ())):
         if function["name"] in SHELLS:
-            asked = function["parameters"]
-            told = dict.fromkeys(asked.get("required", ()), "Look into the file")
-            told["cmd" if "cmd" in asked["properties"] else "command"] = "cat word.txt"
-            return f"<tool_call>\n{json.dumps({'name': function['name'], 'arguments': told})}\n</tool_call>"
-    return "Well."  # a title, or whether the model is there
+            schema = function["parameters"]
+            arguments = dict.fromkeys(schema.get("required", ()), "Look into the file")
+            arguments["cmd" if "cmd" in schema["properties"] else "command"] = "cat word.txt"
+            call = {"index": 0, "function": {"name": function["name"], "arguments": json.dumps(arguments)}}
+            return {"reasoning_content": REASONING, "tool_calls": [call]}
+    return {"content": "Well."}  # a title, or whether the model is there
 
 
 @pytest.fixture(scope="module")

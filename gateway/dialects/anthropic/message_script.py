@@ -1,4 +1,4 @@
-"""Formats a response as an Anthropic message with text and tool-use blocks, or as its stream of events."""
+"""Formats a response as an Anthropic message with thinking, text and tool-use blocks, or as its stream of events."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ from ...routing.response_stream import CompletedResponse, ResponseToolCall
 from ..reply import encode_event
 from .errors import error_body
 
+_SIGNATURE = "unsigned"  # clients drop a thinking block that has no signature; the gateway never checks one
+
 
 @dataclass(slots=True)
 class MessageFormatter:
@@ -23,11 +25,15 @@ class MessageFormatter:
     model: str
     name: str = field(default_factory=lambda: f"msg_{secrets.token_hex(12)}")
     media_type: str = "text/event-stream"
-    _text_started: bool = False
+    _block_types: list[str] = field(default_factory=list)  # of the blocks streamed so far; the last one is still open
 
     def format_response(self, response: CompletedResponse) -> object:
         """Return the complete message object."""
-        blocks: list[object] = [{"type": "text", "text": response.text}] if response.text or not response.calls else []
+        blocks = list[object]()
+        if response.reasoning:
+            blocks.append({"type": "thinking", "thinking": response.reasoning, "signature": _SIGNATURE})
+        if response.text or not response.calls:
+            blocks.append({"type": "text", "text": response.text})
         blocks += [_tool_use_block(call, call.arguments) for call in response.calls]
         return self._message(blocks, usage_of(response), **_stop_fields(response))
 
@@ -38,17 +44,21 @@ class MessageFormatter:
 
     def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
         """Encode a text delta, opening the text block first if necessary."""
-        block_start = (
-            b"" if self._text_started else _event("content_block_start", index=0, content_block=_text_block(""))
-        )
-        self._text_started = True
-        return block_start + _event("content_block_delta", index=0, delta={"type": "text_delta", "text": text})
+        return self._open_block("text", text="") + self._block_delta("text", text)
+
+    def format_reasoning(self, text: str) -> bytes:
+        """Encode a thinking delta, opening its block first if necessary."""
+        return self._open_block("thinking", thinking="", signature="") + self._block_delta("thinking", text)
+
+    def format_keep_alive(self) -> bytes:
+        """Encode a ping."""
+        return _event("ping")
 
     def format_end(self, response: CompletedResponse) -> bytes:
-        """Close the text block, and encode the tool calls, the stop reason and the token usage."""
-        events = b"" if self._text_started or response.calls else self.format_delta("")
-        events += _event("content_block_stop", index=0) if self._text_started else b""
-        for index, call in enumerate(response.calls, start=int(self._text_started)):
+        """Close the open block, and encode the tool calls, the stop reason and the token usage."""
+        events = b"" if response.text or response.calls else self.format_delta("")
+        events += self._close_block()
+        for index, call in enumerate(response.calls, start=len(self._block_types)):
             events += _tool_use_events(call, index)
         return (
             events
@@ -59,6 +69,25 @@ class MessageFormatter:
     def format_error(self, error: CyxError) -> bytes:
         """Encode an error event, which clients raise as an exception."""
         return encode_event(error_body(error), "error")
+
+    def _open_block(self, block_type: str, **fields: str) -> bytes:
+        """Close the open block and start one of this type, unless it already has that type."""
+        if self._block_types[-1:] == [block_type]:
+            return b""
+        block = {"type": block_type, **fields}
+        events = self._close_block() + _event("content_block_start", index=len(self._block_types), content_block=block)
+        self._block_types.append(block_type)
+        return events
+
+    def _block_delta(self, name: str, text: str) -> bytes:
+        delta = {"type": f"{name}_delta", name: text}
+        return _event("content_block_delta", index=len(self._block_types) - 1, delta=delta)
+
+    def _close_block(self) -> bytes:
+        if not self._block_types:
+            return b""
+        signature = self._block_delta("signature", _SIGNATURE) if self._block_types[-1] == "thinking" else b""
+        return signature + _event("content_block_stop", index=len(self._block_types) - 1)
 
     def _message(self, content: list[object], usage: dict[str, int], **ending: str | None) -> object:
         head = {"id": self.name, "type": "message", "role": "assistant", "model": self.model}
@@ -71,14 +100,10 @@ def usage_of(response: CompletedResponse) -> dict[str, int]:
 
 
 def _stop_fields(response: CompletedResponse) -> dict[str, str | None]:
-    if response.calls:
+    if response.calls and response.ended != "length":
         return {"stop_reason": "tool_use", "stop_sequence": None}
     reason = {"end": "end_turn", "length": "max_tokens", "stop": "stop_sequence"}[response.ended]
     return {"stop_reason": reason, "stop_sequence": response.stop_sequence or None}
-
-
-def _text_block(text: str) -> object:
-    return {"type": "text", "text": text}
 
 
 def _tool_use_block(call: ResponseToolCall, arguments: dict[str, Any]) -> object:

@@ -10,24 +10,20 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ....protocol.errors import LocalError
-from ....protocol.inference import InferTask, Turn
+from ....protocol.inference import InferTask
+from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routing.market import Market
+from ...routing.model_limits import capable_providers
 from ...routing.response_stream import InferenceRequest
+from ..content import Content, content_turn, parse_content
+from ..dialogue import Messages
 from ..fields import Body
 from ..reply import Answer, Generation, ReplyApp, json_response
 from ..sampling import Probability, SamplingFields, SamplingOptions, Temperature
-from ..tasks import (
-    Content,
-    DialogueMessage,
-    Messages,
-    parse_output_schema,
-    parse_stop_sequences,
-    task_of,
-    text_of,
-    turn_of,
-)
+from ..tasks import parse_output_schema, parse_stop_sequences, task_of
 from ..thinking import Switch, thinking_of
-from ..tools import Tool, Tools, call_text, result_text, tools_of, unsupported_tool
+from ..tools import Tool, Tools, tools_of, unsupported_tool
+from .blocks import SERVER_TOOLS, turns_of
 from .message_script import MessageFormatter
 
 NEUTRAL_VALUES: dict[str, tuple[Any, ...]] = {
@@ -54,16 +50,6 @@ IGNORED_FIELDS = frozenset(
     ]
 )
 """Fields that only control how Anthropic runs its own service."""
-_DEPTH_MAX = 3  # nesting of content blocks: a message, a tool result, a document
-_SERVER_TOOLS = ("advisor", "code_execution", "tool_search", "web_fetch", "web_search")  # prefixes of their types
-_IGNORED_BLOCKS = (
-    "thinking",
-    "redacted_thinking",
-    "server_tool_use",
-    "mcp_tool_listing",
-    *(f"{tool}_tool_result" for tool in (*_SERVER_TOOLS, "bash_code_execution", "text_editor_code_execution")),
-)
-"""Blocks of earlier responses that the model does not see: reasoning, and server tools' calls and results."""
 
 
 class OutputConfig(msgspec.Struct, frozen=True):
@@ -111,27 +97,37 @@ class Dialogue(msgspec.Struct, kw_only=True):
 
     @property
     def tool_config(self) -> Tools:
-        """The client's tools, with the output schema for a response that calls none."""
+        """The client's tools and the rules for calling them."""
         choice = self.tool_choice
         return tools_of(
             [
                 tool.function(f"tools[{index}]")
                 for index, tool in enumerate(self.tools)
-                if not tool.type.startswith(_SERVER_TOOLS)
+                if not tool.type.startswith(SERVER_TOOLS)
             ],
             "required" if choice.type == "tool" else choice.type,
             choice.name,
             single=choice.disable_parallel_tool_use,
-            output_schema=parse_output_schema(self.output_config.format, "output_config.format"),
         )
 
-    def task(self, tokens: int, sampling: SamplingOptions) -> InferTask:
+    @property
+    def asks_for_thinking(self) -> bool:
+        """Whether the client expects thinking blocks. Other clients take the first block for the answer."""
+        return self.thinking is not None and thinking_of(self.thinking) is not False
+
+    async def task(self, tokens: int, sampling: SamplingOptions) -> InferTask:
         """Build the inference task for a response of at most `tokens` tokens."""
-        system = text_of(self.system, "system")
-        turns = [Turn("system", system)] if system else []
-        turns += [_turn(entry, f"messages[{index}]") for index, entry in enumerate(self.messages)]
+        system = content_turn("system", parse_content(self.system, "system"), "system")
+        turns = [system] if system.text else []
+        for index, entry in enumerate(self.messages):
+            turns += turns_of(entry, f"messages[{index}]")
         return task_of(
-            turns, tokens=tokens, tools=self.tool_config, sampling=sampling, thinking=thinking_of(self.thinking)
+            turns,
+            tokens=tokens,
+            tools=self.tool_config,
+            output_schema=await parse_output_schema(self.output_config.format, "output_config.format"),
+            sampling=sampling,
+            thinking=thinking_of(self.thinking),
         )
 
 
@@ -146,66 +142,25 @@ class MessageFields(Dialogue, kw_only=True):
     stream: bool = False
 
 
-COUNT_TOKENS = Body(Dialogue, NEUTRAL_VALUES, IGNORED_FIELDS)
-MESSAGE = Body(MessageFields, NEUTRAL_VALUES, IGNORED_FIELDS)
+COUNT_TOKENS = Body(Dialogue, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
+MESSAGE = Body(MessageFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
 
 
 async def message(answer: Answer, request: Request) -> ReplyApp:
     """Create a message (Anthropic API)."""
     body = await MESSAGE.read(request)
     sampling = SamplingFields(temperature=body.temperature, top_p=body.top_p, top_k=body.top_k).sampling
-    task = body.task(body.max_tokens, sampling)
+    task = await body.task(body.max_tokens, sampling)
     prompt = InferenceRequest(body.model, task, parse_stop_sequences(body.stop_sequences, "stop_sequences"))
-    return ReplyApp(answer, [Generation(prompt, MessageFormatter(body.model))], body.stream, body.tool_config)
+    return ReplyApp(
+        answer, [Generation(prompt, MessageFormatter(body.model))], body.stream, shows_reasoning=body.asks_for_thinking
+    )
 
 
 async def count_tokens(market: Market, request: Request) -> Response:
     """Estimate the number of input tokens from earlier requests, since only nodes have the tokenizer."""
     body = await COUNT_TOKENS.read(request)
-    providers = await market.find(body.model)
-    return json_response(
-        {"input_tokens": market.token_estimator.estimate(providers.model, body.task(1, SamplingFields().sampling))}
-    )
-
-
-def _turn(message: DialogueMessage, where: str) -> Turn:
-    """Convert a message to a turn, rendering its tool calls and tool results as text."""
-    if isinstance(message.content, list):
-        blocks = [
-            _block_text(block, f"{where}.content[{index}]")
-            for index, block in enumerate(message.content)
-            if block.get("type") not in _IGNORED_BLOCKS
-        ]
-        return turn_of(msgspec.structs.replace(message, content="\n".join(blocks)), where)
-    return turn_of(message, where)
-
-
-def _block_text(block: object, where: str) -> str:
-    match block:
-        case {"type": "tool_use" | "mcp_tool_use", "name": str() as name, "input": dict() as arguments}:
-            return call_text(name, arguments)
-        case {"type": "tool_result" | "mcp_tool_result", **rest}:
-            prefix = "error: " if rest.get("is_error") is True or rest.get("status") == "failed" else ""
-            return result_text(prefix + _nested_text(rest.get("content"), f"{where}.content"))
-        case {
-            "type": "document",
-            "source": {"type": "text", "data": text} | {"type": "content", "content": text},
-            **rest,
-        }:
-            return _join_lines(rest.get("title"), rest.get("context"), _nested_text(text, f"{where}.source"))
-        case {"type": "search_result", "content": text, **rest}:
-            return _join_lines(rest.get("title"), rest.get("source"), _nested_text(text, f"{where}.content"))
-        case {"type": "tool_reference", "tool_name": str() as text} | {"type": "compaction", "content": str() as text}:
-            return str(text)
-    return text_of([block], where)
-
-
-def _nested_text(content: object, where: str) -> str:
-    """Return the text of content that is nested in another block."""
-    if not isinstance(content, list) or where.count(".") > _DEPTH_MAX:
-        return text_of(content, where)
-    return "\n".join(_block_text(block, f"{where}[{index}]") for index, block in enumerate(content))
-
-
-def _join_lines(*texts: object) -> str:
-    return "\n".join(str(text) for text in texts if text)
+    task = await body.task(1, SamplingFields().sampling)
+    providers = capable_providers(await market.find(body.model), task)
+    tokens = market.token_estimator.estimate(providers.model, task, providers.offer.image_tokens or 0)
+    return json_response({"input_tokens": tokens})

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Annotated, Any
 
@@ -13,21 +13,22 @@ from msgspec import Meta
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
-from ....protocol.errors import CyxError
+from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, TokenLogprobs
+from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routing.market import Market
-from ...routing.response_stream import CompletedResponse, InferenceRequest
+from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseToolCall
+from ..content import content_turn, parse_image
+from ..dialogue import DialogueMessage, turn_of
 from ..fields import Body
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
 from ..reply import Answer, Generation, ReplyApp, json_response
 from ..sampling import SamplingFields
 from ..tasks import (
-    DialogueMessage,
     output_token_limit,
     parse_output_schema,
     parse_stop_sequences,
     task_of,
-    turn_of,
     validate_task,
 )
 from ..thinking import Switch, thinking_of
@@ -37,7 +38,6 @@ from .errors import error_body
 NEUTRAL_VALUES: dict[str, tuple[Any, ...]] = {
     "context": ([],),
     "height": (0,),
-    "images": ([],),
     "steps": (0,),
     "suffix": ("",),
     "template": ("",),
@@ -106,6 +106,7 @@ class GenerateFields(msgspec.Struct, kw_only=True):
     model: str
     prompt: str = ""
     system: str = ""
+    images: list[str] = []
     raw: bool = False
     format: str | dict[str, Any] = ""
     options: RawOptions = {}
@@ -129,8 +130,8 @@ class Options(SamplingFields, kw_only=True):
         return max(self.num_predict, -1) or None
 
 
-CHAT = Body(OllamaChatFields, NEUTRAL_VALUES, IGNORED_FIELDS)
-GENERATE = Body(GenerateFields, NEUTRAL_VALUES, IGNORED_FIELDS)
+CHAT = Body(OllamaChatFields, NEUTRAL_VALUES | {"images": ([],)}, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
+GENERATE = Body(GenerateFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
 OPTIONS = Body(Options, _OPTIONS_NEUTRAL, _OPTIONS_IGNORED)
 
 
@@ -138,48 +139,58 @@ async def chat(market: Market, answer: Answer, request: Request) -> ASGIApp:
     """Generate a chat response (Ollama API)."""
     body = await CHAT.read(request)
     options = OPTIONS.parse(body.options, "options")
-    formatter = LineFormatter(body.model, lambda text: {"message": {"role": "assistant", "content": text}})
+    formatter = LineFormatter(body.model, is_chat=True)
     if not body.messages:
         await market.find(body.model)
         return formatter.preload_response()
     turns = [turn_of(message, f"messages[{index}]") for index, message in enumerate(body.messages)]
-    tools = tools_of([tool.function for tool in body.tools], "auto", output_schema=_output_schema(body.format))
+    tools = tools_of([tool.function for tool in body.tools], "auto")
     logprobs = parse_logprobs(body.logprobs, body.top_logprobs)
     thinking = thinking_of(body.think)
     task = task_of(
-        turns, tokens=options.tokens, tools=tools, sampling=options.sampling, logprobs=logprobs, thinking=thinking
+        turns,
+        tokens=options.tokens,
+        tools=tools,
+        output_schema=await _output_schema(body.format),
+        sampling=options.sampling,
+        logprobs=logprobs,
+        thinking=thinking,
     )
-    return ReplyApp(answer, [_generation(body.model, task, options, formatter)], body.stream, tools)
+    return ReplyApp(answer, [_generation(body.model, task, options, formatter)], body.stream)
 
 
 async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
     """Generate a completion for one prompt (Ollama API)."""
     body = await GENERATE.read(request)
     options = OPTIONS.parse(body.options, "options")
-    formatter = LineFormatter(body.model, lambda text: {"response": text})
-    if not body.prompt:
+    formatter = LineFormatter(body.model, is_chat=False)
+    if not (body.prompt or body.images):
         await market.find(body.model)
         return formatter.preload_response()
+    if body.raw and body.images:
+        raise LocalError("need the model's chat template", field="images", fix="leave raw out")
+    images = [parse_image(image, f"images[{index}]") for index, image in enumerate(body.images)]
     task = InferTask(
         prompts=(body.prompt,),
         system=body.system,
         plain=body.raw,
-        form=_output_schema(body.format),
+        form=await _output_schema(body.format),
         num_predict=output_token_limit(options.tokens),
         logprobs=parse_logprobs(body.logprobs, body.top_logprobs),
         thinking=thinking_of(body.think),
         **options.sampling,
-    )
+    ).with_dialogue([content_turn("user", [*images, body.prompt], "prompt")])
     return ReplyApp(answer, [_generation(body.model, validate_task(task), options, formatter)], body.stream)
 
 
 def _generation(model: str, task: InferTask, options: Options, formatter: LineFormatter) -> Generation:
-    return Generation(InferenceRequest(model, task, parse_stop_sequences(options.stop, "options.stop")), formatter)
+    stop = parse_stop_sequences(options.stop, "options.stop")
+    return Generation(InferenceRequest(model, task, stop, default_limit=options.tokens is None), formatter)
 
 
-def _output_schema(output_format: str | dict[str, Any]) -> str:
+async def _output_schema(output_format: str | dict[str, Any]) -> str:
     """Return the output schema for Ollama's `format`, which holds a JSON schema without any wrapper."""
-    return parse_output_schema(
+    return await parse_output_schema(
         {"type": "json_schema", "schema": output_format} if isinstance(output_format, dict) else output_format, "format"
     )
 
@@ -190,10 +201,10 @@ def _logprob_fields(logprobs: Sequence[TokenLogprobs]) -> dict[str, object]:
 
 @dataclass(frozen=True, slots=True)
 class LineFormatter:
-    """The `ResponseFormatter` for Ollama's JSON lines. `text_fields` returns the keys that carry a line's text."""
+    """The `ResponseFormatter` for Ollama's JSON lines. A chat has its output in a `message` object."""
 
     model: str
-    text_fields: Callable[[str], dict[str, object]]
+    is_chat: bool
     began_ns: int = field(default_factory=time.monotonic_ns)
     media_type: str = "application/x-ndjson"
 
@@ -207,8 +218,13 @@ class LineFormatter:
         prompt_ns = max(0, response.first_text_ns - self.began_ns)
         times = {"total_duration": took_ns, "load_duration": 0, "prompt_eval_duration": max(1, prompt_ns)}
         times["eval_duration"] = max(1, took_ns - prompt_ns)
-        line = self._line(response.text, done_reason=reason, **times, **counts, **logprobs)
-        return self._with_call(line, response)
+        return self._line(response.text, response.reasoning, response.calls) | {
+            "done": True,
+            "done_reason": reason,
+            **times,
+            **counts,
+            **logprobs,
+        }
 
     def format_start(self) -> bytes:
         """Return nothing, because Ollama's stream has no opening event."""
@@ -218,12 +234,18 @@ class LineFormatter:
         """Encode a line with the next piece of text."""
         return msgspec.json.encode(self._line(text) | _logprob_fields(logprobs)) + b"\n"
 
+    def format_reasoning(self, text: str) -> bytes:
+        """Encode a line with the next piece of reasoning."""
+        return msgspec.json.encode(self._line("", text)) + b"\n"
+
+    def format_keep_alive(self) -> bytes:
+        """Encode a line without text."""
+        return self.format_delta("")
+
     def format_end(self, response: CompletedResponse) -> bytes:
         """Encode the final line, with the stop reason, tool calls and token counts."""
-        line = self.format_response(response)
-        assert isinstance(line, dict)
-        line.pop("logprobs", None)  # they were already streamed with the text
-        return msgspec.json.encode(self._with_call(line | self.text_fields(""), response)) + b"\n"
+        remainder = replace(response, text="", reasoning="", logprobs=())
+        return msgspec.json.encode(self.format_response(remainder)) + b"\n"
 
     def format_error(self, error: CyxError) -> bytes:
         """Encode an error line, which clients raise as an exception."""
@@ -231,20 +253,20 @@ class LineFormatter:
 
     def preload_response(self) -> ASGIApp:
         """Respond to an empty request, which clients send to preload a model. Nodes load models on demand."""
-        return json_response(self._line("", done_reason="load"))
+        return json_response(self._line("") | {"done": True, "done_reason": "load"})
 
-    def _with_call(self, line: dict[str, Any], response: CompletedResponse) -> dict[str, Any]:
-        if response.calls:
-            functions = [{"name": call.name, "arguments": call.arguments} for call in response.calls]
-            line["message"]["tool_calls"] = [{"function": function} for function in functions]
-        return line
-
-    def _line(self, text: str, **final_fields: object) -> dict[str, object]:
+    def _line(self, text: str, reasoning: str = "", calls: Sequence[ResponseToolCall] = ()) -> dict[str, object]:
+        output: dict[str, object] = {"role": "assistant", "content": text} if self.is_chat else {"response": text}
+        if reasoning:
+            output["thinking"] = reasoning
+        if calls:
+            output["tool_calls"] = [
+                {"id": call.id, "function": {"name": call.name, "arguments": call.arguments}} for call in calls
+            ]
         now = datetime.now(UTC).isoformat().replace("+00:00", "Z")
         return {
             "model": self.model,
             "created_at": now,
-            **self.text_fields(text),
-            "done": bool(final_fields),
-            **final_fields,
+            **({"message": output} if self.is_chat else output),
+            "done": False,
         }

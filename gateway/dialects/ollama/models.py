@@ -12,6 +12,7 @@ from ....client.asking import ModelProviders
 from ....executor.limits import MODEL_IDLE_MAX_S
 from ....protocol.errors import LocalError
 from ...routing.market import Market
+from ...routing.model_limits import capabilities
 from ..fields import Body
 from ..reply import json_response
 
@@ -63,7 +64,7 @@ async def show(market: Market, request: Request) -> Response:
         {
             "details": card["details"],
             "model_info": model_info,
-            "capabilities": ["embedding"] if providers.dimensions else ["completion", "tools"],
+            "capabilities": card["capabilities"],
         }
     )
 
@@ -81,7 +82,15 @@ def _card(providers: ModelProviders) -> dict[str, object]:
     }
     name = providers.name
     digest = providers.model.hex()
-    return {"name": name, "model": name, "modified_at": _now(), "size": 0, "digest": digest, "details": details}
+    return {
+        "name": name,
+        "model": name,
+        "modified_at": _now(),
+        "size": 0,
+        "digest": digest,
+        "details": details,
+        "capabilities": capabilities(providers),
+    }
 
 
 def _now() -> str:

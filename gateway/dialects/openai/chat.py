@@ -14,12 +14,14 @@ from starlette.requests import Request
 
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import TokenLogprobs
+from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseToolCall
+from ..dialogue import Messages, turn_of
 from ..fields import Body
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
 from ..reply import Answer, Generation, ReplyApp, billing_metadata, encode_event
 from ..sampling import SamplingFields
-from ..tasks import Messages, parse_output_schema, parse_stop_sequences, task_of, turn_of
+from ..tasks import parse_output_schema, parse_stop_sequences, task_of
 from ..thinking import Switch, thinking_of
 from ..tools import Tool, Tools, allowed_tools, tools_of, unsupported_tool
 from .choices import ChoiceStream, expand_choices, finish_reason, merge_choices, usage_of
@@ -39,7 +41,6 @@ NEUTRAL_VALUES: dict[str, tuple[Any, ...]] = {
 IGNORED_FIELDS = frozenset(
     [
         "cache_prompt",
-        "include_reasoning",
         "keep_alive",
         "metadata",
         "num_ctx",
@@ -112,13 +113,14 @@ class ChatFields(SamplingFields, kw_only=True):
     stream_options: StreamOptions = StreamOptions()
     chat_template_kwargs: dict[str, Any] | None = None
     enable_thinking: Switch = None
+    include_reasoning: bool = True
     reasoning: Switch = None
     reasoning_effort: Switch = None
     think: Switch = None
     thinking: Switch = None
 
 
-CHAT = Body(ChatFields, NEUTRAL_VALUES, IGNORED_FIELDS)
+CHAT = Body(ChatFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
 
 
 async def chat(answer: Answer, request: Request) -> ReplyApp:
@@ -130,14 +132,22 @@ async def chat(answer: Answer, request: Request) -> ReplyApp:
     logprobs = parse_logprobs(body.logprobs, body.top_logprobs)
     switches = body.enable_thinking, body.think, body.thinking, body.reasoning, body.reasoning_effort
     thinking = thinking_of(*switches, template_arguments=body.chat_template_kwargs)
-    task = task_of(turns, tokens=tokens, tools=tools, sampling=body.sampling, logprobs=logprobs, thinking=thinking)
-    prompt = InferenceRequest(body.model, task, parse_stop_sequences(body.stop))
+    task = task_of(
+        turns,
+        tokens=tokens,
+        tools=tools,
+        output_schema=await parse_output_schema(body.response_format, "response_format"),
+        sampling=body.sampling,
+        logprobs=logprobs,
+        thinking=thinking,
+    )
+    prompt = InferenceRequest(body.model, task, parse_stop_sequences(body.stop), default_limit=tokens is None)
     formatter = ChatFormatter(body.model, ChoiceStream(body.n, body.stream_options.include_usage))
     generations = [
         Generation(choice, replace(formatter, index=index))
         for index, choice in enumerate(expand_choices(prompt, body.n))
     ]
-    return ReplyApp(answer, generations, body.stream, tools, merge_choices)
+    return ReplyApp(answer, generations, body.stream, merge_choices, shows_reasoning=body.include_reasoning)
 
 
 def _tool_config(body: ChatFields) -> Tools:
@@ -159,8 +169,7 @@ def _tool_config(body: ChatFields) -> Tools:
             functions = allowed_tools(functions, names)
         case other:
             raise unsupported_tool(other.type, "tool_choice")
-    schema = parse_output_schema(body.response_format, "response_format")
-    return tools_of(functions, choice, forced_name, single=not body.parallel_tool_calls, output_schema=schema)
+    return tools_of(functions, choice, forced_name, single=not body.parallel_tool_calls)
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +186,8 @@ class ChatFormatter:
     def format_response(self, response: CompletedResponse) -> object:
         """Return the complete chat completion object."""
         message: dict[str, Any] = {"role": "assistant", "content": response.text, "refusal": None}
+        if response.reasoning:
+            message["reasoning_content"] = response.reasoning
         if response.calls:
             message |= {"content": response.text or None, "tool_calls": [_format_call(call) for call in response.calls]}
         logprobs = _format_logprobs(response_logprobs(response))
@@ -191,6 +202,14 @@ class ChatFormatter:
     def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
         """Encode a chunk with the next piece of text."""
         return self._chunk({"content": text}, logprobs=logprobs)
+
+    def format_reasoning(self, text: str) -> bytes:
+        """Encode a chunk with the next piece of reasoning."""
+        return self._chunk({"reasoning_content": text})
+
+    def format_keep_alive(self) -> bytes:
+        """Encode an empty chunk."""
+        return self._chunk({})
 
     def format_end(self, response: CompletedResponse) -> bytes:
         """Encode the tool calls, the finish reason and, if requested, the token usage."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import msgspec
@@ -21,17 +21,22 @@ def expand_choices(request: InferenceRequest, count: int) -> list[InferenceReque
     if not 1 <= count <= CHOICES_MAX:
         raise LocalError(f"is {count}", field="n", fix=f"from 1 to {CHOICES_MAX}")
     seeds = ((request.task.seed + index) % 2**53 for index in range(count))
-    return [
-        InferenceRequest(request.model, msgspec.structs.replace(request.task, seed=seed), request.stop)
-        for seed in seeds
-    ]
+    return [replace(request, task=msgspec.structs.replace(request.task, seed=seed)) for seed in seeds]
 
 
 def merge_choices(completions: Sequence[Any]) -> object:
     """Merge single-choice completion objects into one, summing their token usage."""
     choices = [choice for completion in completions for choice in completion["choices"]]
-    usage = {name: sum(completion["usage"][name] for completion in completions) for name in completions[0]["usage"]}
+    usage = _sum_counts([completion["usage"] for completion in completions])
     return {**completions[0], "choices": choices, "usage": usage}
+
+
+def _sum_counts(counts: Sequence[Any]) -> Any:
+    """Add numbers, or nested objects of numbers key by key."""
+    if not isinstance(counts[0], dict):
+        return sum(counts)
+    names = dict.fromkeys(name for count in counts for name in count)
+    return {name: _sum_counts([count[name] for count in counts if name in count]) for name in names}
 
 
 @dataclass(slots=True)
@@ -52,17 +57,19 @@ class ChoiceStream:
 
 def finish_reason(response: CompletedResponse) -> str:
     """Return OpenAI's name for the reason that a response ended."""
-    if response.calls:
-        return "tool_calls"
-    return "length" if response.ended == "length" else "stop"
+    if response.ended == "length":
+        return "length"
+    return "tool_calls" if response.calls else "stop"
 
 
-def usage_of(*responses: CompletedResponse) -> dict[str, int]:
+def usage_of(*responses: CompletedResponse) -> dict[str, object]:
     """Return the total billed token counts of the responses."""
     input_tokens = sum(response.prompt_tokens for response in responses)
     output_tokens = sum(response.generated_tokens for response in responses)
+    reasoning_tokens = sum(response.reasoning_tokens for response in responses)
     return {
         "prompt_tokens": input_tokens,
         "completion_tokens": output_tokens,
         "total_tokens": input_tokens + output_tokens,
+        **({"completion_tokens_details": {"reasoning_tokens": reasoning_tokens}} if reasoning_tokens else {}),
     }

@@ -12,7 +12,7 @@ from starlette.requests import Request
 
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, TokenLogprobs
-from ...limits import CHOICES_MAX
+from ...limits import CHOICES_MAX, PROMPT_BODY_MAX_BYTES
 from ...routing.response_stream import CompletedResponse, InferenceRequest
 from ..fields import Body
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
@@ -45,7 +45,7 @@ class CompletionFields(SamplingFields, kw_only=True):
     stream_options: StreamOptions = StreamOptions()
 
 
-COMPLETION = Body(CompletionFields, NEUTRAL_VALUES, ignored={"user"})
+COMPLETION = Body(CompletionFields, NEUTRAL_VALUES, ignored={"user"}, max_bytes=PROMPT_BODY_MAX_BYTES)
 
 
 async def complete(answer: Answer, request: Request) -> ReplyApp:
@@ -101,6 +101,14 @@ class CompletionFormatter:
     def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
         """Encode a chunk with the next piece of text."""
         return encode_event(self._frame([self._choice(text, logprobs=logprobs)]))
+
+    def format_reasoning(self, text: str) -> bytes:
+        """Encode an empty chunk, because a text completion has no field for reasoning."""
+        return self.format_keep_alive()
+
+    def format_keep_alive(self) -> bytes:
+        """Encode an empty chunk."""
+        return self.format_delta("")
 
     def format_end(self, response: CompletedResponse) -> bytes:
         """Encode the finish reason and, if requested, the token usage."""

@@ -11,7 +11,17 @@ from ....client.asking import ModelProviders
 from ....protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
 from ....protocol.limits.shared import MICRO
 from ...routing.market import Market
+from ...routing.model_limits import capabilities
 from ..reply import json_response
+
+_CAPABILITIES = {
+    "embeddings": "embedding",
+    "image_input": "vision",
+    "structured_outputs": "completion",
+    "thinking": "thinking",
+    "tools": "tools",
+}
+"""The keys of a model's `capabilities`, which follow Anthropic's format, and Ollama's term for each."""
 
 
 async def list_models(market: Market, _: Request) -> Response:
@@ -46,6 +56,9 @@ def _card(providers: ModelProviders, usd_per_cyx: float) -> dict[str, object]:
         "display_name": providers.name,
         "created_at": now.isoformat(),
         "context_window": providers.context,
+        "max_input_tokens": providers.context,
+        "max_tokens": None if providers.dimensions else providers.context,
+        "capabilities": {key: {"supported": term in capabilities(providers)} for key, term in _CAPABILITIES.items()},
         "nodes": len(providers.nodes),
         **({"pricing": pricing} if usd_per_cyx else {}),
     }

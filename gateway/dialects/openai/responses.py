@@ -10,14 +10,17 @@ from starlette.requests import Request
 
 from ....protocol.errors import LocalError
 from ....protocol.inference import Turn
+from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routing.response_stream import InferenceRequest
+from ..content import Content, content_turn, parse_content
+from ..dialogue import DialogueMessage, earlier_call, turn_of
 from ..fields import Body
 from ..logprobs import parse_logprobs
 from ..reply import Answer, Generation, ReplyApp
 from ..sampling import Probability, SamplingFields, Temperature
-from ..tasks import Content, DialogueMessage, Text, parse_output_schema, task_of, text_of, turn_of
+from ..tasks import Text, parse_output_schema, task_of
 from ..thinking import Switch, thinking_of
-from ..tools import Tools, allowed_tools, call_text, result_text, tools_of, unsupported_tool
+from ..tools import Tools, allowed_tools, tools_of, unsupported_tool
 from .response_script import ResponsesApiFormatter
 from .response_tools import ResponseTools, is_hosted
 
@@ -56,8 +59,6 @@ _IGNORED_ITEMS = frozenset(
         # Not part of the dialogue.
         "additional_tools",
         "configuration_update",
-        # The reasoning of earlier responses.
-        "reasoning",
         "reasoning_deadline",
         # Earlier calls of hosted tools.
         "clock_call",
@@ -73,13 +74,14 @@ _IGNORED_ITEMS = frozenset(
 
 
 class Item(msgspec.Struct, kw_only=True):
-    """An input item: a message, an earlier tool call or its output, or further tools. Earlier reasoning and calls of
-    hosted tools are not passed to the model."""
+    """An input item: a message, earlier reasoning, an earlier tool call or its output, or further tools."""
 
     type: str = "message"
     role: Literal["system", "developer", "user", "assistant"] = "user"
     content: Content = None
     id: str = ""
+    call_id: str = ""
+    summary: Content = None
     name: str = ""
     namespace: str = ""
     arguments: str | dict[str, Any] = ""
@@ -88,6 +90,11 @@ class Item(msgspec.Struct, kw_only=True):
     tools: list[dict[str, Any]] = []
     reasoning: Switch = None
     current_time: str = ""
+
+    @property
+    def is_ignored(self) -> bool:
+        """Whether the model does not see this item. That includes reasoning that only OpenAI can decrypt."""
+        return self.type in _IGNORED_ITEMS or (self.type == "reasoning" and not (self.content or self.summary))
 
     def turn(self, where: str, tools: ResponseTools) -> Turn:
         """Convert this item to a dialogue turn. Raises LocalError if its type is not supported."""
@@ -98,11 +105,15 @@ class Item(msgspec.Struct, kw_only=True):
             case "function_call" | "custom_tool_call" | "tool_search_call":
                 name = tools.shown_name("tool_search" if kind == "tool_search_call" else self.name, self.namespace)
                 arguments = {"input": self.input} if kind == "custom_tool_call" else self.arguments
-                return Turn("assistant", call_text(name, arguments))
+                return Turn("assistant", "", calls=(earlier_call(name, arguments, self.call_id),))
+            case "reasoning":
+                parts = parse_content(self.content or self.summary, f"{where}.content")
+                return Turn("assistant", "", reasoning=content_turn("assistant", parts, where, "\n\n").text)
             case "function_call_output" | "custom_tool_call_output":
-                return Turn("user", result_text(text_of(self.output, f"{where}.output")))
+                result = content_turn("tool", parse_content(self.output, f"{where}.output"), where)
+                return msgspec.structs.replace(result, call_id=self.call_id)
             case "tool_search_output":
-                return Turn("user", result_text(", ".join(str(tool.get("name", "")) for tool in self.tools)))
+                return Turn("tool", ", ".join(str(tool.get("name", "")) for tool in self.tools), call_id=self.call_id)
             case "current_time_reminder":
                 return Turn("system", f"The current time is {self.current_time}.")
         fix = "send the conversation itself, as messages and function calls"
@@ -166,7 +177,7 @@ class ResponseFields(msgspec.Struct, kw_only=True):
     reasoning: Switch = None
 
 
-RESPONSE = Body(ResponseFields, NEUTRAL_VALUES, IGNORED_FIELDS)
+RESPONSE = Body(ResponseFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
 
 
 def _tool_config(body: ResponseFields, request_tools: ResponseTools) -> Tools:
@@ -185,8 +196,7 @@ def _tool_config(body: ResponseFields, request_tools: ResponseTools) -> Tools:
             functions = allowed_tools(functions, names)
         case other:
             raise unsupported_tool(other.type, "tool_choice")
-    schema = parse_output_schema(body.text.format, "text.format")
-    return tools_of(functions, choice, forced_name, single=not body.parallel_tool_calls, output_schema=schema)
+    return tools_of(functions, choice, forced_name, single=not body.parallel_tool_calls)
 
 
 async def respond(answer: Answer, request: Request) -> ReplyApp:
@@ -200,16 +210,20 @@ async def respond(answer: Answer, request: Request) -> ReplyApp:
             request_tools.add(item.tools, f"input[{index}].tools")
     turns = [Turn("system", body.instructions)] if body.instructions else []
     turns += [
-        item.turn(f"input[{position}]", request_tools)
-        for position, item in enumerate(items)
-        if item.type not in _IGNORED_ITEMS
+        item.turn(f"input[{position}]", request_tools) for position, item in enumerate(items) if not item.is_ignored
     ]
     tools = _tool_config(body, request_tools)
     sampling = SamplingFields(temperature=body.temperature, top_p=body.top_p).sampling
     logprobs = parse_logprobs(LOGPROBS in body.include or bool(body.top_logprobs), body.top_logprobs)
     thinking = thinking_of(*(item.reasoning for item in reversed(items)), body.reasoning)
     task = task_of(
-        turns, tokens=body.max_output_tokens, tools=tools, sampling=sampling, logprobs=logprobs, thinking=thinking
+        turns,
+        tokens=body.max_output_tokens,
+        tools=tools,
+        output_schema=await parse_output_schema(body.text.format, "text.format"),
+        sampling=sampling,
+        logprobs=logprobs,
+        thinking=thinking,
     )
     echoed_fields: dict[str, object] = {
         "instructions": body.instructions or None,
@@ -223,9 +237,5 @@ async def respond(answer: Answer, request: Request) -> ReplyApp:
         "top_logprobs": body.top_logprobs,
         "top_p": body.top_p,
     }
-    return ReplyApp(
-        answer,
-        [Generation(InferenceRequest(body.model, task), ResponsesApiFormatter(echoed_fields, request_tools))],
-        body.stream,
-        tools,
-    )
+    prompt = InferenceRequest(body.model, task, default_limit=body.max_output_tokens is None)
+    return ReplyApp(answer, [Generation(prompt, ResponsesApiFormatter(echoed_fields, request_tools))], body.stream)

@@ -18,9 +18,11 @@ from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.json_text import replace_lone_surrogates
+from cyxnode.protocol.limits.compute import DIALOGUE_MAX_BYTES, TURNS_MAX
 from scripted_worker import Worker, ask
 
 HELLO = {"role": "user", "content": "Hello"}
+TOO_LONG = "a" * (DIALOGUE_MAX_BYTES + 1)
 BODIES: dict[Any, dict[str, Any]] = {
     openai.chat: {"messages": [HELLO]},
     openai.respond: {"input": "Hello"},
@@ -125,11 +127,12 @@ def test_an_overflow_has_the_words_that_clients_match(path: str) -> None:
 @pytest.mark.parametrize(
     "messages",
     [
-        [{"role": "user", "content": "a" * 70_000}],
-        [{"role": "system", "content": "a" * 70_000}, HELLO],
-        [{"role": "user", "content": "a" * 70_000}, {"role": "assistant", "content": "b"}, HELLO],
-        [{"role": "user", "content": "a" * 60_000}, {"role": "assistant", "content": "b"}] * 4 + [HELLO],
-        [HELLO, {"role": "assistant", "content": "b"}] * 300 + [HELLO],
+        [{"role": "user", "content": TOO_LONG}],
+        [{"role": "system", "content": TOO_LONG}, HELLO],
+        [{"role": "user", "content": TOO_LONG}, {"role": "assistant", "content": "b"}, HELLO],
+        [{"role": "user", "content": "a" * (DIALOGUE_MAX_BYTES // 4)}, {"role": "assistant", "content": "b"}] * 4
+        + [HELLO],
+        [HELLO, {"role": "assistant", "content": "b"}] * (TURNS_MAX // 2 + 1) + [HELLO],
     ],
 )
 async def test_a_dialogue_beyond_the_networks_limits_is_an_overflow_too(messages: list[Any]) -> None:

@@ -85,7 +85,7 @@ async def test_what_is_wrong_is_said_at_once(tmp_path: Path, autojump_clock: Moc
         with pytest.raises(BadRequestError) as caught:
             await client.chat.completions.create(**ASKED, frequency_penalty=3)
         assert caught.value.param == "frequency_penalty"
-        with pytest.raises(BadRequestError, match="is not text"):
+        with pytest.raises(BadRequestError, match="is not a PNG"):
             picture = [{"type": "image_url", "image_url": {"url": "data:"}}]
             await client.chat.completions.create(**ASKED | {"messages": [{"role": "user", "content": picture}]})
         with pytest.raises(BadRequestError, match="not an embedding model"):

@@ -11,6 +11,7 @@ import pytest
 from cyxnode.gateway.dialects import anthropic, ollama, openai
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Penalties
+from cyxnode.protocol.limits.compute import PREDICT_MAX
 from scripted_worker import CALL, FOR_ANTHROPIC, FOR_OPENAI, Worker, ask
 
 HELLO = {"role": "user", "content": "Hello"}
@@ -199,7 +200,9 @@ async def test_what_coding_tools_send_with_each_request_is_no_hindrance() -> Non
         await ask(openai.respond, worker, body | {"tools": [{"type": "function"}]})
 
 
-@pytest.mark.parametrize(("num_predict", "limit"), [(-1, 4_096), (-2, 4_096), (7, 7), (0, 1_024), (None, 1_024)])
+@pytest.mark.parametrize(
+    ("num_predict", "limit"), [(-1, PREDICT_MAX), (-2, PREDICT_MAX), (7, 7), (0, 1_024), (None, 1_024)]
+)
 async def test_a_negative_num_predict_asks_for_the_longest_response(num_predict: int | None, limit: int) -> None:
     for endpoint, body in ((ollama.chat, CHAT), (ollama.generate, {"model": "sim", "prompt": "a"})):
         worker = Worker("Well.")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 import trio
 from trio.testing import MockClock
@@ -80,10 +82,10 @@ async def test_who_stands_still_in_mid_answer_is_left_for_longer(
     still, ask = list[NodeId](), Conversation.ask
 
     async def stand_still(
-        talk: Conversation, task: InferTask, hear: TextCallback, weigh: LogprobsCallback
+        talk: Conversation, task: InferTask, hear: TextCallback, weigh: LogprobsCallback, **callbacks: Any
     ) -> MeteredResponse:
         if still:
-            return await ask(talk, task, hear, weigh)
+            return await ask(talk, task, hear, weigh, **callbacks)
         still.append(talk.contract.worker)
         hear("Good")
         return await trio.sleep_forever()
