@@ -9,6 +9,7 @@ BIN := $(VENV)/bin
 RUNTIME_READY := $(VENV)/.runtime-ready
 READY := $(VENV)/.ready
 FINETUNE_READY := $(VENV)/.finetune-ready
+LLAMA_READY := $(VENV)/.llama-ready
 MODELS_READY := $(VENV)/.models-ready
 RAY_READY := $(VENV)/.ray-ready
 # Third-party programs that the long tests run, and the list of their conda-forge packages.
@@ -42,7 +43,7 @@ help:
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
 	@echo 'make format     rewrite the code in the checked format'
 	@echo 'make bench      run every script of benchmarks/'
-	@echo 'make gpu        check the GPU of this machine, with a real fine-tuning beside PEFT; writes build/gpu-report.md'
+	@echo 'make gpu        check the GPU of this machine, with a real fine-tuning beside PEFT and a completion; writes build/gpu-report.md'
 	@echo 'make sim-soak   the tests that are too costly for CI, then new seeds until one fails (SOAK="--peers 50 --faults harsh" sets the options)'
 	@echo 'make fuzz       fuzz the decoders of untrusted input and the operators of captured graphs (FUZZ_SECONDS=60 for each TARGETS="message dns")'
 	@echo 'make program    rebuild the Solana escrow program'
@@ -66,6 +67,10 @@ $(READY): $(RUNTIME_READY)
 
 $(FINETUNE_READY): $(RUNTIME_READY)
 	$(ADD_EXTRAS) finetune
+	@touch $@
+
+$(LLAMA_READY): $(RUNTIME_READY)
+	$(ADD_EXTRAS) llama
 	@touch $@
 
 # Only tests need these: llama.cpp, transformers, references, a real small model from the hub (tests that need it are
@@ -93,6 +98,7 @@ test: $(READY) $(MODELS_READY)
 	$(PYTEST) -m 'not long' $(ARGS)
 
 setup-tests: $(MODELS_READY) $(RAY_READY) $(PROGRAMS)/.ready
+	PYTHONPATH=tests $(BIN)/python tests/vulkan.py
 
 test-long: setup-tests
 	$(PYTEST) -m 'long and not soak' $(ARGS) $(call marked,long)
@@ -145,7 +151,7 @@ bench: $(READY) $(RAY_READY) mock-cuda
 		echo "== $$script"; $(BIN)/python "$$script" || missed="$$missed $$script"; done; \
 		test -z "$$missed" || { echo "missed a target:$$missed"; exit 1; }
 
-gpu: $(FINETUNE_READY)
+gpu: $(FINETUNE_READY) $(LLAMA_READY)
 	@$(BIN)/python scripts/check_gpu.py $(ARGS)
 
 # A new range of seeds every time.

@@ -28,6 +28,7 @@ from . import machine
 from .checkup import Check, in_sequence, in_thread
 from .discovery import DhtCheck
 from .gpu import check_gpu
+from .models import check_models
 from .network import ChainChecks, PeerChecks
 from .reach import ReachChecks
 from .wsl import check_wsl
@@ -109,6 +110,7 @@ class Examination:
             Check("journal", in_thread(lambda: machine.check_journal(self.folder))),
             Check("sandbox", in_thread(machine.check_sandbox)),
             Check("gpu", check_gpu, WORKER_START_TIMEOUT_S),
+            Check("models", lambda: check_models(self.profile.home, self.profile.name), WORKER_START_TIMEOUT_S),
             *([Check("wsl", in_thread(lambda: check_wsl(port)))] if is_wsl2() else []),
             Check("port", check_port),
             Check("rpc", chain.rpc),

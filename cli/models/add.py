@@ -155,7 +155,7 @@ def add(options: AddOptions) -> None:
         if options.at_once is not None:
             draft = replace(draft, record=msgspec.structs.replace(draft.record, at_once=options.at_once))
             check_record(draft.record)
-        return draft if options.no_try else await _test_model(draft, response_parts.append)
+        return draft if options.no_try else await _test_model(draft, options, response_parts.append)
 
     draft = trio.run(prepare)
     registered = write_record(folder, draft.record, program=draft.program, weights=draft.weights)
@@ -230,7 +230,7 @@ def _projector_file(source: str, home: Path, on_progress: Callable[[str], None])
         raise LocalError(error.message, field="mmproj", fix=error.fix) from None
 
 
-async def _test_model(draft: ModelDraft, on_text: Callable[[str], None]) -> ModelDraft:
+async def _test_model(draft: ModelDraft, options: AddOptions, on_text: Callable[[str], None]) -> ModelDraft:
     """Load the model and generate a test response. Returns the draft with the measured throughput."""
     from ...executor.serving.models.adding import try_draft
     from ...executor.serving.models.kinds.table import BACKENDS
@@ -238,8 +238,13 @@ async def _test_model(draft: ModelDraft, on_text: Callable[[str], None]) -> Mode
     if not is_linux():
         raise needs_linux("running a model")
     from ...executor.worker.runner import open_runner
+    from .devices import configured_plan, find_device
 
     backend = BACKENDS[draft.record.manifest.kind]
+    if draft.record.manifest.kind == "gguf":
+        device = await find_device(options.home, options.name)
+        source = backend.open(None, configured_plan(options.home, options.name).sandbox)
+        return await try_draft(draft, source, on_text, device.test_placement())
     async with AsyncExitStack() as stack:
         runner = await stack.enter_async_context(open_runner(warm=0)) if backend.needs_runner else None
         return await try_draft(draft, backend.open(runner, "auto"), on_text)

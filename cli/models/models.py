@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 import msgspec
+import trio
 
 from ...client.local.models import registry_folders
 from ...common.text import aligned, plain
@@ -20,6 +21,7 @@ from ...executor.serving.models.record import (
 from ...node.legacy.models import read_migrated
 from ...protocol.units import format_cyx
 from .add import add, parse_price, registry_options
+from .devices import device_texts
 from .text import missing_file_text, model_json, model_location, price_text, size_text, speed_text
 
 
@@ -34,31 +36,32 @@ models.add_command(add)
 @models.command("list")
 @registry_options
 def list_models(home: Path, name: str | None, as_json: bool) -> None:
-    """List the models in the local registry. This does not check whether their model servers are running."""
+    """List the models in the local registry, and where they run. This does not contact their model servers."""
     registered, faults = read_migrated(registry_folders(home, name))
+    devices = trio.run(device_texts, registered, home, name)
     if as_json:
-        for model in registered:
-            click.echo(json.dumps({**model_json(model), "missing": missing_file_text(model)}))
+        for model, device in zip(registered, devices, strict=True):
+            click.echo(json.dumps({**model_json(model), "missing": missing_file_text(model), "runs_on": device}))
         for fault in faults:
             click.echo(json.dumps({"record": str(fault.path), "fault": fault.reason}))
         return
     if registered:
-        click.echo("\n".join(_table(registered)))
+        click.echo("\n".join(_table(registered, devices)))
     for fault in faults:
         click.echo(_fault_line(fault))
     if not registered and not faults:
         click.echo("no model is registered (cyxnode models add)")
 
 
-def _table(registered: tuple[RegisteredModel, ...]) -> list[str]:
-    rows = [("name", "id", "kind", "quantised", "context", "price", "files", "speed")]
-    for model in registered:
+def _table(registered: tuple[RegisteredModel, ...], devices: list[str]) -> list[str]:
+    rows = [("name", "id", "kind", "quantised", "context", "price", "files", "speed", "runs on")]
+    for model, device in zip(registered, devices, strict=True):
         record = model.record
         manifest = model.record.manifest
         state = missing_file_text(model) or speed_text(record.tokens_per_s_micro)
         price = format_cyx(record.price_at(record.tokens_per_s_micro))
         details = manifest.quantisation, str(manifest.context_length), price
-        rows.append((manifest.name, model.short_id, manifest.kind, *details, size_text(model), state))
+        rows.append((manifest.name, model.short_id, manifest.kind, *details, size_text(model), state, device))
     return aligned(rows)
 
 
@@ -87,6 +90,8 @@ def show(model: str, home: Path, name: str | None, as_json: bool) -> None:
         "price": price_text(registered.record),
         "speed": speed_text(registered.record.tokens_per_s_micro),
         "from": model_location(registered),
+        "shards": str(registered.record.shards or ""),
+        "mmproj": str(registered.projector_path or ""),
         "registry": str(registered.folder),
         "missing": missing_file_text(registered),
     }

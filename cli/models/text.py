@@ -73,6 +73,7 @@ def model_json(registered: RegisteredModel) -> dict[str, Any]:
         "at_once": record.at_once,
         "tokens_per_s_micro": record.tokens_per_s_micro,
         "where": model_location(registered),
+        "files": list(map(str, registered.files)),
         "folder": str(registered.folder),
     }
     return with_standard_keys(fields)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import platform
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib.util import find_spec
 
 import torch
@@ -22,6 +22,7 @@ from ...protocol.ports.compute import Order
 from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
 from . import checks, models
+from .completion import check_completion
 from .sandbox_diagnosis import advice_for, blocking_layers, open_runner_without, plan_without
 
 
@@ -57,6 +58,9 @@ class GpuExamination:
                 async with open_runner_without(layers, self.device) as runner:
                     self.has_worker = True
                     await self._check_device(runner)
+                torch.cuda.empty_cache()  # llama.cpp needs the memory that earlier checks have used
+                plan = replace(plan_without(layers), device=self.device)
+                await self.check("completion with llama.cpp", check_completion(plan))
                 await self._check_two_devices(layers)
                 return
             except CyxError as error:

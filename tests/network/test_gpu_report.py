@@ -62,8 +62,10 @@ def test_make_gpu_writes_a_report(device, monkeypatch, gpu_processes, tmp_path, 
         ("throughput, float32", "ok"),
         ("fine-tuning beside PEFT, NF4, float32", "ok"),
         ("fine-tuning judged by the CPU, NF4, float32", "ok"),
+        ("completion with llama.cpp", "FAILED"),
     ]
-    assert "the losses differ by 0.0%" in rows[-2][2]
+    assert "the losses differ by 0.0%" in rows[-3][2]
+    assert "the CPU build" in rows[-1][2] and "--llama cu1" in rows[-1][2]
 
 
 @pytest.mark.gpu
@@ -86,7 +88,7 @@ def test_the_layers_that_stop_cuda_are_named_and_the_checks_go_on_without_them(
     monkeypatch.setattr(examination, "find_spec", lambda _: None)
     result = run_doctor(tmp_path, "--gpu", "--json")
     assert result.return_value == DOCTOR_FOUND_FAILURES
-    start, diagnosis, sandbox, kernels, example = json.loads(result.stdout)
+    start, diagnosis, sandbox, kernels, example, _ = json.loads(result.stdout)
     assert "Error 304" in start["text"]
     options = " ".join(f"--disable-gpu-sandbox {layer}" for layer in layers)
     assert f"`cyxnode up {options}`, but then" in diagnosis["text"]

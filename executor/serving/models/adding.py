@@ -22,6 +22,7 @@ from ...limits import (
     MODEL_CONTEXT_DEFAULT,
 )
 from ...text.model import ModelManifest
+from .placement import DEFAULT_PLACEMENT, ModelPlacement
 from .proof import run_self_test
 from .record import ModelRecord, check_record, write_record
 from .session import Speed
@@ -61,7 +62,12 @@ def context_length(requested: int | None, trained: int) -> int:
     return requested
 
 
-async def try_draft(draft: ModelDraft, source: ModelSource, on_text: Callable[[str], None]) -> ModelDraft:
+async def try_draft(
+    draft: ModelDraft,
+    source: ModelSource,
+    on_text: Callable[[str], None],
+    placement: ModelPlacement = DEFAULT_PLACEMENT,
+) -> ModelDraft:
     """Load and test a model as a registry would, and return the draft with its measured throughput.
 
     The generated text is passed to `on_text`. Raises ExecutionFailed if the test fails, or any error of the session.
@@ -69,8 +75,10 @@ async def try_draft(draft: ModelDraft, source: ModelSource, on_text: Callable[[s
     with TemporaryDirectory(prefix="cyxnode-model-") as folder:
         registered = write_record(Path(folder), draft.record, program=draft.program, weights=draft.weights)
         availability = await source.probe(registered)
-        loaded = await source.load(registered)
+        loaded = await source.load(registered, placement)
         try:
+            if placement.gpu:  # the first response includes compiling the GPU's kernels, which would raise the price
+                await run_self_test(loaded, draft.record.manifest.kind, availability.dimensions)
             answer = await run_self_test(loaded, draft.record.manifest.kind, availability.dimensions, on_text)
         finally:
             await loaded.free()

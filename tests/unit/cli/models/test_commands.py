@@ -50,6 +50,7 @@ def test_from_adding_to_removing(command: Command, home: Path, torch_files: tupl
     assert facts["price_micro_cyx"] == 2_000
     Path(torch_files[1]).unlink()
     listed = json.loads(command("models", "list", "--json").out)
+    assert listed.pop("runs_on") == "the jobs' device"
     assert listed == {key: value for key, value in facts.items() if key != "said"} | {"missing": ""}
     assert facts["model"] in command("models", "show", "tiny-lm").out
     changed = command("models", "price", facts["model"][:8], "1.5", "--json")

@@ -1,0 +1,23 @@
+"""Checks where language models would run, by starting llama.cpp in the sandbox."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from ...node.hardware.model_device import find_model_device
+from ...protocol.limits.shared import MICRO
+from ..models.devices import configured_plan
+from .checkup import CheckResult, success, warning
+
+
+async def check_models(home: Path, name: str) -> Sequence[CheckResult]:
+    """Report the device on which this identity's node would run GGUF models and adapters."""
+    device = await find_model_device(configured_plan(home, name))
+    if device.problem:
+        return [warning(device.problem, device.fix)]
+    if device.gpu is None:
+        threads = device.placement.threads
+        return [success(f"llama.cpp runs models on the CPU, with {threads} thread{'s' * (threads != 1)}")]
+    memory = f"{device.gpu.free_bytes // MICRO} of {device.gpu.total_bytes // MICRO} MB of VRAM are free"
+    return [success(f"llama.cpp runs models on {device.device_text()}: {memory}")]

@@ -1,0 +1,69 @@
+"""Tells where the registered models run, with the options that `cyxnode up` would use."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+import msgspec
+
+from ...client.config import UP, load_config
+from ...common.platforms import is_linux
+from ...common.text import plain
+from ...executor.serving.models.record import RegisteredModel
+from ...protocol.errors import CyxError, LocalError
+
+if TYPE_CHECKING:
+    from ...executor.local_slots import SlotPlan
+    from ...node.hardware.model_device import ModelDevice
+
+_DEFAULT_IDENTITY = "node"
+
+
+def configured_plan(home: Path, name: str | None) -> SlotPlan:
+    """Return the hardware options of an identity's node. Raises LocalError if a configured value is invalid."""
+    from ...executor.local_slots import SlotPlan
+
+    config = load_config(home).with_saved(home / (name or _DEFAULT_IDENTITY))
+    values = {"device": "auto"} | {
+        key: value for key in ("device", "threads", "sandbox") if (value := config.get(UP, key))
+    }
+    layers = config.get(UP, "disable_gpu_sandbox") or []
+    try:
+        return msgspec.convert(
+            {**values, "disable_gpu_sandbox": [layers] if isinstance(layers, str) else layers}, SlotPlan, strict=False
+        )
+    except msgspec.ValidationError as error:
+        raise LocalError(str(error), field="config", fix="correct this option of `cyxnode up`") from None
+
+
+async def find_device(home: Path, name: str | None) -> ModelDevice:
+    """Return the device for GGUF models, and print a warning if it has a problem."""
+    from ...node.hardware.model_device import find_model_device
+
+    device = await find_model_device(configured_plan(home, name))
+    if device.problem:
+        click.echo(f"warning: {plain(device.problem)} (fix: {device.fix})", err=True)
+    return device
+
+
+async def device_texts(models: Sequence[RegisteredModel], home: Path, name: str | None) -> list[str]:
+    """Return the device of each model, as far as it can be told without loading the model."""
+    texts = ["its server" if model.record.server else "the jobs' device" for model in models]
+    gguf_models = {index: model for index, model in enumerate(models) if model.record.path}
+    if not is_linux():
+        return ["nothing"] * len(models)
+    if not gguf_models:
+        return texts
+    from ...executor.serving.models.kinds.llama import LlamaSource
+
+    device = await find_device(home, name)
+    source = LlamaSource()
+    for index, model in gguf_models.items():
+        texts[index] = "nothing"
+        with suppress(CyxError):  # its files are missing or damaged
+            texts[index] = device.device_text((await source.probe(model)).size)
+    return texts
