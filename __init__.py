@@ -17,6 +17,7 @@ _HOMES = {
     "Predictions": "client.training.predict",
     "Recipe": "frontend.jobs.order",
     "Run": "client.training.run",
+    "chat": "client.chat.chat",
     "estimate": "client.training.estimate",
     "export": "frontend.exporting.export",
     "finetune": "client.training.finetune",
@@ -39,6 +40,7 @@ _HOMES = {
 _RETURNED = {
     "AcceptedWork": "scheduler.buyer.purchase.unpaid",
     "Balance": "client.requester.session",
+    "ChatResponse": "client.chat.chat",
     "Delay": "scheduler.buyer.log.delays",
     "ContractMoney": "scheduler.buyer.log.account",
     "Curve": "client.record.entries",

@@ -1,3 +1,5 @@
+from .client.chat.chat import ChatResponse as ChatResponse
+from .client.chat.chat import chat as chat
 from .client.local.context import LocalNetwork as LocalNetwork
 from .client.local.context import local_network as local_network
 from .client.record.entries import Curve as Curve
@@ -54,6 +56,7 @@ __all__ = [
     "Balance",
     "ChainRejected",
     "ChainUnreachable",
+    "ChatResponse",
     "Client",
     "ContractMoney",
     "Curve",
@@ -89,6 +92,7 @@ __all__ = [
     "StartComparison",
     "TransientError",
     "Verification",
+    "chat",
     "estimate",
     "export",
     "finetune",

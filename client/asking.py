@@ -8,20 +8,27 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from statistics import median_low
 
 import trio
+from msgspec import UNSET, UnsetType, structs
 
 from ..common.text import plain
 from ..protocol.errors import LocalError
 from ..protocol.inference import InferTask
-from ..protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS, TOKENS_PER_S_ASSUMED
+from ..protocol.limits.compute import (
+    GENERATED_TOKEN_UNITS,
+    MODEL_NAME_MAX_CHARS,
+    PROMPT_TOKEN_UNITS,
+    TOKENS_PER_S_ASSUMED,
+)
 from ..protocol.limits.shared import MICRO
 from ..protocol.limits.trade import REFERENCE_MFLOP_PER_S, UNITS_MAX
+from ..protocol.messages.hosting import HubModel
 from ..protocol.messages.presence import Capability, ModelOffer
 from ..protocol.order import AnswerOrder, ConversationOrder
-from ..protocol.units import MicroCyx, NodeId
+from ..protocol.units import Buffer, MicroCyx, NodeId
 from ..scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from ..scheduler.buyer.named_nodes import absence_error, find_named_nodes
 from ..scheduler.buyer.request import JobRequest, OrderSize
@@ -41,13 +48,34 @@ Offers = Mapping[NodeId, Capability]  # what each live node offers
 
 
 @dataclass(frozen=True, slots=True)
+class HostedModel:
+    """A hub model, with or without the buyer's adapter, that a node prepares on request."""
+
+    name: str
+    source: HubModel
+    weights: Buffer = field(default=b"", repr=False)  # the adapter's file, until it is in the blob store
+    thinking: bool | UnsetType = UNSET  # the chat template's reasoning switch in training
+    trainer: NodeId | None = None
+    only: frozenset[NodeId] = frozenset()  # the nodes to which its training was limited
+
+
+@dataclass(frozen=True, slots=True)
 class ModelProviders:
-    """A model and the nodes that serve it. `sellers` restricts which nodes may get the job."""
+    """A model and the nodes that serve it. `sellers` restricts which nodes may get the job.
+
+    A `hosted` model has no nodes, and so no offer, context or price, until a node has prepared it.
+    """
 
     name: str
     model: bytes
     nodes: Mapping[NodeId, ModelOffer]
     sellers: Sellers = ANYBODY
+    hosted: HostedModel | None = None
+
+    def fitted(self, task: InferTask) -> InferTask:
+        """Limit a task's output to the context, and give it an adapter's reasoning switch unless it has its own."""
+        thinking = self.hosted.thinking if self.hosted is not None and task.thinking is UNSET else task.thinking
+        return structs.replace(task, num_predict=min(task.num_predict, self.context), thinking=thinking)
 
     @property
     def offer(self) -> ModelOffer:
@@ -71,12 +99,12 @@ class ModelProviders:
     @property
     def dimensions(self) -> int:
         """The median embedding size that the nodes announce, or 0 for a text generation model."""
-        return median_low(offer.dimensions for offer in self.nodes.values())
+        return median_low(offer.dimensions for offer in self.nodes.values()) if self.nodes else 0
 
     @property
     def judged(self) -> bool:
         """Whether most nodes announce that jurors can verify the model's completions."""
-        return median_low(offer.judged for offer in self.nodes.values())
+        return self.hosted is None and median_low(offer.judged for offer in self.nodes.values())
 
 
 async def find_model(
@@ -131,6 +159,8 @@ def check_model_kind(
         problem = "is a text generation model, not an embedding model"
     elif providers.dimensions and not vectors:
         problem = "is an embedding model and cannot generate text"
+    elif judged and providers.hosted is not None:
+        problem = "is served by one node on request, so jurors cannot verify it"
     elif judged and not providers.judged:
         problem = (
             "runs on a server that returns no logits, so jurors cannot verify it: use `cyxnode chat` or the gateway"
@@ -214,8 +244,9 @@ def conversation_request(providers: ModelProviders, budget: MicroCyx, longest: I
         seconds = min(seconds, budget / providers.cost(UNITS_MAX) * UNITS_MAX / throughput)
     work = max(1, int(seconds * REFERENCE_MFLOP_PER_S))
     tokens = max(1, min(UNITS_MAX, int(seconds * throughput)))
+    name = plain(providers.name)[-MODEL_NAME_MAX_CHARS:]  # It may be a long path.
     size = OrderSize(work_mflop=work, state_bytes=0, memory_mb=1, weighed_tokens=tokens)
-    return JobRequest(order, size, JobTerms(budget=budget, sellers=providers.sellers), model=providers.name)
+    return JobRequest(order, size, JobTerms(budget=budget, sellers=providers.sellers), model=name)
 
 
 def tokens_per_s(offer: ModelOffer) -> float:

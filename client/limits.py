@@ -21,3 +21,16 @@ MEMBERS_MAX = 256  # members that are stored and shown
 MEMBER_ADDRESSES_KEPT = 4
 MEMBER_KEPT_MS = 30 * 86_400_000  # how long a silent member is listed as missing
 UNSTAKED_KEPT_MS = 3_600_000  # replaces MEMBER_KEPT_MS for a key that was never seen with stake
+# Adapters and hub models that a node prepares on request
+JOB_PREFIX_MIN_CHARS = 4  # the shortest prefix of a job's id that names a model
+CHECKPOINT_POLL_S = 1.0  # how often a chat looks for the checkpoint of a running job
+HOSTED_MODELS_MAX = 256  # models whose node and offer are remembered
+HOSTS_PROBED_MAX = 16  # nodes that are asked whether they would serve a model
+HOSTS_TRIED_MAX = 4  # nodes that are asked in turn to prepare it
+HOST_ANSWER_S = 25.0  # for one status, for which the node may have to ask the hub
+HOST_PROBE_GRACE_S = 3.0  # for the other nodes, once one is willing
+HOST_RETRY_DELAYS_S = (0.0, 1.0, 3.0)
+HOST_STALLED_S = 600.0  # a node whose progress stands still for this long is given up
+HOST_PREPARATION_MAX_S = 12 * 3_600.0  # A node could report false progress for ever.
+HOST_READY_TTL_S = 10.0  # how long a node's offer is used without asking again
+ADAPTER_STORED_S = 2 * HOST_PREPARATION_MAX_S  # how long the blob store keeps an adapter after its last use

@@ -57,6 +57,14 @@ def utc_text(unix_s: int) -> str:
     return f"{datetime.fromtimestamp(unix_s, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
+def clock_text(at_ms: int, now_ms: int) -> str:
+    """Format a local time, with its day unless that is today: '21:40', '07:00 tomorrow' or '07:00 on Sat 9 Jan'."""
+    moment = datetime.fromtimestamp(at_ms / 1_000)
+    days = (moment.date() - datetime.fromtimestamp(now_ms / 1_000).date()).days
+    day = {-1: " yesterday", 0: "", 1: " tomorrow"}.get(days, f" on {moment:%a} {moment.day} {moment:%b}")
+    return f"{moment:%H:%M}{day}"
+
+
 def size_text(size: int) -> str:
     """Format a size in bytes, such as '300 kB' or '1.5 MB'."""
     return f"{size / 1e6:.1f} MB" if size >= 1e6 else f"{-(-size // 1000)} kB"

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import datetime
 from typing import Literal
 
-from ...common.text import duration_text, plain, size_text
+from ...common.text import clock_text, duration_text, plain, size_text
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.queue import QueueEntry, QueueState
 from ...scheduler.buyer.log.delays import Delay
@@ -132,14 +131,6 @@ def forecast_text(verb: str, at_ms: int | None, now_ms: int) -> str:
     if at_ms is None or at_ms < now_ms - SOON_MS:
         return ""
     return f"{verb} soon" if at_ms < now_ms + SOON_MS else f"{verb} about {clock_text(at_ms, now_ms)}"
-
-
-def clock_text(at_ms: int, now_ms: int) -> str:
-    """Format a local time, with its day unless that is today: '21:40', '07:00 tomorrow' or '07:00 on Sat 9 Jan'."""
-    moment = datetime.fromtimestamp(at_ms / 1_000)
-    days = (moment.date() - datetime.fromtimestamp(now_ms / 1_000).date()).days
-    day = {-1: " yesterday", 0: "", 1: " tomorrow"}.get(days, f" on {moment:%a} {moment.day} {moment:%b}")
-    return f"{moment:%H:%M}{day}"
 
 
 def _position_text(position: int | None) -> str:

@@ -74,6 +74,10 @@ class JobIndex:
         fix = f"give {'the id' if run_numbers else 'a longer prefix'} of one of them: {', '.join(candidates)}{suffix}"
         raise LocalError(f"{plain(text)!r} matches {len(numbers)} jobs", field="job_id", fix=fix)
 
+    def is_id(self, text: str) -> bool:
+        """Return whether `text` is the whole id of one of the jobs."""
+        return self.journal is not None and text in numbers_named(self.journal, text)
+
     def record(self, job_log: JobLog) -> RunRecord | None:
         """Return the record of a job's run, or None if the job is older, trains nothing, or its record was deleted."""
         if job_log.placed is None or not job_log.placed.run:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ...common.text import plain
+from ...common.text import clock_text, plain
 from ...protocol.contract.accounts import Contract
 from ...protocol.limits.deal import RESULTS_KEPT_S, WORKER_SILENT_S
 from ...protocol.limits.shared import MICRO
@@ -12,7 +12,7 @@ from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
 from ..limits import ID_SHOWN
-from .activity import DELAYED_STATES, ActivityState, JobActivity, clock_text, delay_activity, with_detail
+from .activity import DELAYED_STATES, ActivityState, JobActivity, delay_activity, with_detail
 
 FETCH = "cyxnode job result {job}"
 EXPLAIN = "cyxnode job explain {job}"

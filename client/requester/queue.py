@@ -10,7 +10,7 @@ from typing import Literal
 
 import trio
 
-from ...common.text import plain, plain_name
+from ...common.text import clock_text, plain, plain_name
 from ...protocol.errors import CyxError, PeerUnreachable, RemoteError, TransientError
 from ...protocol.messages.queue import QueueEntry, QueueList, QueueRequest
 from ...protocol.ports.ledger import Ledger
@@ -23,7 +23,7 @@ from ...scheduler.wire.wire import Wire
 from ..limits import QUEUE_TIMEOUT_S, SURVEY_TIMEOUT_S
 from ..network.roster import KnownMember, load_roster, remember
 from ..network.survey import heard_members, read_jurors, survey_peers
-from .activity import JobActivity, clock_text, entry_activity, forecast_text, local_forecast, with_detail
+from .activity import JobActivity, entry_activity, forecast_text, local_forecast, with_detail
 from .job_index import JobIndex
 
 

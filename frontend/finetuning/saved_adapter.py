@@ -1,24 +1,44 @@
-"""Reads an adapter's folder, as cyxnode, PEFT or Trainer wrote it. Both `finetune` and `export` use this reader."""
+"""Reads an adapter's folder, as cyxnode, PEFT or Trainer wrote it. Only tensors and tokenizer need torch."""
 
 from __future__ import annotations
 
 import json
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from ...executor.limits import MODEL_TEXTS_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
-from ..jobs.end_token import token_ids
 from ..readers.prompting import PROMPTING_FILE, Prompting
 from .adapter_files import GENERATION_CONFIG, TOKENIZER_CONFIG, VOCABULARY_FILE, adapter_files
-from .base_model import BaseModel
 from .settings import CONFIG, QUANTIZATION_FILE, TEMPLATE, WEIGHTS, BaseQuantization
 
-_PICKLED_WEIGHTS = "adapter_model.bin"
+if TYPE_CHECKING:
+    from .base_model import BaseModel
+
+LORA_SETTINGS: dict[str, Any] = {
+    "r": int, "lora_alpha": int | float, "target_modules": str | list, "exclude_modules": str | list,
+    "use_rslora": bool, "layers_to_transform": int | list, "layers_pattern": str | list, "rank_pattern": dict,
+    "alpha_pattern": dict,
+}  # fmt: skip
+"""The `LoraConfig` settings that determine an adapter's layers and scale, with their types."""
+_METADATA_SETTINGS = {"base_model_name_or_path": str, "revision": str, "lora_dropout": int | float}
+_IGNORED_SETTINGS = (
+    "auto_mapping", "eva_config", "fan_in_fan_out", "inference_mode", "megatron_core", "peft_version",
+    "qalora_group_size", "runtime_config",
+)  # fmt: skip
+_ALLOWED: dict[str, tuple[Any, ...]] = {
+    "peft_type": ("LORA",),
+    "task_type": ("CAUSAL_LM",),
+    "bias": ("none",),
+    "init_lora_weights": (True, "gaussian", "eva", "orthogonal"),  # the others change the base model
+}
+"""The accepted values of restricted settings. Unlisted settings must be off, so future PEFT features are rejected."""
+_PEFT_DEFAULTS = {"r": 8, "lora_alpha": 8}
+PICKLED_WEIGHTS = "adapter_model.bin"
 _DAMAGED_FIX = "copy or save the adapter again"
 
 
@@ -56,7 +76,8 @@ class SavedAdapter:
         self.quantization: BaseQuantization | None = self._read_json(QUANTIZATION_FILE, BaseQuantization)
         self.prompting: Prompting | None = self._read_json(PROMPTING_FILE, Prompting)
         generation = self._read_json(GENERATION_CONFIG, _GenerationConfig) or _GenerationConfig()
-        self.stop_token_ids = token_ids(generation.eos_token_id)
+        stop_ids = generation.eos_token_id
+        self.stop_token_ids = (stop_ids,) if isinstance(stop_ids, int) else tuple(stop_ids or ())
         self.has_tokenizer = any(map(VOCABULARY_FILE.fullmatch, adapter_files(folder)))
 
     @cached_property
@@ -65,7 +86,7 @@ class SavedAdapter:
         from peft import load_peft_weights
 
         # Without this check, PEFT would look for the weights on the Hub.
-        if not any((self.folder / name).is_file() for name in (WEIGHTS, _PICKLED_WEIGHTS)):
+        if not any((self.folder / name).is_file() for name in (WEIGHTS, PICKLED_WEIGHTS)):
             raise LocalError(f"{self.folder} has no {WEIGHTS}", field="adapter", fix=_DAMAGED_FIX)
         try:
             tensors = dict(load_peft_weights(str(self.folder), device="cpu"))
@@ -84,10 +105,8 @@ class SavedAdapter:
         """
         from transformers import AutoTokenizer
 
-        settings = self._read_json(TOKENIZER_CONFIG, _TokenizerConfig) or _TokenizerConfig()
-        template = self._read_text(TEMPLATE) if (self.folder / TEMPLATE).exists() else None
-        if template is not None and not template.strip():
-            raise LocalError(f"{TEMPLATE} is empty", field="adapter", fix=f"remove it, or {_DAMAGED_FIX}")
+        settings = self._tokenizer_settings
+        template = self._template_file()
         if self.has_tokenizer:
             model_config = None if settings.tokenizer_class else base.config
             try:
@@ -101,6 +120,40 @@ class SavedAdapter:
         if template is not None and not has_named_templates:
             tokenizer.chat_template = template
         return tokenizer
+
+    def plain_lora_settings(self, fix: str) -> dict[str, Any]:
+        """Return the PEFT settings that are not null. Any feature beyond plain LoRA is refused with `fix`."""
+        config = _PEFT_DEFAULTS | {key: value for key, value in self.peft_settings.items() if value is not None}
+        for key, value in sorted(config.items(), key=lambda item: item[0] != "peft_type"):
+            setting = f"{key}={value!r:.60}"
+            if kind := LORA_SETTINGS.get(key) or _METADATA_SETTINGS.get(key):
+                if not isinstance(value, kind):
+                    raise LocalError(f"{self.folder / CONFIG} has {setting}", field="adapter", fix="correct it")
+            elif value and key not in _IGNORED_SETTINGS and value not in _ALLOWED.get(key, ()):
+                raise LocalError(f"{self.folder} has {setting}, which is not supported", field="adapter", fix=fix)
+        return config
+
+    def default_template(self) -> str:
+        """Return the adapter's own chat template, or "" if it uses that of its base model."""
+        templates = self._template_file() or self._tokenizer_settings.chat_template or ""
+        if isinstance(templates, list):
+            templates = {entry.name: entry.template for entry in templates}
+        return templates if isinstance(templates, str) else templates.get("default", "")
+
+    def special_token(self, name: str) -> str | None:
+        """Return the text of a token such as "eos_token", if the adapter's tokenizer names it."""
+        token: str | _AddedToken | None = getattr(self._tokenizer_settings, name)
+        return token.content if isinstance(token, _AddedToken) else token
+
+    @cached_property
+    def _tokenizer_settings(self) -> _TokenizerConfig:
+        return self._read_json(TOKENIZER_CONFIG, _TokenizerConfig) or _TokenizerConfig()
+
+    def _template_file(self) -> str | None:
+        template = self._read_text(TEMPLATE) if (self.folder / TEMPLATE).exists() else None
+        if template is not None and not template.strip():
+            raise LocalError(f"{TEMPLATE} is empty", field="adapter", fix=f"remove it, or {_DAMAGED_FIX}")
+        return template
 
     def _read_text(self, name: str) -> str:
         path = self.folder / name

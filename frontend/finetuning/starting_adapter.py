@@ -14,29 +14,10 @@ from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names, warn
 from ..spec import UNSET, FinetuneSpec
 from .base_model import BaseModel, bitsandbytes_type
-from .saved_adapter import SavedAdapter
+from .saved_adapter import LORA_SETTINGS, SavedAdapter
 from .settings import CONFIG
 from .targets import targeted_layers, text_modules
 
-_INHERITED_SETTINGS: dict[str, Any] = {
-    "r": int, "lora_alpha": int | float, "target_modules": str | list, "exclude_modules": str | list,
-    "use_rslora": bool, "layers_to_transform": int | list, "layers_pattern": str | list, "rank_pattern": dict,
-    "alpha_pattern": dict,
-}  # fmt: skip
-"""The `LoraConfig` settings that the new adapter inherits, with their types."""
-_METADATA_SETTINGS = {"base_model_name_or_path": str, "revision": str, "lora_dropout": int | float}
-_IGNORED_SETTINGS = (
-    "auto_mapping", "eva_config", "fan_in_fan_out", "inference_mode", "megatron_core", "peft_version",
-    "qalora_group_size", "runtime_config",
-)  # fmt: skip
-_ALLOWED: dict[str, tuple[Any, ...]] = {
-    "peft_type": ("LORA",),
-    "task_type": ("CAUSAL_LM",),
-    "bias": ("none",),
-    "init_lora_weights": (True, "gaussian", "eva", "orthogonal"),  # the others change the base model
-}
-"""The accepted values of restricted settings. Unlisted settings must be off, so future PEFT features are rejected."""
-_PEFT_DEFAULTS = {"r": 8, "lora_alpha": 8}
 _MERGE_FIX = "merge it into its base model with PEFT's merge_and_unload, and give that as the model"
 _COMMIT = re.compile(r"[0-9a-f]{40}")
 
@@ -52,13 +33,7 @@ class StartingAdapter:
     def read(cls, folder: Path) -> StartingAdapter:
         """Load an adapter, rejecting any PEFT feature that training would not preserve."""
         saved = SavedAdapter(folder)
-        config = _PEFT_DEFAULTS | {key: setting for key, setting in saved.peft_settings.items() if setting is not None}
-        for key, value in sorted(config.items(), key=lambda item: item[0] != "peft_type"):
-            if kind := _INHERITED_SETTINGS.get(key) or _METADATA_SETTINGS.get(key):
-                if not isinstance(value, kind):
-                    raise _adapter_error(f"{folder / CONFIG} has {key}={value!r:.60}", "correct it")
-            elif value and key not in _IGNORED_SETTINGS and value not in _ALLOWED.get(key, ()):
-                raise _adapter_error(f"{folder} has {key}={value!r:.60}, which is not supported", _MERGE_FIX)
+        config = saved.plain_lora_settings(_MERGE_FIX)
         try:
             FinetuneSpec(rank=config["r"], alpha=config["lora_alpha"], dropout=config.get("lora_dropout", 0))
         except LocalError as error:
@@ -112,7 +87,7 @@ class StartingAdapter:
                 raise _conflict(
                     "target_modules", ",".join(settings.target_modules), f"{len(adapter_layers)} layers of {layers}"
                 )
-        return {key: value for key, value in self.config.items() if key in _INHERITED_SETTINGS}
+        return {key: value for key, value in self.config.items() if key in LORA_SETTINGS}
 
     def load_into(self, peft_model: Any) -> None:
         """Copy the weights into a PEFT model. They must match its trainable parameters exactly."""

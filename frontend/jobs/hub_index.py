@@ -125,6 +125,12 @@ def download_file(file: RemoteFile | HubFile) -> Path:
         return Path(hf.hf_hub_download(file.repository, file.path, revision=file.revision, token=bool(file.gated)))
 
 
+def read_config(repository: str, revision: str) -> bytes:
+    """Return a repository's `config.json`, read with the user's token. Raises LocalError or TransientError."""
+    with _errors_explained(repository):
+        return Path(hf.hf_hub_download(repository, "config.json", revision=revision)).read_bytes()
+
+
 def read_access_key(order: AnyOrder) -> bytes:
     """Compute the key that proves to nodes that the user can read the order's gated files.
 

@@ -57,6 +57,12 @@ class Funds:
                 self.bookkeeper.sent(number, transaction)
             return transaction
 
+    async def open_escrow(self) -> None:
+        """Make the escrow balance positive. On a public network, nodes prepare models only for such buyers."""
+        async with self._deposit_lock:
+            prefix = "an escrow account needs"
+            await fill_purse(self.ledger, "budget", prefix, balance=1, rent=CONTRACT_LAMPORTS, faucet=self.faucet)
+
     async def afford(self, recorder: JobRecorder, rest: Quote) -> Quote:
         """Return `rest` with the highest price that the job's limits still allow.
 

@@ -17,6 +17,7 @@ import structlog
 import trio
 from msgspec import structs
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.contract.money import earned
@@ -32,7 +33,7 @@ from ...protocol.limits.trade import (
     REFERENCE_MICRO_PER_S,
 )
 from ...protocol.messages.deal import Progress
-from ...protocol.messages.presence import Capability
+from ...protocol.messages.presence import Capability, ModelOffer
 from ...protocol.messages.trade import Reason
 from ...protocol.order import ConversationOrder, ProgramOrder, encode_order
 from ...protocol.units import JobId, MicroCyx, NodeId, Precision, parse_id
@@ -45,6 +46,7 @@ from ..peers.service import PresenceService
 from ..wire.party import Party
 from ..wire.supervision import contained, plain_nursery, supervised
 from .auction.auction import Unsold
+from .auction.busy import busy_error
 from .auction.declines import QUEUEING_REASONS, TEMPORARY_REASONS
 from .auction.sale import Sales
 from .auction.sellers import Sellers
@@ -69,6 +71,7 @@ from .sale_turns import SaleTurns
 from .spending import check_max_cost, within_limits
 from .terms import JobTerms
 
+PRIVATE_OFFERS_MAX = 1_024
 log = structlog.get_logger()
 
 
@@ -102,6 +105,10 @@ class BuyerService:
     juries: JuryFinder
     runs: list[JobRun] = field(default_factory=list)
     providers: Providers = field(init=False)
+    private_offers: BoundedDict[tuple[NodeId, bytes], ModelOffer] = field(
+        default_factory=lambda: BoundedDict(PRIVATE_OFFERS_MAX)
+    )
+    """The models that nodes have prepared for this buyer and do not announce, by node and model."""
     _turns: SaleTurns = field(default_factory=SaleTurns)
 
     def __post_init__(self) -> None:
@@ -120,7 +127,7 @@ class BuyerService:
     async def converse(self, request: JobRequest) -> AsyncIterator[Conversation]:
         """Buy a conversation that lasts while the context is open.
 
-        Raises the same errors as `submit`, and LocalError if no worker accepts it.
+        Raises the same errors as `submit`, NodesBusy, and LocalError if no worker accepts it for another reason.
         """
         order = request.order
         chain = self.purchases.chain
@@ -129,8 +136,10 @@ class BuyerService:
             quote = await self.priced(request)
             self.sales.ignored.spare(self.offers(request), self.party.wire.clock.monotonic_ms())
             await run.place(quote)
-            outcome = await run.sell(quote)
+            outcome = await run.sell(replace(quote, model_nodes=frozenset(self.offers(request))))
             if isinstance(outcome, Unsold):
+                if outcome.busy_hints:
+                    raise busy_error(request.model, outcome.busy_hints, self.party.wire.clock.unix_ms())
                 raise LocalError(f"no worker accepted the job: {outcome.cause}", field="model", fix=outcome.fix)
             run.recorder.emit(Kept("order", encode_order(order)))  # for the receipts of its answers
             release = await self.presence.exchange.release_of(outcome.contract.worker)
@@ -268,8 +277,14 @@ class BuyerService:
 
     def offers(self, request: JobRequest) -> dict[NodeId, Capability]:
         """Return the capabilities of the live nodes that could run the job and are allowed to."""
-        alive = self.presence.alive().items()
-        return {node: offer for node, offer in alive if request.terms.sellers.admit(node) and request.fits(offer)}
+        alive = dict(self.presence.alive())
+        if isinstance(request.order, ConversationOrder):
+            for node in request.terms.sellers.only.intersection(alive):
+                if (private_offer := self.private_offers.get((node, request.order.model))) is not None:
+                    alive[node] = structs.replace(alive[node], models=(private_offer,))
+        return {
+            node: offer for node, offer in alive.items() if request.terms.sellers.admit(node) and request.fits(offer)
+        }
 
     def quoted(self, job: JobRequest | Quote, but: Container[NodeId] = ()) -> Quote:
         """Return a quote based on the prices of the live nodes, excluding those in `but`.

@@ -37,7 +37,8 @@ from ....protocol.units import JobId, NodeId, format_cyx
 from ...contract.decline_text import PASSED_OVER, decline_text
 from ...contract.events import Declined, Reached, clipped
 from .bids import READ_TIMEOUT_MS, RECHECK_INTERVAL_MS, BidBook, BidEntry
-from .declines import QUEUEING_REASONS, bid_timeout_s, why_unsold, with_fix
+from .busy import is_long_wait
+from .declines import QUEUEING_REASONS, TEMPORARY_REASONS, bid_timeout_s, why_unsold, with_fix
 
 ANNOUNCE_MS = int(1_000 * limits.ANNOUNCE_INTERVAL_S)
 UNSOLD_MS = int(1_000 * limits.UNSOLD_AFTER_S)
@@ -99,6 +100,7 @@ class Unsold:
     reasons: Mapping[NodeId, Reason] = field(default_factory=dict, compare=False)  # Each declining node's reason.
     fix: str = ""
     is_overtaken: bool = False  # So many later jobs have started that the chain no longer takes its number.
+    busy_hints: tuple[str, ...] = ()  # For a conversation, the hints of the nodes that are training or paused.
 
     @property
     def why(self) -> str:
@@ -123,6 +125,8 @@ class Auction:
     ignored: frozenset[NodeId] = frozenset()
     invited: frozenset[NodeId] = frozenset()
     is_patient: bool = False  # Whether to wait longer for nodes that are busy and cannot queue the job.
+    model_nodes: frozenset[NodeId] = frozenset()
+    """The nodes that serve a conversation's model. A person is waiting, so it ends once they are all busy for long."""
     queue_bids: dict[bytes, QueueBid] = field(default_factory=dict)  # The latest direct bid of each node.
     ignored_bids: dict[NodeId, Signed[Bid]] = field(default_factory=dict)  # The bids of ignored nodes.
     announced: int = 0
@@ -352,6 +356,8 @@ class Auction:
         The full timeout applies if a bid may become viable later, because its node is only ignored for now or its stake
         is in use.
         """
+        if self._busy_hints() and self.model_nodes <= self.declines.keys():
+            return self.opened_ms
         if self.is_patient and any(decline.reason in QUEUEING_REASONS for decline in self.declines.values()):
             return self.opened_ms + int(1_000 * BUSY_AUCTION_S)
         bids = self.bidders.bids
@@ -362,6 +368,12 @@ class Auction:
             return self.opened_ms + UNSOLD_MS
         declines = self.declines | dict.fromkeys(excluded & bids.keys(), NoBid(self.bidders.job, Reason.ORDER, ""))
         return self.opened_ms + int(1_000 * bid_timeout_s(declines, self.invited))
+
+    def _busy_hints(self) -> tuple[str, ...]:
+        """Return why the model's nodes are busy for long, or nothing if one of them may bid soon."""
+        declines = [decline for node, decline in self.declines.items() if node in self.model_nodes]
+        waits = [decline for decline in declines if decline.reason in QUEUEING_REASONS | TEMPORARY_REASONS]
+        return tuple(decline.hint for decline in waits) if all(map(is_long_wait, waits)) else ()
 
     def _check_and_award(self, now_ms: int) -> None:
         self._effects += map(ReadPurse, self.bidders.to_read(now_ms))
@@ -441,7 +453,7 @@ class Auction:
         reasons = {**self.reasons, **rejected}
         declined = {node: Reason(decline.reason) for node, decline in self.declines.items()}
         cause, fix = why_unsold(cause, reasons, self.declines, cancelled=self.cancelled)
-        self.outcome = Unsold(cause, declined, fix, self._is_overtaken)
+        self.outcome = Unsold(cause, declined, fix, self._is_overtaken, self._busy_hints())
 
 
 def initial_invitees(job: JobId, registry: JurorRegistry, slot: int) -> frozenset[NodeId]:

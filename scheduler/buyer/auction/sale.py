@@ -140,6 +140,7 @@ class Sale:
     is_patient: bool = False  # see `Auction`
     backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `BidBook`
     on_download: Callable[[QueueEntry], None] = lambda entry: None  # Called with the hub download that is furthest.
+    model_nodes: frozenset[NodeId] = frozenset()  # see `Auction`
     admitted: set[NodeId] = field(default_factory=set)  # Winners that may fetch the order and its data.
     started: dict[NodeId, str] = field(default_factory=dict)  # The start transaction that each winner reported.
     start_reported: trio.Event = field(default_factory=trio.Event)
@@ -178,10 +179,12 @@ class Sale:
         if (slot_ms := self.party.ledger.slot_ms) < SLOT_MS:
             self.announce = replace(self.announce, slot_ms=slot_ms)
         invited_nodes = frozenset(filter(self.sellers.is_wanted, initial_invitees(self.job, registry, slot)))
+        invited_nodes = invited_nodes or self.model_nodes & self.sellers.only  # Not every model has a registry.
         bid_book = BidBook(self.job, self.announce, config, self.sellers, backlogs_ms=self.backlogs_ms)
         auction = self._auction = Auction(
             bid_book, slot, self._now_ms(), invited=invited_nodes - {self.party.me}, is_patient=self.is_patient
         )
+        auction.model_nodes = self.model_nodes
         self.sales.sales[self.job] = self
         try:
             async with self.sales.market.subscribe(pool, self.on_response), plain_nursery() as nursery:

@@ -400,15 +400,18 @@ def numbers_named(journal: Journal, prefix: str) -> dict[str, int]:
 
 
 def numbers_of_run(journal: Journal, run_name: str) -> list[int]:
-    """Return the numbers of the jobs that were submitted under `run_name`. Only each log's first record is read."""
-    numbers = []
+    """Return the numbers of the jobs that were submitted under `run_name`."""
+    return [number for number, submission in read_submissions(journal) if submission.name == run_name]
+
+
+def read_submissions(journal: Journal) -> Iterator[tuple[int, Placed]]:
+    """Yield each job's number and submission, newest first. Only each log's first record is read."""
     for number in numbers_kept(journal):
         if value := journal.get(_prefix(number) + (1).to_bytes(PLACE_BYTES, "big")):
             with suppress(DamagedRecord):  # Such a job is still found by its id.
                 event = stored.decode(value, Record, "a record of a job").fact
-                if isinstance(event, Placed) and event.name == run_name:
-                    numbers.append(number)
-    return numbers
+                if isinstance(event, Placed):
+                    yield number, event
 
 
 def archive_key(number: int) -> bytes:

@@ -1,0 +1,76 @@
+"""Buys the conversations of one chat, with a served model or one that a node prepares first."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from dataclasses import dataclass, field, replace
+
+import trio
+from rich.console import Console
+
+from ...common.screen import PHASE_LINES_S, Show, log_line, terminal_bar
+from ...protocol.inference import InferTask
+from ...protocol.units import MicroCyx, NodeId
+from ...scheduler.buyer.auction.sellers import ANYBODY, Sellers
+from ...scheduler.buyer.conversation import Conversation
+from ...scheduler.buyer.service import BuyerService
+from ..asking import HostedModel, ModelProviders, conversation_request
+from .hosts import Hosts, LoadProgress, OnProgress
+
+
+@dataclass(slots=True)
+class ChatConnector:
+    """Opens one conversation after another with the same model, and shows its loading on standard error."""
+
+    service: BuyerService
+    model: ModelProviders | HostedModel
+    sellers: Sellers = ANYBODY
+    _started_at: float = field(default_factory=trio.current_time)
+
+    def avoid(self, worker: NodeId) -> None:
+        """Prefer other nodes to one that has failed."""
+        self.sellers = replace(self.sellers, last=self.sellers.last | {worker})
+
+    @asynccontextmanager
+    async def connect(self, budget: MicroCyx, task: InferTask) -> AsyncIterator[tuple[ModelProviders, Conversation]]:
+        """Buy a conversation that is large enough for `task`. Raises NodesBusy if no node can take it soon."""
+        async with AsyncExitStack() as stack:
+
+            async def buy(providers: ModelProviders) -> tuple[ModelProviders, Conversation]:
+                request = conversation_request(providers, budget, providers.fitted(task))
+                return providers, await stack.enter_async_context(self.service.converse(request))
+
+            if isinstance(self.model, ModelProviders):
+                yield await buy(self.model)
+                return
+            hosts = Hosts(self.service)
+            self.model = await hosts.store(self.model)
+            with self._showing_progress() as on_progress:
+                connection = await hosts.use(self.model, self.sellers, buy, on_progress)
+            yield connection
+
+    @contextmanager
+    def _showing_progress(self) -> Iterator[OnProgress]:
+        """Write a line for each step of the loading, with a bar on a terminal and with further lines in a log."""
+        console = Console(stderr=True)
+        activity = ""
+        line_at = 0.0
+        bar: Show | None = None
+
+        def show(progress: LoadProgress) -> None:
+            nonlocal activity, line_at, bar
+            now = trio.current_time()
+            text = ": ".join(filter(None, (progress.activity, progress.amount)))
+            if progress.activity != activity or (bar is None and now >= line_at + PHASE_LINES_S):
+                bar_context.close()
+                activity = progress.activity
+                line_at = now
+                log_line(now - self._started_at, "preparing", text)
+                has_bar = console.is_interactive and progress.total_bytes
+                bar = bar_context.enter_context(terminal_bar(console)) if has_bar else None
+            if bar is not None:
+                bar(progress.fraction, progress.amount)
+
+        with ExitStack() as bar_context:
+            yield show
