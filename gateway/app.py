@@ -23,6 +23,7 @@ from ..dashboard.home import HomeReader
 from ..dashboard.network import NetworkWatcher
 from ..dashboard.web import FILES, STATUS_PATH, static_file
 from ..protocol.errors import CyxError
+from ..scheduler.buyer.auction.busy import NodesBusy
 from .auth.budgets import Budgets
 from .auth.gate import AuthMiddleware
 from .auth.keys import Key, Keys
@@ -47,7 +48,9 @@ from .routing.market import Market
 from .routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
 from .routing.router import Router
 from .runs import serving as runs
+from .runs.key_models import KeyModels, StoredAdapters
 from .runs.runner import Runner
+from .runs.stored import KeyRuns
 from .tuning import serving as tunings
 from .tuning.legacy import migrate_tunings
 
@@ -140,10 +143,16 @@ class GatewayContext:
     budgets: Budgets
     session: JobSession
     answers: ResponseHistory = field(default_factory=ResponseHistory)
+    _adapters: StoredAdapters = field(default_factory=StoredAdapters)
 
     @property
     def keys(self) -> Keys:
         return self.budgets.keys
+
+    def market_of(self, key: Key) -> Market:
+        """Return the market with the key's own fine-tuned models in it."""
+        own_models = KeyModels(KeyRuns(self.keys, key), self.session, self.market.hosts, self._adapters)
+        return replace(self.market, own_models=own_models)
 
     async def answer(self, key: Key, request: InferenceRequest, stream: ResponseStream) -> CompletedResponse:
         """Route an inference request, charge it to `key`, and record its receipt and timing.
@@ -163,7 +172,7 @@ class GatewayContext:
         stream.reserve = partial(self.budgets.reserve, key)
         stream.charge = partial(self.budgets.spend, key)
         salted_task = structs.replace(request.task, salt=key.digest)
-        response = await self.router.answer(replace(request, task=salted_task), stream)
+        response = await self.router.answer(replace(request, task=salted_task), stream, self.market_of(key))
         ended_at = trio.current_time()
         keep_receipt(self.session.service.party, key, response)
         self.answers.add(
@@ -174,6 +183,16 @@ class GatewayContext:
             took_s=ended_at - started_at,
         )
         return response
+
+    async def call_lookup_endpoint(self, endpoint: ModelLookupEndpoint, request: Request) -> ASGIApp:
+        """Call an inference endpoint with the models and the budget of the request's API key."""
+        key = request.scope["key"]
+        return await endpoint(self.market_of(key), partial(self.answer, key), request)
+
+    async def call_info_endpoint(self, endpoint: ModelInfoEndpoint, request: Request) -> Response:
+        """Call a model endpoint with the models of the request's API key. A public path has no key."""
+        key = request.scope.get("key")
+        return await endpoint(self.market if key is None else self.market_of(key), request)
 
     async def call_job_endpoint(self, endpoint: JobEndpoint, request: Request) -> ASGIApp:
         """Call a job endpoint with the jobs that the request's API key may see."""
@@ -201,11 +220,11 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     runner = Runner(context.market, orders)
     routes = [Route(path, bind_api_key(endpoint), methods=["POST"]) for path, endpoint in GENERATION_ROUTES.items()]
     routes += [
-        Route(path, bind_api_key(partial(endpoint, context.market)), methods=["POST"])
+        Route(path, partial(context.call_lookup_endpoint, endpoint), methods=["POST"])
         for path, endpoint in MODEL_LOOKUP_ROUTES.items()
     ]
     routes += [
-        Route(path, partial(handler, context.market), methods=[method])
+        Route(path, partial(context.call_info_endpoint, handler), methods=[method])
         for (method, path), handler in MODEL_INFO_ROUTES.items()
     ]
     routes += [
@@ -263,6 +282,10 @@ def error_response(path: str, error: CyxError) -> Response:
         body = openai.error_body(error)
     status = status_of(error)
     headers = {"x-should-retry": "true" if status in (429, 503) else "false"}
+    if isinstance(error, NodesBusy):  # An SDK's own retries would only keep the message from its user.
+        headers["x-should-retry"] = "false"
+        if error.wait_s is not None:
+            headers["retry-after"] = str(error.wait_s)
     return json_response(body, status=status, headers=headers)
 
 

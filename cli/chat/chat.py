@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -9,24 +10,28 @@ from typing import TYPE_CHECKING, Any
 
 import click
 import trio
+from msgspec import UNSET, structs
 
 from ...common.options import Heading, option
 from ...common.text import plain_lines
+from ...executor.text.model import check_task
 from ...protocol.errors import CyxError, LocalError, TransientError
+from ...protocol.inference import Image, InferTask, Turn, max_billable_tokens
 from ...protocol.units import MicroCyx, format_cyx
 from ...scheduler.buyer.auction.sellers import Sellers
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, faucet_option, profile_options
-from ..submit.generation import generation_options, model_option
+from ..submit.generation import generation_options
 from ..submit.options import BuyerOptions, node_option
 from ..submit.prices import parse_budget
-from ..submit.prompts import make_task, parse_model
+from ..submit.prompts import is_model_name, make_task, parse_model
 from .history import ChatHistory
+from .output import ResponsePrinter
 from .terminal import END_OF_INPUT, InputLines
 
 if TYPE_CHECKING:
-    from ...client.asking import ModelProviders
-    from ...protocol.inference import InferTask, Turn
+    from ...client.asking import HostedModel, ModelProviders
+    from ...client.chat.connecting import ChatConnector
     from ...scheduler.buyer.conversation import Conversation
     from ...scheduler.buyer.service import BuyerService
 
@@ -46,34 +51,70 @@ class ChatOptions(BuyerOptions):
     top_k: int
     num_predict: int
     seed: int
+    image: tuple[str, ...] = ()
+    think: bool | None = None
 
-    def task(self, prompt: str, turns: tuple[Turn, ...] = ()) -> InferTask:
+    def task(self, prompt: str, turns: tuple[Turn, ...] = (), images: tuple[Image, ...] = ()) -> InferTask:
         """Return the inference task for `prompt`, with the earlier `turns` and the sampling options."""
         sampling = {"top_k": self.top_k, "num_predict": self.num_predict, "seed": self.seed}
-        return make_task((prompt,), system=self.system, turns=turns, temperature=self.temperature, **sampling)
+        task = make_task((prompt,), system=self.system, temperature=self.temperature, **sampling)
+        task = structs.replace(task, thinking=UNSET if self.think is None else self.think)
+        task = task.with_dialogue((*turns, Turn("user", prompt, images=images or UNSET)))
+        check_task(task)
+        return task
 
 
 @click.command("chat")
-@model_option
+@click.option(
+    "--model",
+    required=True,
+    help="An adapter's folder, a fine-tuning's id or run name, a model that `cyxnode market models` lists, or on a "
+    "members' network OWNER/NAME on Hugging Face. A folder or job may end in :checkpoint-STEP or :base.",
+)
 @generation_options(num_predict=256)
+@option(
+    "--image",
+    metavar="FILE",
+    multiple=True,
+    help="Image for the first prompt. At a terminal, the line /image FILE attaches one to the next prompt.",
+    group=Heading.GENERATION,
+)
+@option(
+    "--think/--no-think",
+    default=None,
+    help="Switch a model's reasoning on or off. It is printed to standard error.",
+    group=Heading.GENERATION,
+)
 @profile_options("requester")
 @seed_options(IN_HOME)
 @option(
     "--budget",
     default=None,
-    help="Maximum price of the whole conversation, over all its workers, in CYX (default: ten minutes of generation).",
+    help="Maximum price of the whole conversation, over all its workers, in CYX (default: no limit at a terminal, "
+    "and ten minutes of generation for piped prompts).",
     group=Heading.PRICE,
 )
 @node_option
 @faucet_option
 @bundled("options", ChatOptions)
 def chat(options: ChatOptions) -> None:
-    """Chat with a model on the network, one prompt per line. Ctrl-C stops a response and Ctrl-D ends the
-    conversation. The worker can read the conversation, and jurors do not verify the responses."""
-    parse_model(options.model)
-    options.task("?")  # Validate the sampling options before joining the network.
+    """Chat with a model or your adapter on the network, one prompt per line. Ctrl-C stops a response and Ctrl-D
+    ends the conversation. The worker can read the conversation, and jurors do not verify the responses."""
+    from ...client.chat.images import read_image
+    from ...client.chat.job_adapter import AdapterName
+    from ...client.chat.naming import is_path, read_folder
+    from ...client.requester.job_index import open_job_index
+
+    images = tuple(map(read_image, options.image))
+    options.task("?", images=images)  # Validate all that is possible before joining the network.
     budget = parse_budget(options.budget)
-    trio.run(_Chat(options, budget).run)
+    model = read_folder(options.model) if is_path(options.model) else options.model
+    source = AdapterName.parse(options.model).source
+    if isinstance(model, str) and not is_model_name(model) and not os.path.exists(source):
+        with open_job_index(options.profile.home, options.profile.name) as job_index:
+            if job_index.lookup(source) is None:
+                parse_model(model)
+    trio.run(_Chat(options, budget, images=images).run, model)
 
 
 @dataclass(slots=True)
@@ -81,91 +122,125 @@ class _Chat:
     options: ChatOptions
     budget: MicroCyx
     lines: InputLines = field(default_factory=InputLines)
+    images: tuple[Image, ...] = ()  # They go with the next prompt.
     # There is one conversation per contract, and the last is the current one.
     conversations: list[Conversation] = field(default_factory=list)
     pending_prompt: str | None = None  # The prompt to send again if its worker fails.
     answering: bool = False
+    is_connected: bool = False
 
-    async def run(self) -> None:
+    async def run(self, model: str | HostedModel) -> None:
         """Join the network, chat until the input ends, and print the cost."""
-        from rich.console import Console
-
-        from ...client.asking import FIND_REGISTERED_TIMEOUT_S, FIND_TIMEOUT_S, find_model
-        from ...client.local.models import is_model_registered
+        from ...client.chat.connecting import ChatConnector
+        from ...client.chat.naming import resolve_model
+        from ...client.requester.session import JobSession
+        from ...scheduler.wire.supervision import plain_nursery
         from ..submit.render import JobView
 
-        open_buyer, _ = self.options.join()
-        timeout_s = (
-            FIND_REGISTERED_TIMEOUT_S
-            if is_model_registered(self.options.profile.home, self.options.model)
-            else FIND_TIMEOUT_S
-        )
-        async with open_buyer(JobView(Console(stderr=True)).observe) as service, trio.open_nursery() as nursery:
+        open_buyer, folder = self.options.join()
+        async with open_buyer(JobView().observe) as service, plain_nursery() as nursery:
+            session = JobSession(service, nursery, folder, JobView().observe)
             sellers = await service.resolve(self.options.node)
-            providers = await find_model(service, self.options.model, only=sellers.only, within_s=timeout_s)
+            connector = ChatConnector(service, await resolve_model(session, model, sellers), sellers)
             await nursery.start(self._handle_interrupts, service)
-            history = ChatHistory(self.options.system, providers.context, self.options.num_predict)
+            history = ChatHistory(self.options.system, 0, self.options.num_predict)
             click.echo(NOT_VERIFIED_NOTE, err=True)
             try:
-                while not await self._chat_with_worker(service, providers, history):
+                while not await self._chat_with_worker(connector, history):
                     click.echo("looking for another worker", err=True)
             finally:
                 if self.conversations:
                     self._print_cost()
             nursery.cancel_scope.cancel()
 
-    async def _chat_with_worker(self, service: BuyerService, providers: ModelProviders, history: ChatHistory) -> bool:
+    async def _chat_with_worker(self, connector: ChatConnector, history: ChatHistory) -> bool:
         """Chat with one worker.
 
-        Returns True when the input ends, and False if another worker is needed, because this one failed or closed an
-        idle contract. An unanswered prompt is then sent to the next worker.
+        Returns True when the input ends, and False if another contract is needed, because this one is used up, or its
+        worker has failed or closed it. An unanswered prompt is then sent to the next worker.
         """
-        from ...client.asking import conversation_request
-
-        remaining_budget = max(1, self.budget - self._cost()) if self.budget else 0
-        async with service.converse(conversation_request(providers, MicroCyx(remaining_budget))) as conversation:
+        remaining_budget = MicroCyx(max(1, self.budget - self._cost()) if self.budget else 0)
+        task = self.options.task(self.pending_prompt or "?", tuple(history.turns), self.images)
+        async with connector.connect(remaining_budget, task) as (providers, conversation):
             self.conversations.append(conversation)
+            history.context = providers.context
+            history.image_tokens = providers.offer.image_tokens or 0
+            self.is_connected = True
             try:
-                await self._converse(conversation, history)
+                return await self._converse(providers, conversation, history)
             except TransientError as error:
-                if sum(not attempt.usage.number for attempt in self.conversations) == FAILED_WORKERS_MAX:
+                if sum(not attempt.usage.number for attempt in self.conversations) >= FAILED_WORKERS_MAX:
                     raise
+                connector.record_failure(conversation.contract.worker, error)
                 click.echo(plain_lines(str(error)), err=True)
                 return False
-        return True
+            finally:
+                self.is_connected = False
 
-    async def _converse(self, conversation: Conversation, history: ChatHistory) -> None:
+    async def _converse(self, providers: ModelProviders, conversation: Conversation, history: ChatHistory) -> bool:
+        """Answer prompts. Returns True when the input ends, and False if the next prompt needs a new contract."""
         while True:
+            printer = ResponsePrinter()
+            is_new_prompt = self.pending_prompt is None
             try:
-                self.pending_prompt = prompt = self.pending_prompt or await self.lines.next()
+                self.pending_prompt = prompt = self.pending_prompt or await self._next_prompt()
                 if prompt is None:
-                    return
-                task = self.options.task(prompt, history.turns_before(prompt))
+                    return True
+                turns = history.turns_before(prompt, self.images)
+                task = providers.fitted(self.options.task(prompt, turns, self.images))
+                if is_new_prompt and not conversation.usage.covers(task) and self._may_renew(providers, task):
+                    return False
                 self.answering = True
-                answer = await conversation.ask(task, lambda text: click.echo(plain_lines(text), nl=False))
+                answer = await conversation.ask(
+                    task, printer.text, on_reasoning=printer.reasoning, on_status=printer.status
+                )
             except LocalError as error:
-                self.pending_prompt = None
                 if not self.lines.is_interactive:
                     raise
                 click.echo(f"error: {plain_lines(str(error))}", err=True)
             else:
-                click.echo()
-                self.pending_prompt = None
-                history.add(prompt, answer.text)
+                printer.finish(answer.outcome)
+                history.add(prompt, answer.text, self.images)
             finally:
                 self.answering = False
+            if self.pending_prompt is not None:
+                self.images = ()
+            self.pending_prompt = None
+
+    def _may_renew(self, providers: ModelProviders, task: InferTask) -> bool:
+        """Return whether to buy another contract for `task`. Piped prompts without a budget get only one."""
+        if self.budget:
+            return providers.cost(max_billable_tokens(task)) <= self.budget - self._cost()
+        return self.lines.is_interactive or not any(conversation.usage.number for conversation in self.conversations)
+
+    async def _next_prompt(self) -> str | None:
+        """Return the next prompt, after attaching the image of each `/image FILE` that is typed before it.
+
+        Piped text is never a command, since it could then send any image of this machine to a worker.
+        """
+        from ...client.chat.images import read_image
+
+        while (line := await self.lines.next()) is not None:
+            command, _, argument = line.partition(" ")
+            if command != "/image" or not self.lines.is_interactive:
+                break
+            self.images += (read_image(argument.strip().strip("'\"")),)
+            click.echo("the image goes with your next prompt", err=True)
+        return line
 
     async def _handle_interrupts(self, service: BuyerService, task_status: Any) -> None:
-        """Handle Ctrl-C, which cancels the auction or the current response but does not end the conversation."""
+        """Handle Ctrl-C, which cancels the loading, the auction or a response, but does not end the conversation."""
         with trio.open_signal_receiver(signal.SIGINT) as signals:
             task_status.started()
             async for _ in signals:
-                if not self.conversations or self.answering:
+                if self.answering:
                     with suppress(CyxError):  # If the worker is unreachable, the pending request reports that.
-                        await (self.conversations[-1].stop() if self.conversations else service.cancel())
-                else:
+                        await self.conversations[-1].stop()
+                elif self.is_connected:
                     click.echo(f"\n{END_OF_INPUT} ends the conversation", err=True)
                     self.lines.show_prompt()
+                elif not await service.cancel_conversations():
+                    raise KeyboardInterrupt
 
     def _cost(self) -> int:
         from ...protocol.contract.money import earned

@@ -7,10 +7,6 @@ import click
 from ...common.options import Decorator, Heading, grouped
 from ...protocol.limits.compute import PREDICT_MAX, TOP_K_MAX
 
-model_option = click.option(
-    "--model", required=True, help="Model name as listed by `cyxnode market models`, or at least 8 digits of its id."
-)
-
 
 def generation_options(*, num_predict: int) -> Decorator:
     """Return a decorator that adds --system and the sampling options, with a default for --num-predict."""

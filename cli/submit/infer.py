@@ -15,7 +15,7 @@ from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import terms_of
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, faucet_option, profile_options
-from .generation import generation_options, model_option
+from .generation import generation_options
 from .options import SubmitOptions, job_control_options, term_options
 from .placing import submit_job
 from .prices import parse_budget
@@ -53,7 +53,9 @@ class InferOptions(SubmitOptions):
 
 
 @click.command("infer")
-@model_option
+@click.option(
+    "--model", required=True, help="Model name as listed by `cyxnode market models`, or at least 8 digits of its id."
+)
 @click.option("--prompt", default=None, help="The prompt (default, and with '-': standard input).")
 @click.option(
     "--batch",

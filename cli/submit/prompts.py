@@ -19,7 +19,7 @@ import msgspec
 
 from ...executor.text.model import check_task
 from ...protocol.errors import LocalError
-from ...protocol.inference import InferTask, Turn
+from ...protocol.inference import InferTask
 from ...protocol.limits.compute import MODEL_NAME_MAX_CHARS, PROMPT_MAX_BYTES, PROMPTS_MAX, TEMPERATURE_MICRO_MAX
 from ...protocol.limits.shared import MICRO
 
@@ -48,9 +48,13 @@ def read_prompts(prompt: str | None, batch: Path | None) -> tuple[str, ...]:
     return (text,)
 
 
+def is_model_name(text: str) -> bool:
+    return bool(_MODEL.fullmatch(text)) and len(text) <= MODEL_NAME_MAX_CHARS
+
+
 def parse_model(text: str) -> str:
     """Validate and return a model's name, or a prefix of its id."""
-    if not _MODEL.fullmatch(text) or len(text) > MODEL_NAME_MAX_CHARS:
+    if not is_model_name(text):
         fix = f"letters, digits and . _ : / - ({MODEL_NAME_MAX_CHARS} at most), as `cyxnode market models` lists them"
         raise LocalError(f"{text[:MODEL_NAME_MAX_CHARS]!r} is not a valid model name", field="model", fix=fix)
     return text
@@ -68,13 +72,11 @@ def parse_temperature(text: str) -> int:
     return micro
 
 
-def make_task(
-    prompts: tuple[str, ...], *, system: str, temperature: str, turns: tuple[Turn, ...] = (), **sampling: int
-) -> InferTask:
+def make_task(prompts: tuple[str, ...], *, system: str, temperature: str, **sampling: int) -> InferTask:
     """Build and validate an inference task. `sampling` holds top_k, num_predict and seed."""
     if system:
         _check_text(system, "system")
-    fields = {"prompts": prompts, "system": system, "turns": turns, **sampling}
+    fields = {"prompts": prompts, "system": system, **sampling}
     fields["temperature_micro"] = parse_temperature(temperature)
     try:
         task = msgspec.convert(fields, InferTask)

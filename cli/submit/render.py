@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import ExitStack, asynccontextmanager
+from pathlib import Path
 
 import trio
 from rich.console import Console
@@ -198,18 +199,21 @@ def last_lines(result: Result) -> list[str]:
         lines.append(f"verified by   {', '.join(jurors)}")
     lines.append(f"verification  {result.verification}")
     if "adapter" in files:
-        lines += adapter_hints(files["adapter"])
         lines += [f"{label:13} {text}" for label, text in loss_lines(result.training_loss)]
-    return lines + comparison_lines(result.start_comparison)
+    lines += comparison_lines(result.start_comparison)
+    return lines + (adapter_hints(files["adapter"]) if "adapter" in files else [])
 
 
 def adapter_hints(folder: str) -> list[str]:
-    """Return suggested commands for serving and exporting an adapter."""
+    """Return suggested commands for an adapter. The last is the chat, if nodes can download its base model."""
+    from ...client.chat.adapter_folder import has_hub_base  # It imports numpy.
+
     adapter = shell_line(folder)
-    return [
+    hints = [
         f"to serve it   cyxnode models add NAME --from {adapter}",
         f"for Ollama    cyxnode export {adapter} --format gguf --output NAME.gguf",
     ]
+    return [*hints, f"to chat       cyxnode chat --model {adapter}"] if has_hub_base(Path(folder)) else hints
 
 
 def _end_metrics(result: Result) -> list[str]:

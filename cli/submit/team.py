@@ -21,6 +21,7 @@ from ...protocol.units import format_cyx
 from ...scheduler.contract.start_comparison import comparison_json
 from .options import SubmitOptions
 from .prices import estimate_json
+from .render import adapter_hints
 
 _NOT_WITH_NODES = {
     "detach": "this process combines the weights after each round",
@@ -92,6 +93,8 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
     click.echo("\n".join(f"{name:13} {text}" for name, text in rows if text))
     for line in comparison_lines(result.start_comparison):
         click.echo(line)
+    if "adapter" in result.files:
+        click.echo("\n".join(adapter_hints(result.files["adapter"])))
     return _conclude(training, result, metric_rows)
 
 

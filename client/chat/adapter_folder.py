@@ -73,6 +73,15 @@ def read_adapter(folder: Path, name: str) -> HostedModel:
     return HostedModel(name, model, weights, thinking if isinstance(thinking, bool) else msgspec.UNSET)
 
 
+def has_hub_base(folder: Path) -> bool:
+    """Return whether a folder holds an adapter whose base model nodes can download."""
+    try:
+        _check_base(str(SavedAdapter(folder).peft_settings.get("base_model_name_or_path") or ""))
+    except LocalError:
+        return False
+    return True
+
+
 def _check_is_adapter(path: Path) -> None:
     if os.path.isfile(path / CONFIG):
         return

@@ -10,10 +10,11 @@ import trio
 from rich.console import Console
 
 from ...common.screen import PHASE_LINES_S, Show, log_line, terminal_bar
+from ...protocol.errors import TransientError
 from ...protocol.inference import InferTask
 from ...protocol.units import MicroCyx, NodeId
 from ...scheduler.buyer.auction.sellers import ANYBODY, Sellers
-from ...scheduler.buyer.conversation import Conversation
+from ...scheduler.buyer.conversation import Conversation, ConversationEnded
 from ...scheduler.buyer.service import BuyerService
 from ..asking import HostedModel, ModelProviders, conversation_request
 from .hosts import Hosts, LoadProgress, OnProgress
@@ -28,9 +29,10 @@ class ChatConnector:
     sellers: Sellers = ANYBODY
     _started_at: float = field(default_factory=trio.current_time)
 
-    def avoid(self, worker: NodeId) -> None:
-        """Prefer other nodes to one that has failed."""
-        self.sellers = replace(self.sellers, last=self.sellers.last | {worker})
+    def record_failure(self, worker: NodeId, error: TransientError) -> None:
+        """Prefer other nodes to one that has failed. Closing an idle conversation is no failure."""
+        if not isinstance(error, ConversationEnded):
+            self.sellers = replace(self.sellers, last=self.sellers.last | {worker})
 
     @asynccontextmanager
     async def connect(self, budget: MicroCyx, task: InferTask) -> AsyncIterator[tuple[ModelProviders, Conversation]]:

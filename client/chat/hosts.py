@@ -71,14 +71,19 @@ class _Preparation:
     ready_at: float = -math.inf
 
 
+class Preparations(BoundedDict[bytes, _Preparation]):
+    """The state of the recently used models, which several `Hosts` may share."""
+
+    def __init__(self) -> None:
+        super().__init__(limits.HOSTED_MODELS_MAX)
+
+
 @dataclass(slots=True)
 class Hosts:
     """One buyer's view of the nodes that prepare models on request."""
 
     service: BuyerService
-    _preparations: BoundedDict[bytes, _Preparation] = field(
-        default_factory=lambda: BoundedDict(limits.HOSTED_MODELS_MAX)
-    )
+    _preparations: Preparations = field(default_factory=Preparations)
 
     async def store(self, model: HostedModel) -> HostedModel:
         """Move an adapter's weights from memory into the blob store, from which the chosen node downloads them."""

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import replace
 from pathlib import Path
 
 import trio
 
 from ...common.screen import print_notes
 from ...common.text import plain
+from ...frontend.finetuning.settings import CONFIG
 from ...protocol.hub import REPOSITORY_PATTERN
 from ...protocol.messages.hosting import HubModel
 from ...scheduler.buyer.auction.sellers import Sellers
@@ -68,22 +68,24 @@ async def resolve_model(
     if not is_served or session.job_index.is_id(name.source):
         if (hosted_model := await _unserved_model(session, name)) is not None:
             return hosted_model
-    elif not is_registered and os.path.isdir(name.source):
+    elif not is_registered and _is_adapter(name):
         print_notes([plain(f"{model} is a model that a node serves; for the folder, write ./{model}")])
     timeout_s = FIND_REGISTERED_TIMEOUT_S if is_registered else FIND_TIMEOUT_S
     return await find_model(service, model, only=sellers.only, within_s=timeout_s)
 
 
 async def _unserved_model(session: JobSession, name: AdapterName) -> HostedModel | None:
-    path = _folder_of(replace(name, step=None))
-    is_adapter = os.path.isfile(path / "adapter_config.json")
-    if not is_adapter and (job_log := find_job(session.job_index, name.source)) is not None:
+    if not _is_adapter(name) and (job_log := find_job(session.job_index, name.source)) is not None:
         if not job_log.ended:
             print_notes([f"waiting for the adapter of job {job_log.name[:ID_SHOWN]}; Ctrl-C leaves the job running"])
         return await job_adapter(session, job_log, name)
-    if os.path.exists(path):
+    if await trio.to_thread.run_sync(os.path.exists, name.source):
         return _with_job(session, await trio.to_thread.run_sync(read_folder, name.text))
     return hub_model(name.text) if session.service.party.wire.members.has_list else None
+
+
+def _is_adapter(name: AdapterName) -> bool:
+    return os.path.isfile(_folder_of(name) / CONFIG)
 
 
 def _with_job(session: JobSession, adapter: HostedModel) -> HostedModel:

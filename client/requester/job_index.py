@@ -13,6 +13,7 @@ from ...ledger.identity_journal import open_buyer_journal, read_journal
 from ...ledger.sqlite_journal import has_sqlite
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError
+from ...protocol.limits.shared import ID_BYTES
 from ...protocol.ports.machine import Journal
 from ...scheduler.buyer.log.job_log import RECORDS, JobLog, numbers_named, numbers_of_run, read_job_log, read_job_logs
 from ..limits import CANDIDATES_SHOWN_MAX, ID_SHOWN
@@ -76,7 +77,7 @@ class JobIndex:
 
     def is_id(self, text: str) -> bool:
         """Return whether `text` is the whole id of one of the jobs."""
-        return self.journal is not None and text in numbers_named(self.journal, text)
+        return self.journal is not None and len(text) > ID_BYTES and text in numbers_named(self.journal, text)
 
     def record(self, job_log: JobLog) -> RunRecord | None:
         """Return the record of a job's run, or None if the job is older, trains nothing, or its record was deleted."""

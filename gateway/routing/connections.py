@@ -10,18 +10,18 @@ import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from itertools import takewhile
 
 import trio
 
 from ...protocol.contract.money import earned
 from ...protocol.errors import CyxError
-from ...protocol.inference import InferTask, Turn
+from ...protocol.inference import InferTask
 from ...protocol.limits.conversation import IDLE_RESERVATION_S
 from ...protocol.units import MicroCyx, NodeId
 from ...scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from ...scheduler.buyer.conversation import Conversation
 from ..limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
+from .affinity import CacheAffinity
 
 
 @dataclass(slots=True, eq=False)
@@ -33,7 +33,6 @@ class WorkerConnection:
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     free: bool = False
     was_reserved: bool = True  # whether the worker still reserved capacity for us when the last request began
-    last_dialogue: tuple[Turn, ...] = ()  # probably still in the worker's prefix cache
     charge: Callable[[MicroCyx], None] = lambda cost: None  # charges the current user for signed usage
     _billed_units: int = 0
 
@@ -41,9 +40,8 @@ class WorkerConnection:
     def worker(self) -> NodeId:
         return self.conversation.contract.worker
 
-    def take(self, dialogue: tuple[Turn, ...]) -> None:
-        """Mark the connection as busy with `dialogue`, and suspend its idle timeout."""
-        self.last_dialogue = dialogue
+    def take(self) -> None:
+        """Mark the connection as busy, and suspend its idle timeout."""
         self.was_reserved = self.scope.deadline - trio.current_time() > CONNECTION_IDLE_S - IDLE_RESERVATION_S
         self.free = False
         self.scope.deadline = math.inf
@@ -82,6 +80,7 @@ class ConnectionPool:
     no_other_workers: bool = False  # only the workers already in the pool will sell a contract
     ended_at: float = -math.inf  # when a connection last closed
     changed: trio.Event = field(default_factory=trio.Event)
+    affinity: CacheAffinity = field(default_factory=CacheAffinity)
     _open: list[WorkerConnection] = field(default_factory=list)
     _sold_out_size: int = 0  # the pool's size when a purchase last failed
     _sold_out_until: float = -math.inf
@@ -98,6 +97,10 @@ class ConnectionPool:
     def workers(self) -> frozenset[NodeId]:
         return frozenset(connection.worker for connection in self._open)
 
+    def count(self, worker: NodeId) -> int:
+        """Return the number of connections to one worker."""
+        return sum(connection.worker == worker for connection in self._open)
+
     @property
     def ready(self) -> bool:
         """Whether any connection is free."""
@@ -109,24 +112,18 @@ class ConnectionPool:
         A worker that has just processed the start of the dialogue is preferred for its prefix cache. Ties go to the
         order in `sellers`, then to the lowest price. Candidates with too few units left are closed.
         """
-        dialogue = task.dialogue(0)
-        cached_turns = dict[NodeId, int]()
-        for connection in self._open:
-            worker = connection.worker
-            cached_turns[worker] = max(
-                cached_turns.get(worker, 0), _common_prefix_length(connection.last_dialogue, dialogue)
-            )
+        cached_worker = self.affinity.worker_for(task)
         free = [candidate for candidate in self._open if candidate.free and sellers.admit(candidate.worker)]
         for connection in sorted(
             free,
             key=lambda candidate: (
-                -cached_turns[candidate.worker],
+                candidate.worker != cached_worker,
                 sellers.turn(candidate.worker),
                 candidate.price(1_000),
             ),
         ):
             if connection.conversation.usage.covers(task):
-                connection.take(dialogue)
+                connection.take()
                 return connection
             connection.close()
         return None
@@ -161,6 +158,7 @@ class ConnectionPool:
 
     def drop_worker(self, worker: NodeId) -> None:
         """Close all connections to `worker`, including those with a response in progress."""
+        self.affinity.forget(worker)
         for connection in [candidate for candidate in self._open if candidate.worker == worker]:
             connection.close()
 
@@ -182,8 +180,3 @@ class ConnectionPool:
         """Wake all tasks that wait for a connection."""
         self.changed.set()
         self.changed = trio.Event()
-
-
-def _common_prefix_length(first: tuple[Turn, ...], second: tuple[Turn, ...]) -> int:
-    """Return the number of leading turns that two dialogues share."""
-    return sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], zip(first, second, strict=False)))

@@ -5,12 +5,16 @@ A buyer receives no gossip, so the nodes are surveyed on demand.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from hashlib import sha256
 from statistics import mode
+from typing import Protocol
 
 import trio
 
 from ...client.asking import (
+    HostedModel,
     ModelProviders,
     Offers,
     alternative_models,
@@ -20,6 +24,8 @@ from ...client.asking import (
     restrict_to,
 )
 from ...client.cache import Cache
+from ...client.chat.hosts import Hosts, Preparations
+from ...client.chat.naming import hub_model
 from ...protocol.errors import LocalError
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.units import NodeId, parse_id
@@ -31,6 +37,16 @@ from .latency import LatencyHistory
 from .token_estimator import TokenEstimator
 
 PINNED_MODEL = b"gateway/model/"  # journal prefix for the model id that a name first resolved to
+
+
+class OwnModels(Protocol):
+    """The fine-tuned models of one API key."""
+
+    def names(self) -> Mapping[str, HostedModel | None]:
+        """Return their names, each with its model if that has been read."""
+
+    async def find(self, text: str, *, is_served: bool) -> HostedModel | None:
+        """Return the model of this name, if there is one and it comes before a served model of the same name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +64,14 @@ class Market:
     usd_per_cyx: float = 0.0
     token_estimator: TokenEstimator = field(default_factory=TokenEstimator)
     latencies: LatencyHistory = field(default_factory=LatencyHistory)
+    own_models: OwnModels | None = None  # set in the copy that serves one request
+    _preparations: Preparations = field(default_factory=Preparations)
     _survey_lock: trio.Lock = field(default_factory=trio.Lock)
     _recent_survey: Cache[None, bool] = field(default_factory=lambda: Cache(1, MODEL_SEARCH_INTERVAL_S))
+
+    @property
+    def hosts(self) -> Hosts:
+        return Hosts(self.service, self._preparations)
 
     async def refresh(self) -> None:
         """Survey the live nodes, unless the last survey is still fresh."""
@@ -57,9 +79,15 @@ class Market:
             await self.service.presence.exchange.survey()
 
     async def models(self) -> tuple[ModelProviders, ...]:
-        """Return all available models, sorted by name."""
+        """Return the served models sorted by name, and then the key's own."""
         await self.refresh()
-        return group_by_model(self._offers())
+        models = list(group_by_model(self._offers()))
+        served_names = {model.name for model in models}
+        for name, adapter in ({} if self.own_models is None else self.own_models.names()).items():
+            if name not in served_names:
+                nodes = {} if adapter is None else self.hosts.known(adapter, Sellers()).nodes
+                models.append(ModelProviders(name, sha256(name.encode()).digest(), nodes))
+        return tuple(models)
 
     async def find(self, name: str, *, vectors: bool | None = None, judged: bool = False) -> ModelProviders:
         """Return the model with this name or id, and the nodes that may serve it.
@@ -69,9 +97,10 @@ class Market:
         """
         await self.service.presence.refresh_models()
         providers = self._resolve(name)
+        providers = await self._find_own(name, is_served=providers is not None) or providers
         if providers is None:  # the model may be newer than the last survey
             await self._force_survey()
-            providers = self._resolve(name)
+            providers = self._resolve(name) or (None if vectors or judged else await self._find_on_hub(name))
         if providers is None:
             raise Refused(
                 404,
@@ -84,6 +113,37 @@ class Market:
             if vectors is None
             else check_model_kind(providers, self._offers(), vectors=vectors, judged=judged)
         )
+
+    async def _find_own(self, name: str, *, is_served: bool) -> ModelProviders | None:
+        name, sellers = self._split_node(name)
+        model = None if self.own_models is None else await self.own_models.find(name, is_served=is_served)
+        return None if model is None else self._hosted(model, sellers)
+
+    async def _find_on_hub(self, name: str) -> ModelProviders | None:
+        name, sellers = self._split_node(name)
+        if (model := hub_model(name)) is None or not self.service.party.wire.members.has_list:
+            return None
+        providers = self._hosted(model, sellers)
+        if not providers.nodes:
+            try:
+                await self.hosts.check(model, providers.sellers)
+            except LocalError as error:
+                raise Refused(404, error.message, field="model", fix=error.fix) from None
+        return providers
+
+    def _hosted(self, model: HostedModel, sellers: Sellers) -> ModelProviders:
+        """Return a hosted model for the request's node, or else for the permitted nodes that its training had."""
+        sellers = Sellers(only=sellers.only or model.only & self.only)
+        return self.hosts.known(model, sellers.restricted_to(self.only))
+
+    @staticmethod
+    def _split_node(name: str) -> tuple[str, Sellers]:
+        """Remove the routing suffix of a hosted model's name. One node serves it, so only a node's id has an effect."""
+        name = name.removesuffix(":latest")
+        stem, _, suffix = name.rpartition(":")
+        if stem and (node := _parse_node_id(suffix)):
+            return stem, Sellers(only=frozenset({node}))
+        return stem if stem and suffix in ("cheapest", "fastest") else name, Sellers()
 
     async def _force_survey(self) -> None:
         """Run one survey for all concurrent callers, because nodes rate-limit a peer that keeps asking."""

@@ -21,6 +21,7 @@ from ...protocol.errors import CyxError, ExecutionFailed, LocalError, RemoteErro
 from ...protocol.inference import InferTask, max_billable_tokens
 from ...protocol.limits.trade import IGNORED_S
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
+from ...scheduler.buyer.auction.busy import NodesBusy
 from ...scheduler.buyer.conversation import ConversationEnded
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.service import BuyerService
@@ -28,6 +29,7 @@ from ...scheduler.contract.usage import MeteredResponse
 from ...scheduler.wire.supervision import plain_nursery, supervised
 from ..limits import (
     BUY_RETRY_INTERVAL_S,
+    CACHED_WORKER_WAIT_S,
     CONCURRENT_PURCHASES_MAX,
     CONNECTION_WAIT_S,
     FAILED_WORKER_COOLDOWN_S,
@@ -200,11 +202,14 @@ class Router:
         with trio.move_on_after(CONNECTION_WAIT_S):
             pool.waiting += 1
             try:
-                while (connection := self._pools[providers.model].take(task, providers)) is None:
-                    if not len(pool) + pool.buying:
-                        await self._check_availability(request)
+                if not len(pool) + pool.buying:
+                    await self.market.refresh()
+                connection = await self._return_to_cache(providers, task, request)
+                while (connection := connection or self._pools[providers.model].take(task, providers)) is None:
                     self._buy(pool, request)
                     await pool.changed.wait()
+                    if isinstance(pool.failure, NodesBusy) and not len(pool):
+                        raise NodesBusy(str(pool.failure), pool.failure.wait_s)
                     if pool.failure is not None and not len(pool) + pool.buying:
                         if trio.current_time() > pool.ended_at + SETTLEMENT_GRACE_S:
                             raise _purchase_error(pool.failure)
@@ -218,12 +223,22 @@ class Router:
             return connection
         raise TransientError(f"all {len(pool)} workers have been busy for {CONNECTION_WAIT_S:.0f} s")
 
-    async def _check_availability(self, request: JobRequest) -> None:
-        """Raise TransientError if all nodes report being busy for longer than a request waits."""
-        await self.market.refresh()
-        wait_s = self.service.starts_in_s(request)
-        if wait_s is not None and wait_s > CONNECTION_WAIT_S:
-            raise TransientError(f"all nodes that serve {request.model} are busy for about {-(-wait_s // 60)} minutes")
+    async def _return_to_cache(
+        self, providers: ModelProviders, task: InferTask, request: JobRequest
+    ) -> WorkerConnection | None:
+        """Take a connection to the worker that has a chat's earlier turns, and buy one if that worker has room."""
+        pool = self._pool_of(providers)
+        worker = pool.affinity.worker_for(task) if any(turn.role == "assistant" for turn in task.turns) else None
+        if worker is None or worker not in providers.nodes or len(providers.nodes) == 1:
+            return None
+        sellers = replace(providers.sellers, only=frozenset({worker}))
+        connection = pool.take(task, sellers)
+        if connection is None and pool.count(worker) < providers.nodes[worker].at_once:
+            self._buy(pool, request.with_terms(sellers=replace(providers.sellers, first=(worker,))))
+            with trio.move_on_after(CACHED_WORKER_WAIT_S):
+                while (connection := pool.take(task, sellers)) is None and pool.buying:
+                    await pool.changed.wait()
+        return connection
 
     def _buy(self, pool: ConnectionPool, request: JobRequest, excluded: frozenset[NodeId] = frozenset()) -> None:
         """Start buying a connection, unless the pool is full or enough purchases are already in progress."""

@@ -26,6 +26,14 @@ def model_name(run: StoredRun, step: int | None = None) -> str:
     return name if step is None else f"{name}:ckpt-step-{step}"
 
 
+def adapter_file_ids(run: StoredRun) -> dict[str, str]:
+    """Return the file ids of a run's adapter and then of its checkpoints, by model name."""
+    file_ids = {model_name(run): file_id for file_id in run.result_files}
+    return file_ids | {
+        model_name(run, checkpoint.step_number): checkpoint.result_file for checkpoint in run.checkpoints
+    }
+
+
 def find_adapter(runs: KeyRuns, name: str, field: str) -> File:
     """Return the file of one of the key's adapters, given its `ft:` name or its file id. Raises LocalError."""
     file_id = _file_id(runs, name, field) if name.startswith(PREFIX) else name
@@ -41,10 +49,7 @@ def find_adapter(runs: KeyRuns, name: str, field: str) -> File:
 def _file_id(runs: KeyRuns, name: str, field: str) -> str:
     for run in runs.records.all():
         if run.kind == FinetuneSpec.kind and name.startswith(model_name(run)):
-            file_ids = {
-                model_name(run, checkpoint.step_number): checkpoint.result_file for checkpoint in run.checkpoints
-            }
-            file_ids |= {model_name(run): file_id for file_id in run.result_files}
+            file_ids = adapter_file_ids(run)
             if name in file_ids:
                 return file_ids[name]
     fix = "give the fine_tuned_model of a job, or the fine_tuned_model_checkpoint of one of its checkpoints"

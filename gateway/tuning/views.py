@@ -52,7 +52,7 @@ def tuning_of(run: StoredRun) -> Tuning:
         status="validating_files" if run.status == "preparing" else run.status,
         contract=run.jobs[-1] if run.jobs else None,
         result_files=run.result_files,
-        fine_tuned_model=run.served_model,
+        fine_tuned_model=run.served_model or (model_name(run) if run.status == "succeeded" else None),
         finished_at=run.finished_at,
         error=run.error and run.error | {"param": FILE_FIELDS.get(run.error["param"], run.error["param"])},
         metadata=run.metadata,

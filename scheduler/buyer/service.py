@@ -197,6 +197,13 @@ class BuyerService:
         for run in tuple(self.runs):
             await run.cancel()
 
+    async def cancel_conversations(self) -> bool:
+        """Cancel the auctions of conversations but no other job, and return whether there was any."""
+        runs = [run for run in self.runs if (placed := run.recorder.job_log.placed) and placed.kind == "converse"]
+        for run in runs:
+            await run.cancel()
+        return bool(runs)
+
     def avoid(self, worker: NodeId, for_s: float = IGNORED_S) -> None:
         """Ignore a failed worker's bids for `for_s` seconds."""
         self.sales.ignored.ignore(worker, self.party.wire.clock.monotonic_ms(), for_s)

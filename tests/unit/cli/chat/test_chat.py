@@ -16,6 +16,7 @@ from cyxnode.cli.chat.chat import ChatOptions, _Chat
 from cyxnode.cli.chat.history import ChatHistory
 from cyxnode.cli.chat.terminal import InputLines
 from cyxnode.client.asking import CONVERSATION_S, ModelProviders, conversation_request, find_model
+from cyxnode.client.chat.connecting import ChatConnector
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Turn
 from cyxnode.protocol.limits.compute import FRAMING_TOKENS_MAX, PROMPT_MAX_BYTES
@@ -126,7 +127,7 @@ async def test_a_chat_goes_on_with_another_worker_when_its_place_was_taken(
         chat = _Chat(options, MicroCyx(0), Hesitant(somebody_pays))  # type: ignore[arg-type]
         served = await find_model(here.service, "sim", nodes=5)
         history = ChatHistory("", served.context, 20)
-        while not await chat._chat_with_worker(here.service, served, history):
+        while not await chat._chat_with_worker(ChatConnector(here.service, served), history):
             pass
         first, second = (talk.contract.worker for talk in chat.conversations)
         assert (

@@ -1,0 +1,40 @@
+"""Remembers which workers have read which dialogues, so that a chat returns to the node that has it cached."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from itertools import accumulate
+
+from ...protocol.bounded_dict import BoundedDict
+from ...protocol.inference import InferTask
+from ...protocol.units import NodeId
+
+DIALOGUES_MAX = 1_024  # per model
+
+
+@dataclass(slots=True)
+class CacheAffinity:
+    """The worker that last read each recent dialogue. Only hashes are kept, since a dialogue can have megabytes."""
+
+    _workers: BoundedDict[int, NodeId] = field(default_factory=lambda: BoundedDict(2 * DIALOGUES_MAX))
+
+    def record(self, task: InferTask, worker: NodeId) -> None:
+        """Note that `worker` has read the task's dialogue, and so its first turn, which may be a shared system prompt."""
+        hashes = _prefix_hashes(task)
+        self._workers[hashes[0]] = worker
+        self._workers[hashes[-1]] = worker
+
+    def worker_for(self, task: InferTask) -> NodeId | None:
+        """Return the worker that has read the longest beginning of the task's dialogue, if any."""
+        return next(filter(None, map(self._workers.get, reversed(_prefix_hashes(task)))), None)
+
+    def forget(self, worker: NodeId) -> None:
+        """Stop sending dialogues back to a worker that has failed."""
+        for key in [key for key, node in self._workers.items() if node == worker]:
+            del self._workers[key]
+
+
+def _prefix_hashes(task: InferTask) -> list[int]:
+    """Return a hash for each beginning of the dialogue. Tasks with different salts never share a cache."""
+    turn_hashes = [hash((task.salt, turn)) for turn in task.dialogue(0)] or [0]
+    return list(accumulate(turn_hashes, lambda prefix, turn: hash((prefix, turn))))

@@ -1,0 +1,106 @@
+"""The fine-tuned models that an API key can name in a request. A name is never taken for a path."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import trio
+
+from ...client.asking import HostedModel
+from ...client.cache import Cache
+from ...client.chat.adapter_folder import read_adapter
+from ...client.chat.hosts import Hosts
+from ...client.chat.job_adapter import AdapterName, find_job, job_adapter, with_origin
+from ...client.limits import ADAPTER_STORED_S, HOSTED_MODELS_MAX, JOB_PREFIX_MIN_CHARS
+from ...client.requester.session import JobSession
+from ...frontend.spec import FinetuneSpec
+from ...protocol.errors import LocalError, TransientError
+from ..files.files import File
+from ..refusals import Refused
+from .adapters import PREFIX, adapter_file_ids, find_adapter, model_name, unpack_adapter
+from .stored import KeyRuns, StoredRun
+
+JOB_FETCH_WAIT_S = 30.0  # how long a request waits for the adapter of a detached job; the download then goes on
+
+
+@dataclass(frozen=True, slots=True)
+class StoredAdapters:
+    """The adapters that were read into the blob store, by file or by job and step."""
+
+    cache: Cache[str, HostedModel] = field(default_factory=lambda: Cache(HOSTED_MODELS_MAX, ADAPTER_STORED_S / 2))
+    lock: trio.Lock = field(default_factory=trio.Lock)  # One file is in memory at a time.
+
+
+@dataclass(frozen=True, slots=True)
+class KeyModels:
+    """The adapters of one key's runs. The owner's key also reaches the other jobs of the gateway's identity."""
+
+    runs: KeyRuns
+    session: JobSession
+    hosts: Hosts
+    stored: StoredAdapters
+
+    def names(self) -> dict[str, HostedModel | None]:
+        """Return the `ft:` names of the key's adapters and checkpoints, each with its model if that has been read."""
+        file_ids = {name: file_id for run in self._finetunings() for name, file_id in adapter_file_ids(run).items()}
+        existing_ids = {file.id for file in self.runs.files.records.all()} if file_ids else set()
+        return {name: self.stored.cache.get(file_id) for name, file_id in file_ids.items() if file_id in existing_ids}
+
+    async def find(self, text: str, *, is_served: bool) -> HostedModel | None:
+        """Return the key's model of this name, or None. Raises LocalError if it exists but cannot be served.
+
+        If a node serves the same name, only an `ft:` name or a whole id counts, so no node can take those over.
+        """
+        name = AdapterName.parse(text)
+        if is_served and not (text.startswith((PREFIX, "ftjob-", "run-")) or self.session.job_index.is_id(name.source)):
+            return None
+        runs = [run for run in await trio.to_thread.run_sync(self._finetunings) if _is_named(run, name.source)]
+        if len(runs) > 1:
+            fix = f"give a model name such as {model_name(runs[0])}"
+            raise LocalError(f"{name.source[:96]!r} matches {len(runs)} runs", field="model", fix=fix)
+        if runs:
+            return None if is_served and runs[0].served_model == text else await self._of_run(runs[0], name)
+        return await self._of_job(name) if self.runs.key.sees_all else None
+
+    async def _of_run(self, run: StoredRun, name: AdapterName) -> HostedModel:
+        file_ids = adapter_file_ids(run)
+        file_id = next(iter(file_ids.values()), None) if name.is_base else file_ids.get(model_name(run, name.step))
+        if file_id is None:
+            missing = "adapter" if name.step is None else f"checkpoint of step {name.step}"
+            problem = f"{run.id} has the status {run.status}, and no {missing}"
+            raise Refused(404, problem, field="model", fix="see GET /v1/models")
+        file = find_adapter(self.runs, file_id, "model")
+        if (adapter := self.stored.cache.get(file.id)) is None:
+            async with self.stored.lock:
+                if (adapter := self.stored.cache.get(file.id)) is None:
+                    adapter = await self.hosts.store(await trio.to_thread.run_sync(self._read, file))
+                    adapter = with_origin(adapter, self.session.job_index.lookup(run.jobs[-1] if run.jobs else ""))
+                    self.stored.cache.put(file.id, adapter)
+        return name.select(adapter)
+
+    def _read(self, file: File) -> HostedModel:
+        try:
+            return read_adapter(unpack_adapter(file, self.runs.files, "model"), file.id)
+        except LocalError as error:
+            raise LocalError(self.runs.without_paths(error.message), field="model", fix=error.fix) from None
+
+    async def _of_job(self, name: AdapterName) -> HostedModel | None:
+        if (job_log := find_job(self.session.job_index, name.source)) is None:
+            return None
+        key = f"{job_log.name}:{name.step}:{name.is_base}"
+        if (adapter := self.stored.cache.get(key)) is None:
+            with trio.move_on_after(JOB_FETCH_WAIT_S):
+                adapter = await job_adapter(self.session, job_log, name)
+            if adapter is None:
+                raise TransientError(f"job {job_log.name} has not delivered this adapter yet")
+            adapter = await self.hosts.store(adapter)
+            self.stored.cache.put(key, adapter)
+        return name.select(adapter)
+
+    def _finetunings(self) -> list[StoredRun]:
+        return [run for run in self.runs.records.all() if run.kind == FinetuneSpec.kind]
+
+
+def _is_named(run: StoredRun, source: str) -> bool:
+    is_prefix = len(source) >= JOB_PREFIX_MIN_CHARS and any(job.startswith(source) for job in run.jobs)
+    return is_prefix or source in (model_name(run), run.id, run.spec.get("run_name"))
