@@ -19,7 +19,7 @@ class CacheAffinity:
     _workers: BoundedDict[int, NodeId] = field(default_factory=lambda: BoundedDict(2 * DIALOGUES_MAX))
 
     def record(self, task: InferTask, worker: NodeId) -> None:
-        """Note that `worker` has read the task's dialogue, and so its first turn, which may be a shared system prompt."""
+        """Note that `worker` has read a dialogue. Its first turn may be a system prompt that others share."""
         hashes = _prefix_hashes(task)
         self._workers[hashes[0]] = worker
         self._workers[hashes[-1]] = worker

@@ -22,6 +22,7 @@ from ...protocol.inference import InferTask, max_billable_tokens
 from ...protocol.limits.trade import IGNORED_S
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
 from ...scheduler.buyer.auction.busy import NodesBusy
+from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.conversation import ConversationEnded
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.service import BuyerService
@@ -66,23 +67,40 @@ class Router:
     charge: Callable[[MicroCyx], None] = lambda cost: None  # called with the cost of each spot check
     _pools: dict[bytes, ModelConnections] = field(default_factory=dict)  # by model
 
-    async def answer(self, request: InferenceRequest, stream: ResponseStream) -> CompletedResponse:
+    async def answer(
+        self, request: InferenceRequest, stream: ResponseStream, market: Market | None = None
+    ) -> CompletedResponse:
         """Generate a response, passing its text to `stream` as it arrives, and return it.
 
-        Raises LocalError for a request that no worker could serve, and TransientError after WORKERS_TRIED_MAX workers
-        have failed.
+        `market` adds the models of the request's key. Raises LocalError for a request that no worker could serve, and
+        TransientError if all nodes are busy or WORKERS_TRIED_MAX workers have failed.
         """
-        providers = await self.market.find(request.model, vectors=bool(request.task.dimensions))
+        providers = await (market or self.market).find(request.model, vectors=bool(request.task.dimensions))
+        answer_from = partial(self._answer_from, request, stream, providers.sellers)
+        if providers.hosted is None:
+            return await answer_from(providers)
+        async with stream.reserve(1):  # A key without a budget must not make a node load anything.
+            pass
+        async with plain_nursery() as nursery:
+            nursery.start_soon(_raise_on_stop, stream.stop_requested)
+            await self.market.hosts.prepare(providers.hosted, providers.sellers)
+            nursery.cancel_scope.cancel()
+        return await self.market.hosts.use(providers.hosted, providers.sellers, answer_from)
+
+    async def _answer_from(
+        self, request: InferenceRequest, stream: ResponseStream, sellers: Sellers, providers: ModelProviders
+    ) -> CompletedResponse:
+        request = replace(request, task=providers.fitted(request.task))
         providers = capable_providers(providers, request.task)
         full_task = fit_task(request, providers, self.budget)
         # Reserve the budget first, so that a request does not hold a connection while it waits for funds.
         async with stream.reserve(providers.cost(max_billable_tokens(full_task))):
-            return await self._answer_with_failover(providers, full_task, stream)
+            return await self._answer_with_failover(providers, full_task, stream, sellers)
 
     async def _answer_with_failover(
-        self, providers: ModelProviders, full_task: InferTask, stream: ResponseStream
+        self, providers: ModelProviders, full_task: InferTask, stream: ResponseStream, sellers: Sellers
     ) -> CompletedResponse:
-        """Try one worker after another until the response is complete."""
+        """Try one worker after another until the response is complete. A hosted model may move among `sellers`."""
         attempts = 0
         cause = CyxError()
         while attempts < WORKERS_TRIED_MAX:
@@ -111,19 +129,26 @@ class Router:
                 if blamed:
                     at_fault = isinstance(error, RemoteError)
                     self.service.avoid(connection.worker, IGNORED_S if at_fault else FAILED_WORKER_COOLDOWN_S)
+                    connection.pool.affinity.forget(connection.worker)
+                    sellers = replace(sellers, last=sellers.last | {connection.worker})
+                if providers.hosted is not None and attempts < WORKERS_TRIED_MAX:
+                    self.market.hosts.forget(providers.hosted)
+                    providers = await self.market.hosts.prepare(providers.hosted, sellers)
             except BaseException:
                 connection.close()
                 raise
             else:
                 slow = self.market.latencies.record(providers, connection.worker, latency)
                 if slow and providers.sellers.first:  # others may be faster
+                    connection.pool.affinity.forget(connection.worker)
                     connection.close()
                 else:
+                    connection.pool.affinity.record(task, connection.worker)
                     self._release(providers, connection)
                 stream.finish(truncated=answer.outcome != "end")
                 if not providers.dimensions:
                     self.market.token_estimator.record(providers.model, task, answer.prompt_tokens)
-                if self.service.party.randomness.bytes(1)[0] % SPOT_CHECK_ONE_IN == 0:
+                if providers.hosted is None and self.service.party.randomness.bytes(1)[0] % SPOT_CHECK_ONE_IN == 0:
                     worker = connection.worker
                     self.nursery.start_soon(
                         supervised,
@@ -319,6 +344,11 @@ async def _run_on_worker(
         f"the worker sent no token for {NEXT_TOKEN_TIMEOUT_S if first_token_at else FIRST_TOKEN_TIMEOUT_S:.0f} s",
         peer=connection.worker,
     )
+
+
+async def _raise_on_stop(stop_requested: trio.Event) -> None:
+    await stop_requested.wait()
+    raise TransientError("the client cancelled the request")
 
 
 async def _forward_stop(connection: WorkerConnection, stop_requested: trio.Event) -> None:

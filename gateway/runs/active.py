@@ -6,13 +6,16 @@ import dataclasses
 import shutil
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import structlog
 import trio
 from msgspec.structs import replace
 
+from ...client.chat.adapter_folder import has_hub_base
 from ...client.local.models import is_model_registered, register_model
+from ...client.profile import load_key
 from ...client.record.store import RunRecord
 from ...client.requester.adapter import plan_of_folder
 from ...client.requester.finishing import SAVED
@@ -222,6 +225,8 @@ class ActiveRun:
         """
         name = model_name(self.run)
         home = self._session.folder.parent
+        if has_hub_base(Path(result.files["adapter"])) and not self._has_live_node(home):
+            return None  # Any node serves it on request.
         self._write_record(lambda record: record.add_note(f"adding {name} to the local model registry"))
         try:
             if not is_model_registered(home, name):  # It may have been registered before a restart.
@@ -235,6 +240,14 @@ class ActiveRun:
         except CyxError as error:
             self._warn(str(error))
         return None
+
+    def _has_live_node(self, home: Path) -> bool:
+        alive = self._session.service.presence.alive()
+        for path in home.glob("*/key.json"):
+            with suppress(LocalError):  # An identity with an unreadable key runs no node.
+                if load_key(path).node_id in alive:
+                    return True
+        return False
 
     def _warn(self, text: str) -> None:
         text = self._runs.without_paths(text)

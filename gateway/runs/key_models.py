@@ -52,7 +52,7 @@ class KeyModels:
         If a node serves the same name, only an `ft:` name or a whole id counts, so no node can take those over.
         """
         name = AdapterName.parse(text)
-        if is_served and not (text.startswith((PREFIX, "ftjob-", "run-")) or self.session.job_index.is_id(name.source)):
+        if is_served and not (text.startswith((PREFIX, "ftjob-")) or self.session.job_index.is_id(name.source)):
             return None
         runs = [run for run in await trio.to_thread.run_sync(self._finetunings) if _is_named(run, name.source)]
         if len(runs) > 1:

@@ -56,8 +56,10 @@ async def show(market: Market, request: Request) -> Response:
         raise LocalError("is missing", field="model", fix="give a model name")
     providers = await market.find(name)
     card = _card(providers)
-    kind = providers.offer.kind
-    model_info = {"general.architecture": kind, f"{kind}.context_length": providers.context}
+    kind = _format_of(providers)
+    model_info: dict[str, object] = {"general.architecture": kind}
+    if providers.nodes:
+        model_info[f"{kind}.context_length"] = providers.context
     if providers.dimensions:
         model_info[f"{kind}.embedding_length"] = providers.dimensions
     return json_response(
@@ -71,14 +73,13 @@ async def show(market: Market, request: Request) -> Response:
 
 def _card(providers: ModelProviders) -> dict[str, object]:
     """Return a model's entry in Ollama's model list. The gateway does not know its size."""
-    offer = providers.offer
     details: dict[str, object] = {
         "parent_model": "",
-        "format": offer.kind,
+        "format": _format_of(providers),
         "family": "",
         "families": [],
         "parameter_size": "",
-        "quantization_level": offer.quantisation,
+        "quantization_level": providers.offer.quantisation if providers.nodes else "",
     }
     name = providers.name
     digest = providers.model.hex()
@@ -91,6 +92,11 @@ def _card(providers: ModelProviders) -> dict[str, object]:
         "details": details,
         "capabilities": capabilities(providers),
     }
+
+
+def _format_of(providers: ModelProviders) -> str:
+    """Return a model's kind. One that no node has prepared yet will be converted to GGUF."""
+    return providers.offer.kind if providers.nodes else "gguf"
 
 
 def _now() -> str:

@@ -42,11 +42,7 @@ def _card(providers: ModelProviders, usd_per_cyx: float) -> dict[str, object]:
     `context_window` and `nodes` are our own extensions. `pricing` is OpenRouter's, in US dollars per token.
     """
     now = datetime.now(UTC)
-    input_price, output_price = (
-        providers.cost(units * MICRO) / MICRO**2 for units in (PROMPT_TOKEN_UNITS, GENERATED_TOKEN_UNITS)
-    )
-    prices = {"prompt": input_price, "completion": 0 if providers.dimensions else output_price}
-    pricing = {name: f"{cyx * usd_per_cyx:.12f}" for name, cyx in prices.items()}
+    context = providers.context if providers.nodes else None
     return {
         "id": providers.name,
         "object": "model",
@@ -55,10 +51,18 @@ def _card(providers: ModelProviders, usd_per_cyx: float) -> dict[str, object]:
         "type": "model",
         "display_name": providers.name,
         "created_at": now.isoformat(),
-        "context_window": providers.context,
-        "max_input_tokens": providers.context,
-        "max_tokens": None if providers.dimensions else providers.context,
+        "context_window": context,
+        "max_input_tokens": context,
+        "max_tokens": None if providers.dimensions else context,
         "capabilities": {key: {"supported": term in capabilities(providers)} for key, term in _CAPABILITIES.items()},
         "nodes": len(providers.nodes),
-        **({"pricing": pricing} if usd_per_cyx else {}),
+        **({"pricing": _pricing(providers, usd_per_cyx)} if usd_per_cyx and providers.nodes else {}),
     }
+
+
+def _pricing(providers: ModelProviders, usd_per_cyx: float) -> dict[str, str]:
+    input_price, output_price = (
+        providers.cost(units * MICRO) / MICRO**2 for units in (PROMPT_TOKEN_UNITS, GENERATED_TOKEN_UNITS)
+    )
+    prices = {"prompt": input_price, "completion": 0 if providers.dimensions else output_price}
+    return {name: f"{cyx * usd_per_cyx:.12f}" for name, cyx in prices.items()}
