@@ -49,8 +49,6 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "llama_set_n_threads": (None, _Pointer, _Int, _Int),
     "llama_decode": (_Int, _Pointer, _LlamaBatch),
     "llama_get_logits": (ctypes.POINTER(ctypes.c_float), _Pointer),
-    "llama_model_get_vocab": (_Pointer, _Pointer),
-    "llama_vocab_n_tokens": (_Int, _Pointer),
 }
 
 
@@ -67,7 +65,7 @@ class LoadedFile(Vocabulary):
         self._weights = self._api.llama_model_load_from_file(path.encode(), self._api.llama_model_default_params())
         assert self._weights
         self._context = context
-        self.vocabulary = self._api.llama_vocab_n_tokens(self._api.llama_model_get_vocab(self._weights))
+        self.vocabulary = self.size
 
     def logits(self, tokens: Sequence[int]) -> NDArray[np.float32]:
         """Return the logits after each token."""

@@ -1,4 +1,4 @@
-"""Constrained decoding for the torch back end: a token that would break the JSON schema gets no probability.
+"""Constrained decoding: a token that would break the JSON schema gets no probability.
 
 If the model has no token that fits, the response ends. Otherwise a schema could make a worker fail, and work unpaid.
 """
@@ -37,6 +37,11 @@ class GrammarCursor:
         if task.begun and not matcher.consume_tokens(tokenizer.tokenize_str(task.begun)):
             raise LocalError("does not match the JSON schema", field="task.begun", fix="remove one of them")
         return cls(matcher, np.array([engine.ends(token) for token in range(engine.vocabulary)]))
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether llguidance has given up, for example at one of its limits."""
+        return self._matcher.is_error()
 
     def copy(self) -> GrammarCursor:
         return GrammarCursor(self._matcher.deep_copy(), self._is_end_token)

@@ -30,6 +30,8 @@ class Draw:
         self.logprobs = list[TokenLogprobs]()  # one entry per token, if the task requests them
         self.aborted = False  # further tokens are of no use, so the request should be cancelled
         self.needs_grammar = False  # the last `pick` asks to be repeated with the grammar applied
+        self.masks = list[Callable[[NDArray[np.float32]], NDArray[np.float32]]]()
+        """Functions that return the logits with those of forbidden tokens at minus infinity."""
         self._task = task
         self._spell = spell
         self._sampling = SamplingParameters.of(task, index)
@@ -53,6 +55,8 @@ class Draw:
             self._logits = logits
         if self._task.penalties is not None:
             logits = penalise_row(logits, self._task.penalties, self._prompt_ids, self.tokens)
+        for mask in self.masks:
+            logits = mask(logits)
         return self._select(logits)
 
     def accept(self, token: int) -> None:

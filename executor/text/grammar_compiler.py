@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 from llguidance import LLMatcher, LLParserLimits, LLTokenizer, TokenizerWrapper
 
+SMALL_VOCABULARY = 1_024  # up to this size, precomputed masks for strings cost more than they save
 CPU_MAX_S = 3
 MEMORY_MAX_BYTES = 2**30
 STACK_BYTES = 2**20  # less than any thread of an engine has, so a grammar that compiles here cannot overflow there
@@ -35,7 +36,7 @@ class _Vocabulary:
 
 def build_tokenizer(tokens: Sequence[bytes]) -> LLTokenizer:
     """Return a tokenizer whose first ids are those of `tokens`, and which can encode any text byte by byte."""
-    return LLTokenizer(TokenizerWrapper(_Vocabulary(tokens)), slices=[])
+    return LLTokenizer(TokenizerWrapper(_Vocabulary(tokens)), slices=None if len(tokens) > SMALL_VOCABULARY else [])
 
 
 def compile_grammar(grammar: str, tokenizer: LLTokenizer) -> LLMatcher:

@@ -61,7 +61,7 @@ class LlamaSession:
         async def respond() -> None:
             try:
                 for index in indices:
-                    done = await self._model.run(self._request_for(index), emit_in_turn if count > 1 else emit)
+                    done = await self._run(self._request_for(index), emit_in_turn if count > 1 else emit)
                     responses.extend(done.responses)
             except Exception as error:  # callers expect the error itself, not a group
                 errors.append(error)
@@ -81,15 +81,25 @@ class LlamaSession:
     async def check(self, generated: Generated) -> InferenceCheck:
         """Verify a claimed response by replaying it."""
         request = replace(self._request_for(generated.prompt_index), claim=generated)
-        verdict = (await self._model.run(request, _discard)).verdict
+        verdict = (await self._run(request, _discard)).verdict
         if verdict is None:
             raise ExecutionFailed("the model process returned no verdict")
         return verdict
 
+    async def _run(self, request: ModelRequest, emit: Emit) -> RequestDone:
+        """Run a request, with its tools as text if the template rejects them or the order of their results."""
+        try:
+            return await self._model.run(request, emit)
+        except LocalError as error:
+            if error.field != "task.turns" or not request.task.uses_tools:
+                raise
+        task = await trio.to_thread.run_sync(task_with_text_tools, self._request.task, check_schema)
+        return await self._model.run(replace(request, task=task, task_with_tools=request.task), emit)
+
     def _request_for(self, index: int) -> ModelRequest:
-        """Return the request for one prompt, without the texts of the others."""
+        """Return the request for one prompt. Only the first carries the other prompts, to check their lengths."""
         task = self._request.task
-        if task.dimensions:
+        if task.dimensions or index == 0:
             return self._request
         prompts = tuple(prompt if number == index else "" for number, prompt in enumerate(task.prompts))
         return replace(self._request, task=msgspec.structs.replace(task, prompts=prompts), index=index)
@@ -145,7 +155,7 @@ class LlamaModel:
 
     async def run(self, request: ModelRequest, emit: Emit) -> RequestDone:
         """Run a request. If another one crashes the process, continue after the last emitted token in a new process."""
-        sent_tokens = list[int]()
+        sent_tokens = list(request.sent_tokens)
         resumes_left = MODEL_RESUMES_MAX
 
         async def emit_and_record(chunk: TokensGenerated) -> None:

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 import msgspec
@@ -15,17 +16,17 @@ from numpy.typing import NDArray
 from .....protocol.chat_messages import chat_fields
 from .....protocol.errors import ExecutionFailed, LocalError
 from .....protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
+from .....protocol.tool_text import ToolTextParser
 from ....text.draw import Draw
 from ....text.replay import check_by_replay
 from ..sampler_hook import SamplerHook, server_sampling
 from .messages import ModelRequest, StartServer
 from .stream import CompletionStream
-from .structured import response_grammar
+from .structured import SchemaCompiler, SchemaMask
 from .template import alternating_turns, reasoning_tags, template_arguments
 from .vocabulary import Vocabulary
 
 _STREAM_FIELDS = {"stream": True, "return_progress": True, "timings_per_token": True}
-_PROBE_TEXT = "x"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,26 +39,54 @@ class ActiveRequest:
     cancelled: threading.Event = field(default_factory=threading.Event)
 
 
-class _ServedDraw(Draw):
-    """A draw that repeats the tokens already sent, and picks the end token at a stop token or after a cancellation."""
+class _DrawWithStopTokens(Draw):
+    """A draw that picks the model's end token in place of an adapter's, which the server does not know."""
 
-    def __init__(self, active: ActiveRequest, vocabulary: Vocabulary, stop_tokens: tuple[int, ...]) -> None:
-        super().__init__(active.request.task, active.request.index, vocabulary.spell)
-        self._active = active
+    def __init__(self, request: ModelRequest, vocabulary: Vocabulary, stop_tokens: tuple[int, ...]) -> None:
+        super().__init__(request.task, request.index, vocabulary.spell)
         self._end_token = vocabulary.end_token
-        self._stop_tokens = stop_tokens
+        self._stop_tokens = stop_tokens if vocabulary.end_token >= 0 else ()
 
-    def _select(self, logits: NDArray[np.float32]) -> int:
+    def pick(self, logits: NDArray[np.float32]) -> int:
+        token = super().pick(logits)
+        return self._end_token if token in self._stop_tokens and np.isfinite(logits[self._end_token]) else token
+
+
+class _ForcedTokens:
+    """Repeats the tokens that were already sent, and ends a response that nobody needs any more of.
+
+    It runs in the server's thread, so a replay ends at the same token. It also stops a cancelled request whose text the
+    parser holds back, and for which the server therefore sends no chunks.
+    """
+
+    def __init__(self, active: ActiveRequest, tokens: list[int], vocabulary: Vocabulary, *, reasons: bool) -> None:
+        task = active.request.task_with_tools
+        self._active = active
+        self._tokens = tokens
+        self._vocabulary = vocabulary
+        self._tool_parser = ToolTextParser(task) if task and not reasons else None  # reasoning may quote a call
+        self._parsed_tokens = 0
+
+    def __call__(self, logits: NDArray[np.float32]) -> NDArray[np.float32]:
+        """Forbid all tokens but the forced one, if there is one and the grammar allows it."""
+        token = self._next_token()
+        if token is None or token < 0 or not np.isfinite(logits[token]):
+            return logits
+        return np.where(np.arange(len(logits)) == token, logits, np.float32(-np.inf))
+
+    def _next_token(self) -> int | None:
+        if self._active.cancelled.is_set() or self._has_made_its_calls():
+            return self._vocabulary.end_token
         sent_tokens = self._active.request.sent_tokens
-        position = len(self.tokens)
-        if position < len(sent_tokens) and np.isfinite(logits[sent_tokens[position]]):
-            return sent_tokens[position]
-        token = super()._select(logits)
-        # While its parser holds text back, the server sends no chunk at which the stream could be stopped.
-        should_end = token in self._stop_tokens or self._active.cancelled.is_set()
-        return (
-            self._end_token if should_end and self._end_token >= 0 and np.isfinite(logits[self._end_token]) else token
-        )
+        return sent_tokens[len(self._tokens)] if len(self._tokens) < len(sent_tokens) else None
+
+    def _has_made_its_calls(self) -> bool:
+        if self._tool_parser is None:
+            return False
+        for token in self._tokens[self._parsed_tokens :]:
+            self._tool_parser.feed(self._vocabulary.spell(token).decode(errors="replace"))
+        self._parsed_tokens = len(self._tokens)
+        return self._tool_parser.overrun
 
 
 class TextEngine:
@@ -73,11 +102,12 @@ class TextEngine:
         self._options = command.options
         self._reasoning_tags = reasoning_tags(template)
         self._salts = dict[int, str]()  # by sequence: the salt of the request whose tokens it holds
-        self._generation_prompts = dict[tuple[object, ...], str]()
+        self._generation_prompts = dict[bool | msgspec.UnsetType, str]()  # by the reasoning switch
 
     def generate(self, active: ActiveRequest) -> tuple[Generated, ...]:
         """Stream and return the response to the request's prompt."""
-        return (self._complete(active, _ServedDraw(active, self._vocabulary, self._options.stop_tokens)),)
+        draw = _DrawWithStopTokens(active.request, self._vocabulary, self._options.stop_tokens)
+        return (self._complete(active, draw),)
 
     def check(self, active: ActiveRequest, claim: Generated) -> InferenceCheck:
         """Return the verdict on a claimed response."""
@@ -89,10 +119,20 @@ class TextEngine:
     def _complete(self, active: ActiveRequest, draw: Draw) -> Generated:
         task = active.request.task
         self._check_support(task)
+        schema_mask = self._schema_mask(active, draw) if task.form else None
+        draw.masks += [schema_mask] if schema_mask else []
+        draw.masks.append(_ForcedTokens(active, draw.tokens, self._vocabulary, reasons=bool(self._reasoning_tags)))
         stream = CompletionStream(active.request, draw, self._vocabulary, self._context, active.emit)
         if task.plain:
             self._run(active, {"prompt": task.prompts[draw.index]}, draw, stream)
-            return stream.finish()
+        else:
+            self._run_chat(active, draw, stream)
+        if schema_mask is not None and stream.has_finished:
+            schema_mask.raise_failure()
+        return stream.finish()
+
+    def _run_chat(self, active: ActiveRequest, draw: Draw, stream: CompletionStream) -> None:
+        task = active.request.task
         try:
             self._run(active, _chat_body(task, draw.index), draw, stream)
         except LocalError as error:
@@ -103,7 +143,6 @@ class TextEngine:
                 raise
             rearranged_task = msgspec.structs.replace(task, system="").with_dialogue(turns)
             self._run(active, _chat_body(rearranged_task, 0), draw, stream)
-        return stream.finish()
 
     def _check_support(self, task: InferTask) -> None:
         fix = "use another model"
@@ -113,13 +152,14 @@ class TextEngine:
             )
         if task.images and not self._options.projector:
             raise LocalError("has an image, and the model reads only text", field="task.turns", fix=fix)
-        if task.logprobs is not None and self._hook is None:
-            raise LocalError("is not supported by this build of llama.cpp", field="task.logprobs", fix="remove it")
+        if self._hook is None and (task.form or task.logprobs is not None):
+            name = "task.form" if task.form else "task.logprobs"
+            raise LocalError("is not supported by this node's build of llama.cpp", field=name, fix="remove it")
 
     def _run(self, active: ActiveRequest, prompt: dict[str, Any], draw: Draw, stream: CompletionStream) -> None:
         """Send one request to the server, and pass its chunks to `stream`."""
         task = active.request.task
-        body = prompt | _STREAM_FIELDS | self._grammar_fields(active)
+        body = prompt | _STREAM_FIELDS
         # The server ignores `cache_salt`. A sequence has no owner until it is sure to have dropped its earlier tokens.
         owns_cache = bool(task.salt) and self._salts.get(active.sequence) == task.salt
         if not owns_cache:
@@ -147,20 +187,20 @@ class TextEngine:
         if errors:
             raise errors[0]
 
-    def _grammar_fields(self, active: ActiveRequest) -> dict[str, str]:
+    @cached_property
+    def _schema_compiler(self) -> SchemaCompiler:
+        return SchemaCompiler(self._vocabulary, self._options.stop_tokens)
+
+    def _schema_mask(self, active: ActiveRequest, draw: Draw) -> SchemaMask:
         task = active.request.task
-        if not task.form:
-            return {}
-        tags = None if task.plain else self._reasoning_tags
-        generation_prompt = self._generation_prompt(active) if tags or task.begun else ""
-        return response_grammar(task, self._vocabulary, tags, generation_prompt)
+        tags = None if task.plain or task.begun else self._reasoning_tags
+        generation_prompt = self._generation_prompt(active) if tags else ""
+        return SchemaMask(self._schema_compiler.cursor(task, tags, generation_prompt), draw.tokens)
 
     def _generation_prompt(self, active: ActiveRequest) -> str:
         """Return the text that opens the assistant's turn. The server reveals it only after a completion."""
-        task = active.request.task
-        probe = InferTask(prompts=(_PROBE_TEXT,), begun=_PROBE_TEXT if task.begun else "", thinking=task.thinking)
-        key = (probe.thinking, probe.begun)
-        if key not in self._generation_prompts:
+        probe = InferTask(prompts=("Hi",), thinking=active.request.task.thinking)
+        if probe.thinking not in self._generation_prompts:
             settings = {"id_slot": active.sequence, "cache_prompt": False, "max_tokens": 1, "seed": 0, "verbose": True}
             # An empty response is one that every parser accepts.
             settings |= {"logit_bias": [[self._vocabulary.end_token, 1e6]]}
@@ -170,8 +210,8 @@ class TextEngine:
             except (RuntimeError, ValueError, KeyError):
                 message = "cannot be used with this model's chat template"
                 raise LocalError(message, field="task.form", fix="use another model") from None
-            self._generation_prompts[key] = text.removesuffix(probe.begun)
-        return self._generation_prompts[key]
+            self._generation_prompts[probe.thinking] = text
+        return self._generation_prompts[probe.thinking]
 
 
 def _chat_body(task: InferTask, index: int) -> dict[str, Any]:

@@ -13,7 +13,6 @@ from .....protocol.limits.compute import CALLS_MAX, TOOL_NAME_MAX_CHARS
 from .....protocol.tool_text import ToolTextParser
 from ....text.draw import Draw
 from .messages import ModelRequest
-from .structured import SchemaGuard
 from .vocabulary import Vocabulary
 
 _PARSER_ERRORS = ("does not match the expected", "Failed to parse input", "Invalid diff")
@@ -37,7 +36,6 @@ class CompletionStream:
         self._vocabulary = vocabulary
         self._context = context
         self._emit = emit
-        self._guard = SchemaGuard(request.task) if request.task.form else None
         self._tool_parser = ToolTextParser(request.task_with_tools) if request.task_with_tools else None
         self._started_s = time.monotonic()
         self._chunks = list[TokensGenerated]()
@@ -50,6 +48,11 @@ class CompletionStream:
         self._reasoning = ""
         self._calls = list[CallDelta]()
 
+    @property
+    def has_finished(self) -> bool:
+        """Whether the server has ended the response, and so no longer uses the draw."""
+        return bool(self._finish_reason)
+
     def add(self, event: dict[str, Any]) -> None:
         """Take the server's next chunk. Raises LocalError or ExecutionFailed if it reports an error."""
         self._draw.raise_failure()
@@ -58,6 +61,8 @@ class CompletionStream:
             return
         self.has_started = True
         if progress := event.get("prompt_progress"):
+            if not self._prompt_tokens and self._request.claim is None:
+                self._check_other_prompts(progress["total"])
             self._prompt_tokens = progress["total"]
             if 0 < progress["processed"] < progress["total"] and not self._request.sent_tokens:
                 self._emit(TokensGenerated(self._draw.index, 0, (), "", False, progress["processed"]))
@@ -75,13 +80,23 @@ class CompletionStream:
             raise self._translate(error)
         self._is_unparsed = True
 
+    def _check_other_prompts(self, prompt_tokens: int) -> None:
+        """Raise LocalError if a later prompt is too long, so that a job is refused before it is paid for."""
+        prompts = self._request.task.prompts
+        if self._draw.index or len(prompts) == 1:
+            return
+        shared_tokens = prompt_tokens - len(self._vocabulary.tokenize(prompts[0]))
+        for index, prompt in enumerate(prompts):
+            if (count := shared_tokens + len(self._vocabulary.tokenize(prompt))) >= self._context:
+                raise self._too_long(index, count)
+
+    def _too_long(self, index: int, count: int) -> LocalError:
+        message = f"has {count} tokens including earlier messages, and the context of the model is {self._context}"
+        return LocalError(message, field=f"task.prompts[{index}]", fix=f"at most {self._context - 1}")
+
     def _translate(self, error: dict[str, Any]) -> CyxError:
-        field = f"task.prompts[{self._draw.index}]"
         if error.get("type") == "exceed_context_size_error":
-            count = error["n_prompt_tokens"]
-            context = error["n_ctx"]
-            message = f"has {count} tokens including earlier messages, and the context of the model is {context}"
-            return LocalError(message, field=field, fix=f"at most {context - 1}")
+            return self._too_long(self._draw.index, error["n_prompt_tokens"])
         cause = shortened(error["message"].strip().rpartition("\n")[2], 200)
         if self.has_started:
             return ExecutionFailed(f"llama.cpp could not compute the text: {cause}")
@@ -107,8 +122,6 @@ class CompletionStream:
         return bool(self._draw.tokens) and self._vocabulary.ends(self._draw.tokens[self._token_count - 1])
 
     def _send(self, stop_reason: StopReason | None) -> None:
-        if self._guard is not None:
-            self._guard.check(self._text, is_complete=stop_reason == "end")
         if self._text or self._reasoning or self._calls:
             self._parsed_tokens = self._token_count
         if self._tool_parser is not None:

@@ -1,6 +1,8 @@
-"""Builds the llguidance grammar of a structured response, which lets the model reason before it writes JSON.
+"""Constrains a response to a JSON schema with llguidance, while the model may still reason before it.
 
-The server's own `response_format` is not used, because it silently ignores keywords such as `multipleOf`.
+The mask is applied in the draw, because neither of the server's own ways is exact. Its `response_format` ignores
+keywords such as `multipleOf`. Its llguidance allows endless white space, overlooks the spaces of SentencePiece tokens,
+and continues unconstrained after an error.
 """
 
 from __future__ import annotations
@@ -8,77 +10,83 @@ from __future__ import annotations
 import json
 from itertools import groupby
 
+import numpy as np
+from numpy.typing import NDArray
+
 from .....protocol.errors import LocalError
 from .....protocol.inference import InferTask
-from ....text.grammar import json_rule, lark_grammar
+from ....text.constrained import GrammarCursor
+from ....text.grammar import compilation_error, json_rule
 from ....text.grammar_compiler import build_tokenizer, compile_grammar
 from .template import ReasoningTags
 from .vocabulary import Vocabulary
 
-# With forcing, a SentencePiece tokenizer would put a space before each fixed text, such as a property's name.
-_HEADER = '%llguidance {"no_forcing": true}'
+_CONTROL_TOKEN = b"\xff<%d>"  # llguidance matches a token with this first byte only by its id
 _ANY_TEXT = "/(?s:.*)/"
 _SPACE = r"/[ \n]{1,4}/?"
 
 
-def response_grammar(
-    task: InferTask, vocabulary: Vocabulary, tags: ReasoningTags | None, generation_prompt: str
-) -> dict[str, str]:
-    """Return the request fields that constrain a response to the task's schema.
+class SchemaMask:
+    """Forbids the tokens that would break a schema. It follows `tokens`, to which the draw appends."""
 
-    `generation_prompt` is the text with which the template opens the assistant's turn, up to the prefill if any.
-    """
-    if task.begun:
-        # The server advances a grammar of this type over the generation prompt and the prefill.
-        rules = f"start: {_literal(generation_prompt, vocabulary)} {_SPACE} answer"
-        return {"grammar": _grammar(rules, task), "grammar_type": "tool_calls"}
-    if tags is None or tags.end in generation_prompt:
-        return {"grammar": _grammar("start: answer", task)}
-    end = _literal(tags.end, vocabulary)
-    # Text never matches a control token. An end tag that is ordinary text needs a lazy match.
-    thoughts = f"thoughts{'' if '<[' in end else '[lazy]'}: {_ANY_TEXT} {end}"
-    reasoning = "thoughts" if tags.before_answer else f"thoughts {_SPACE}"
-    if tags.start not in generation_prompt:
-        reasoning = f"({_literal(tags.start, vocabulary)} {reasoning})?"
-    rules = f"start: {reasoning} {_literal(tags.before_answer, vocabulary)} answer\n{thoughts}"
-    return {"grammar": _grammar(rules, task)}
+    def __init__(self, cursor: GrammarCursor, tokens: list[int]) -> None:
+        self._cursor = cursor
+        self._tokens = tokens
+        self._position = 0
+
+    def __call__(self, logits: NDArray[np.float32]) -> NDArray[np.float32]:
+        for token in self._tokens[self._position :]:
+            self._cursor.take(token)
+        self._position = len(self._tokens)
+        return self._cursor.allowed(logits)
+
+    def raise_failure(self) -> None:
+        """Raise LocalError if the response has ended only because llguidance could not continue."""
+        if self._cursor.has_failed:
+            raise LocalError("cannot be enforced for this response", field="task.form", fix="simplify the schema")
 
 
-def _grammar(rules: str, task: InferTask) -> str:
-    return f"{_HEADER}\n{rules}\nanswer: {json_rule(task.form)}"
+class SchemaCompiler:
+    """Compiles schemas for one model's vocabulary."""
 
+    def __init__(self, vocabulary: Vocabulary, stop_tokens: tuple[int, ...]) -> None:
+        tokens = range(vocabulary.size)
+        self._vocabulary = vocabulary
+        self._tokenizer = build_tokenizer([vocabulary.spell(token) or _CONTROL_TOKEN % token for token in tokens])
+        self._is_end_token = np.array([vocabulary.ends(token) or token in stop_tokens for token in tokens])
 
-def _literal(text: str, vocabulary: Vocabulary) -> str:
-    """Return the Lark expression for a text. Control tokens have to be named by their ids."""
-    parts = list[str]()
-    tokens = vocabulary.tokenize(text, add_special=False)
-    for is_text, group in groupby(tokens, key=lambda token: bool(vocabulary.detokenize(token))):
-        if not is_text:
-            parts += [f"<[{token}]>" for token in group]
-        elif literal := b"".join(map(vocabulary.detokenize, group)).decode(errors="replace"):
-            parts.append(json.dumps(literal, ensure_ascii=False))
-    return " ".join(parts)
+    def cursor(self, task: InferTask, tags: ReasoningTags | None, generation_prompt: str) -> GrammarCursor:
+        """Return the cursor after the task's prefill. Raises LocalError if the schema or the prefill is invalid.
 
-
-class SchemaGuard:
-    """Checks a streamed response against its schema, since llama.cpp continues unconstrained after a grammar error."""
-
-    def __init__(self, task: InferTask) -> None:
-        """Start after the task's prefill. Raises LocalError if that does not match the schema."""
-        self._matcher = compile_grammar(lark_grammar(task.form), build_tokenizer(()))
-        self._has_started = False
-        if not self._accepts(task.begun):
+        `generation_prompt` is the text that opens the assistant's turn. It may begin the reasoning, or skip it.
+        """
+        rules = "start: answer"
+        if tags is not None and tags.end not in generation_prompt:
+            rules = self._reasoning_rules(tags, generation_prompt)
+        matcher = compile_grammar(f"%llguidance {{}}\n{rules}\nanswer: {json_rule(task.form)}", self._tokenizer)
+        if matcher.is_error():
+            raise compilation_error(task.form, matcher.get_error())
+        prefill = task.begun.lstrip()
+        if prefill and not matcher.consume_tokens(self._tokenizer.tokenize_str(prefill)):
             raise LocalError("does not match the JSON schema", field="task.begun", fix="remove one of them")
+        return GrammarCursor(matcher, self._is_end_token)
 
-    def check(self, text: str, *, is_complete: bool = False) -> None:
-        """Advance over the next part of the response. Raises LocalError if it breaks the schema."""
-        if not self._accepts(text) or (is_complete and not self._matcher.is_accepting()):
-            raise LocalError("llama.cpp cannot enforce it for this model", field="task.form", fix="simplify the schema")
+    def _reasoning_rules(self, tags: ReasoningTags, generation_prompt: str) -> str:
+        end = self._literal(tags.end)
+        # Text never matches a control token. An end tag that is ordinary text needs a lazy match.
+        thoughts = f"thoughts{'' if '<[' in end else '[lazy]'}: {_ANY_TEXT} {end}"
+        reasoning = "thoughts" if tags.before_answer else f"thoughts {_SPACE}"
+        if tags.start not in generation_prompt:
+            reasoning = f"({self._literal(tags.start)} {reasoning})?"
+        return f"start: {reasoning} {self._literal(tags.before_answer)} answer\n{thoughts}"
 
-    def _accepts(self, text: str) -> bool:
-        if not self._has_started:
-            text = text.lstrip()
-            self._has_started = bool(text)
-        if not text or (text.isspace() and self._matcher.is_accepting()):
-            return True
-        return self._matcher.consume_tokens(list(text.encode()))
+    def _literal(self, tag: str) -> str:
+        """Return the Lark expression for a tag, without the spaces that a tokenizer may add."""
+        parts = list[str]()
+        spell = self._vocabulary.spell
+        for is_text, tokens in groupby(self._vocabulary.tokenize(tag, add_special=False), lambda id_: bool(spell(id_))):
+            if is_text:
+                parts.append(json.dumps(b"".join(map(spell, tokens)).decode().strip()))
+            else:
+                parts += [f"<[{token}]>" for token in tokens]
+        return " ".join(parts)

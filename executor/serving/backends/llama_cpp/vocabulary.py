@@ -39,7 +39,7 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "llama_vocab_eos": (_Int, _Pointer),
     "llama_vocab_is_eog": (_Bool, _Pointer, _Int),
     "llama_tokenize": (_Int, _Pointer, _Text, _Int, ctypes.POINTER(_Int), _Int, _Bool, _Bool),
-    "llama_detokenize": (_Int, _Pointer, ctypes.POINTER(_Int), _Int, _Text, _Int, _Bool, _Bool),
+    "llama_vocab_n_tokens": (_Int, _Pointer),
     "llama_token_to_piece": (_Int, _Pointer, _Int, _Text, _Int, _Int, _Bool),
 }
 
@@ -63,6 +63,7 @@ class Vocabulary:
         if not self._model:
             raise ValueError(path)
         self._vocabulary = self._library.llama_model_get_vocab(self._model)
+        self.size: int = self._library.llama_vocab_n_tokens(self._vocabulary)
         self.end_token: int = self._library.llama_vocab_eos(self._vocabulary)
 
     def metadata(self, key: str) -> str:
@@ -92,12 +93,6 @@ class Vocabulary:
         """Return a token's UTF-8 bytes, which are empty for a control token."""
         buffer = ctypes.create_string_buffer(TOKEN_MAX_BYTES)
         length = self._library.llama_token_to_piece(self._vocabulary, token, buffer, len(buffer), 0, False)
-        return buffer.raw[: max(0, length)]
-
-    def detokenize(self, token: int) -> bytes:
-        """Return a token's bytes as the server's llguidance sees them, without a SentencePiece word's leading space."""
-        buffer = ctypes.create_string_buffer(TOKEN_MAX_BYTES)
-        length = self._library.llama_detokenize(self._vocabulary, _Int(token), 1, buffer, len(buffer), False, False)
         return buffer.raw[: max(0, length)]
 
     def ends(self, token: int) -> bool:

@@ -5,11 +5,16 @@ from pathlib import Path
 
 import pytest
 import torch
+import trio
 
 import cyxnode
+from byte_gguf import serving
+from chat_template_comparison import reads
 from commands import assert_one_line, in_process
+from cyxnode.executor.serving.models.kinds.llama import draft_gguf
+from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
-from cyxnode.protocol.inference import Turn
+from cyxnode.protocol.inference import InferTask
 from random_adapters import TOKENS, save_adapter
 from small_model import loaded_gguf, logits_of
 from tiny_model import TEMPLATE, save_tiny_model
@@ -107,7 +112,15 @@ def test_new_tokens_and_their_template_reach_both_formats(base, tmp_path):
     with loaded_gguf(exported.path) as file:
         assert torch.allclose(logits_of(file, TOKENS[0].tolist()), expected[0], atol=0.01) and file.ends(done)
         prompt = tokenizer.apply_chat_template(chat, add_generation_prompt=True, return_dict=False)
-        assert list(file.tokenize(file.framed([Turn("user", "Hi")]))) == prompt
+        text = tokenizer.apply_chat_template(chat, add_generation_prompt=True, tokenize=False)
+        assert list(file.tokenize(text)) == prompt
+
+    async def is_served_with_that_prompt() -> bool:
+        manifest = draft_gguf("exported", exported.path).record.manifest
+        async with serving(ModelFiles(manifest, path=str(exported.path))) as served:
+            return await reads(served, InferTask(prompts=("Hi",)), text)
+
+    assert trio.run(is_served_with_that_prompt)
     lines = exported.modelfile.read_text().splitlines()
     assert lines[0] == 'FROM "./My model.gguf"'
     assert lines[-3:] == ['SYSTEM """Be brief."""', 'PARAMETER stop "<|done|>"', 'PARAMETER stop "<|end|>"']
