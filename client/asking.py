@@ -7,8 +7,10 @@ converts that into a price. The duration assumes the slowest node that serves th
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from statistics import median_low
 
 import trio
@@ -16,6 +18,7 @@ from msgspec import UNSET, UnsetType, structs
 
 from ..common.text import plain
 from ..protocol.errors import LocalError
+from ..protocol.evidence.replies import check_job_size
 from ..protocol.inference import InferTask
 from ..protocol.limits.compute import (
     GENERATED_TOKEN_UNITS,
@@ -221,9 +224,17 @@ def alternative_models(offers: Offers, *, vectors: bool = False, judged: bool = 
 
 
 def inference_request(providers: ModelProviders, task: InferTask, terms: JobTerms) -> JobRequest:
-    """Build the request for a batch of completions from one model."""
-    order = AnswerOrder(model=providers.model, task=task, secret=os.urandom(32))
-    work = max(work_mflop(task, offer) for offer in providers.nodes.values())
+    """Build the request for a batch of completions, on the engine that most of the model's nodes run.
+
+    Raises LocalError if the completions could be too long for one job.
+    """
+    check_job_size(task)
+    engines = Counter(offer.engine for offer in providers.nodes.values() if offer.judged)
+    engine = max(engines, key=lambda name: (engines[name], name or ""), default=providers.offer.engine)
+    if engine and task.date is UNSET:
+        task = structs.replace(task, date=datetime.now().astimezone().date().isoformat())
+    order = AnswerOrder(model=providers.model, task=task, secret=os.urandom(32), engine=engine)
+    work = max(work_mflop(task, offer) for offer in providers.nodes.values() if offer.engine == engine)
     size = OrderSize(work_mflop=work, state_bytes=4 * task.num_predict, memory_mb=1)
     return JobRequest(order, size, replace(terms, sellers=providers.sellers), model=providers.name)
 
@@ -258,6 +269,7 @@ def tokens_per_s(offer: ModelOffer) -> float:
 def work_mflop(task: InferTask, offer: ModelOffer) -> int:
     """Return the MFLOP that take as long at the reference speed as this node needs for the longest completions."""
     # A token covers at least one byte, so the byte count bounds the token count.
-    prompt_tokens = max(len(prompt.encode()) for prompt in task.prompts) + len(task.system.encode())
+    prompt_tokens = max(len(prompt.encode()) for prompt in task.prompts) + len(task.images) * (offer.image_tokens or 0)
+    prompt_tokens += sum(len(text.encode()) for text in task.shared_texts().values())
     tokens = task.num_predict + prompt_tokens * PROMPT_TOKEN_UNITS / GENERATED_TOKEN_UNITS
     return max(1, round(len(task.prompts) * (FIRST_TOKEN_S + tokens / tokens_per_s(offer)) * REFERENCE_MFLOP_PER_S))

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from .causes import cause_of
 from .errors import RemoteError
 from .hub import HubFile, HubFiles
-from .inference import InferTask, max_prompt_tokens
+from .inference import EngineName, InferTask, max_prompt_tokens
 from .limits.compute import (
     ACCUMULATION_MAX,
     EVALUATIONS_MAX,
@@ -202,6 +202,7 @@ class AnswerOrder(_Order, frozen=True, kw_only=True, tag="answers"):
     model: Bytes32  # the `model_id`, which also names the pool, since jurors need the same file
     task: InferTask
     secret: Bytes32
+    engine: EngineName | UnsetType = UNSET  # that worker and jurors must run; absent for nodes of release 0.4.0
 
     def __post_init__(self) -> None:
         if self.task.dimensions or self.task.logprobs is not None:

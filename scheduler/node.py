@@ -161,7 +161,10 @@ class Node:
             if pool not in self._selling and self.settings.provider:
                 self._selling[pool] = trio.CancelScope()
                 self.party.nursery.start_soon(self._sell, pool, self._selling[pool])
-        unverified_pools = {model_pool(offer.model) for offer in self.compute.offers() if not offer.judged}
+        offers = self.compute.offers()
+        unverified_pools = {pool for offer in offers for pool in offer.pools if pool != offer.job_pool}
+        # Release 0.4.0 may have left a registration there, and a juror who cannot verify holds up honest claims.
+        self.registrar.leave({model_pool(offer.model) for offer in offers if offer.engine})
         self.registrar.set_pools([pool for pool in pools if pool not in unverified_pools])
 
     async def _sell(self, pool: bytes, scope: trio.CancelScope) -> None:

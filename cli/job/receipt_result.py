@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from msgspec import UNSET
+
 from ...client.requester.job_index import RESULTS
 from ...client.requester.saved_checkpoints import checkpoint_files, read_index
 from ...common.files import read_or_map
@@ -15,6 +17,7 @@ from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.evidence.receipt import RECEIPT_MAX_BYTES
 from ...protocol.evidence.replies import Replies, Reply
+from ...protocol.inference import ToolCall
 
 _FIX = "give this job's own result with --result; its buyer gets it with cyxnode job result JOB"
 
@@ -100,6 +103,8 @@ def _delivered_replies(document: dict[str, Any]) -> bytes:
             tokens=struct.pack(f"<{answer['tokens_generated']:d}I", *token_ids),
             prompt_tokens=answer["prompt_tokens"],
             stop_reason=answer["stop_reason"],
+            reasoning=answer.get("reasoning", UNSET),
+            calls=tuple(ToolCall(**call) for call in answer.get("tool_calls", ())) or UNSET,
         )
         for answer, token_ids in zip(document["answers"], document["token_ids"], strict=True)
     )

@@ -12,6 +12,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import trio
 
 from ...common.files import write_atomically
@@ -144,6 +145,8 @@ def replies_of(result: JobResult) -> list[dict[str, Any]]:
             "tokens_generated": len(reply.tokens) // 4,
             "stop_reason": reply.stop_reason,
         }
+        | ({"reasoning": reply.reasoning} if reply.reasoning else {})
+        | ({"tool_calls": msgspec.to_builtins(list(reply.calls))} if reply.calls else {})
         for reply in open_replies(bytes(result.result))
     ]
 

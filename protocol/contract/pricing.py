@@ -13,7 +13,7 @@ from ..units import MicroCyx
 from .accounts import Terms
 from .draw import SIGNERS_MAX
 from .footprint import juror_states_mb
-from .pools import is_large, precision_of
+from .pools import is_large, is_replayed, precision_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +87,9 @@ def _fee(pool: bytes, fetch_mb: int, judged_mflop: int, judged_price: int) -> Mi
     core.
     """
     cpu_cost = -(-judged_mflop * limits.REFERENCE_MICRO_PER_S // limits.REFERENCE_MFLOP_PER_S)
-    if precision_of(pool) is None:  # verifying a response needs only a prefill pass
+    if is_replayed(pool):
+        compute_fee = cpu_cost
+    elif precision_of(pool) is None:  # verifying a response needs only a prefill pass
         compute_fee = -(-cpu_cost // limits.PREFILL_SPEEDUP)
     else:
         compute_fee = min(max(judged_price, 0 if is_large(pool) else cpu_cost), limits.FEE_PRICE_MAX * cpu_cost)

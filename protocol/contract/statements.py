@@ -40,7 +40,7 @@ FLOAT32 = pool_id("float32")  # the standard pool for float32 jobs, on any hardw
 
 
 def model_pool(model: bytes) -> bytes:
-    """Return the id of the pool that serves a language model, given its `model_id` (`executor/text/model.py`)."""
+    """Return the pool of a language model's conversations, given its `model_id` (`executor/text/model.py`)."""
     return pool_id(model.hex())
 
 

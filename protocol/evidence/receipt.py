@@ -53,7 +53,8 @@ def job_fields(stages: Sequence[ProvenStage], failed_claims: Sequence[FailedClai
     """
     fields = NEWEST.derive_job(stages)
     has_acceptance = any(receipt6.accepted_instalments(stage.found) for stage in stages)
-    if failed_claims or has_acceptance or fields["stages"][0]["first_unit"]:
+    has_replay_fee = any(receipt6.has_replay_fee(stage.found) for stage in stages)
+    if failed_claims or has_acceptance or has_replay_fee or fields["stages"][0]["first_unit"]:
         return fields | {"failed_claims": [asdict(claim) for claim in failed_claims]}
     return {"version": VERSION_5.version, **VERSION_5.derive_job(stages)}
 

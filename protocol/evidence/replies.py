@@ -11,15 +11,17 @@ from collections.abc import Sequence
 from typing import Annotated
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from ..envelope import codec
-from ..errors import RemoteError
-from ..inference import Generated, StopReason, max_billable_tokens
+from ..errors import LocalError, RemoteError
+from ..inference import Generated, InferTask, StopReason, ToolCall, max_billable_tokens
 from ..limits.compute import (
     ANSWERS_MAX_BYTES,
+    CALLS_MAX,
     CONTEXT_MAX,
     GENERATED_TOKEN_UNITS,
+    JOB_TOKENS_MAX,
     PREDICT_MAX,
     PROMPT_TOKEN_UNITS,
     PROMPTS_MAX,
@@ -29,12 +31,14 @@ from ..tree import Tree, leaf_hash, single
 
 
 class Reply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The response to one prompt. No field depends on when or where it was generated."""
+    """The response to one prompt. All other fields follow from the task and the tokens."""
 
     text: Annotated[str, Meta(max_length=ANSWERS_MAX_BYTES)]
     tokens: Annotated[bytes, Meta(min_length=4, max_length=4 * PREDICT_MAX)]  # uint32, little-endian
     prompt_tokens: Annotated[int, Meta(ge=1, le=CONTEXT_MAX)]
     stop_reason: StopReason
+    reasoning: Annotated[str, Meta(min_length=1, max_length=ANSWERS_MAX_BYTES)] | UnsetType = UNSET
+    calls: Annotated[tuple[ToolCall, ...], Meta(min_length=1, max_length=CALLS_MAX)] | UnsetType = UNSET
 
     def __post_init__(self) -> None:
         if len(self.tokens) % 4:
@@ -56,11 +60,28 @@ class Replies(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     replies: Annotated[tuple[Reply, ...], Meta(max_length=PROMPTS_MAX)]
 
 
+def check_job_size(task: InferTask) -> None:
+    """Raise LocalError if a job's responses could have more tokens than one delivered file holds."""
+    prompts = len(task.prompts)
+    if prompts * task.num_predict > JOB_TOKENS_MAX:
+        message = f"allows {prompts * task.num_predict} tokens for all prompts, and a job has at most {JOB_TOKENS_MAX}"
+        raise LocalError(message, field="task.num_predict", fix=f"at most {JOB_TOKENS_MAX // prompts}")
+
+
 def claimed_response(reply: Reply, prompt_index: int) -> Generated:
     """Convert a reply to the form that a juror's model checks."""
     tokens = reply.token_ids
     return Generated(
-        prompt_index, reply.text, tokens, reply.prompt_tokens, len(tokens), reply.stop_reason, compute_ms=0, trace=b""
+        prompt_index,
+        reply.text,
+        tokens,
+        reply.prompt_tokens,
+        len(tokens),
+        reply.stop_reason,
+        compute_ms=0,
+        trace=b"",
+        reasoning=reply.reasoning or "",
+        calls=reply.calls or (),
     )
 
 

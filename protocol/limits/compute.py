@@ -33,6 +33,7 @@ FRAMING_TOKENS_MAX = 128  # billable tokens for what a chat template adds to a p
 TURN_TOKENS_MAX = 16  # billable tokens for what it adds to each earlier turn, tool or call
 PROMPT_TOKEN_UNITS = 1  # contract units per input token
 GENERATED_TOKEN_UNITS = 4  # contract units per output token
+JOB_TOKENS_MAX = 64 * 4_096  # output tokens of all of a job's prompts, so that they fit into ANSWERS_MAX_BYTES
 ANSWERS_MAX_BYTES = 8 * 1024**2  # total size of one job's responses
 MODEL_SERVER_LOAD_S = 1_800.0  # time allowed for a model server to load a model
 GGUF_ELEMENTS_MAX = 3_000_000  # array elements in a header; a vocabulary of 262,144 tokens needs 1.3 million

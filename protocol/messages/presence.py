@@ -8,7 +8,9 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
 
-from ..inference import LOCAL_KINDS, ModelKind, ModelName
+from ..contract.pools import inference_pool
+from ..contract.statements import model_pool
+from ..inference import LOCAL_KINDS, EngineName, ModelKind, ModelName
 from ..limits.compute import (
     CONTEXT_MAX,
     DIMENSIONS_MAX,
@@ -46,7 +48,7 @@ def membership_digest(nodes: Iterable[bytes]) -> bytes:
 class ModelOffer(Message, frozen=True):
     """A model that a node serves, with its price.
 
-    Two nodes can check each other's responses if their `model` and `backend` are equal.
+    Two nodes can check each other's responses if their `model` and `engine` are equal.
     """
 
     name: ModelName
@@ -64,6 +66,8 @@ class ModelOffer(Message, frozen=True):
     image_tokens: Annotated[int, Meta(ge=1, le=IMAGE_TOKENS_MAX)] | UnsetType = UNSET
     """The input tokens that an image is expected to take. It is absent if the model cannot read images."""
     thinking: bool | UnsetType = UNSET  # true if the model is known to reason before it responds
+    engine: EngineName | UnsetType = UNSET
+    """Empty if no juror could repeat the node's sampling. It is absent for model servers, and in release 0.4.0."""
 
     def cost(self, tokens: int) -> int:
         """Return the price of this many billable tokens, in micro-CYX."""
@@ -73,7 +77,17 @@ class ModelOffer(Message, frozen=True):
     @property
     def judged(self) -> bool:
         """Whether jurors can verify the responses, which needs logits. If not, only conversations are sold."""
-        return self.kind in LOCAL_KINDS and not self.dimensions
+        return self.kind in LOCAL_KINDS and not self.dimensions and self.engine != ""
+
+    @property
+    def job_pool(self) -> bytes | None:
+        """The pool in which the node sells and verifies this model's jobs, or None if it sells only conversations."""
+        return inference_pool(self.model, self.engine) if self.judged else None
+
+    @property
+    def pools(self) -> tuple[bytes, ...]:
+        """The pools in which the node sells this model's conversations and jobs."""
+        return tuple(dict.fromkeys(pool for pool in (model_pool(self.model), self.job_pool) if pool))
 
 
 class SlotGroup(Message, frozen=True):

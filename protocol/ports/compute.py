@@ -42,6 +42,8 @@ class Order:
     job: bytes = field(default=b"", compare=False)
     placement: Placement = field(default=Placement(), compare=False)
     has_jury: bool = field(default=True, compare=False)  # If not, only the checkpoints for a restart are written.
+    claimed_result: bytes = field(default=b"", compare=False)
+    """The responses that an inference job has already claimed. Generating them again could give other tokens."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -105,7 +105,7 @@ class ReceiptLog:
                 opinions = (*work.former_opinions, *job_log.opinions.values())
                 evidence = Evidence(job_log.evidence["award"], file, opinions=opinions)
                 return prove_former_stage(work.contract, work.stored, evidence, network, self.chain.party.wire.key)
-            audited = receipt5.audit_award(network, award)
+            audited = receipt6.audit_award(network, award)
             claims = []
             paid_units = 0
             for claim in work.claims:

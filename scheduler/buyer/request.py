@@ -214,7 +214,7 @@ class JobRequest:
             is_capable = offer.execution_class == FLOAT32 and all(need.is_met(offer) for need in self.requirements)
         else:
             is_capable = offer.memory_mb >= self.size.memory_mb and any(
-                model.model == order.model for model in offer.models
+                self.pool in model.pools for model in offer.models
             )
         return is_capable and self.is_placed(offer)
 

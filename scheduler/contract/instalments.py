@@ -11,7 +11,7 @@ from msgspec import UNSET
 from ...protocol.causes import cause_of
 from ...protocol.contract.accounts import NO_DIGEST, Contract, Terms
 from ...protocol.contract.money import closing_charge
-from ...protocol.contract.pools import pool_for
+from ...protocol.contract.pools import inference_pool, pool_for
 from ...protocol.contract.statements import acceptance_message, approval_message, model_pool
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import verify
@@ -37,7 +37,7 @@ def pool_of_order(order: AnyOrder, work_mflop: int) -> bytes:
     """Return the only pool in which an order may be sold, given its total work."""
     if isinstance(order, ProgramOrder):
         return pool_for(order.precision, work_mflop, order.units).id
-    return model_pool(order.model)
+    return inference_pool(order.model, order.engine) if isinstance(order, AnswerOrder) else model_pool(order.model)
 
 
 def claimed_order(order: AnyOrder) -> ClaimedOrder:

@@ -40,6 +40,7 @@ class JurorRegistrar:
     min_jurors: int = JURORS_MIN  # the network's setting
     pools: dict[bytes, trio.CancelScope] = field(default_factory=dict)
     retired: bool = False  # the node shuts down, and registers no more
+    _left_pools: set[bytes] = field(default_factory=set)
     _is_paused: bool = False
     _changed: trio.Event = field(default_factory=trio.Event)
 
@@ -50,6 +51,12 @@ class JurorRegistrar:
             self.chain.party.nursery.start_soon(supervised, NO_JOB, self._deregister, old_pool)
         for pool in pools:
             self.join(pool)
+
+    def leave(self, pools: set[bytes]) -> None:
+        """Withdraw the registrations that an earlier run has left in these pools. Each pool is read only once."""
+        for pool in sorted(pools - self._left_pools):
+            self.chain.party.nursery.start_soon(supervised, NO_JOB, self._deregister, pool)
+        self._left_pools |= pools
 
     def join(self, pool: bytes) -> None:
         """Keep a registration in this pool from now on."""

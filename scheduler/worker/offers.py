@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, replace
 
 from ... import __version__
 from ...protocol.contract.pools import precision_of
-from ...protocol.contract.statements import model_pool
 from ...protocol.limits.compute import MODELS_OFFERED_MAX
 from ...protocol.limits.presence import SLOT_GROUPS_MAX
 from ...protocol.limits.shared import MICRO
@@ -66,7 +65,7 @@ class OfferSource:
         precision = precision_of(pool)
         hubs = self.data.hub.hubs
         offers = self.bidder.compute.offers() if self.serves_models else ()
-        model = next((model_offer for model_offer in offers if model_pool(model_offer.model) == pool), None)
+        model = next((model_offer for model_offer in offers if pool in model_offer.pools), None)
         return Offer(
             kinds=frozenset(("train", "predict") if precision else ("infer", *(("converse",) if model else ()))),
             memory_mb=min(member.memory_mb for member in group) if precision else slot.judging_mb,

@@ -165,6 +165,16 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
             "update cyxnode, or submit again when more jurors are online",
         ),
         (announce.kind not in offer.kinds, Reason.MODEL, f"this node does not accept {announce.kind} jobs"),
+        (
+            announce.kind == "infer" and offer.model is not None and not offer.model.judged,
+            Reason.ORDER,
+            "this node sells the model only in conversations, because jurors cannot verify it",
+        ),
+        (
+            announce.kind == "infer" and offer.model is not None and announce.pool != offer.model.job_pool,
+            Reason.ORDER,
+            "mismatch of releases: the job is for the inference engine of 0.4.0; update cyxnode, and submit it again",
+        ),
         (announce.region not in ("", offer.region), Reason.REGION, f"this node is in {offer.region or 'no region'}"),
         (announce.device not in ("", offer.device), Reason.DEVICE, f"this node computes on {offer.device}"),
         (announce.hub_mb > 0 and not offer.uses_hub, Reason.MODEL, "this node does not download weights from a hub"),

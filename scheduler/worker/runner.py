@@ -38,6 +38,7 @@ class Instalment:
     done: int
     order: ClaimedOrder
     units: int
+    claim: ClaimFile | None = None  # set while the states of this claim are restored
 
     @property
     def checkpoints(self) -> bytes:
@@ -178,7 +179,9 @@ class InstalmentRunner:
         Different hardware is tried too, since it may give the same bits.
         """
         await self._close()
-        done = await self._run_with_retries(instalment, lambda session: session.repeat(claim.units))
+        done = await self._run_with_retries(
+            replace(instalment, claim=claim), lambda session: session.repeat(claim.units)
+        )
         if done.root == claim.root:
             return
         await self._close()

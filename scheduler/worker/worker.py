@@ -14,7 +14,7 @@ from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import NotReady, Refusal
 from ...protocol.limits.deal import LEAVING_S, RELEASE_POLL_S
 from ...protocol.messages.deal import AcceptRequest, Cancel, Unpaid, UnpaidRequest
-from ...protocol.order import encode_order
+from ...protocol.order import AnswerOrder, encode_order
 from ...protocol.ports.compute import Compute, Order
 from ...protocol.slots import Placement, main_slot
 from ...protocol.units import JobId, NodeId, base58
@@ -209,6 +209,9 @@ class Worker:
             sources = contract.requester, *run.contract.signers
             data = self.records.data_of(job, contract.requester)
             order = await gather_order(data, job, encode_order(instalment.order), sources)
+            if isinstance(instalment.order, AnswerOrder) and (claim := instalment.claim) is not None:
+                result = await data.view(claim.result, (), job=job, max_bytes=claim.result_bytes)
+                order = replace(order, claimed_result=bytes(result))
             return replace(order, has_jury=bool(contract.terms.min_jury))
 
         try:

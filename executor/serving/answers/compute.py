@@ -1,7 +1,7 @@
 """Implements the `Compute` port for batch inference jobs, using the models that a node serves.
 
-Any node with the same model can verify its responses, so each model forms a pool. A model server that returns no logits
-can neither verify nor be verified. Its responses are sold only in conversations, which have no jury.
+Nodes with the same model and engine can verify each other's responses, so they form a pool. A model server that returns
+no logits can neither verify nor be verified. Its responses are sold only in conversations, which have no jury.
 """
 
 from __future__ import annotations
@@ -10,10 +10,11 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 
-from ....protocol.bounded_dict import BoundedDict
-from ....protocol.contract.statements import model_pool
+from msgspec import structs
+
+from ....protocol.contract.pools import inference_pool, is_replayed
 from ....protocol.errors import ExecutionFailed, LocalError
-from ....protocol.evidence.replies import Reply
+from ....protocol.evidence.replies import check_job_size, open_replies
 from ....protocol.inference import InferTask
 from ....protocol.order import AnswerOrder, ConversationOrder, decode_order, order_hash
 from ....protocol.ports.compute import Finding, InferenceSession, JudgingTask, Models, Order, RevealState
@@ -22,7 +23,7 @@ from ...text.model import check_task
 from .judge import AnswerJudge
 from .work import AnswerWork, ConversationTrial
 
-_CACHED_JOBS_MAX = 16  # jobs whose responses stay in memory for a later session
+_DEFAULT_DATE = "2026-01-01"  # for the chat template if an order has no date, because the nodes' clocks differ
 
 
 class AnswerCompute:
@@ -31,14 +32,11 @@ class AnswerCompute:
     def __init__(self, models: Models) -> None:
         self._models = models
         self._active_work = list[AnswerWork]()
-        self._reply_cache: BoundedDict[tuple[bytes, bytes], list[Reply]] = BoundedDict(
-            _CACHED_JOBS_MAX
-        )  # by job and order hash
 
     @property
     def pools(self) -> tuple[bytes, ...]:
-        """One pool id for each model that is currently served."""
-        return tuple(model_pool(offer.model) for offer in self._models.offers())
+        """The pools of the models that are currently served."""
+        return tuple(pool for offer in self._models.offers() for pool in offer.pools)
 
     @property
     def description(self) -> dict[str, str]:
@@ -46,9 +44,7 @@ class AnswerCompute:
         return {"models": ", ".join(offer.name for offer in self._models.offers())}
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
-        """Drop the cached responses of obsolete jobs."""
-        for key in [key for key in self._reply_cache if is_obsolete(key[0])]:
-            del self._reply_cache[key]
+        """Do nothing, because a job's responses are stored only with its claim."""
 
     def prepare(self) -> None:
         """Do nothing, because the registry already keeps its models loaded."""
@@ -80,15 +76,19 @@ class AnswerCompute:
                 (offer.dimensions for offer in self._models.offers() if offer.model == decoded_order.model), 0
             )
             yield ConversationTrial(
-                partial(self._session, decoded_order), decoded_order, dimensions, partial(self._is_warm, decoded_order)
+                partial(self._models.session, decoded_order.model),
+                decoded_order,
+                dimensions,
+                partial(self._is_warm, decoded_order),
             )
         else:
             decoded_order = _answer_order(order)
-            key = order.job, order_hash(order.encoded)
-            cached_replies = self._reply_cache.get(key) or []
-            if order.job:
-                self._reply_cache[key] = cached_replies
-            work = AnswerWork(partial(self._session, decoded_order), decoded_order.task, cached_replies)
+            work = AnswerWork(
+                partial(self._session, decoded_order),
+                decoded_order.task,
+                open_replies(order.claimed_result) if order.claimed_result else (),
+                is_batched=is_replayed(inference_pool(decoded_order.model, decoded_order.engine)),
+            )
             self._active_work.append(work)
             try:
                 yield work
@@ -98,13 +98,20 @@ class AnswerCompute:
     def _is_warm(self, order: ConversationOrder) -> bool:
         return all(offer.warm for offer in self._models.offers() if offer.model == order.model)
 
-    def _session(
-        self, order: AnswerOrder | ConversationOrder, task: InferTask
-    ) -> AbstractAsyncContextManager[InferenceSession]:
+    @asynccontextmanager
+    async def _session(self, order: AnswerOrder, task: InferTask) -> AsyncIterator[InferenceSession]:
+        self._check_engine(order)
+        async with self._models.session(order.model, task) as session:
+            self._check_engine(order)  # the sampler is tested when the model loads
+            yield session
+
+    def _check_engine(self, order: AnswerOrder) -> None:
+        """Raise ExecutionFailed unless this node computes the order as the other nodes of its pool do."""
         for offer in self._models.offers():
-            if offer.model == order.model and not offer.judged and isinstance(order, AnswerOrder):
+            if offer.model == order.model and not offer.judged:
                 raise ExecutionFailed(f"{offer.name} does not return logits, so its responses cannot be verified")
-        return self._models.session(order.model, task)
+            if offer.model == order.model and offer.engine != order.engine:
+                raise ExecutionFailed(f"the order is for another inference engine than this node's {offer.engine}")
 
 
 def _answer_order(order: Order) -> AnswerOrder:
@@ -112,4 +119,8 @@ def _answer_order(order: Order) -> AnswerOrder:
     if not isinstance(decoded_order, AnswerOrder):
         raise LocalError("is not a batch of prompts", field="order", fix="use the executor for this kind of order")
     check_task(decoded_order.task)
-    return decoded_order
+    check_job_size(decoded_order.task)
+    # The salt keeps a job's cached prompts from all other jobs and conversations, whatever salt its buyer chose.
+    salt = order_hash(order.encoded).hex()
+    task = structs.replace(decoded_order.task, date=decoded_order.task.date or _DEFAULT_DATE, salt=salt)
+    return structs.replace(decoded_order, task=task)

@@ -1,6 +1,6 @@
 """A juror's verification of a batch inference job.
 
-The delivered file is checked against the claim, and each randomly selected response with one prefill. Every token must
+The delivered file is checked against the claim, and each randomly selected response by the model. Every token must
 be the one that the order's seeded random numbers pick from the juror's own logits, within the tolerance for another
 machine's arithmetic.
 """

@@ -1,7 +1,7 @@
 """A worker's side of a batch inference job.
 
-Each response is one unit of work and one Merkle leaf. Sampling is deterministic, so responses can be regenerated after
-a crash and revealed for as long as the contract lasts.
+Each response is one unit of work and one Merkle leaf. A backend may generate several at once. Its rounding then depends
+on the batch, so responses that have been claimed are never generated again.
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ from dataclasses import replace
 from typing import Any
 
 import trio
+from msgspec import UNSET, structs
 
 from ....protocol.envelope.codec import encode
 from ....protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
 from ....protocol.evidence.replies import Replies, Reply, shown, tree_of
-from ....protocol.inference import InferTask, TokensGenerated, max_billable_tokens
+from ....protocol.inference import InferTask, TokensGenerated, max_billable_tokens, merge_calls
 from ....protocol.limits.conversation import MODEL_TRIAL_LOAD_S
 from ....protocol.limits.verification import PERTURBED_RUNS_MAX
 from ....protocol.order import ConversationOrder
@@ -33,22 +34,38 @@ Emit = Callable[[Any], Awaitable[None]]
 class AnswerWork:
     """The work session of one batch inference order.
 
-    `open_session` opens the model for a task. `cached_replies` outlives the session: it holds the responses of earlier
-    sessions and receives those of this one.
+    `open_session` opens the model for a task. `claimed_replies` are the responses of an earlier session, and
+    `is_batched` says that the backend answers several prompts at once.
     """
 
     _uses_own_prompt = False  # if True, the buyer is not at fault when the model refuses the prompt
 
-    def __init__(self, open_session: OpenSession, task: InferTask, cached_replies: list[Reply] | None = None) -> None:
+    def __init__(
+        self,
+        open_session: OpenSession,
+        task: InferTask,
+        claimed_replies: Sequence[Reply] = (),
+        *,
+        is_batched: bool = False,
+    ) -> None:
         self._open = open_session
         self._task = task
-        self._cached_replies = [] if cached_replies is None else cached_replies
-        self._replies: tuple[Reply, ...] = ()
+        self._is_batched = is_batched
+        self._replies = tuple(claimed_replies)
         self._stopped = False
         self._generation_scope = trio.CancelScope()
 
     async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
         """Validate all prompts, and estimate the time per response from the first tokens of the first one."""
+        task = self._task
+        if self._is_batched and len(task.prompts) > 1:
+            # The other prompts of a batch would delay the first one, so it is timed alone.
+            if (validation := await self._time_first_tokens(structs.replace(task, salt=""), 0)).objection:
+                return validation
+            task = structs.replace(task, prompts=task.prompts[:1])
+        return await self._time_first_tokens(task, MODEL_TEST_TOKENS)
+
+    async def _time_first_tokens(self, task: InferTask, count: int) -> TrialResult:
         started_at = trio.current_time()
         opened = False
         tokens = 0
@@ -59,15 +76,15 @@ class AnswerWork:
             nonlocal tokens, first_s, last_s
             await trio.lowlevel.checkpoint()
             last_s = trio.current_time() - started_at
-            first_s = first_s or last_s
+            first_s = first_s if tokens else last_s
             # A model server that reports no token ids usually sends one token per piece.
-            tokens += len(piece.tokens) or bool(piece.text)
-            if piece.last or tokens >= MODEL_TEST_TOKENS:
+            tokens += len(piece.tokens) or bool(piece.text or piece.reasoning)
+            if piece.last or tokens >= count:
                 scope.cancel()
 
         with trio.CancelScope() as scope:
             try:
-                async with self._open(self._task) as session:
+                async with self._open(task) as session:
                     started_at = trio.current_time()
                     opened = True
                     await session.generate(on_piece)
@@ -85,11 +102,11 @@ class AnswerWork:
         return TrialResult(max(1, round(1000 * response_s)), size, 0, "", tokens=tokens)
 
     async def work(self, emit: Emit, units: int = 0) -> WorkDone:
-        """Generate the responses in order, reporting each to `emit`. After `stop`, the current one is finished."""
+        """Generate the responses, and report them to `emit` in order. After `stop`, the current one is finished."""
         return await self._generate(units or len(self._task.prompts), emit)
 
     async def repeat(self, units: int) -> WorkDone:
-        """Return the first `units` responses again, regenerating them if they are not cached."""
+        """Return the first `units` responses again, generating them if the session does not have them."""
         self._stopped = False
         return await self._generate(units, None)
 
@@ -129,13 +146,15 @@ class AnswerWork:
 
     async def _generate(self, units: int, emit: Emit | None) -> WorkDone:
         replies = list[Reply]()
-        pieces = list[TokensGenerated]()
+        pieces = dict[int, list[TokensGenerated]]()  # by prompt index
+        finished_replies = dict[int, Reply]()  # wait here for all earlier ones, because a claim has no holes
 
         async def on_piece(piece: TokensGenerated) -> None:
-            pieces.append(piece)
+            pieces.setdefault(piece.prompt_index, []).append(piece)
             if piece.last:
-                replies.append(_join_pieces(pieces))
-                pieces.clear()
+                finished_replies[piece.prompt_index] = _join_pieces(pieces.pop(piece.prompt_index))
+            while len(replies) in finished_replies and not scope.cancel_called:
+                replies.append(finished_replies.pop(len(replies)))
                 if emit is not None:
                     await emit(BatchDone(len(replies), 0, (), 0, 0))
                 if self._stopped or len(replies) == units:
@@ -144,13 +163,12 @@ class AnswerWork:
         with trio.CancelScope() as scope:
             if emit is not None:
                 self._generation_scope = scope
-            if emit is None and units <= len(self._cached_replies):
-                replies += self._cached_replies[:units]
+            if emit is None and units <= len(self._replies):
+                replies += self._replies[:units]
             elif units and not self._stopped:
                 async with self._open(self._task) as session:
                     await session.generate(on_piece)
         self._replies = tuple(replies)
-        self._cached_replies[: len(replies)] = replies
         ended = "" if len(replies) == len(self._task.prompts) else "stopped"
         result = encode(Replies(replies=self._replies))
         return WorkDone(len(replies), tree_of(replies).root, b"", result, fault=False, ended=ended)
@@ -213,4 +231,6 @@ def _join_pieces(pieces: list[TokensGenerated]) -> Reply:
         tokens=struct.pack(f"<{len(tokens)}I", *tokens),
         prompt_tokens=last.prompt_tokens,
         stop_reason=last.stop_reason,
+        reasoning="".join(piece.reasoning for piece in pieces) or UNSET,
+        calls=merge_calls(delta for piece in pieces for delta in piece.calls) or UNSET,
     )

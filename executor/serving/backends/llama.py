@@ -122,6 +122,11 @@ class LlamaModel:
         """Where the model runs."""
         return self._connection.placement
 
+    @property
+    def verifiable(self) -> bool:
+        """Whether the sampler hook has passed its test."""
+        return self.placement.verifiable
+
     def prepare(self) -> None:
         """Do nothing, because the process is already running."""
 

@@ -26,7 +26,7 @@ from .memory import LoadedModel, check_fits_budget, choose_evictions, idle, is_c
 from .placement import DEFAULT_PLACEMENT, ModelPlacement
 from .served import ServedModel
 from .slot import ModelSlot, with_margin
-from .sources import AvailableModel, Evictable, ModelHandle, ModelSource, Offloaded
+from .sources import AvailableModel, Evictable, ModelHandle, ModelSource, Offloaded, SelfTested
 
 log = structlog.get_logger()
 
@@ -181,6 +181,9 @@ class LoadedModels:
             used_bytes = entry.loaded.placement.vram_bytes if vram_bytes and isinstance(entry.loaded, Offloaded) else 0
             self._loaded[entry] = _Allocation(entry.size - (vram_bytes if used_bytes else 0), vram_bytes, used_bytes)
             name = entry.registered.record.manifest.name
+            entry.verifiable = not isinstance(entry.loaded, SelfTested) or entry.loaded.verifiable
+            if not entry.verifiable:
+                log.warning("llama.cpp failed the sampler test, so only conversations are sold", model=name)
             log.info("model_loaded", model=name, mebibytes=mebibytes(entry.size), on_gpu=mebibytes(used_bytes))
 
     async def reload(self, entry: ServedModel, handle: Evictable) -> None:

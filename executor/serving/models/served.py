@@ -42,6 +42,7 @@ class ServedModel:
     failures: int = 0  # consecutive sessions that failed on this machine
     removed: bool = False  # if the model is registered again, it gets a new ServedModel
     stale: bool = False  # to be unloaded once nobody uses it
+    verifiable: bool = True  # false if the sampler failed its test at the latest load
     loading: trio.Lock = field(default_factory=trio.Lock)
     background_load: BackgroundLoad | None = None
 
@@ -80,6 +81,7 @@ class ServedModel:
             price=record.price_at(self.speed.tokens_per_s_micro),
             tokens_per_s_micro=self.speed.tokens_per_s_micro,
             warm=self.warm,
+            engine=self.availability.engine if self.verifiable else "",
             dimensions=self.availability.dimensions,
             image_tokens=self.availability.image_tokens or UNSET,
             thinking=self.availability.thinking or UNSET,

@@ -13,6 +13,8 @@ from pathlib import Path
 from stat import S_ISREG
 from typing import Protocol, runtime_checkable
 
+from msgspec import UNSET, UnsetType
+
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import InferTask
 from ....protocol.ports.compute import InferenceSession
@@ -37,6 +39,7 @@ class AvailableModel:
     image_tokens: int = 0  # the input tokens that an image is expected to take; 0 if the model cannot read images
     thinking: bool = False  # whether it is known to reason before it responds
     at_once: int = 1  # the concurrent conversations that its back end takes, unless its record allows more
+    engine: str | UnsetType = UNSET  # as in `ModelOffer`
 
 
 class ModelHandle(Protocol):
@@ -65,6 +68,14 @@ class Offloaded(Protocol):
 
     @property
     def placement(self) -> Placement: ...
+
+
+@runtime_checkable
+class SelfTested(Protocol):
+    """A loaded model that has tested whether jurors can repeat its sampling."""
+
+    @property
+    def verifiable(self) -> bool: ...
 
 
 class ModelSource(Protocol):

@@ -5,6 +5,8 @@ jurors' fees go to the treasury.
 
 A job is also "not verified" if the evidence of its first units is missing.
 
+In the pools whose jurors replay a response, the fee pays for all of that work instead of a fifteenth.
+
 `failed_claims` is the buyer's own statement, which the chain can confirm.
 """
 
@@ -18,7 +20,7 @@ from typing import Any
 from ...envelope.identity import KeyPair, verify
 from ...errors import LocalError, RemoteError
 from ...units import parse_id
-from . import receipt2, receipt5
+from . import protocol1, protocol3, receipt2, receipt5
 from .protocol1 import AuditedAward
 from .protocol3 import SIGNERS_MAX, Terms
 from .receipt2 import Network, ProvenContract, _named
@@ -26,6 +28,36 @@ from .receipt4 import ProvenStage
 from .receipt5 import NOT_VERIFIED, VERIFIED, ClaimEvidence, Instalment, Settled
 
 FAILED_CLAIMS_MAX = 1_024
+REPLAY_POOL_SUFFIX = b"cyx/replay"
+
+
+class Rules(protocol3.Rules):
+    """Adds the fee of replay pools, in which release 0.4.0 neither buys nor sells."""
+
+    def terms(self, announce: protocol1.Announce, bid: protocol1.Bid, last_slot: int) -> Terms:
+        terms = super().terms(announce, bid, last_slot)
+        if not (terms.min_jury and terms.pool.endswith(REPLAY_POOL_SUFFIX)):
+            return terms
+        assert isinstance(announce, protocol3.Announce)
+        count = protocol3._up(terms.units, terms.instalment)
+        fee = 25_000 + 1_000 * protocol3._fetch_mb(announce, count) + 4 * terms.judged_mflop
+        fees = count * SIGNERS_MAX * fee
+        return replace(terms, fee=fee, price=max(bid.price, protocol3._up(90 * bid.price + 100 * fees, 99)))
+
+
+RULES = Rules()
+
+
+def audit_award(network: Network, award: bytes) -> AuditedAward:
+    """Verify an award and everything in it. Raises RemoteError."""
+    with _named("evidence.award"):
+        return RULES.audit(award, network.genesis, network.program)
+
+
+def has_replay_fee(settlement: receipt2.Settled) -> bool:
+    """Return whether a contract's fee follows a rule that earlier receipt versions lack."""
+    terms = settlement.contract.terms
+    return terms.fee > 0 and terms.pool.endswith(REPLAY_POOL_SUFFIX)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +69,7 @@ class AcceptedClaim(ClaimEvidence):
 
 def prove_claims(network: Network, award: bytes, order: bytes, claims: Sequence[ClaimEvidence]) -> Settled:
     """Prove a contract from all its paid claims, oldest first. RemoteError names the evidence that is invalid."""
-    audited = receipt5.audit_award(network, award)
+    audited = audit_award(network, award)
     if sha256(order).digest() != audited.terms.spec_hash:
         raise RemoteError("evidence.order: not the order that was awarded")
     if not claims:
@@ -82,6 +114,7 @@ class ReceiptFormat(receipt5.ReceiptFormat):
     """Each entry of `instalments` and `stages` also has its own `verification`."""
 
     version = 6
+    protocols = (*receipt5.ReceiptFormat.protocols[:-1], RULES)
     fields = (*receipt5.ReceiptFormat.fields, "failed_claims")
 
     def evidence_of(self, found: receipt2.Settled) -> dict[str, Any]:

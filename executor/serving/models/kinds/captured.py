@@ -14,6 +14,7 @@ from .....protocol.inference import InferTask
 from .....protocol.limits.shared import STATE_MAX_BYTES
 from .....protocol.ports.compute import InferenceSession
 from ....data.tokens import encode_prompt
+from ....text.engine_names import TORCH_ENGINE
 from ....text.model import ModelFiles, ModelManifest
 from ....text.writing import encode_prompts
 from ..adding import ModelDraft, checked_record
@@ -53,7 +54,7 @@ class TorchSource:
     async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the graph and the weights exist and are within a worker's size limit."""
         sizes, stamp = stat_files(registered.files, STATE_MAX_BYTES)
-        return AvailableModel(self._runner.execution_class, sum(sizes), stamp)
+        return AvailableModel(self._runner.execution_class, sum(sizes), stamp, engine=TORCH_ENGINE)
 
     async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> ModelHandle:
         """Read and verify the files, and keep a worker ready, since starting one takes longer than a response."""

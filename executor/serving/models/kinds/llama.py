@@ -8,6 +8,7 @@ import trio
 
 from .....protocol.errors import LocalError
 from ....limits import MODEL_FILE_MAX_BYTES
+from ....text.engine_names import llama_engine
 from ....text.model import ModelFiles, ModelManifest
 from ....worker.sandbox import SandboxChoice
 from ...backends.llama import LlamaInference, LlamaModel
@@ -85,6 +86,7 @@ class LlamaSource:
             stamp,
             dimensions=header.dimensions,
             uses_gpu=uses_gpu,
+            engine=llama_engine(),
             image_tokens=_IMAGE_TOKENS if registered.projector_path else 0,
             thinking=reasoning_tags(header.chat_template) is not None,
             spare_size=(sequences - 1) * cache_bytes,

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from msgspec import UNSET, structs
 
 from cyxnode.protocol.contract import money
-from cyxnode.protocol.contract.pools import PROGRAM_POOLS
+from cyxnode.protocol.contract.pools import PROGRAM_POOLS, inference_pool
 from cyxnode.protocol.contract.statements import terms_bytes
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, seal
 from cyxnode.protocol.errors import LocalError
@@ -23,7 +23,8 @@ from sample_messages import GENESIS, KEY, MESSAGES
 
 RULES = NEWEST.protocols[-1]
 MIRROR = "repeat the change in protocol/evidence/frozen/ for the version in development (docs/versions.md)"
-KINDS, POOLS = st.sampled_from(["train", "predict", "infer", "converse"]), st.sampled_from([*PROGRAM_POOLS, bytes(32)])
+KINDS = st.sampled_from(["train", "predict", "infer", "converse"])
+POOLS = st.sampled_from([*PROGRAM_POOLS, bytes(32), inference_pool(bytes(32), "llama.cpp/1/1")])
 NUMBERS = st.integers(1, 30).flatmap(lambda bits: st.integers(1, 2**bits))
 
 

@@ -144,16 +144,13 @@ async def test_the_order_is_at_fault_only_when_all_is_answered() -> None:
             assert (await judged(models, replace(await session.repeat(answers), fault=True))).status is status
 
 
-async def test_a_later_session_has_the_answers_until_they_are_discarded(monkeypatch: pytest.MonkeyPatch) -> None:
-    models, order = TorchModels(our_model()), replace(our_order(), job=b"j" * 32)
-    compute = AnswerCompute(models)
-    async with compute.work(order) as session:
-        done = await session.work(Heard())
+async def test_claimed_responses_are_restored_without_the_model(monkeypatch: pytest.MonkeyPatch) -> None:
+    models = TorchModels(our_model())
+    done = await worked(models)
     monkeypatch.setattr(models, "offers", tuple)
-    async with compute.work(order) as session:
+    async with AnswerCompute(models).work(replace(our_order(), claimed_result=done.result)) as session:
         assert await session.repeat(3) == done
-    compute.discard_checkpoints(lambda job: True)
-    async with compute.work(order) as session:
+    async with AnswerCompute(models).work(our_order()) as session:
         with pytest.raises(ExecutionFailed, match="not served"):
             await session.repeat(3)
 
