@@ -31,6 +31,7 @@ from ..protocol.limits.trade import REFERENCE_MFLOP_PER_S, UNITS_MAX
 from ..protocol.messages.hosting import HubModel
 from ..protocol.messages.presence import Capability, ModelOffer
 from ..protocol.order import AnswerOrder, ConversationOrder
+from ..protocol.plain_chat import plain_task
 from ..protocol.units import Buffer, MicroCyx, NodeId
 from ..scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from ..scheduler.buyer.named_nodes import absence_error, find_named_nodes
@@ -94,6 +95,12 @@ class ModelProviders:
     def max_concurrency(self) -> int:
         """The number of conversations that all nodes together can serve concurrently."""
         return sum(offer.at_once for offer in self.nodes.values())
+
+    def verifiers_of(self, worker: NodeId) -> frozenset[NodeId]:
+        """Return the other nodes that can verify a worker's responses, because they run the same engine."""
+        if worker not in self.nodes or (engine := self.nodes[worker].engine) == "":
+            return frozenset()
+        return frozenset(node for node, offer in self.nodes.items() if offer.engine == engine and node != worker)
 
     def cost(self, tokens: int) -> int:
         """Return the nodes' median price for `tokens` billable tokens, in micro-CYX."""
@@ -223,6 +230,11 @@ def alternative_models(offers: Offers, *, vectors: bool = False, judged: bool = 
     return f"choose a model that is served: {', '.join(names[:NAMES_SHOWN_MAX])}{suffix}"
 
 
+def with_date(task: InferTask) -> InferTask:
+    """Give a task today's date unless it has one, so that its verifiers render the same prompt as its worker."""
+    return structs.replace(task, date=task.date or datetime.now().astimezone().date().isoformat())
+
+
 def inference_request(providers: ModelProviders, task: InferTask, terms: JobTerms) -> JobRequest:
     """Build the request for a batch of completions, on the engine that most of the model's nodes run.
 
@@ -231,8 +243,7 @@ def inference_request(providers: ModelProviders, task: InferTask, terms: JobTerm
     check_job_size(task)
     engines = Counter(offer.engine for offer in providers.nodes.values() if offer.judged)
     engine = max(engines, key=lambda name: (engines[name], name or ""), default=providers.offer.engine)
-    if engine and task.date is UNSET:
-        task = structs.replace(task, date=datetime.now().astimezone().date().isoformat())
+    task = with_date(task) if engine else plain_task(task)
     order = AnswerOrder(model=providers.model, task=task, secret=os.urandom(32), engine=engine)
     work = max(work_mflop(task, offer) for offer in providers.nodes.values() if offer.engine == engine)
     size = OrderSize(work_mflop=work, state_bytes=4 * task.num_predict, memory_mb=1)

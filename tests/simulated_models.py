@@ -14,6 +14,7 @@ from dataclasses import replace
 from hashlib import blake2b
 
 import trio
+from msgspec import UNSET, UnsetType
 
 from cyxnode.executor.data.tokens import encode_prompt
 from cyxnode.executor.device.class_digest import class_digest
@@ -49,7 +50,7 @@ class SimulatedInferenceSession:
                 raise LocalError("leaves no room for an answer", field=f"task.prompts[{index}]", fix="say less")
         # what is as it would be anyway says nothing: a field that a later version adds changes no answer
         plain = InferTask(prompts=task.prompts, logprobs=task.logprobs)
-        names = set(task.__struct_fields__) - {"salt"}
+        names = set(task.__struct_fields__) - {"salt", "date"}
         said = [getattr(task, name) for name in sorted(names) if getattr(task, name) != getattr(plain, name)]
         self._key = blake2b(model.manifest.digest + repr((task.prompts, said)).encode(), digest_size=32).digest()
 
@@ -187,10 +188,12 @@ class SimulatedModels:
         *,
         seconds_per_token: float = 0.02,
         class_name: str = "sim",
+        engine: str | UnsetType = UNSET,
     ) -> None:
         """`models`: manifest, and micro-CYX for 1,000 tokens. Raises LocalError for a
         manifest that is none, two of one model, or more than MODELS_OFFERED_MAX."""
         self._backend = SimulatedInference(class_name, seconds_per_token=seconds_per_token)
+        self._engine = engine
         self._speed_micro = round(MICRO / seconds_per_token) if seconds_per_token else 0
         self._models: dict[bytes, tuple[ModelManifest, int]] = {}
         for one in models:
@@ -221,6 +224,7 @@ class SimulatedModels:
             price=price,
             tokens_per_s_micro=self._speed_micro,
             warm=True,
+            engine=self._engine,
             dimensions=dimensions_of(manifest),
             at_once=4 if manifest.kind == "server" else 1,
         )

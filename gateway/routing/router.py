@@ -15,7 +15,7 @@ from typing import Literal, TypeVar
 import structlog
 import trio
 
-from ...client.asking import ModelProviders, conversation_request
+from ...client.asking import ModelProviders, conversation_request, tokens_per_s, with_date
 from ...protocol.contract.money import earned
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, RemoteError, TransientError
 from ...protocol.inference import InferTask, max_billable_tokens
@@ -109,6 +109,8 @@ class Router:
             if stream.stop_requested.is_set():
                 self._release(providers, connection)
                 raise TransientError("the client cancelled the request")
+            if connection.worker in providers.nodes and providers.nodes[connection.worker].engine:
+                task = with_date(task)
             fresh = connection.was_reserved and not connection.conversation.usage.number
             tokens_before = stream.tokens
             connection.charge = stream.charge
@@ -167,8 +169,7 @@ class Router:
     ) -> None:
         """Have a second worker verify that the model produced a response.
 
-        If it disagrees, a third worker decides, and the outvoted worker is dropped. The gateway's owner pays for this;
-        verifying costs much less than generating.
+        If it disagrees, a third worker decides, and the outvoted worker is dropped. The gateway's owner pays for this.
         """
         try:
             reply = answer.reply()
@@ -176,9 +177,13 @@ class Router:
             return
         pool = self._pool_of(providers)
         verdicts = dict[NodeId, str]()
-        with trio.move_on_after(CONNECTION_WAIT_S):
+        verifiers = providers.verifiers_of(worker)
+        replay_s = answer.generated_tokens / min(map(tokens_per_s, providers.nodes.values()))
+        with trio.move_on_after(CONNECTION_WAIT_S + 2 * replay_s):
             while len(verdicts) < 2:
-                connection = pool.take(task, replace(providers.sellers, but=frozenset({worker, *verdicts})))
+                if not (candidates := verifiers.difference(verdicts)):
+                    return
+                connection = pool.take(task, replace(providers.sellers, but=frozenset(pool.workers - candidates)))
                 if connection is None and not verdicts:
                     return  # only a disputed response justifies buying a contract
                 if connection is None:

@@ -62,8 +62,9 @@ class ResponseOutput:
 def billable_tokens(prompt: Prompt, output: ResponseOutput, input_tokens: int, output_tokens: int) -> tuple[int, int]:
     """Limit a response's input and output tokens to what its buyer can account for without a tokenizer."""
     task = prompt.task
-    if prompt.reply:
-        return min(input_tokens, max_prompt_tokens(task) + task.num_predict), 0
+    if prompt.reply:  # The verified tokens count as output if they were replayed, and as input if they were prefilled.
+        replayed_tokens = min(output_tokens, task.num_predict)
+        return min(input_tokens, max_prompt_tokens(task) + task.num_predict - replayed_tokens), replayed_tokens
     max_output_tokens = 0 if task.dimensions else min(task.num_predict, output.max_tokens)
     return min(input_tokens, max_prompt_tokens(task)), min(output_tokens, max_output_tokens)
 
@@ -83,9 +84,8 @@ class UsageMeter:
 
     def max_units(self, task: InferTask, reply: bytes = b"") -> int:
         """Return the maximum cost in units of generating a response, or of verifying `reply` if one is given."""
-        if reply:
-            return self.order.units_of(max_prompt_tokens(task) + task.num_predict, 0)
-        return self.order.max_task_units(task)
+        prefill_units = self.order.units_of(max_prompt_tokens(task) + task.num_predict, 0) if reply else 0
+        return max(prefill_units, self.order.max_task_units(task))
 
     def covers(self, task: InferTask, reply: bytes = b"") -> bool:
         """Return whether the contract has enough units left for the longest possible response."""
@@ -197,7 +197,14 @@ class MeteredResponse:
         if not self.tokens or self.outcome not in ("end", "length", "context"):
             fix = "use a complete response from a model that returns token ids"
             raise LocalError("cannot be verified", field="answer", fix=fix)
-        return Reply(text=self.text, tokens=self.tokens, prompt_tokens=self.prompt_tokens, stop_reason=self.outcome)
+        return Reply(
+            text=self.text,
+            tokens=self.tokens,
+            prompt_tokens=self.prompt_tokens,
+            stop_reason=self.outcome,
+            reasoning=self.reasoning or msgspec.UNSET,
+            calls=self.calls or msgspec.UNSET,
+        )
 
     @property
     def count(self) -> int | None:
@@ -284,7 +291,7 @@ def overcharged(
     if (answered.outcome == "judged") != bool(prompt.reply):
         return "the worker charged for a different request"
     output = response.output
-    is_empty = not (received_tokens or output.size or prompt.reply or prompt.task.dimensions)
+    is_empty = not (received_tokens or output.size or prompt.task.dimensions)
     if received_tokens is not None and output_tokens != received_tokens and not is_empty:
         return f"the worker charged for {output_tokens} tokens but delivered {received_tokens}"
     charged = answered.units - usage.units

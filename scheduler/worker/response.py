@@ -15,6 +15,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from ...protocol.causes import shortened
+from ...protocol.contract.pools import is_replayed
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.evidence.replies import claimed_response, read_reply
 from ...protocol.inference import CallDelta, TokenLogprobs, TokensGenerated, max_quiet_s, merge_calls
@@ -68,7 +69,7 @@ class PendingResponse:
                     nursery.start_soon(self._keep_alive)
                     async with models.session(self.usage.order.model, self.prompt.task) as session:
                         self._loaded_at = trio.current_time()
-                        await (self._verify_reply(session) if self.prompt.reply else self._generate(session))
+                        await (self._verify_reply(session, models) if self.prompt.reply else self._generate(session))
             if self.answered is None:
                 self.end("failed" if self._abort_reason else "stopped", reason=self._abort_reason)
         except CyxError as error:
@@ -113,10 +114,16 @@ class PendingResponse:
         # If any of several texts was cut short, report its stop reason.
         self.end(next((answer.stop_reason for answer in answers if answer.stop_reason != "end"), "end"))
 
-    async def _verify_reply(self, session: InferenceSession) -> None:
+    async def _verify_reply(self, session: InferenceSession, models: Models) -> None:
+        offers = [offer for offer in models.offers() if offer.model == self.usage.order.model]
+        if self.is_plain and any(offer.engine for offer in offers):
+            # Such a buyer cannot tell engines apart, and would take an honest worker of its own release for a cheat.
+            raise LocalError("may come from another inference engine", field="answer", fix="update cyxnode")
         claimed = claimed_response(read_reply(self.prompt.reply), 0)
         check = await session.check(claimed)
-        self._input_tokens = claimed.prompt_tokens + len(claimed.tokens)
+        if any(is_replayed(pool) for offer in offers for pool in offer.pools):
+            self._output_tokens = len(claimed.tokens)
+        self._input_tokens = claimed.prompt_tokens + len(claimed.tokens) - self._output_tokens
         self.end("judged", check.excess_ppm, check.reason)
 
     def end(self, outcome: Outcome, excess_ppm: int = 0, reason: str = "") -> None:
