@@ -23,7 +23,7 @@ ADDED_FIELDS = {
     *(("InferTask", name) for name in ("tools", "tool_choice", "single_call", "date")),
     *(("Turn", name) for name in ("reasoning", "calls", "call_id", "name", "images")),
     *(("Piece", name) for name in ("reasoning", "calls", "status")),
-    *(("ModelOffer", name) for name in ("image_tokens", "thinking")),
+    *(("ModelOffer", name) for name in ("image_tokens", "thinking", "engine")),
 }
 """Optional fields that were added to a released protocol version. Nodes of its release are never sent them."""
 _PLAIN_TEXT = {"max_length": plain_chat.PLAIN_TEXT_MAX_BYTES}

@@ -16,6 +16,7 @@ from typing import Any
 import trio
 from msgspec import UNSET, structs
 
+from ....protocol.causes import shortened
 from ....protocol.envelope.codec import encode
 from ....protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
 from ....protocol.evidence.replies import Replies, Reply, shown, tree_of
@@ -75,6 +76,8 @@ class AnswerWork:
         async def on_piece(piece: TokensGenerated) -> None:
             nonlocal tokens, first_s, last_s
             await trio.lowlevel.checkpoint()
+            if piece.prompt_index:
+                return
             last_s = trio.current_time() - started_at
             first_s = first_s if tokens else last_s
             # A model server that reports no token ids usually sends one token per piece.
@@ -146,6 +149,7 @@ class AnswerWork:
 
     async def _generate(self, units: int, emit: Emit | None) -> WorkDone:
         replies = list[Reply]()
+        end_reason = "stopped"
         pieces = dict[int, list[TokensGenerated]]()  # by prompt index
         finished_replies = dict[int, Reply]()  # wait here for all earlier ones, because a claim has no holes
 
@@ -166,10 +170,15 @@ class AnswerWork:
             if emit is None and units <= len(self._replies):
                 replies += self._replies[:units]
             elif units and not self._stopped:
-                async with self._open(self._task) as session:
-                    await session.generate(on_piece)
+                try:
+                    async with self._open(self._task) as session:
+                        await session.generate(on_piece)
+                except LocalError as error:  # The model refuses a later prompt, and the earlier ones are still paid.
+                    if not replies:
+                        raise
+                    end_reason = shortened(str(error))
         self._replies = tuple(replies)
-        ended = "" if len(replies) == len(self._task.prompts) else "stopped"
+        ended = "" if len(replies) == len(self._task.prompts) else end_reason
         result = encode(Replies(replies=self._replies))
         return WorkDone(len(replies), tree_of(replies).root, b"", result, fault=False, ended=ended)
 

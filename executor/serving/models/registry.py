@@ -22,7 +22,6 @@ import structlog
 import trio
 
 from ....protocol.causes import shortened
-from ....protocol.contract.statements import model_pool
 from ....protocol.errors import CyxError, ExecutionFailed, TransientError
 from ....protocol.inference import InferTask, ModelKind
 from ....protocol.limits.compute import MODELS_OFFERED_MAX
@@ -84,7 +83,7 @@ class ModelRegistry:
 
     def fits(self, pool: bytes, later_job_mb: int | None = None) -> bool:
         """Return whether the model of a pool can run beside the slot's current work, or beside a later job."""
-        entries = (entry for model, entry in self._served.items() if model_pool(model) == pool)
+        entries = (entry for entry in self._served.values() if (offer := entry.offer()) and pool in offer.pools)
         return all(self._loaded_models.fits(entry, later_job_mb) for entry in entries)
 
     def unavailable_reason(self, entry: ServedModel) -> str:
