@@ -92,6 +92,7 @@ MODEL_POLL_TIMEOUT_S = 5.0  # a model server that does not answer a poll in time
 MODEL_RETRY_S = 600.0  # delay before retrying a model that failed to load, unless its files change
 MODEL_SILENCE_MAX_S = 3_600.0  # llama.cpp prefills 512 tokens per call, at a second per token for a large model
 MODEL_CANCEL_TIMEOUT_S = 300.0  # a model process that takes longer to end a cancelled request is replaced
+IMAGE_PIXELS_MAX = 128_000_000  # of all images in one request to a GGUF model
 MODEL_RESUMES_MAX = 2  # crashes of a model process that one response may outlast
 MODEL_FAILURES_MAX = 3  # consecutive failed sessions after which a model is no longer offered
 MODEL_SPEED_SESSIONS = 8  # window of the moving average of tokens per second

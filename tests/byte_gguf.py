@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from gguf import GGUFWriter, PoolingType, TokenType
+from gguf import GGUFWriter, TokenType
 
 from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
 from cyxnode.executor.serving.backends.llama_cpp.options import LoadOptions, files_digest
@@ -34,9 +34,7 @@ def tokens_of(text: str) -> tuple[int, ...]:
     return tuple(tokens)
 
 
-def byte_model(
-    folder: Path, template: Any = "", *, context: int = 4_096, space_prefix: bool = False, embeds: bool = False
-) -> ModelFiles:
+def byte_model(folder: Path, template: Any = "", *, context: int = 4_096, space_prefix: bool = False) -> ModelFiles:
     """Write the model. `template` is a text or a list of named templates, as in tokenizer_config.json."""
     path = folder / "bytes.gguf"
     writer = GGUFWriter(path, "llama")
@@ -46,8 +44,6 @@ def byte_model(
     writer.add_block_count(1)
     writer.add_head_count(1)
     writer.add_layer_norm_rms_eps(1e-5)
-    if embeds:
-        writer.add_pooling_type(PoolingType.LAST)
     types = {f"<0x{byte:02X}>": TokenType.BYTE for byte in range(256)}
     types |= {text: TokenType.CONTROL if text in CONTROL_TOKENS else TokenType.USER_DEFINED for text in ADDED_TOKENS}
     types |= dict.fromkeys(("▁", "▁a", "▁1") if space_prefix else ("▁",), TokenType.NORMAL)

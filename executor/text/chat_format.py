@@ -1,7 +1,7 @@
 """A chat template reduced to the fixed texts between its messages, so that it can be applied without Jinja.
 
-llama.cpp only recognises templates, and applies a built-in one that lacks, for example, the default system prompt. An
-exported model carries its format in its GGUF file, and so gets the prompts that it was trained on.
+Nodes of release 0.4 cannot run Jinja. An exported model carries this format in its GGUF file, so that it gets the
+prompts that it was trained on from them too.
 """
 
 from __future__ import annotations

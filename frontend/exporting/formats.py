@@ -20,7 +20,7 @@ from .templates import NoChatFormat, Template, end_tokens
 
 UPDATE_KEPT_MIN = 0.95
 _DEFAULT_GGUF_TYPES = ("Q8_0", "F16", "F32")
-_BUILT_IN_TEMPLATE = "nodes will apply llama.cpp's nearest built-in chat template, which may differ from the model's"
+_BUILT_IN_TEMPLATE = "nodes older than 0.5 will apply llama.cpp's nearest built-in chat template, not the model's"
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from .....protocol.tool_text import ToolTextParser
 from ....text.draw import Draw
 from ....text.replay import check_by_replay
 from ..sampler_hook import SamplerHook, server_sampling
+from .images import check_images
 from .messages import ModelRequest, StartServer
 from .stream import CompletionStream
 from .structured import SchemaCompiler, SchemaMask
@@ -152,6 +153,8 @@ class TextEngine:
             )
         if task.images and not self._options.projector:
             raise LocalError("has an image, and the model reads only text", field="task.turns", fix=fix)
+        if task.images:
+            check_images(self._vocabulary.library_path, task.images)
         if self._hook is None and (task.form or task.logprobs is not None):
             name = "task.form" if task.form else "task.logprobs"
             raise LocalError("is not supported by this node's build of llama.cpp", field=name, fix="remove it")

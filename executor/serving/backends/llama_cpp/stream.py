@@ -12,6 +12,7 @@ from .....protocol.inference import CallDelta, Generated, StopReason, TokensGene
 from .....protocol.limits.compute import CALLS_MAX, TOOL_NAME_MAX_CHARS
 from .....protocol.tool_text import ToolTextParser
 from ....text.draw import Draw
+from .images import undecodable_image
 from .messages import ModelRequest
 from .vocabulary import Vocabulary
 
@@ -101,7 +102,7 @@ class CompletionStream:
         if self.has_started:
             return ExecutionFailed(f"llama.cpp could not compute the text: {cause}")
         if "Failed to load image" in cause:
-            return LocalError("has an image that cannot be decoded", field="task.turns", fix="send a PNG or JPEG file")
+            return undecodable_image()
         fix = "change the messages or tools, or use another model"
         return LocalError(f"the model cannot read this dialogue: {cause}", field="task.turns", fix=fix)
 

@@ -46,7 +46,6 @@ class ReasoningTags:
 _REASONING_TAGS = (
     ReasoningTags("<think>", "</think>"),
     ReasoningTags("[THINK]", "[/THINK]"),
-    ReasoningTags("<seed:think>", "</seed:think>"),
     ReasoningTags("<|channel>thought", "<channel|>"),
     ReasoningTags("<|channel|>analysis<|message|>", "<|end|><|start|>assistant", "<|channel|>final<|message|>"),
 )

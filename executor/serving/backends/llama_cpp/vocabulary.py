@@ -49,6 +49,7 @@ class Vocabulary:
 
     def __init__(self, library_path: str, path: str) -> None:
         """Read the file. Raises ValueError if it is invalid, and ExecutionFailed for another version of llama.cpp."""
+        self.library_path = library_path
         self._library = ctypes.CDLL(library_path)
         for name, (result, *arguments) in _FUNCTIONS.items():
             function = getattr(self._library, name)

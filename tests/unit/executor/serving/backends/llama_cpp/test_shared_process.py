@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from pathlib import Path
 
 import msgspec
@@ -12,12 +13,13 @@ import trio.testing
 from byte_gguf import CONTEXT_MAX, byte_model, respond, serving
 from cyxnode.executor.serving.backends.llama import LlamaModel
 from cyxnode.executor.serving.backends.llama_cpp.connection import _Inbox
+from cyxnode.executor.serving.backends.llama_cpp.images import check_images
 from cyxnode.executor.serving.backends.llama_cpp.messages import ModelRequest, RequestChunk, StartServer
 from cyxnode.executor.serving.backends.llama_cpp.options import GpuDevice, LoadOptions
 from cyxnode.executor.serving.backends.llama_cpp.startup import fit_to_vram
 from cyxnode.executor.serving.models.placement import ModelPlacement
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
-from cyxnode.protocol.inference import InferTask, TokensGenerated, Turn
+from cyxnode.protocol.inference import Image, InferTask, TokensGenerated, Turn
 from inference_models import Heard, ask
 from worker_processes import only_worker
 
@@ -119,6 +121,16 @@ def test_sequences_give_way_before_layers(free_mib: int, limit_mib: int, sequenc
     command = StartServer("model.gguf", 4_096, 9_000 * MIB, options, private_tmp=True)
     gpu = GpuDevice("CUDA", "RTX 3060", free_mib * MIB, 12_288 * MIB)
     assert fit_to_vram(command, (gpu,)) == (sequences, margin_mib * MIB)
+
+
+def test_images_are_measured_before_they_are_decoded() -> None:
+    library_path = pytest.importorskip("xllamacpp").xllamacpp.__file__
+    image = Image("image/gif", b"GIF89a" + struct.pack("<HH3x", 8_000, 8_000))
+    check_images(library_path, [image] * 2)
+    with pytest.raises(LocalError, match="192,000,000 pixels"):
+        check_images(library_path, [image] * 3)
+    with pytest.raises(LocalError, match="cannot be decoded"):
+        check_images(library_path, [Image("image/webp", b"RIFF\0\0\0\0WEBP")])
 
 
 @pytest.mark.parametrize(
