@@ -1,0 +1,127 @@
+"""Chats and queued trainings on one simulated GPU, with real buyers, in virtual time."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from unittest.mock import patch
+
+import msgspec
+import pytest
+import trio
+
+from cyxnode.executor.compute import NodeCompute
+from cyxnode.executor.slot_set import SlotSet
+from cyxnode.node.desktop import Devices
+from cyxnode.protocol.contract.statements import model_pool
+from cyxnode.protocol.errors import CyxError
+from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S, RESPONSE_GRACE_S
+from cyxnode.protocol.messages.busy_hint import split_wait
+from cyxnode.scheduler.node import open_node
+from cyxnode.simulation.world import world
+from model_registries import BACKEND
+from node_world import wish
+from queue_world import shared_machine
+from shared_gpu import shared_gpu
+from talkers_world import WISH
+
+pytestmark = pytest.mark.slow
+STEPS_PER_S = 20
+QUESTION = InferTask(prompts=("a",), num_predict=2)
+
+
+class CardSlots:
+    """Runs a simulated machine's jobs with their announced memory on the card."""
+
+    def __init__(self, compute, card):
+        self._compute = compute
+        self._card = card
+
+    def __getattr__(self, name):
+        return getattr(self._compute, name)
+
+    @property
+    def slots(self):
+        return (replace(self._card.capacity.slot(), fingerprint=self._compute.slots[0].fingerprint),)
+
+    @asynccontextmanager
+    async def work(self, order):
+        size = self._card.slot.demand().memory_mb * 10**6
+        async with self._card.work_session(size), self._compute.work(order) as session:
+            yield session
+
+
+@asynccontextmanager
+async def gaming_pc(folder):
+    async with shared_gpu(folder, small=2, large=8) as card:
+
+        def open_serving_node(ports, compute, settings):
+            return open_node(ports, NodeCompute(CardSlots(compute, card), card.registry), settings, card.registry)
+
+        with patch.object(world, "open_node", open_serving_node):
+            async with shared_machine() as machine:
+                Devices(SlotSet(), (), card.registry, card.slot).share_with(machine.node)
+                yield machine, card, await machine.buyer("ada"), await machine.buyer("bob")
+
+
+def training(seconds, memory_gb):
+    request = wish(seconds * STEPS_PER_S)
+    return replace(request, size=replace(request.size, memory_mb=1_000 * memory_gb))
+
+
+def chat(buyer, card, name):
+    order = msgspec.structs.replace(WISH.order, model=card.ids[name])
+    return buyer.service.converse(replace(WISH, order=order, model=name))
+
+
+async def test_two_models_share_the_slot_and_give_it_to_a_training_at_once(tmp_path, autojump_clock):
+    async with gaming_pc(tmp_path) as (machine, card, ada, bob), chat(bob, card, "small") as first, chat(bob, card, "large") as second:
+        for conversation in (first, second) * 2:
+            assert (await conversation.ask(QUESTION)).text
+        assert card.on_gpu == {"small": 2.0, "large": 8.0} and len(machine.node.bidder.active_leases) == 2
+        with trio.fail_after(IDLE_RESERVATION_S - 3):
+            await machine.submit(ada, training(5, memory_gb=10))
+            await machine.until(lambda: machine.turns)
+        assert not card.on_gpu
+        await machine.until(lambda: machine.node.party.counts["claims_paid"] and not machine.node.worker.runs)
+        assert (await second.ask(QUESTION)).text, "an idle conversation outlasts the training"
+
+
+async def test_a_chat_runs_beside_a_training_or_learns_when_it_can(tmp_path, autojump_clock):
+    async with gaming_pc(tmp_path) as (machine, card, ada, bob):
+        first_job = await machine.submit(ada, training(120, memory_gb=5))
+        await machine.submit(ada, training(120, memory_gb=10))
+        last_job = await machine.submit(ada, training(200, memory_gb=1))
+        async with chat(bob, card, "small") as conversation:
+            assert (await conversation.ask(QUESTION)).text
+            assert machine.turns == [first_job] and card.on_gpu == {"small": 2.0}
+        _, wait_s = split_wait(machine.node.sharing.obstacle(model_pool(card.ids["large"])))
+        asked_s = trio.current_time()
+        with pytest.raises(CyxError, match="a training is using the GPU, and the model does not fit beside it"):
+            async with chat(bob, card, "large"):
+                pass
+        assert trio.current_time() - asked_s < 10
+        await machine.until(lambda: last_job in machine.node.worker.runs)
+        assert trio.current_time() - asked_s == pytest.approx(wait_s, abs=60)
+        async with chat(bob, card, "large") as conversation:
+            assert (await conversation.ask(QUESTION)).text and card.on_gpu["large"] == 8.0
+
+
+@pytest.mark.parametrize(("token_s", "max_wait_s"), [(0.1, 15), (100.0, RESPONSE_GRACE_S + 15)])
+async def test_endless_chats_do_not_starve_the_queue(tmp_path, autojump_clock, monkeypatch, token_s, max_wait_s):
+    async def keep_asking(conversation):
+        with suppress(CyxError):
+            while True:
+                await conversation.ask(InferTask(prompts=("a",), num_predict=20))
+
+    async with gaming_pc(tmp_path) as (machine, card, ada, bob), chat(bob, card, "large") as conversation:
+        monkeypatch.setattr(BACKEND, "_pace", token_s)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_asking, conversation)
+            await trio.sleep(5)
+            with trio.fail_after(max_wait_s) as timeout:
+                await machine.submit(ada, training(5, memory_gb=10))
+                await machine.until(lambda: machine.turns)
+            assert timeout.deadline - trio.current_time() < 15, "a response in progress gets its time"
+        assert await machine.finish() == 1
