@@ -85,7 +85,7 @@ def submit_infer(options: InferOptions) -> int:
         options = options.check_network()
 
     async def make_request(service: BuyerService) -> JobRequest:
-        from ...client.asking import find_model, inference_request
+        from ...client.asking import find_model, inference_request, model_named, restrict_to
         from ...scheduler.buyer.patience import with_deadline
 
         clock = service.party.wire.clock
@@ -95,7 +95,9 @@ def submit_infer(options: InferOptions) -> int:
         try:
             providers = await find()
         except LocalError as error:
-            if options.estimate or (remaining_s := (terms.start_by_ms - clock.unix_ms()) // 1_000) <= 0:
+            remaining_s = (terms.start_by_ms - clock.unix_ms()) // 1_000
+            is_served = model_named(model, restrict_to(service.presence.alive(), sellers.only)) is not None
+            if is_served or options.estimate or remaining_s <= 0:
                 raise
             click.echo(f"{error.message}, so the job waits for up to {duration_text(remaining_s)}", err=True)
             providers = await find(within_s=remaining_s)

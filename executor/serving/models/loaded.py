@@ -136,7 +136,10 @@ class LoadedModels:
     async def use(self, entry: ServedModel) -> AsyncIterator[ModelHandle]:
         """Keep a model loaded while the context is open. Raises its source's error if it fails to load."""
         # Overlapping sessions of one model must not keep another model out for ever.
-        while entry.users and entry.size and trio.current_time() - self._load_waits_since_s > limits.MODEL_TURN_S:
+        while (
+            entry.size > limits.SMALL_MODEL_BYTES
+            and trio.current_time() - self._load_waits_since_s > limits.MODEL_TURN_S
+        ):
             await self._changed.wait()
         entry.users += 1
         try:

@@ -76,7 +76,11 @@ def chat(buyer, card, name):
 
 
 async def test_two_models_share_the_slot_and_give_it_to_a_training_at_once(tmp_path, autojump_clock):
-    async with gaming_pc(tmp_path) as (machine, card, ada, bob), chat(bob, card, "small") as first, chat(bob, card, "large") as second:
+    async with (
+        gaming_pc(tmp_path) as (machine, card, ada, bob),
+        chat(bob, card, "small") as first,
+        chat(bob, card, "large") as second,
+    ):
         for conversation in (first, second) * 2:
             assert (await conversation.ask(QUESTION)).text
         assert card.on_gpu == {"small": 2.0, "large": 8.0} and len(machine.node.bidder.active_leases) == 2
