@@ -9,8 +9,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...protocol.contract.pools import precision_of
+from ...protocol.contract.statements import model_pool
 from ...protocol.limits.conversation import STATED_WAIT_MIN_MS
 from ...protocol.messages.busy_hint import with_wait
+from ...protocol.order import AnswerOrder
 from ...protocol.slots import DeviceSlot, JobDemand, main_slot
 from .queue import JobQueue
 from .queue_listing import SHORTEST_REST_MS, QueueListing
@@ -54,11 +56,13 @@ class SlotSharing:
             return f"another job is starting on the {device}"
         if not runs:
             return "" if self.model_fits(pool, None) else f"the {device} is in use for a verification"
-        job_pools = {run.contract.terms.pool for run in runs} - {pool}
-        if not self.listing.wire.members.has_list or not all(map(precision_of, job_pools)):
+        # Another model could evict that of a batch of completions between two of its sessions.
+        orders = [run.progress.order for run in runs]
+        has_other_model = any(isinstance(order, AnswerOrder) and model_pool(order.model) != pool for order in orders)
+        if not self.listing.wire.members.has_list or has_other_model:
             cause = f"another job is using the {device}"
         elif not self.model_fits(pool, None):
-            work = "a training" if runs[0].progress.order.kind == "train" else "another job"
+            work = "a training" if orders[0].kind == "train" else "another job"
             cause = f"{work} is using the {device}, and the model does not fit beside it"
         else:
             return ""

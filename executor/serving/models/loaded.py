@@ -22,7 +22,7 @@ from ....protocol.inference import ModelKind
 from ....protocol.limits.shared import MICRO
 from ... import limits
 from ...worker.resident_models import ModelVram
-from .memory import LoadedModel, check_fits_budget, choose_evictions, idle, is_crowded, mebibytes, vram_share
+from .memory import LoadedModel, check_fits_budget, choose_evictions, idle, mebibytes, vram_share
 from .placement import DEFAULT_PLACEMENT, ModelPlacement
 from .served import ServedModel
 from .slot import ModelSlot, with_margin
@@ -31,14 +31,13 @@ from .sources import AvailableModel, Evictable, ModelHandle, ModelSource, Offloa
 log = structlog.get_logger()
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class _Allocation:
     """The memory of one loaded model."""
 
     ram_bytes: int
     vram_limit_bytes: int
     vram_bytes: int
-    node_vram_bytes: int = 0  # What other programs left the node when the model was last used.
 
 
 class LoadedModels:
@@ -147,10 +146,10 @@ class LoadedModels:
         finally:
             entry.users -= 1
             entry.used_s = trio.current_time()
-            if entry in self._loaded and self._gpu_slot is not None:
-                self._loaded[entry].node_vram_bytes = self._gpu_slot.capacity.node_vram_bytes()
-            if (must_leave := self._must_leave_gpu(entry)) or entry.stale:
-                await self._free(entry, evict=must_leave)
+            if self._gpu_slot is not None:
+                self._gpu_slot.note_own_use()
+            if entry.stale or self._must_leave_gpu(entry):
+                await self._free(entry)
             self._notify()
 
     async def _load(self, entry: ServedModel) -> ModelHandle:
@@ -343,14 +342,10 @@ class LoadedModels:
             return False
         if self.is_paused:
             return isinstance(entry.loaded, Evictable) or bool(self._vram_of(entry))
-        slot = self._gpu_slot
-        if slot is None or not self._vram_of(entry):
+        if self._gpu_slot is None or not self._vram_of(entry) or not self._gpu_slot.is_shared:
             return False
-        if slot.is_shared:
-            limit_bytes = self._vram_limit()
-            return not limit_bytes or self.vram().total_bytes > limit_bytes + limits.MODEL_VRAM_HEADROOM_BYTES
-        lost_bytes = self._loaded[entry].node_vram_bytes - slot.capacity.node_vram_bytes()
-        return is_crowded(lost_bytes, slot.capacity.free_vram_bytes())
+        limit_bytes = self._vram_limit()
+        return not limit_bytes or self.vram().total_bytes > limit_bytes + limits.MODEL_VRAM_HEADROOM_BYTES
 
     def _could_offload_more(self, entry: ServedModel) -> bool:
         """Return whether a model was loaded while the GPU was taken, and would now get much more of it."""
@@ -362,17 +357,18 @@ class LoadedModels:
 
     # Unloading
 
-    async def _free(self, entry: ServedModel, *, evict: bool = True) -> None:
+    async def _free(self, entry: ServedModel) -> None:
         """Unload a model unless it is in use. This is shielded from cancellation, which would leak its memory.
 
-        With `evict`, Ollama is told to unload it too. Otherwise it remains there for Ollama's other clients.
+        Ollama may keep it for its other clients, unless it is on the slot's GPU or its memory is wanted.
         """
         with trio.CancelScope(shield=True):
             async with entry.loading:
                 if entry.users or entry.loaded is None:
                     return
+                is_in_the_way = self.is_paused or self._is_job_waiting() or self._vram_of(entry)
                 with self._transition():
-                    if evict and isinstance(entry.loaded, Evictable):
+                    if is_in_the_way and isinstance(entry.loaded, Evictable):
                         try:
                             await entry.loaded.evict()
                             entry.availability = entry.availability and replace(entry.availability, warm=False)
@@ -385,6 +381,9 @@ class LoadedModels:
                     del self._loaded[entry]
         log.info("model_unloaded", model=entry.registered.record.manifest.name)
 
+    def _is_job_waiting(self) -> bool:
+        return self._slot is not None and self._slot.demand().is_waiting_for_memory
+
     def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
@@ -393,18 +392,19 @@ class LoadedModels:
         """Unload the idle models that are in the way of other work, stale, or unused for MODEL_IDLE_MAX_S."""
         if self.is_paused:
             await self._cancel_excess_load()
-        is_job_waiting = self._slot is not None and self._slot.demand().is_waiting_for_memory
-        timeout_s = limits.MODEL_IDLE_WANTED_S if is_job_waiting else limits.MODEL_IDLE_MAX_S
+        is_quiet = not self._transitions and not self.vram().busy_bytes
+        if is_quiet and self._gpu_slot is not None and self._gpu_slot.is_wanted_by_others():
+            await self._evict_while(lambda: True, self._vram_of)
+        timeout_s = limits.MODEL_IDLE_WANTED_S if self._is_job_waiting() else limits.MODEL_IDLE_MAX_S
         idle_indices = set(idle(self._usage(self._ram_of), trio.current_time(), timeout_s))
         for index, entry in enumerate(tuple(self._loaded)):
             if entry.users:
                 continue
-            if self.is_paused or self._must_leave_gpu(entry) or self._could_offload_more(entry):
+            is_misplaced = self._must_leave_gpu(entry) or self._could_offload_more(entry)
+            if self.is_paused or is_misplaced or entry.stale or index in idle_indices:
                 await self._free(entry)
-            elif index in idle_indices or entry.stale:
-                await self._free(entry, evict=is_job_waiting)
 
     async def close(self) -> None:
         """Unload everything."""
         for entry in tuple(self._loaded):
-            await self._free(entry, evict=self.is_paused or self._gpu_slot is not None)
+            await self._free(entry)

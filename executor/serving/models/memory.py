@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from ....protocol.errors import ExecutionFailed
-from ...limits import GAME_VRAM_BYTES, SMALL_MODEL_BYTES
+from ...limits import SMALL_MODEL_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,11 +58,6 @@ def vram_share(size: int, limit_bytes: int, used_bytes: int) -> int:
         return size
     share = min(size, limit_bytes)
     return share if share > SMALL_MODEL_BYTES else 0
-
-
-def is_crowded(lost_bytes: int, free_bytes: int) -> bool:
-    """Return whether other programs, which have just taken `lost_bytes` of VRAM, probably want more than is free."""
-    return lost_bytes >= min(GAME_VRAM_BYTES, max(GAME_VRAM_BYTES // 4, free_bytes))
 
 
 def idle(models: Iterable[LoadedModel], now_s: float, timeout_s: float) -> tuple[int, ...]:

@@ -11,7 +11,13 @@ import trio
 
 from ....protocol.limits.shared import MICRO
 from ....protocol.slots import JobDemand
-from ...limits import JOB_MARGIN_BYTES, JOB_MARGIN_SHARE, JUROR_RESERVATION_S, MODEL_VRAM_HEADROOM_BYTES
+from ...limits import (
+    GAME_VRAM_BYTES,
+    JOB_MARGIN_BYTES,
+    JOB_MARGIN_SHARE,
+    JUROR_RESERVATION_S,
+    MODEL_VRAM_HEADROOM_BYTES,
+)
 from ...worker.capacity import SlotCapacity
 from .placement import ModelPlacement
 
@@ -30,6 +36,7 @@ class ModelSlot:
     demand: Callable[[], JobDemand] = JobDemand
     _announced_mb: int = 0
     _peak_bytes: int = 0
+    _most_free_bytes: int = 0  # The most VRAM that was free since the node last used the GPU.
     _juror_bytes: list[int] = field(default_factory=list)
     _waiting_juror_bytes: int = 0
     _juror_waits_until_s: float = -math.inf
@@ -76,6 +83,16 @@ class ModelSlot:
         if self.has_gpu:
             return self.capacity.free_ram_bytes() - JOB_MARGIN_BYTES
         return self.capacity.free_ram_bytes() + self.capacity.leased_device_bytes() - with_margin(job_bytes)
+
+    def note_own_use(self) -> None:
+        """Attribute the VRAM that has been taken so far to the node itself."""
+        self._most_free_bytes = self.capacity.free_vram_bytes()
+
+    def is_wanted_by_others(self) -> bool:
+        """Return whether other programs have taken so much VRAM since `note_own_use` that they may want more."""
+        free_bytes = self.capacity.free_vram_bytes()
+        self._most_free_bytes = 0 if self.is_shared else max(self._most_free_bytes, free_bytes)
+        return self._most_free_bytes - free_bytes >= min(GAME_VRAM_BYTES, max(GAME_VRAM_BYTES // 4, free_bytes))
 
     @contextmanager
     def reserved_for_juror(self, size: int) -> Iterator[None]:
