@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal, get_args
 
 import click
 
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from ..executor.worker.sandbox import SandboxChoice
 
 
+OnDemand = Literal["auto", "all", "adapters", "none"]
 REGION_MAX_CHARS = 64  # peers refuse a message with a longer one
 
 
@@ -236,6 +237,13 @@ class ProviderConfig(PeerConfig):
     gated_models: bool = setting(
         False,
         "Download gated models with your Hugging Face token, for buyers who prove that they have access too.",
+        group=Heading.MODELS,
+    )
+    on_demand: OnDemand = setting(
+        "auto",
+        "What buyers may chat with besides your models: `all` hub models and their adapters, only `adapters` of models "
+        "that the node has already downloaded, or `none`. `auto` is `all` on a members' network, and else `adapters`.",
+        type=click.Choice(get_args(OnDemand)),
         group=Heading.MODELS,
     )
     no_models: bool = setting(False, "Serve no language models, even if some are registered.", group=Heading.MODELS)

@@ -13,7 +13,7 @@ import re
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urljoin, urlsplit
 
 import trio
@@ -30,6 +30,7 @@ HUGGING_FACE = "https://huggingface.co"
 _STORAGE_HOSTS = ("huggingface.co", "hf.co")  # Hugging Face and its mirrors redirect there for large files
 _BUSY_STATUSES = (408, 429, *range(500, 600))
 _EXPIRED_STATUSES = (400, 403, 410)  # how storage servers answer a signed URL that has expired
+_ABSENT_STATUSES = (401, 403, 404)  # Hugging Face does not tell a private repository from a missing one
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
 
@@ -76,6 +77,19 @@ def _origin(url: str) -> tuple[str, str, int] | None:
         return None
 
 
+class HubGated(HubFailed):
+    """A repository is gated, and the request had no token with access to it."""
+
+
+class FileStart(NamedTuple):
+    """The first bytes of a hub's file, and the hub's metadata. What the hub does not state is empty or 0."""
+
+    commit: str
+    sha256: bytes
+    size: int  # valid only if no bytes were requested
+    data: bytes
+
+
 class _Retry(Exception):
     """A transient failure. `pause_s` is the delay that the hub has requested, or 0."""
 
@@ -118,14 +132,10 @@ class HttpHub:
         """
         import httpx2
 
-        from ..common.proxies import AsyncRoutedTransport
-
         received = start
         backoff = iter(HUB_RETRY_DELAYS_S)
         requested_wait_s = 0.0
-        async with httpx2.AsyncClient(
-            timeout=HUB_TIMEOUT_S, transport=AsyncRoutedTransport(), trust_env=False
-        ) as client:
+        async with hub_client() as client:
             while True:
                 try:
                     response = await self._open(client, file, received)
@@ -165,11 +175,7 @@ class HttpHub:
         url = f"{self.url}/{file.repository}/resolve/{file.revision}/{file.path}"
         headers = {"Accept-Encoding": "identity"} | ({"Range": f"bytes={start}-"} if start else {})
         for hop in range(HUB_REDIRECTS_MAX + 1):
-            response = await client.send(client.build_request("GET", url, headers=headers), stream=True)
-            if file.gated and self._token and _origin(url) == _origin(self.url) and _is_gated(response):
-                await response.aclose()
-                auth_headers = headers | {"Authorization": f"Bearer {self._token}"}
-                response = await client.send(client.build_request("GET", url, headers=auth_headers), stream=True)
+            response = await self._send(client, "GET", url, headers, gated=bool(file.gated))
             if problem := _transient_problem(response, file.size, is_redirected=hop > 0):
                 await response.aclose()
                 raise _Retry(problem, _retry_after_s(response))
@@ -184,13 +190,86 @@ class HttpHub:
             if not problem and not is_redirect:
                 return response
             await response.aclose()
-            url = urljoin(url, response.headers["location"]) if is_redirect else url
-            if not problem and not self.allows(url):
-                origin = "://".join(urlsplit(url)[:2])[:80]
-                problem = f"redirects to {origin}, which --hub does not allow: add --hub {origin} if you trust it"
             if problem:
                 raise HubFailed(f"{self.url} {problem}")
+            url = self._redirect_target(url, response)
         raise HubFailed(f"{self.url} redirects more than {HUB_REDIRECTS_MAX} times")
+
+    async def read_start(self, client: httpx2.AsyncClient, path: str, count: int, *, gated: bool) -> FileStart | None:
+        """Return a file's metadata and at most its first `count` bytes, or None if the hub has no such public file.
+
+        `path` is REPOSITORY/resolve/REVISION/FILE. Raises HubGated, HubUnavailable or HubFailed.
+        """
+        import httpx2
+
+        problem = ""
+        for delay_s in (0, *HUB_RETRY_DELAYS_S[:2]):
+            await trio.sleep(delay_s)
+            try:
+                return await self._read_start(client, f"{self.url}/{path}", count, gated)
+            except _Retry as error:
+                problem = str(error)
+            except (LocalError, httpx2.InvalidURL) as error:
+                raise HubFailed(f"{self.url} cannot be reached: {error}") from None
+            except httpx2.HTTPError as error:
+                problem = f"does not respond: {str(error) or type(error).__name__}"
+        raise HubUnavailable(f"{self.url} {problem}")
+
+    async def _read_start(self, client: httpx2.AsyncClient, url: str, count: int, gated: bool) -> FileStart | None:
+        headers = {"Accept-Encoding": "identity"} | ({"Range": f"bytes=0-{count - 1}"} if count else {})
+        commit = etag = ""
+        for hop in range(HUB_REDIRECTS_MAX + 1):
+            response = await self._send(client, "GET" if count else "HEAD", url, headers, gated=gated)
+            async with aclosing(response), _body_of(response) as chunks:
+                commit = commit or response.headers.get("x-repo-commit", "")
+                etag = etag or response.headers.get("x-linked-etag", "")
+                size = response.headers.get("x-linked-size", "")
+                if problem := _transient_problem(response, -1, is_redirected=hop > 0):
+                    raise _Retry(problem)
+                if _is_gated(response):
+                    raise HubGated(f"{self.url} gives the model only to accounts that were granted access")
+                if response.status_code in _ABSENT_STATUSES:
+                    return None
+                if response.is_error:
+                    raise HubFailed(f"{self.url} answers HTTP {response.status_code}")
+                if response.has_redirect_location and (count or not size):
+                    url = self._redirect_target(url, response)
+                    continue
+                data = bytearray()
+                while len(data) < count and (chunk := await anext(chunks, None)) is not None:
+                    data += chunk
+                size = size or response.headers.get("content-length", "")
+                etag = (etag or response.headers.get("etag", "")).removeprefix("W/").strip('"')
+                digest = bytes.fromhex(etag) if _SHA256.fullmatch(etag) else b""
+                return FileStart(commit, digest, int(size[:20]) if size.isdecimal() else 0, bytes(data[:count]))
+        raise HubFailed(f"{self.url} redirects more than {HUB_REDIRECTS_MAX} times")
+
+    async def _send(
+        self, client: httpx2.AsyncClient, method: str, url: str, headers: dict[str, str], *, gated: bool
+    ) -> httpx2.Response:
+        response = await client.send(client.build_request(method, url, headers=headers), stream=True)
+        if gated and self._token and _origin(url) == _origin(self.url) and _is_gated(response):
+            await response.aclose()
+            auth_headers = headers | {"Authorization": f"Bearer {self._token}"}
+            response = await client.send(client.build_request(method, url, headers=auth_headers), stream=True)
+        return response
+
+    def _redirect_target(self, url: str, response: httpx2.Response) -> str:
+        target = urljoin(url, response.headers["location"])
+        if not self.allows(target):
+            origin = "://".join(urlsplit(target)[:2])[:80]
+            problem = f"redirects to {origin}, which --hub does not allow: add --hub {origin} if you trust it"
+            raise HubFailed(f"{self.url} {problem}")
+        return target
+
+
+def hub_client() -> httpx2.AsyncClient:
+    """Return an HTTP client that uses the configured proxy, and no other setting of the environment."""
+    import httpx2
+
+    from ..common.proxies import AsyncRoutedTransport
+
+    return httpx2.AsyncClient(timeout=HUB_TIMEOUT_S, transport=AsyncRoutedTransport(), trust_env=False)
 
 
 @asynccontextmanager

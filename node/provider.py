@@ -36,6 +36,7 @@ from .config import ProviderConfig
 from .decoys import DecoyCompute, is_marked
 from .desktop import Desktop, Devices
 from .expected_gpu import DeviceRecord, GpuMissing, gpu_required, has_gpu
+from .hosting.service import serve_on_demand
 from .hub import allowed_hubs
 from .lan import wants_lan
 from .legacy.wallet import affordable_stake
@@ -91,6 +92,7 @@ async def open_provider(
     rpc = config.profile.rpc
     program = program_id(config.profile.program)
     discovery_modes = DiscoveryModes(lan=lambda: wants_lan(host, config.mdns))
+    hubs = allowed_hubs(config.hub, gated=config.gated_models)
     endpoints = Endpoints(
         rpc,
         program,
@@ -100,7 +102,7 @@ async def open_provider(
         deny_list=config.deny_list,
         lan=wants_lan(host, config.mdns),
         policy=policy or SendPolicy(),
-        hubs=allowed_hubs(config.hub, gated=config.gated_models),
+        hubs=hubs,
         store_bytes=config.owner.disk_share,
     )
     follower = AddressFollower.of(config.profile.home, rpc, program)
@@ -140,6 +142,7 @@ async def open_provider(
         nursery.start_soon(
             report_reachability, as_measured_transport(ports.transport), notify, node.presence.announce_capability, port
         )
+        serve_on_demand(node, devices.models, hubs, config.on_demand, config.sandbox)
         nursery.start_soon(serve_evictions, node, folder)
         if follower is not None:
             nursery.start_soon(follower.run, node.presence)

@@ -318,7 +318,7 @@ class Node:
                 (f"{throughput.current(precision):.1e}", throughput.is_measured(precision)) for precision in PRECISIONS
             ]
             previous = snapshot
-            snapshot = (addresses, self.compute.offers(), speeds, self.bidder.free_at_ms, self.bidder.pools)
+            snapshot = (addresses, self.offers.public_models(), speeds, self.bidder.free_at_ms, self.bidder.pools)
             if previous not in (None, snapshot):
                 self.update_pools()
                 await self.presence.announce_capability()

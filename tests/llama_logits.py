@@ -47,6 +47,8 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "llama_model_free": (None, _Pointer),
     "llama_free": (None, _Pointer),
     "llama_set_n_threads": (None, _Pointer, _Int, _Int),
+    "llama_adapter_lora_init": (_Pointer, _Pointer, _Text),
+    "llama_set_adapters_lora": (_Int, _Pointer, _Pointer, ctypes.c_size_t, _Pointer),
     "llama_decode": (_Int, _Pointer, _LlamaBatch),
     "llama_get_logits": (ctypes.POINTER(ctypes.c_float), _Pointer),
 }
@@ -67,13 +69,17 @@ class LoadedFile(Vocabulary):
         self._context = context
         self.vocabulary = self.size
 
-    def logits(self, tokens: Sequence[int]) -> NDArray[np.float32]:
-        """Return the logits after each token."""
+    def logits(self, tokens: Sequence[int], adapter: str = "") -> NDArray[np.float32]:
+        """Return the logits after each token, with a GGUF adapter if one is given."""
         fields = self._api.llama_context_default_params()
         fields.first[:3] = [self._context] * 3
         context = self._api.llama_init_from_model(self._weights, fields)
         assert context
         self._api.llama_set_n_threads(context, 1, 1)
+        if adapter:
+            lora = self._api.llama_adapter_lora_init(self._weights, adapter.encode())
+            assert lora
+            assert self._api.llama_set_adapters_lora(context, (_Pointer * 1)(lora), 1, (ctypes.c_float * 1)(1)) == 0
         count = len(tokens)
         batch = _LlamaBatch(count, (_Int * count)(*tokens), wanted=(ctypes.c_int8 * count)(*[1] * count))
         assert self._api.llama_decode(context, batch) == 0

@@ -11,7 +11,7 @@ import math
 import struct
 from collections.abc import Mapping
 from mmap import mmap
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -48,6 +48,23 @@ class BadTensors(ValueError):
     """Raised for a blob that is not an acceptable safetensors file, with a one-line reason."""
 
 
+class TensorLocation(NamedTuple):
+    """A tensor's type, its shape, and its offset from the start of its file."""
+
+    dtype: np.dtype[Any]
+    shape: tuple[int, ...]
+    offset: int
+
+    @property
+    def is_float(self) -> bool:
+        return self.dtype.kind == "f" or self.dtype == BFLOAT16
+
+    def read(self, file: bytes | memoryview, rows: slice = slice(None)) -> NDArray[np.float32]:
+        """Return a float32 copy of the tensor, or of some of its rows."""
+        view = np.frombuffer(file, self.dtype, math.prod(self.shape), self.offset).reshape(self.shape)
+        return as_numeric(view[rows]).astype(np.float32, copy=self.dtype != BFLOAT16)
+
+
 def type_name(array: Array) -> str:
     """Return the array's key in TYPES, or NumPy's name for any other dtype."""
     return "bfloat16" if array.dtype == BFLOAT16 else array.dtype.name
@@ -79,6 +96,24 @@ def read_tensors(blob: bytes | memoryview | mmap, header_max_bytes: int = WEIGHT
     if end != len(blob) - base:
         raise BadTensors(f"{len(blob) - base - end} bytes follow the last tensor")
     return tensors
+
+
+def locate_tensors(head: bytes | memoryview, size: int) -> dict[str, TensorLocation]:
+    """Return where the tensors lie in a file of `size` bytes that begins with `head`. Raises BadTensors.
+
+    Unlike `read_tensors`, this accepts the metadata that other programs write.
+    """
+    header, base = _read_header(head, WEIGHTS_HEADER_MAX_BYTES)
+    header.pop("__metadata__", None)
+    entries = {name: _parse_entry(name, entry) for name, entry in header.items()}
+    locations = {}
+    end = 0
+    for name, (dtype, shape, first, last) in sorted(entries.items(), key=lambda item: item[1][2:]):
+        if first != end or last > size - base or math.prod(shape) * dtype.itemsize != last - first:
+            raise BadTensors(f"tensor {name[:120]!a} does not match its bytes")
+        locations[name] = TensorLocation(dtype, shape, base + first)
+        end = last
+    return locations
 
 
 def _read_header(blob: bytes | memoryview | mmap, max_bytes: int) -> tuple[dict[str, Any], int]:

@@ -12,11 +12,10 @@ from msgspec import Meta
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..limits import UNIT_VECTORS_KEY
-from .folder import Count, Shape, read_json
+from .folder import POOLING_FOLDER, Count, Shape, read_json
 
 POOLING = {"pooling_mode_cls_token": PoolingType.CLS, "pooling_mode_mean_tokens": PoolingType.MEAN}
 """The supported pooling modes of sentence-transformers, and their equivalents in llama.cpp."""
-POOLING_FOLDER = "1_Pooling"
 POSITIONS = "position_embd.weight"
 TYPES = "token_types.weight"
 

@@ -13,6 +13,18 @@ from ..limits import MODEL_TEXTS_MAX_BYTES
 
 Count = Annotated[int, Meta(ge=1, le=2**31)]
 T = TypeVar("T")
+CONVERTER_VERSION = b"1"  # increase it whenever the same folder converts to different bytes
+POOLING_FOLDER = "1_Pooling"
+GENERATION_CONFIG = "generation_config.json"
+CONFIG_FILES = [
+    "config.json",
+    "tokenizer.json",
+    "tokenizer_config.json",
+    "chat_template.jinja",
+    "modules.json",
+    "sentence_bert_config.json",
+    f"{POOLING_FOLDER}/config.json",
+]
 
 
 class Shape(msgspec.Struct, frozen=True):

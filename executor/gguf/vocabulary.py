@@ -99,6 +99,11 @@ def check_vocabulary(folder: Path, size: int, chat: ChatTokens | None) -> None:
     _read_tokenizer(folder, size, chat)
 
 
+def read_token_texts(folder: Path, size: int) -> dict[int, str]:
+    """Return the text of each token id. Raises LocalError if the tokenizer cannot be converted."""
+    return _read_tokenizer(folder, size, None)[1]
+
+
 def _read_tokenizer(folder: Path, size: int, chat: ChatTokens | None) -> tuple[_Tokenizer, dict[int, str]]:
     """Read and validate the tokenizer, and return it with the text of each token id."""
     kind = read_json(folder, "tokenizer.json", _TokenizerHeader).model.type
@@ -125,7 +130,15 @@ def _read_tokenizer(folder: Path, size: int, chat: ChatTokens | None) -> tuple[_
     return tokenizer, token_texts
 
 
-def write_vocabulary(folder: Path, size: int, writer: GGUFWriter, chat: ChatTokens | None = None) -> None:
+def write_vocabulary(
+    folder: Path,
+    size: int,
+    writer: GGUFWriter,
+    chat: ChatTokens | None = None,
+    *,
+    needs_template: bool = True,
+    omits_bos: bool = False,
+) -> None:
     """Write a vocabulary of `size` tokens to the GGUF metadata. Raises LocalError if it cannot be converted."""
     tokenizer, token_texts = _read_tokenizer(folder, size, chat)
     writer.add_token_list([token_texts.get(token_id, f"[PAD{token_id}]") for token_id in range(size)])
@@ -143,10 +156,12 @@ def write_vocabulary(folder: Path, size: int, writer: GGUFWriter, chat: ChatToke
         writer.add_tokenizer_model("gpt2")
         writer.add_tokenizer_pre(_pre_tokenizer_name(tokenizer))
     special = SpecialVocab(folder, load_merges=needs_merges, n_vocab=size)
-    if special.chat_template is None and chat is None:
+    if special.chat_template is None and chat is None and needs_template:
         fix = "use an instruction-tuned model (Instruct, Chat), or save its tokenizer with a chat template"
         raise LocalError("it has no chat template", field="from", fix=fix)
     special.add_special_token.setdefault("bos", writer.arch == "gemma4")  # llama.cpp would guess
+    if omits_bos:
+        special.add_special_token["bos"] = False
     if chat is not None:
         special.add_special_token |= {"bos": chat.adds_bos, "eos": False}
         if chat.end_of_turn is not None:

@@ -59,6 +59,10 @@ class Weights:
         """Return the names of the checkpoint's tensors from which a GGUF tensor is made."""
         return [] if name in self._derived else [part.name for part in self._sources[name].parts]
 
+    def is_exact(self, name: str) -> bool:
+        """Return whether a tensor must stay float32, although others of its kind are quantised."""
+        return False
+
     def read(self, name: str) -> Array:
         """Return a tensor as float32, in llama.cpp's layout."""
         if name in self._derived:
@@ -69,6 +73,10 @@ class Weights:
         if not isinstance(self._architecture, EncoderShape):
             array = self._architecture.convert_tensor(name, array)
         return np.ascontiguousarray(array)
+
+    def read_in_parts(self, name: str) -> Iterator[Array]:
+        """Yield the rows of `read(name)`. A subclass may split a large tensor to save memory."""
+        yield self.read(name)
 
 
 def _read(path: Path, name: str) -> Array:
@@ -81,15 +89,14 @@ def _read(path: Path, name: str) -> Array:
 
 def _sources(tensors: Iterable[StoredTensor], architecture: Architecture | EncoderShape) -> dict[str, _Source]:
     """Return where each tensor is stored, by its GGUF name."""
-    kind = next(arch for arch, name in MODEL_ARCH_NAMES.items() if name == architecture.NAME)
-    name_map = get_tensor_name_map(kind, architecture.num_hidden_layers)
+    to_gguf_name = name_mapping(architecture)
     sources = {}
     experts = dict[str, dict[int, StoredTensor]]()
     for tensor in tensors:
         name, shape, _ = tensor
         if name.endswith(_UNUSED) or NOT_TEXT.match(name):
             continue
-        gguf_name = name_map.get_name(_plain_name(name), try_suffixes=(".weight", ".bias"))
+        gguf_name = to_gguf_name(name)
         if gguf_name is not None and gguf_name.endswith("ssm_conv1d.weight"):
             shape = (*shape[:1], *shape[2:])  # one filter for each channel
         if gguf_name is None or len(shape) not in (1, 2):
@@ -111,6 +118,13 @@ def _sources(tensors: Iterable[StoredTensor], architecture: Architecture | Encod
         fix = "save it with model.save_pretrained(FOLDER), or take a GGUF file"
         raise LocalError("it has no weights as safetensors", field="from", fix=fix)
     return sources
+
+
+def name_mapping(architecture: Architecture | EncoderShape) -> Callable[[str], str | None]:
+    """Return the function that gives llama.cpp's name for a tensor of transformers, or None if it has none."""
+    kind = next(arch for arch, name in MODEL_ARCH_NAMES.items() if name == architecture.NAME)
+    name_map = get_tensor_name_map(kind, architecture.num_hidden_layers)
+    return lambda name: name_map.get_name(_plain_name(name), try_suffixes=(".weight", ".bias"))
 
 
 def _plain_name(name: str) -> str:

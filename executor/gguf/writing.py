@@ -6,42 +6,39 @@ files.
 
 from __future__ import annotations
 
+import math
 import os
 import struct
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from hashlib import file_digest, sha256
+from io import BytesIO
 from pathlib import Path
+from typing import BinaryIO
 
 import numpy as np
 from gguf import (
     GGML_QUANT_SIZES,
     GGML_QUANT_VERSION,
+    GGUF_DEFAULT_ALIGNMENT,
     GGMLQuantizationType,
     GGUFWriter,
     LlamaFileType,
+    WriterState,
     quant_shape_to_byte_shape,
     quants,
 )
 
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from .encoder import POOLING_FOLDER, POSITIONS, TYPES, EncoderShape, write_pooling
+from .encoder import POSITIONS, TYPES, EncoderShape, write_pooling
 from .families import read_architecture
+from .folder import CONFIG_FILES as CONFIG_FILES
+from .folder import CONVERTER_VERSION
 from .vocabulary import ChatTokens, check_vocabulary, write_vocabulary
 from .weights import WEIGHTS, Weights, stored_tensors
 from .word_pieces import write_word_pieces
 
-CONVERTER_VERSION = b"1"  # increase it whenever the same folder converts to different bytes
-CONFIG_FILES = [
-    "config.json",
-    "tokenizer.json",
-    "tokenizer_config.json",
-    "chat_template.jinja",
-    "modules.json",
-    "sentence_bert_config.json",
-    f"{POOLING_FOLDER}/config.json",
-]
 _WRITER_ERRORS = (AttributeError, ArithmeticError, LookupError, TypeError, ValueError, struct.error)
 """The exceptions that the `gguf` package raises for numbers and templates that it cannot write."""
 _UNQUANTISED = (POSITIONS, TYPES, "ffn_gate_inp.weight", "ssm_conv1d.weight")
@@ -95,39 +92,98 @@ def write_gguf(
 
     `weights` replaces the folder's own. Raises LocalError if the model is unsupported, and OSError if writing fails.
     """
+    with translate_writer_errors():
+        weights = weights or Weights(stored_tensors(folder), read_architecture(folder))
+    header = gguf_header(folder, weights, quantisation, chat)
+    with target.open("wb") as file:
+        file.write(header)
+        offsets = write_tensors(file, weights, quantisation)
+    return {name: len(header) + offset for name, offset in offsets.items()}
+
+
+def gguf_header(
+    folder: Path,
+    weights: Weights,
+    quantisation: str,
+    chat: ChatTokens | None = None,
+    *,
+    needs_template: bool = True,
+    omits_bos: bool = False,
+) -> bytes:
+    """Return all bytes of a model's file before its first tensor. This reads none of the weights."""
     architecture = read_architecture(folder)
-    with _translate_writer_errors(), closing(GGUFWriter(None, architecture.NAME)) as writer:
-        weights = weights or Weights(stored_tensors(folder), architecture)
+    writer = GGUFWriter(None, architecture.NAME)
+    with translate_writer_errors():
         architecture.write_metadata(writer)
         if isinstance(architecture, EncoderShape):
             write_word_pieces(folder, architecture.vocab_size, writer)
             write_pooling(folder, writer)
         else:
-            write_vocabulary(folder, architecture.vocab_size, writer, chat)
+            write_vocabulary(
+                folder, architecture.vocab_size, writer, chat, needs_template=needs_template, omits_bos=omits_bos
+            )
         writer.add_file_type(LlamaFileType["ALL_F32" if quantisation == "F32" else f"MOSTLY_{quantisation}"])
         writer.add_quantization_version(GGML_QUANT_VERSION)
-        target_type = GGMLQuantizationType[quantisation]
         for name, shape in weights.shapes.items():
-            tensor_type = stored_type(name, shape, target_type)
+            tensor_type = _tensor_type(weights, name, quantisation)
             size = quant_shape_to_byte_shape(shape, tensor_type)
-            writer.add_tensor_info(name, size, np.dtype(np.uint8), int(np.prod(size)), raw_dtype=tensor_type)
-        writer.write_header_to_file(target)
-        writer.write_kv_data_to_file()
-        writer.write_ti_data_to_file()
-        offsets = {}
-        for name, shape in weights.shapes.items():
-            offsets[name] = writer.ggml_pad(writer.fout[0].tell(), writer.data_alignment)
-            writer.write_tensor_data(quants.quantize(weights.read(name), stored_type(name, shape, target_type)))
-        return offsets
+            writer.add_tensor_info(name, size, np.dtype(np.uint8), math.prod(size), raw_dtype=tensor_type)
+        return encode_header(writer)
+
+
+def encode_header(writer: GGUFWriter) -> bytes:
+    """Return a writer's metadata and tensor table, padded to the first tensor. Its own output cannot be a pipe."""
+    buffer = BytesIO()
+    writer.fout = [buffer]
+    writer.state = WriterState.EMPTY
+    writer.write_header_to_file()
+    writer.write_kv_data_to_file()
+    writer.write_ti_data_to_file()
+    return buffer.getvalue() + padding(buffer.tell())
+
+
+def write_tensors(output: BinaryIO, weights: Weights, quantisation: str) -> dict[str, int]:
+    """Write the tensors that follow `gguf_header`, and return each one's offset from the first."""
+    offsets = {}
+    offset = 0
+    with translate_writer_errors():
+        for name in weights.shapes:
+            offsets[name] = offset
+            tensor_type = _tensor_type(weights, name, quantisation)
+            for rows in weights.read_in_parts(name):
+                offset += output.write(quants.quantize(rows, tensor_type).data)
+            offset += output.write(padding(offset))
+    return offsets
+
+
+def tensor_bytes(weights: Weights, quantisation: str) -> int:
+    """Return the number of bytes that `write_tensors` writes."""
+    total = 0
+    for name, shape in weights.shapes.items():
+        tensor_type = _tensor_type(weights, name, quantisation)
+        total += math.prod(quant_shape_to_byte_shape(shape, tensor_type))
+        total += len(padding(total))
+    return total
+
+
+def padding(offset: int) -> bytes:
+    """Return the zeros that align the tensor after `offset`."""
+    return bytes(-offset % GGUF_DEFAULT_ALIGNMENT)
 
 
 @contextmanager
-def _translate_writer_errors() -> Iterator[None]:
+def translate_writer_errors() -> Iterator[None]:
+    """Turn the errors that absurd settings cause into LocalError."""
     try:
         yield
     except _WRITER_ERRORS as error:
         message = shortened(f"its configuration cannot be stored in a GGUF file: {error}", 200)
         raise LocalError(message, field="from", fix="download or save all its files again") from None
+
+
+def _tensor_type(weights: Weights, name: str, quantisation: str) -> GGMLQuantizationType:
+    target_type = GGMLQuantizationType["F32" if weights.is_exact(name) else quantisation]
+    return stored_type(name, weights.shapes[name], target_type)
 
 
 def stored_type(name: str, shape: tuple[int, ...], target_type: GGMLQuantizationType) -> GGMLQuantizationType:

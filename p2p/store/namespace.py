@@ -34,6 +34,9 @@ class BlobNamespace:
     def size(self, cid: str) -> int | None:
         return self._store.size(self._key(cid))
 
+    def stored_bytes(self, cid: str) -> int:
+        return self._store.stored_bytes(self._key(cid))
+
     async def put(self, source: Source, *, until_ms: int) -> str:
         return await self._store.put(source, until_ms=until_ms, key_of=self._key)
 

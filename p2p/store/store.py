@@ -10,7 +10,7 @@ A namespace (`namespace.py`) passes a longer key in place of each CID.
 from __future__ import annotations
 
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
@@ -94,12 +94,29 @@ class BlobStore:
         blob = self._blobs.get(cid)
         return blob.size if blob is not None and blob.is_complete else None
 
+    def stored_bytes(self, cid: str) -> int:
+        blob = self._blobs.get(cid)
+        return blob.size - blob.missing_bytes if blob is not None and blob.is_scanned else 0
+
     async def put(self, source: Source, *, until_ms: int, key_of: Callable[[str], str] = str) -> str:
         """Write a blob under a temporary name, sync it, and rename it to the key of its CID. Return the CID."""
         with self._new_blob(size_of(source)) as new_blob:
             for chunk in chunks_of(source):
                 await self._append(new_blob, chunk)
             return await self._finish(new_blob, until_ms, key_of)
+
+    async def put_named(self, name: str, pieces: AsyncIterable[bytes], *, until_ms: int) -> str:
+        with self._new_blob(0) as new_blob:
+            buffer = bytearray()
+            async for piece in pieces:
+                buffer += piece
+                while len(buffer) > CHUNK_BYTES:
+                    await self._append(new_blob, bytes(buffer[:CHUNK_BYTES]))
+                    del buffer[:CHUNK_BYTES]
+            await self._append(new_blob, bytes(buffer))
+            cid = await self._finish(new_blob, until_ms)
+        self._inventory.link(name, cid)
+        return cid
 
     @contextmanager
     def _new_blob(self, size: int) -> Iterator[_NewBlob]:

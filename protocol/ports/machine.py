@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
@@ -65,6 +65,9 @@ class Blobs(Protocol):
 
     def size(self, cid: str) -> int | None:
         """Return a blob's size, or None unless it is stored completely."""
+
+    def stored_bytes(self, cid: str) -> int:
+        """Return how many bytes of a blob have arrived."""
 
     async def put(self, source: bytes | memoryview | Path | Iterable[bytes], *, until_ms: int) -> str:
         """Store bytes, a file, or pieces of any length; returns the CID."""
@@ -142,6 +145,9 @@ class Store(Blobs, Protocol):
 
     def resolve(self, name: str) -> str:
         """Return the CID of the verified blob whose `HubFile.cid` is `name`. Other names are returned unchanged."""
+
+    async def put_named(self, name: str, pieces: AsyncIterable[bytes], *, until_ms: int) -> str:
+        """Store a blob that this machine derives, and return its CID, which `resolve` then gives for `name`."""
 
     async def spool(self, size: int, fill: Callable[[Callable[[bytes], None]], Awaitable[None]]) -> memoryview:
         """Let `fill` write `size` bytes to a temporary file, and map it. The file lives as long as the view."""

@@ -120,7 +120,7 @@ class AwardHandler:
             party = self.bidder.party
             self.bidder.bid_log.awarded(Signed(signed.sender, signed.message, signed.raw), party.me, party.wire.genesis)
         match signed.message:
-            case Announce() as announce if announce.pool == pool:
+            case Announce() as announce if announce.pool == pool and self.bidder.sells_to(signed.sender, announce):
                 self.bidder.on_announce(Signed(signed.sender, announce, signed.raw))
             case Award() as award if award.worker == self.bidder.party.me:
                 self._on_award(Signed(signed.sender, award, signed.raw))
@@ -141,6 +141,8 @@ class AwardHandler:
             return
         audited = audit(signed.raw, genesis, party.ledger.program)
         if audited.announce.pool not in self.bidder.pools:
+            return
+        if not self.bidder.sells_to(audited.requester, audited.announce):  # A bid does not name its pool.
             return
         self._handled_awards[attempt] = self._handled_awards[job, None] = None
         party.nursery.start_soon(supervised, job, self._handle_award, audited)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -105,6 +105,8 @@ class Bidder:
     """Answers an announce directly, and returns False if the job cannot be queued: see `queue_bids.py`."""
     sharing_obstacle: Callable[[bytes], str] = lambda pool: ""  # see `SlotSharing.obstacle`
     leases: Leases = field(default_factory=Leases)
+    private_pools: dict[bytes, Container[NodeId]] = field(default_factory=dict)
+    """The pools of the models that are served on demand, each with the only buyers that may use it."""
     bid_log: BidLog = field(default_factory=BidLog)
     announces: BoundedDict[JobId, AnnounceState] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
     _answering: set[JobId] = field(default_factory=set)
@@ -277,6 +279,11 @@ class Bidder:
 
     def now_ms(self) -> int:
         return self.party.wire.clock.monotonic_ms()
+
+    def sells_to(self, buyer: NodeId, announce: Announce) -> bool:
+        """Return False for all but the conversations of its own buyers in a private pool."""
+        buyers = self.private_pools.get(announce.pool)
+        return buyers is None or (buyer in buyers and announce.kind == "converse")
 
     def on_announce(self, announce: Signed[Announce]) -> None:
         """Respond to an announce in the background, unless we have just bid or too many responses are in progress."""

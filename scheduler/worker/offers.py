@@ -12,7 +12,7 @@ from ...protocol.limits.presence import SLOT_GROUPS_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import POOL_MIN_JURORS, REFERENCE_MFLOP_PER_S, UPLINK_DEFAULT_BYTES_PER_S
 from ...protocol.messages.fields import COUNT_MAX
-from ...protocol.messages.presence import Capability, SlotGroup
+from ...protocol.messages.presence import Capability, ModelOffer, SlotGroup
 from ...protocol.slots import DeviceSlot, SlotKind, SlotStatus, device_text, judging_mb, main_slot
 from ...protocol.units import NodeId, base58
 from ..data.service import DataService
@@ -123,11 +123,17 @@ class OfferSource:
             disk_mb=self.disk_at_turn_mb,
             uplink_kb_per_s=self.uplink_bytes_per_s // 1_000,
             addresses=bidder.party.wire.transport.addresses(),
-            models=compute.offers()[:MODELS_OFFERED_MAX],
+            models=self.public_models(),
             display_name=self.settings.display_name,
             hardware=self.hardware(),
             judge_only=not self.settings.provider,
         )
+
+    def public_models(self) -> tuple[ModelOffer, ...]:
+        """Return the offers to advertise, which exclude the models that buyers have requested."""
+        private_pools = self.bidder.private_pools.keys()
+        offers = self.bidder.compute.offers()
+        return tuple(offer for offer in offers if private_pools.isdisjoint(offer.pools))[:MODELS_OFFERED_MAX]
 
     def hardware(self) -> tuple[SlotGroup, ...]:
         """Return a public summary of the slots, GPUs first, without host names, jobs or pause reasons."""

@@ -23,9 +23,8 @@ from ...protocol.ports.hub import HubFailed, HubUnavailable
 from ...protocol.units import JobId, NodeId
 from ..data.hub import on_received
 from ..data.weights import JobWeights
+from .allowance import DailyAllowance
 from .quoting import Unfit
-
-DAY_S = 86_400
 
 
 class DownloadFailed(Unfit):
@@ -40,8 +39,7 @@ class UnpaidDownloads:
     unproven_buyers: BoundedDict[NodeId, None] = field(default_factory=lambda: BoundedDict(IGNORED_MAX))
     """The buyers whose last download led to no contract. No slot stays idle while their next job's data arrives."""
     _charges: BoundedDict[JobId, int] = field(default_factory=lambda: BoundedDict(IGNORED_MAX))
-    _spent_bytes: float = 0.0
-    _spent_at_s: float = 0.0
+    _allowance: DailyAllowance = field(default_factory=lambda: DailyAllowance(UNPAID_BYTES_PER_DAY))
 
     async def fetch(self, weights: JobWeights, award: AwardAudit, files: Sequence[HubFile]) -> None:
         """Download an award's hub files, which stay reserved under its job id. Raise DownloadFailed.
@@ -51,7 +49,7 @@ class UnpaidDownloads:
         missing_bytes = weights.missing_bytes(files)
         if missing_bytes and len(self.awards) >= UNPAID_DOWNLOADS_MAX:
             raise DownloadFailed(Reason.BUSY, f"this node already downloads weights for {len(self.awards)} jobs")
-        if missing_bytes and self._spend(0) >= UNPAID_BYTES_PER_DAY:
+        if missing_bytes and self._allowance.is_exhausted:
             limit = f"{UNPAID_BYTES_PER_DAY // MB} MB a day"
             raise DownloadFailed(Reason.MODEL, f"this node has reached its limit for unpaid downloads, {limit}")
         self.awards[award.job] = award
@@ -68,20 +66,12 @@ class UnpaidDownloads:
 
     def record_contract(self, award: AwardAudit) -> None:
         """Return a download's bytes to the budget, since its contract has started."""
-        self._spend(-self._charges.pop(award.job, 0))
+        self._allowance.spend(-self._charges.pop(award.job, 0))
         self.unproven_buyers.pop(award.requester, None)
 
     def _charge(self, job: JobId, count: int) -> None:
         self._charges[job] = self._charges.get(job, 0) + count
-        self._spend(count)
-
-    def _spend(self, count: int) -> float:
-        """Take bytes from the budget, which refills evenly over a day, and return how much of it is spent."""
-        now_s = trio.current_time()
-        refilled_bytes = UNPAID_BYTES_PER_DAY * (now_s - self._spent_at_s) / DAY_S
-        self._spent_bytes = max(0.0, self._spent_bytes - refilled_bytes) + count
-        self._spent_at_s = now_s
-        return self._spent_bytes
+        self._allowance.spend(count)
 
 
 async def _download(weights: JobWeights, award: AwardAudit, files: Sequence[HubFile]) -> None:

@@ -65,6 +65,10 @@ class LoadedModels:
         """The size of the largest model that fits the idle GPU, or the RAM budget if there is no GPU."""
         return self._budget if self._gpu_slot is None else self._gpu_slot.idle_vram_bytes
 
+    def fits_device(self, availability: AvailableModel) -> bool:
+        """Return whether all of a model fits the idle device on which it would run."""
+        return availability.size <= (self.device_bytes if availability.uses_gpu else self._budget)
+
     def check(self, availability: AvailableModel) -> None:
         """Raise ExecutionFailed if a model would not fit even an idle node."""
         has_vram = self._gpu_slot is not None and availability.uses_gpu
@@ -167,7 +171,7 @@ class LoadedModels:
         spare_bytes = self._spare_bytes(availability, vram_bytes)
         vram_bytes += spare_bytes if vram_bytes else 0
         placement = self._placement(availability, vram_bytes, spare_bytes)
-        source = self._sources[entry.registered.record.manifest.kind]
+        source = entry.source or self._sources[entry.registered.record.manifest.kind]
         with self._loading(vram_bytes or self._wanted_server_vram(availability)):
             try:
                 entry.loaded = await source.load(entry.registered, placement)

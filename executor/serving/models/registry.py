@@ -14,8 +14,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 
 import structlog
@@ -69,7 +69,7 @@ class ModelRegistry:
     @property
     def served(self) -> tuple[ServedModel, ...]:
         """Every model of the registry, by name, with or without an offer."""
-        return tuple(self._served.values())
+        return tuple(entry for entry in self._served.values() if entry.source is None)
 
     @property
     def faults(self) -> tuple[UnreadableRecord, ...]:
@@ -77,9 +77,10 @@ class ModelRegistry:
         return self._faults
 
     def offers(self) -> tuple[ModelOffer, ...]:
-        """Return the current offers, sorted by name."""
-        offers = (entry.offer() for entry in self._served.values())
-        return tuple(offer for offer in offers if offer is not None)[:MODELS_OFFERED_MAX]
+        """Return the current offers, sorted by name, and then those of the models that buyers have requested."""
+        registered = [offer for entry in self.served if (offer := entry.offer())]
+        hosted = [offer for entry in self._served.values() if entry.source and (offer := entry.offer())]
+        return (*registered[:MODELS_OFFERED_MAX], *hosted)
 
     def fits(self, pool: bytes, later_job_mb: int | None = None) -> bool:
         """Return whether the model of a pool can run beside the slot's current work, or beside a later job."""
@@ -99,8 +100,8 @@ class ModelRegistry:
         for fault in set(faults) - set(self._faults):
             log.warning("model_record_unusable", path=str(fault.path), cause=fault.reason)
         self._faults = faults
-        previous = self._served
-        self._served = {}
+        previous = {model: entry for model, entry in self._served.items() if entry.source is None}
+        self._served = {model: entry for model, entry in self._served.items() if entry.source is not None}
         for model in registered:
             entry = previous.pop(model.id) if model.id in previous else ServedModel(model, Speed(model.record))
             entry.registered = model
@@ -116,7 +117,7 @@ class ModelRegistry:
             self._nursery.start_soon(self._preload)
 
     async def _check_model(self, entry: ServedModel) -> None:
-        source = self._sources.get(entry.registered.record.manifest.kind)
+        source = entry.source or self._sources.get(entry.registered.record.manifest.kind)
         try:
             if source is None:
                 raise ExecutionFailed("this node has no backend for it")
@@ -140,7 +141,7 @@ class ModelRegistry:
             for model, entry in tuple(self._served.items()):
                 if self._loaded_models.is_paused:
                     return
-                if model in self._seen or entry.reason or entry.availability is None:
+                if model in self._seen or entry.source or entry.reason or entry.availability is None:
                     continue
                 self._seen.add(model)
                 if entry.loaded is None and self._loaded_models.has_capacity_for(entry.availability):
@@ -149,6 +150,26 @@ class ModelRegistry:
     def _should_retry(self, failure: tuple[str, float, str], availability: AvailableModel) -> bool:
         stamp, since_s, _ = failure
         return stamp != availability.stamp or trio.current_time() - since_s >= MODEL_RETRY_S
+
+    # Models that buyers request
+
+    @property
+    def loaded_models(self) -> LoadedModels:
+        return self._loaded_models
+
+    def source_of(self, kind: ModelKind) -> ModelSource:
+        return self._sources[kind]
+
+    @contextmanager
+    def hosting(self, entry: ServedModel) -> Iterator[None]:
+        """Serve a model without a record while the context is open. The next refresh after that unloads it."""
+        self._served[entry.registered.id] = entry
+        try:
+            yield
+        finally:
+            del self._served[entry.registered.id]
+            entry.removed = True
+            entry.stale = True
 
     # Sessions
 

@@ -12,7 +12,7 @@ from ....protocol.errors import CyxError
 from ....protocol.messages.presence import ModelOffer
 from .record import RegisteredModel
 from .session import Speed
-from .sources import AvailableModel, ModelHandle
+from .sources import AvailableModel, ModelHandle, ModelSource
 
 log = structlog.get_logger()
 
@@ -45,6 +45,7 @@ class ServedModel:
     verifiable: bool = True  # false if the sampler failed its test at the latest load
     loading: trio.Lock = field(default_factory=trio.Lock)
     background_load: BackgroundLoad | None = None
+    source: ModelSource | None = None  # set only for a model that a buyer has requested (`hosted.py`)
 
     @property
     def warm(self) -> bool:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import trio
 
+from .....protocol.bounded_dict import BoundedDict
 from .....protocol.errors import LocalError
-from ....limits import MODEL_FILE_MAX_BYTES
+from ....limits import MODEL_FILE_MAX_BYTES, REGISTERED_MODELS_MAX
 from ....text.engine_names import llama_engine
 from ....text.model import ModelFiles, ModelManifest
 from ....worker.sandbox import SandboxChoice
@@ -66,28 +68,31 @@ class LlamaSource:
     def __init__(self, sandbox: SandboxChoice = "auto") -> None:
         self._sandbox = sandbox
         self._backend: LlamaInference | None = None
-        self._headers: dict[str, GgufHeader] = {}
+        self._headers = BoundedDict[str, GgufHeader](4 * REGISTERED_MODELS_MAX)
 
     async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the file exists, and estimate its memory as its size plus a KV cache for the whole context."""
         path = registered.files[0]
         sizes, stamp = stat_files(registered.files, MODEL_FILE_MAX_BYTES)
-        if self._backend is None:
-            self._backend = await trio.to_thread.run_sync(LlamaInference, self._sandbox)
         if stamp not in self._headers:
             self._headers[stamp] = await trio.to_thread.run_sync(read_gguf_header, path)
-        header = self._headers[stamp]
-        cache_bytes = header.cache_bytes_per_token * registered.record.manifest.context_length
+        availability = await self.estimate(self._headers[stamp], sum(sizes), registered.record.manifest.context_length)
+        return replace(availability, stamp=stamp, image_tokens=_IMAGE_TOKENS if registered.projector_path else 0)
+
+    async def estimate(self, header: GgufHeader, file_bytes: int, context: int) -> AvailableModel:
+        """Describe a text model whose files need not exist yet."""
+        if self._backend is None:
+            self._backend = await trio.to_thread.run_sync(LlamaInference, self._sandbox)
+        cache_bytes = header.cache_bytes_per_token * context
         sequences = 1 if header.dimensions else SEQUENCES_MAX
         uses_gpu = self._backend.supports_gpu
         return AvailableModel(
             self._backend.execution_class,
-            sum(sizes) + cache_bytes + (_GPU_BUFFER_BYTES if uses_gpu else 0),
-            stamp,
+            file_bytes + cache_bytes + (_GPU_BUFFER_BYTES if uses_gpu else 0),
+            stamp="",
             dimensions=header.dimensions,
             uses_gpu=uses_gpu,
             engine=llama_engine(),
-            image_tokens=_IMAGE_TOKENS if registered.projector_path else 0,
             thinking=reasoning_tags(header.chat_template) is not None,
             spare_size=(sequences - 1) * cache_bytes,
             at_once=SEQUENCES_MAX,

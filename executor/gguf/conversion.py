@@ -1,0 +1,128 @@
+"""Runs the converter in the sandbox, for models and adapters that buyers choose.
+
+The process reads its job and its input files from descriptors, and can write no file. Its result goes to standard
+output, and its report is the last line of standard error. This module needs no optional package.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import IO, Literal
+
+import msgspec
+import trio
+
+from ...protocol.causes import shortened
+from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.messages.fields import Count, UInt53
+from ...protocol.messages.hosting import LoraAdapter
+from ...protocol.units import Precision
+from ..device.determinism import ENVIRONMENT
+from ..limits import WORKER_EXIT_TIMEOUT_S, WORKER_FILE_BYTES_MAX, WORKER_HEARTBEAT_TIMEOUT_S, WORKER_READ_BYTES
+from ..worker.process import StartedProcess
+from ..worker.sandbox import Sandbox, SandboxChoice, choose_sandbox, worker_command
+
+SERVED_QUANTISATIONS = ("Q8_0", "Q5_1", "Q5_0", "Q4_1", "Q4_0")  # from the most accurate to the smallest
+
+
+class ConversionJob(msgspec.Struct, frozen=True):
+    """One step of a conversion.
+
+    "plan" writes only the model's GGUF header, "adapter" the GGUF adapter, and "model" the whole model. The input files
+    are the shards, only for "model", and then the weights of `adapter` if there is one.
+    """
+
+    step: Literal["plan", "adapter", "model"]
+    shards: tuple[tuple[bytes, int], ...]  # the header and the size of each safetensors file
+    adapter: LoraAdapter | None = None
+    label: str = ""  # the name inside a converted adapter
+    quantisation: str = SERVED_QUANTISATIONS[0]
+    nf4: Precision | None = None
+    omits_bos: bool = False  # see `ChatSettings`
+
+
+class ChatSettings(msgspec.Struct, frozen=True):
+    """What a model's process needs besides its files. An empty `template` stands for that of the GGUF file."""
+
+    template: str = ""
+    stop_tokens: tuple[Count, ...] = ()
+    omits_bos: bool = False
+    """The template writes no BOS token, so the file must not make llama.cpp add one as the tokenizer would."""
+
+
+class ConversionReport(msgspec.Struct, frozen=True):
+    """The outcome of a step. Only "plan" reports more than an error."""
+
+    sizes: tuple[UInt53, ...] = ()  # of the file in each of SERVED_QUANTISATIONS
+    chat: ChatSettings = ChatSettings()
+    merges_adapter: bool = False  # a part of the adapter must be merged, so the converted model is private
+    error: tuple[str, str, str] | None = None  # the message, field and fix of a LocalError
+
+
+class Conversion:
+    """One run of the converter on the configuration in `folder`. `report` is valid once `output` is exhausted."""
+
+    def __init__(self, sandbox: SandboxChoice, folder: Path, job: ConversionJob, inputs: Sequence[Path] = ()) -> None:
+        self._sandbox = sandbox
+        self._folder = str(folder)
+        self._job = job
+        self._inputs = inputs
+        self.report = ConversionReport()
+
+    async def output(self, max_bytes: int) -> AsyncGenerator[bytes, None]:
+        """Yield the result in pieces. Raises LocalError for bad input, and ExecutionFailed if the process fails."""
+        sandbox = await trio.to_thread.run_sync(choose_sandbox, self._sandbox)
+        with TemporaryFile() as errors:
+            reader, writer = os.pipe()
+            async with trio.lowlevel.FdStream(reader) as stream:
+                process = self._start(sandbox, writer, errors)
+                try:
+                    while piece := await _receive(stream):
+                        max_bytes -= len(piece)
+                        if max_bytes < 0:
+                            raise ExecutionFailed("the converter wrote more than expected")
+                        yield piece
+                finally:
+                    process.kill()
+                    with trio.move_on_after(WORKER_EXIT_TIMEOUT_S, shield=True):
+                        await process.ended()
+            self.report = _read_report(errors)
+
+    def _start(self, sandbox: Sandbox, output: int, errors: IO[bytes]) -> StartedProcess:
+        with ExitStack() as stack:
+            stack.callback(os.close, output)
+            job_file = stack.enter_context(TemporaryFile())
+            job_file.write(msgspec.msgpack.encode(self._job))
+            job_file.flush()
+            files = [job_file, *(stack.enter_context(path.open("rb")) for path in self._inputs)]
+            node_socket, process_socket = map(stack.enter_context, socket.socketpair())
+            socket.send_fds(node_socket, [b"f"], [file.fileno() for file in files])
+            module = "cyxnode.executor.gguf.conversion_process"
+            command, environment = worker_command(
+                sandbox, [self._folder], ENVIRONMENT, gpu=False, module=module, files=(self._folder,)
+            )
+            return StartedProcess(command, environment, (process_socket.fileno(), output, errors.fileno()))
+
+
+async def _receive(stream: trio.lowlevel.FdStream) -> bytes:
+    with trio.move_on_after(WORKER_HEARTBEAT_TIMEOUT_S):
+        return await stream.receive_some(WORKER_READ_BYTES)
+    raise ExecutionFailed(f"timeout: the converter wrote nothing for {WORKER_HEARTBEAT_TIMEOUT_S:.0f} s")
+
+
+def _read_report(errors: IO[bytes]) -> ConversionReport:
+    errors.seek(0)
+    last_line = errors.read(WORKER_FILE_BYTES_MAX).decode(errors="replace").strip().rpartition("\n")[2]
+    try:
+        report = msgspec.json.decode(last_line, type=ConversionReport)
+    except (msgspec.DecodeError, RecursionError):
+        raise ExecutionFailed(f"the converter has crashed: {shortened(last_line, 200) or 'no message'}") from None
+    if report.error is not None:
+        message, field, fix = report.error
+        raise LocalError(message, field=field, fix=fix)
+    return report

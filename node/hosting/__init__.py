@@ -1,0 +1,1 @@
+"""Serves hub models and buyers' adapters on demand (docs/on-demand.md)."""

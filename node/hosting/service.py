@@ -1,0 +1,272 @@
+"""Answers buyers' HostRequests: decides whom the node serves, and how long it keeps each model.
+
+Preparing a model is unpaid, and money may be free anyway. The limits therefore count models and bytes: for each home on
+a members' network, and for all buyers together on a public one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from functools import partial
+from hashlib import sha256
+from importlib.util import find_spec
+
+import structlog
+import trio
+from msgspec.structs import replace
+
+from ...executor.serving.models.hosted import hosted_entry, warm_up
+from ...executor.serving.models.registry import ModelRegistry
+from ...executor.serving.models.served import ServedModel
+from ...executor.worker.sandbox import SandboxChoice
+from ...protocol.causes import shortened
+from ...protocol.contract.statements import model_pool
+from ...protocol.envelope import codec
+from ...protocol.envelope.envelope import Signed
+from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
+from ...protocol.limits import hosting as limits
+from ...protocol.limits.conversation import CONVERSATION_IDLE_S
+from ...protocol.limits.data import UNPAID_BYTES_PER_DAY
+from ...protocol.messages.hosting import HostRequest, HostStatus, HubModel, config_proof
+from ...protocol.slots import main_slot
+from ...protocol.units import JobId, NodeId, base58
+from ...scheduler.node import Node
+from ...scheduler.wire.protocols import HOSTING
+from ...scheduler.wire.supervision import plain_nursery, supervised
+from ...scheduler.worker.allowance import DailyAllowance
+from ..config import OnDemand
+from ..hub import HttpHub
+from .preparation import Preparation, Resources, check_allowance
+from .repository import Repositories, Repository
+
+_OWNER_FIX = "ask its owner to run `cyxnode up --on-demand all`"
+log = structlog.get_logger()
+
+
+@dataclass(slots=True, eq=False)
+class HostedModel:
+    """A model that the node prepares or offers. Only one without an adapter can have several `buyers`."""
+
+    preparation: Preparation
+    buyers: set[NodeId] = field(default_factory=set)
+    requested_at_s: float = field(default_factory=trio.current_time)
+    entry: ServedModel | None = None
+    is_ready: bool = False
+    failure: HostStatus | None = None
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+
+    @property
+    def idle_s(self) -> float:
+        """The time since the last request or response."""
+        if self.entry is not None and self.entry.users:
+            return 0.0
+        return trio.current_time() - max(self.requested_at_s, self.entry.used_s if self.entry else 0.0)
+
+
+class HostingService:
+    """Serves hub models and adapters on one node. Create it with `serve_on_demand`."""
+
+    def __init__(self, node: Node, resources: Resources, mode: OnDemand) -> None:
+        self._node = node
+        self._resources = resources
+        self._mode = mode
+        self._members = node.party.wire.members
+        self._allowances: dict[str | None, DailyAllowance] = {}
+        self.models: dict[bytes, HostedModel] = {}
+
+    async def answer(self, signed: Signed[HostRequest]) -> HostStatus:
+        """Report on a model, and begin to prepare it if the request says so."""
+        try:
+            return await self._answer(signed.sender, signed.message)
+        except CyxError as error:
+            return _failure_status(signed.message.model, error)
+
+    async def _answer(self, buyer: NodeId, request: HostRequest) -> HostStatus:
+        key = self._key(buyer, request.model)
+        if key not in self.models or buyer not in self.models[key].buyers:
+            repository = await self._admit(buyer, request.model)
+            if repository.gated and request.access != config_proof(repository.config, buyer):
+                reason = f"{repository.name} is gated, and you have not proved that you have access"
+                return HostStatus(state="gated", reason=reason, fix="request access, and run `hf auth login`")
+            if not request.start:
+                done_bytes = repository.weight_bytes - self._resources.missing_bytes(request.model, repository)
+                return HostStatus(state="available", done_bytes=done_bytes, total_bytes=repository.weight_bytes)
+            if key not in self.models and not self._make_room(buyer):
+                reason = f"you already use {limits.HOSTED_PER_BUYER_MAX} models on this node"
+                return HostStatus(state="waiting", reason=reason)
+            self._start(key, buyer, request.model, repository)
+        hosted = self.models[key]
+        if request.start:
+            hosted.requested_at_s = trio.current_time()
+        return self._status(hosted)
+
+    def _key(self, buyer: NodeId, model: HubModel) -> bytes:
+        """Identify a request. The model's id follows from the key, which is signed so that it reveals nothing."""
+        owner = buyer if model.adapter is not None else b""
+        return sha256(self._node.party.wire.key.sign(b"cyx/hosting/key" + owner + codec.encode(model))).digest()
+
+    async def _admit(self, buyer: NodeId, model: HubModel) -> Repository:
+        """Return the model's repository if the owner's settings allow the request."""
+        may_download = self._mode == "all" or (self._mode == "auto" and self._members.has_list)
+        if model.adapter is None and not may_download:
+            raise LocalError("the node serves only the models that its owner has added", fix=_OWNER_FIX)
+        if reason := self._resources.pause_reason():
+            raise TransientError(reason)
+        if not self._members.has_list:
+            purse = await self._node.party.ledger.purse(buyer)
+            if purse is None or not purse.balance:
+                raise TransientError("the node prepares models only for buyers with an escrow balance")
+        repository = await self._resources.repositories.find(
+            model, partial(self._charge, buyer, limits.LOOKUP_COST_BYTES)
+        )
+        if not may_download and self._resources.missing_bytes(model, repository):
+            fix = f"choose the node that trained the adapter, or {_OWNER_FIX}"
+            raise LocalError(f"the node does not have {repository.name}, and downloads no model for a chat", fix=fix)
+        return repository
+
+    def _allowance(self, buyer: NodeId) -> DailyAllowance:
+        home = self._members.home_of(buyer)
+        bytes_per_day = UNPAID_BYTES_PER_DAY if home is None else limits.MEMBER_BYTES_PER_DAY
+        return self._allowances.setdefault(home, DailyAllowance(bytes_per_day))
+
+    def _charge(self, buyer: NodeId, count: int) -> None:
+        check_allowance(self._allowance(buyer))
+        self._allowance(buyer).spend(count)
+
+    def _make_room(self, buyer: NodeId) -> bool:
+        """Drop an idle model if a limit is reached. Return False if the buyer has to wait for one of its own."""
+        check_allowance(self._allowance(buyer))
+        home = self._members.home_of(buyer)
+        home_keys = {buyer} if home is None else self._members.keys_of(home)
+        models = [hosted for hosted in self.models.values() if not (hosted.failure or hosted.scope.cancel_called)]
+        own_models = [hosted for hosted in models if hosted.preparation.buyer in home_keys]
+        if len(own_models) >= limits.HOSTED_PER_BUYER_MAX:
+            return _drop_idlest(own_models, limits.OUTCOME_KEPT_S)
+        if len(models) >= limits.HOSTED_MAX and not _drop_idlest(models, CONVERSATION_IDLE_S):
+            raise TransientError(f"the node already serves {limits.HOSTED_MAX} models on demand: retry later")
+        return True
+
+    def _start(self, key: bytes, buyer: NodeId, model: HubModel, repository: Repository) -> None:
+        self._charge(buyer, limits.LOOKUP_COST_BYTES if key in self.models else limits.PREPARATION_COST_BYTES)
+        if key not in self.models:
+            log.info("model_requested", model=repository.name, adapter=bool(model.adapter), peer=base58(buyer))
+            preparation = Preparation(self._resources, key, buyer, model, repository, self._allowance(buyer))
+            self.models[key] = HostedModel(preparation)
+            self._node.party.nursery.start_soon(supervised, JobId(key), self._run, self.models[key])
+        self.models[key].buyers.add(buyer)
+
+    def _status(self, hosted: HostedModel) -> HostStatus:
+        if hosted.failure is not None:
+            return hosted.failure
+        if hosted.entry is not None:
+            is_usable = hosted.is_ready and hosted.preparation.has_base and not hosted.scope.cancel_called
+            offer = hosted.entry.offer() if is_usable else None
+            return HostStatus(
+                state="loading" if offer is None else "ready", offer=offer, reason=shortened(hosted.entry.reason)
+            )
+        status = hosted.preparation.status
+        if status.state != "waiting":
+            return status
+        others = [other.preparation.status for other in self.models.values() if not (other.entry or other.failure)]
+        return replace(
+            status,
+            done_bytes=sum(other.done_bytes for other in others),
+            total_bytes=sum(other.total_bytes for other in others),
+            reason="the node prepares another model first",
+        )
+
+    async def _run(self, hosted: HostedModel) -> None:
+        preparation = hosted.preparation
+        try:
+            with hosted.scope:
+                async with plain_nursery() as nursery:
+                    nursery.start_soon(self._watch, hosted)
+                    await self._host(hosted)
+        except (CyxError, OSError) as error:
+            log.info("model_not_prepared", model=preparation.repository.name, cause=str(error))
+            hosted.failure = _failure_status(preparation.model, error)
+            await trio.sleep(limits.OUTCOME_KEPT_S)
+        finally:
+            del self.models[preparation.key]
+
+    async def _host(self, hosted: HostedModel) -> None:
+        """Prepare a model and offer it to its buyers, until cancelled."""
+        preparation = hosted.preparation
+        registry = self._resources.registry
+        with ExitStack() as stack:
+            stack.callback(preparation.discard)
+            files = await preparation.run()
+            entry = hosted.entry = hosted_entry(registry, preparation.repository.name, preparation.key, files)
+            pool = model_pool(entry.registered.id)
+            self._node.bidder.private_pools[pool] = hosted.buyers
+            stack.callback(self._node.bidder.private_pools.pop, pool)
+            stack.enter_context(registry.hosting(entry))
+            self._node.update_pools()
+            if not self._resources.pause_reason():
+                await warm_up(registry, entry)
+            hosted.is_ready = True
+            await trio.sleep_forever()
+
+    async def _watch(self, hosted: HostedModel) -> None:
+        """Drop a model that is idle or broken. While it is not loaded, jobs may take its base's disk space."""
+        while hosted.idle_s < limits.HOSTED_IDLE_S:
+            if hosted.is_ready and (entry := hosted.entry) is not None:
+                if not hosted.preparation.has_base:
+                    break
+                if entry.load_failure is not None:
+                    raise ExecutionFailed(entry.reason)
+                hosted.preparation.pin(with_base=bool(entry.loaded or entry.users))
+            await trio.sleep(limits.HOSTING_POLL_S)
+        hosted.scope.cancel()
+
+
+def _drop_idlest(models: Sequence[HostedModel], min_idle_s: float) -> bool:
+    idlest = max(models, key=lambda hosted: hosted.idle_s)
+    if idlest.idle_s >= min_idle_s:
+        idlest.scope.cancel()
+    return idlest.scope.cancel_called
+
+
+def _failure_status(model: HubModel, error: CyxError | OSError) -> HostStatus:
+    """Describe an error for the buyer. The text of a disk error would reveal the owner's paths."""
+    if isinstance(error, OSError) or (isinstance(error, LocalError) and error.field == "disk"):
+        return HostStatus(state="failed", reason="the node's disk is full, or cannot be written")
+    if not isinstance(error, LocalError):
+        return HostStatus(state="failed", reason=shortened(str(error)))
+    subject = {"adapter": "the adapter", "from": model.repository}.get(error.field)
+    reason = f"{subject} cannot be served: {error.message}" if subject else error.message
+    return HostStatus(state="refused", reason=shortened(reason), fix=shortened(error.fix))
+
+
+def serve_on_demand(
+    node: Node, registry: ModelRegistry | None, hubs: Sequence[HttpHub], mode: OnDemand, sandbox: SandboxChoice
+) -> HostingService | None:
+    """Start answering HostRequests. A node that serves nothing on demand says why, and None is returned."""
+
+    def pause_reason() -> str:
+        return node.offers.pause_reason((main_slot(node.compute.slots),))
+
+    async def refuse(_: Signed[HostRequest]) -> HostStatus:
+        return HostStatus(state="refused", reason=reason, fix=fix)
+
+    if registry is None or not node.settings.provider:
+        reason = "the node serves no language models"
+        fix = "choose another node"
+    elif mode == "none":
+        reason = "the node serves only the models that its owner has added"
+        fix = _OWNER_FIX
+    elif not hubs:
+        reason = "the node uses no model hub"
+        fix = "ask its owner to run it without `--hub none`"
+    elif not all(map(find_spec, ("gguf", "xllamacpp"))):
+        reason = "the node lacks llama.cpp"
+        fix = "ask its owner to install the extra `llama` and restart it"
+    else:
+        resources = Resources(node.data, Repositories(hubs, node.data), registry, sandbox, pause_reason)
+        service = HostingService(node, resources, mode)
+        node.party.wire.serve(HOSTING, HostRequest, service.answer)
+        return service
+    node.party.wire.serve(HOSTING, HostRequest, refuse)
+    return None

@@ -1,0 +1,176 @@
+"""Converted adapters give PEFT's logits in llama.cpp, and anything but plain LoRA matrices is refused."""
+
+import io
+import json
+import pickle
+import re
+
+import numpy as np
+import pytest
+
+from cyxnode.executor.data.tensors import write_tensors
+from cyxnode.executor.gguf.conversion import SERVED_QUANTISATIONS, Conversion, ConversionJob
+from cyxnode.executor.gguf.location import gguf_file
+from cyxnode.protocol.envelope.cid import cid_of
+from cyxnode.protocol.errors import ExecutionFailed, LocalError
+from cyxnode.protocol.messages.hosting import LoraAdapter
+from gguf_families import FAMILIES, saved_family
+from random_adapters import TOKENS, save_adapter
+from small_model import loaded_gguf
+
+torch = pytest.importorskip("torch")
+convert = pytest.importorskip("cyxnode.executor.gguf.conversion_process").convert
+targets = pytest.importorskip("cyxnode.frontend.finetuning.targets")
+pytestmark = pytest.mark.slow
+ALL_EXPERTS = {"num_experts_per_tok": 12}  # or rounding could decide between two experts
+LAYER = "base_model.model.model.layers.0.self_attn.q_proj"
+
+
+def job_of(base, step, **fields):
+    weights = (base / "model.safetensors").read_bytes()
+    return ConversionJob(step, ((weights[: 8 + int.from_bytes(weights[:8], "little")], len(weights)),), **fields)
+
+
+def adapter_of(weights, **fields):
+    return LoraAdapter(**{"weights": cid_of(weights), "size": len(weights), "alpha_micro": 8_000_000} | fields)
+
+
+def converted(base, step, *inputs, **fields):
+    output = io.BytesIO()
+    report = convert(job_of(base, step, **fields), base, list(map(memoryview, inputs)), output)
+    return output.getvalue(), report
+
+
+def error_against(expected, folder, **fields):
+    """Return the mean error of llama.cpp's logits, as a share of what the adapter changes in them."""
+    base = folder / "base"
+    weights = (folder / "adapter/adapter_model.safetensors").read_bytes()
+    adapter = adapter_of(weights, **fields)
+    (folder / "lora.gguf").write_bytes(converted(base, "adapter", weights, adapter=adapter, label="a")[0])
+    shard = (base / "model.safetensors").read_bytes()
+    (folder / "base.gguf").write_bytes(
+        converted(base, "model", shard, weights, adapter=adapter, quantisation="F32", nf4=adapter.nf4)[0]
+    )
+    with loaded_gguf(folder / "base.gguf") as file:
+        adapted, bare = (file.logits(TOKENS[0].tolist(), path) for path in (str(folder / "lora.gguf"), ""))
+    return np.abs(adapted - expected[0].numpy()).mean() / np.abs(bare - expected[0].numpy()).mean()
+
+
+@pytest.fixture(scope="module")
+def base(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("base")
+    saved_family("mistral", folder)
+    return folder
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+def test_the_default_adapter_of_finetune_gives_the_logits_of_peft(family, tmp_path):
+    model, _ = saved_family(family, tmp_path / "base", **ALL_EXPERTS)
+    expected = save_adapter(model, tmp_path / "adapter", target_modules=targets.lora_targets(model, ("all-linear",)))
+    assert error_against(expected, tmp_path) < 0.01
+
+
+def test_rslora_and_the_ranks_and_alphas_of_single_layers_scale_as_in_peft(tmp_path):
+    model, _ = saved_family("llama3", tmp_path / "base")
+    patterns = {"rank_pattern": {"k_proj": 5}, "alpha_pattern": {"layers.0.self_attn.q_proj": 20}}
+    expected = save_adapter(model, tmp_path / "adapter", use_rslora=True, **patterns)
+    assert error_against(expected, tmp_path, rslora=True, layer_alphas_micro=((LAYER, 20_000_000),)) < 0.01
+    assert error_against(expected, tmp_path, rslora=True) > 0.1
+
+
+@pytest.mark.parametrize("family", ["llama3", "qwen3-moe", "qwen3.5", "gemma4"])
+def test_an_nf4_adapter_runs_on_the_weights_of_its_training(family, tmp_path):
+    functional = pytest.importorskip("bitsandbytes.functional", reason="needs the extra references")
+    model, _ = saved_family(family, tmp_path / "base", **ALL_EXPERTS)
+    for layer in targets.nf4_layers(model):
+        layer.weight.data = functional.dequantize_4bit(*functional.quantize_4bit(layer.weight.data, quant_type="nf4"))
+    expected = save_adapter(model, tmp_path / "adapter", target_modules=targets.lora_targets(model, ("all-linear",)))
+    assert error_against(expected, tmp_path, nf4="float32") < 0.01
+    assert error_against(expected, tmp_path) > 0.1
+
+
+@pytest.mark.parametrize(
+    ("family", "settings", "problem"),
+    [
+        ("llama3", {"use_dora": True}, "lora_magnitude_vector' is not a plain LoRA matrix"),
+        ("qwen2", {"bias": "all"}, "bias' is not a plain LoRA matrix"),
+        ("llama3", {"modules_to_save": ["input_layernorm"]}, "is not a plain LoRA matrix"),
+        ("llama3", {"target_modules": ["lm_head"]}, "embeddings or the output layer"),
+        ("llama3", {"target_modules": ["embed_tokens"]}, "embeddings or the output layer"),
+        ("llama3", {"trainable_token_indices": [5]}, "embeddings or the output layer"),
+        ("qwen3-moe", {"target_modules": [], "target_parameters": ["experts.down_proj"]}, "adapts experts"),
+    ],
+)
+def test_what_llama_cpp_cannot_apply_is_refused_with_a_fix(family, settings, problem, tmp_path):
+    model, _ = saved_family(family, tmp_path / "base")
+    expected = save_adapter(model, tmp_path / "adapter", **settings)
+    with pytest.raises(LocalError, match=f"{problem}.*models add"):
+        error_against(expected, tmp_path)
+
+
+def pair(layer=LAYER, a=(2, 64), b=(64, 2), value=1.0, dtype="f4"):
+    return {f"{layer}.lora_A.weight": np.ones(a, dtype), f"{layer}.lora_B.weight": np.full(b, value, dtype)}
+
+
+BAD_WEIGHTS = {
+    "pickle": (pickle.dumps(pair()), "not a safetensors file"),
+    "gguf": (b"GGUF\3" + bytes(99), "not a safetensors file"),
+    "truncated": (write_tensors(pair())[:-1], "does not match its bytes"),
+    "empty": (write_tensors({}), "no LoRA matrices"),
+    "nan": (write_tensors(pair(value=np.nan)), "has NaN"),
+    "overflow once scaled": (write_tensors(pair(value=3e4)), "a number above 65504"),
+    "integers": (write_tensors(pair(dtype="i4")), "not a matrix of floats"),
+    "rank 0": (write_tensors(pair(a=(0, 64), b=(64, 0))), "not a matrix of floats"),
+    "rank 257": (write_tensors(pair(a=(257, 64), b=(64, 257))), "the limit is 256"),
+    "other width": (write_tensors(pair(a=(2, 32))), "the base model's is (64, 64)"),
+    "two ranks": (write_tensors(pair(b=(64, 3))), "the base model's is (64, 64)"),
+    "other depth": (write_tensors(pair(LAYER.replace("0", "2"))), "no linear layer model.layers.2"),
+    "norm": (write_tensors(pair("base_model.model.model.norm")), "no linear layer"),
+    "half": (write_tensors(dict([pair().popitem()])), "only one of"),
+    "alias": (write_tensors(pair() | pair("base_model.model.blk.0.attn_q")), "under two names"),
+}
+
+
+@pytest.mark.parametrize(("weights", "problem"), BAD_WEIGHTS.values(), ids=BAD_WEIGHTS)
+def test_bad_weights_are_refused(base, weights, problem):
+    with pytest.raises(LocalError, match=f"^adapter: .*{re.escape(problem)}.*fix: "):
+        converted(base, "adapter", weights, adapter=adapter_of(weights))
+
+
+def test_a_base_without_a_template_needs_the_adapters_and_only_known_tokens(tmp_path):
+    saved_family("mistral", tmp_path)
+    (tmp_path / "chat_template.jinja").unlink()
+    weights = write_tensors(pair())
+    (tmp_path / "generation_config.json").write_text(json.dumps({"eos_token_id": [2, 7]}))
+    with pytest.raises(LocalError, match="no chat template"):
+        converted(tmp_path, "plan", weights, adapter=adapter_of(weights))
+    with pytest.raises(LocalError, match="'<new>' is not in the base model's vocabulary"):
+        converted(tmp_path, "plan", weights, adapter=adapter_of(weights, chat_template="a", stop_tokens=("<new>",)))
+    _, report = converted(
+        tmp_path, "plan", weights, adapter=adapter_of(weights, chat_template="a", stop_tokens=("<s>", 9))
+    )
+    assert (report.chat.template, report.chat.stop_tokens) == ("a", (2, 7, 1, 9))
+
+
+def test_the_planned_sizes_and_the_bytes_are_those_of_models_add(base, tmp_path, monkeypatch):
+    monkeypatch.setattr("cyxnode.executor.gguf.mapped_weights._PART_NUMBERS", 5_000)
+    shard = (base / "model.safetensors").read_bytes()
+    for quantisation, size in zip(SERVED_QUANTISATIONS, converted(base, "plan")[1].sizes, strict=True):
+        expected = gguf_file(str(base), tmp_path, print, quantisation).read_bytes()
+        assert converted(base, "model", shard, quantisation=quantisation)[0] == expected
+        assert size == len(expected)
+
+
+async def test_the_sandboxed_converter_rounds_to_nf4(base):
+    shard = base / "model.safetensors"
+    expected, _ = converted(base, "model", shard.read_bytes(), nf4="bf16")
+    conversion = Conversion("auto", base, job_of(base, "model", nf4="bf16"), [shard])
+    assert b"".join([piece async for piece in conversion.output(len(expected))]) == expected
+
+
+async def test_the_sandboxed_converter_reads_only_its_folder_and_writes_a_limited_amount(base, tmp_path):
+    (tmp_path / "config.json").symlink_to(base / "config.json")
+    with pytest.raises(LocalError, match=r"^from: config\.json: (No such file|Permission denied)"):
+        await anext(Conversion("auto", tmp_path, job_of(base, "plan")).output(10))
+    with pytest.raises(ExecutionFailed, match="more than expected"):
+        await anext(Conversion("auto", base, job_of(base, "plan")).output(10))
