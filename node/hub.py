@@ -82,11 +82,11 @@ class HubGated(HubFailed):
 
 
 class FileStart(NamedTuple):
-    """The first bytes of a hub's file, and the hub's metadata. What the hub does not state is empty or 0."""
+    """The first bytes of a hub's file, or its metadata if no bytes were requested. Unknown fields are empty."""
 
     commit: str
     sha256: bytes
-    size: int  # valid only if no bytes were requested
+    size: int
     data: bytes
 
 
@@ -196,7 +196,7 @@ class HttpHub:
         raise HubFailed(f"{self.url} redirects more than {HUB_REDIRECTS_MAX} times")
 
     async def read_start(self, client: httpx2.AsyncClient, path: str, count: int, *, gated: bool) -> FileStart | None:
-        """Return a file's metadata and at most its first `count` bytes, or None if the hub has no such public file.
+        """Return a file's first `count` bytes, or for 0 its metadata. Return None if it is missing or private.
 
         `path` is REPOSITORY/resolve/REVISION/FILE. Raises HubGated, HubUnavailable or HubFailed.
         """

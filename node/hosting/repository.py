@@ -182,22 +182,23 @@ class _Reader:
 
     async def repository(self) -> Repository | None:
         try:
-            config = await self._read("config.json", _CONFIG_MAX_BYTES)
+            config = await self._read("config.json", 0)
         except HubGated:
             self.gated = True
-            config = await self._read("config.json", _CONFIG_MAX_BYTES)
+            config = await self._read("config.json", 0)
         if config is None:
             return None
         if not re.fullmatch(r"[0-9a-f]{40}", config.commit):
             raise HubFailed(f"{self.hub.url} names no commit for {self.name}")
         self.revision = config.commit
+        config_text = await self.text("config.json", _CONFIG_MAX_BYTES)
         shards = []
         for path in await self._shard_paths():
             shard = await self._read(path, 0)
             if shard is None or not shard.sha256 or not 0 < shard.size <= STORED_MAX_BYTES:
                 raise LocalError(f"{self.name} has no {path} with a SHA-256 and a size", fix=_UNQUANTISED_FIX)
             shards.append((path, shard.sha256, shard.size))
-        return Repository(self.hub.url, self.name, self.revision, self.gated, config.data, tuple(shards))
+        return Repository(self.hub.url, self.name, self.revision, self.gated, config_text, tuple(shards))
 
     async def text(self, path: str, max_bytes: int) -> bytes:
         """Return a whole file, or nothing if it is missing."""
