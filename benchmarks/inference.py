@@ -1,5 +1,9 @@
 """Measures the cost of verifying and of streaming generated text, and which cheats the verification catches.
 
+It covers the torch backend. `serving.py --only jury` measures the replay of GGUF models.
+
+Sampling: the CPU time of one draw from 151,936 logits, which llama.cpp's server waits for at each token.
+
 Verification: the CPU time of generating 128 tokens after a prompt of 32 is compared with that of one prefill check.
 
 Streaming: the same generation runs in a worker process. The worker's CPU time limits the tokens per second, while the
@@ -40,6 +44,7 @@ from cyxnode.executor.device.determinism import ENVIRONMENT, pin_torch
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.text import generation
 from cyxnode.executor.text.decoder import LOGITS
+from cyxnode.executor.text.draw import Draw
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.executor.worker.runner import open_runner
 from cyxnode.frontend.capture.use import capture_model
@@ -89,6 +94,19 @@ def checking_cost(model: ModelFiles, repetitions: int) -> dict[str, object]:
             "check_cpu_s": round(min(check_times), 4),
             "times_cheaper": round(min(generation_times) / min(check_times), 1),
         }
+    return figures
+
+
+def sampling_cost() -> dict[str, float]:
+    """Return the CPU milliseconds per token of each sampling mode, with a vocabulary of Qwen's size."""
+    candidates = np.random.default_rng(0).normal(0, 3, (151_936, 3)).astype(np.float32)  # laid out as in llama.cpp
+    figures = {}
+    for mode, temperature in MODES.items():
+        draw = Draw(speed_task(temperature), 0, lambda token: b"")
+        start_cpu_s = time.process_time()
+        for _ in range(TOKENS):
+            draw.accept(draw.pick(candidates[:, 1].copy()))
+        figures[mode] = round(1000 * (time.process_time() - start_cpu_s) / TOKENS, 3)
     return figures
 
 
@@ -287,7 +305,7 @@ def misses(figures: dict[str, Any]) -> list[str]:
 
 
 async def measure(trials: int, repetitions: int, sandbox: str) -> dict[str, object]:
-    """Run all three measurements, and return their figures."""
+    """Run all measurements, and return their figures."""
     pin_torch()
     large = random_model(context=256, width=256, blocks=6)
     checking = checking_cost(large, repetitions)
@@ -295,6 +313,7 @@ async def measure(trials: int, repetitions: int, sandbox: str) -> dict[str, obje
     models = {"trained on examples/tiny_lm.txt": trained_model(), "untrained": random_model(**UNTRAINED)}
     return {
         "parameters": sum(array.size for array in read_tensors(large.weights).values()),
+        "sampling_ms_per_token": sampling_cost(),
         "checking": checking,
         "streaming": streaming,
         "catching": {name: catch_rates(model, trials) for name, model in models.items()},

@@ -124,7 +124,7 @@ class Penalties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
 
 class InferTask(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Prompts and their sampling parameters. Honest workers give the same responses to the same task and model."""
+    """Prompts and their sampling parameters. They determine a model's responses, apart from rounding."""
 
     prompts: Annotated[tuple[PromptText, ...], Meta(min_length=1, max_length=limits.PROMPTS_MAX)]
     system: PromptText = ""  # the system prompt, which the backend places before each prompt
@@ -252,8 +252,8 @@ class Generated:
     stop_reason: StopReason
     compute_ms: int
     trace: bytes
-    """The logit of each chosen token as little-endian float32, bit for bit as a verifier of the same execution class
-    computes it. It is empty if the backend has no logits, or if they are withheld."""
+    """The logit of each chosen token as little-endian float32. A verifier's may differ by rounding.
+    It is empty if the backend has no logits, or if they are withheld."""
     vector: Vector = b""  # the embedding, if one was requested instead of text
     reasoning: str = ""
     calls: tuple[ToolCall, ...] = ()
@@ -267,6 +267,6 @@ class InferenceCheck:
     exact_ppm: int  # share of tokens that are the verifier's own best choice, in parts per million
     reason: str  # one line that names the invalid field or token; empty if `ok`
     trace: bytes
-    """The logits of the claimed tokens as the verifier computed them, which are equal within an execution class. Their
-    digest proves the replay. They are empty if the claim was refused before any computation."""
+    """The logits of the claimed tokens as the verifier computed them.
+    They are empty if the claim was refused before any computation."""
     excess_ppm: int = 0  # the deviation, where 10^6 is the most that different hardware can explain

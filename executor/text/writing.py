@@ -1,4 +1,4 @@
-"""Text generation and verification for any engine, written as generators and without torch.
+"""Text generation and verification for the torch backend, written as generators.
 
 The generators yield events, or None as a heartbeat, and return the outcome. Verification is one pass over the prompt
 and the claimed tokens (a teacher-forced prefill), which is many times cheaper than generation.

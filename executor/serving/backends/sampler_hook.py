@@ -1,7 +1,7 @@
 """Replaces the last sampling step of llama.cpp's server with a `Draw`, so that jurors can repeat it.
 
 Each kind of llama.cpp sampler has one table of functions, whose layout is public (`llama_sampler_i` in llama.h). This
-module overwrites entries in the tables of the `dist` sampler and of the two grammar samplers. llama.cpp does not
+module overwrites entries in the tables of the `dist` sampler and of the tool grammar's sampler. llama.cpp does not
 promise that this works, so its version is pinned and the hook is tested whenever a model is loaded.
 
 A request's `seed` is the key of its `Draw`. Requests with other seeds reach llama.cpp's own functions.
@@ -28,9 +28,7 @@ Complete = Callable[[dict[str, Any]], Any]
 
 _SERVER_SEEDS = 2**31  # seeds below this are left to llama.cpp's own sampler
 _DRAW_SEEDS = 2**31 - 1  # the seeds above them, except for the last, which llama.cpp replaces with a random one
-_INIT_GRAMMARS = ("llama_sampler_init_grammar", "_Z22llama_sampler_init_llgPK11llama_vocabPKcS3_")
-_TEST_GRAMMARS = ("root ::= [a-z]+", "%llguidance {}\nstart: /[a-z]+/")
-_TEST_PROMPT = [1]
+_TEST_REQUEST = {"prompt": "a", "max_tokens": 1, "grammar": "root ::= [a-z]+", "cache_prompt": False}
 _CANDIDATE = np.dtype([("id", "i4"), ("logit", "f4"), ("p", "f4")])  # llama_token_data
 
 
@@ -68,11 +66,10 @@ class SamplerHook:
         self._needs_grammar = dict[int, bool]()  # by server thread, for the token that it is sampling
         self._callbacks = list[object]()  # keeps them alive
         dist_table = _function_table(library, "llama_sampler_init_dist", 0)
-        grammar_tables = [_function_table(library, name, None, b"", b"") for name in _INIT_GRAMMARS]
+        grammar_table = _function_table(library, "llama_sampler_init_grammar", None, b"", b"")
         self._wrap(dist_table, "accept", _Accept, self._accept)
         self._wrap(dist_table, "apply", _Apply, self._apply)
-        for table in grammar_tables:
-            self._wrap(table, "apply", _Apply, self._apply_grammar)
+        self._wrap(grammar_table, "apply", _Apply, self._apply_grammar)
 
     @contextmanager
     def attach(self, draw: Draw) -> Iterator[dict[str, Any]]:
@@ -143,8 +140,8 @@ def install_hook(library_path: str, complete: Complete) -> SamplerHook | None:
     """Hook into the library and test it on a running server's completion handler. Return None if it does not work."""
     try:
         hook = _hook_of(library_path)
-        return hook if all(_passes_test(hook, complete, grammar) for grammar in _TEST_GRAMMARS) else None
-    except (AttributeError, RuntimeError):
+        return hook if _passes_test(hook, complete) else None
+    except (AttributeError, RuntimeError, ValueError):
         return None
 
 
@@ -161,11 +158,11 @@ class _TestDraw(Draw):
         return self.picks[-1]
 
 
-def _passes_test(hook: SamplerHook, complete: Complete, grammar: str) -> bool:
+def _passes_test(hook: SamplerHook, complete: Complete) -> bool:
     draw = _TestDraw()
     with hook.attach(draw) as fields:
-        complete({"prompt": _TEST_PROMPT, "max_tokens": 1, "grammar": grammar, "cache_prompt": False} | fields)
-    return not draw.aborted and draw.prompt == _TEST_PROMPT and len(draw.picks) == 2 and draw.tokens == draw.picks[1:]
+        complete(_TEST_REQUEST | fields)
+    return not draw.aborted and bool(draw.prompt) and len(draw.picks) == 2 and draw.tokens == draw.picks[1:]
 
 
 def server_sampling(task: InferTask, index: int) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import trio
 from ....protocol.errors import ExecutionFailed
 from ....protocol.inference import LOCAL_KINDS, Generated, InferTask, ModelKind, TokensGenerated
 from ...limits import MODEL_TEST_TOKENS
-from .sources import ModelHandle
+from .sources import ModelHandle, SelfTested
 
 _TASK = InferTask(prompts=("Hi",), num_predict=MODEL_TEST_TOKENS)
 
@@ -33,6 +33,8 @@ async def run_self_test(
         task = msgspec.structs.replace(task, prompts=(" ".join(["Hi"] * MODEL_TEST_TOKENS),), cut=True)
     async with loaded.session(task) as session:
         (answer,) = await session.generate(emit)
+        if isinstance(loaded, SelfTested) and not loaded.verifiable:
+            return answer
         if answer.tokens or kind in (*LOCAL_KINDS, "ollama"):  # other servers cannot verify text without its tokens
             verdict = await session.check(answer)
             if not verdict.ok:

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cyxnode.executor.data.tokens import END, TextStream, encode_prompt, spell
-from cyxnode.executor.text.sampling import SamplingParameters, choose, gaps, logarithm, noise
+from cyxnode.executor.text.sampling import SamplingParameters, choose, gaps, logarithm, noise, top_k_ids
 from inference_models import ask, decode_tokens
 
 MASK = (1 << 64) - 1
@@ -82,6 +82,20 @@ def test_a_second_implementation_chooses_the_same(
     token = pick(row, law, position)
     assert token == plain_choice(logits, law, position)
     assert gap(row, law, position, token) == 0.0
+
+
+@pytest.mark.parametrize("top_k", [1, 40, 256])
+@pytest.mark.parametrize("kind", ["distinct", "tied", "masked"])
+def test_the_shortcuts_for_a_large_vocabulary_choose_the_same(kind: str, top_k: int) -> None:
+    logits = np.random.default_rng(top_k).normal(0, 3, 151_936).astype(np.float32)
+    logits[-1] = logits.max()
+    if kind == "tied":
+        logits = logits.round()
+    if kind == "masked":
+        logits[np.arange(len(logits)) % 9_999 > 1] = -np.inf
+    sampling = SamplingParameters(7, 1, 2.0, top_k)
+    assert top_k_ids(logits, top_k).tolist() == sorted(np.argsort(-logits, kind="stable")[:top_k])
+    assert pick(logits, sampling, 5) == plain_choice(logits.tolist(), sampling, 5)
 
 
 def test_noise_has_fixed_bits() -> None:

@@ -14,13 +14,13 @@ import trio
 
 from answer_models import TorchModels, answer_order
 from cyxnode.executor.serving.answers.compute import AnswerCompute
-from cyxnode.executor.serving.answers.work import ConversationTrial
+from cyxnode.executor.serving.answers.work import AnswerWork, ConversationTrial
 from cyxnode.executor.text.model import ModelFiles, model_id
 from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.envelope.codec import encode
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, RemoteError
 from cyxnode.protocol.evidence.replies import Replies, Reply, billable_units, read_replies, tree_of
-from cyxnode.protocol.inference import InferTask, max_billable_tokens
+from cyxnode.protocol.inference import InferTask, TokensGenerated, max_billable_tokens
 from cyxnode.protocol.order import ConversationOrder, decode_order, encode_order
 from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Finding, Models, Order, WorkDone
 from cyxnode.protocol.tree import Part, ShownState
@@ -221,6 +221,23 @@ async def test_a_conversation_is_tried_before_anything_binds(models: Models) -> 
     task = task_of(our_order(), await worked(models))
     with pytest.raises(LocalError):
         await compute.judge(order(our_id()), task, b"", nothing_shown)
+
+
+async def test_a_job_is_refused_if_its_responses_could_exceed_the_delivered_file() -> None:
+    with pytest.raises(LocalError, match=r"task\.num_predict.*at most 4096"):
+        await worked(TorchModels(our_model()), answer_order(our_id(), ask(*"x" * 64, num_predict=4_097)))
+
+
+async def test_the_responses_before_a_refused_prompt_are_claimed() -> None:
+    class Session:
+        async def generate(self, emit: Any) -> None:
+            for index in (2, 0):
+                await emit(TokensGenerated(index, 0, (7,), str(index), True, 5, "end"))
+            raise LocalError("is unreadable", field="task.prompts[1]")
+
+    done = await AnswerWork(lambda _: nullcontext(Session()), TASK).work(Heard())
+    assert [reply.text for reply in read_replies(done.result, done.root, done.units)] == ["0"]
+    assert "task.prompts[1]" in done.ended
 
 
 class Dying:
