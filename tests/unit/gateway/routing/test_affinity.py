@@ -1,0 +1,63 @@
+"""Concurrent requests share one node, and a chat returns to the node that has it cached."""
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from conversation_world import MODEL
+from cyxnode.gateway.limits import CONNECTION_IDLE_S
+from cyxnode.gateway.routing.market import Market
+from cyxnode.gateway.routing.response_stream import InferenceRequest, ResponseStream
+from cyxnode.gateway.routing.router import Router
+from cyxnode.protocol.inference import InferTask, Turn
+from cyxnode.scheduler.wire.supervision import plain_nursery
+from gateway_lines import LONG, board, say
+from simulated_models import SimulatedModels
+from talkers_world import talkers
+
+pytestmark = pytest.mark.slow
+
+
+class EightPlaces(SimulatedModels):
+    def __init__(self, _name):
+        super().__init__([(MODEL, 400_000)], seconds_per_token=0.5)
+
+    def offers(self):
+        return tuple(replace(offer, at_once=8) for offer in super().offers())
+
+
+async def test_eight_requests_run_on_one_node_at_once(autojump_clock):
+    async with talkers(serve=EightPlaces, nodes=1) as world, plain_nursery() as nursery:
+        router = Router(world.service, Market(world.service), nursery)
+        texts = [[] for _ in range(8)]
+
+        async def ask(pieces):
+            await say(router, LONG, pieces, tokens=20)
+            assert all(texts), "all have begun before the first one ends"
+
+        async with plain_nursery() as requests:
+            for pieces in texts:
+                requests.start_soon(ask, pieces)
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("pause_s", [1, CONNECTION_IDLE_S + 30], ids=["open contracts", "closed contracts"])
+async def test_more_chats_than_connections_each_stay_on_their_node(autojump_clock, pause_s):
+    async with board() as (router, _):
+        first_turns = {}
+
+        async def begin(prompt):
+            first_turns[prompt] = await say(router, prompt)
+
+        for prompts in ("abc", "def"):
+            async with plain_nursery() as nursery:
+                for prompt in prompts:
+                    nursery.start_soon(begin, prompt)
+        assert len({response.worker for response in first_turns.values()}) >= 3
+        await trio.sleep(pause_s)
+        for prompt, first in first_turns.items():
+            await trio.sleep(5)  # A spot check may be using the worker.
+            task = InferTask(prompts=("And?",), turns=(Turn("user", prompt), Turn("assistant", first.text)))
+            assert (
+                await router.answer(InferenceRequest("sim", task), ResponseStream((), print))
+            ).worker == first.worker

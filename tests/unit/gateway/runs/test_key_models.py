@@ -1,0 +1,129 @@
+"""A key's fine-tuned models answer in every API, and no other key can name them."""
+
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import httpx
+import pytest
+import trio
+
+from cyxnode.gateway.app import gateway
+from cyxnode.gateway.runs.adapters import store_adapter
+from cyxnode.gateway.runs.results import new_checkpoint
+from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
+from cyxnode.protocol.envelope.cid import cid_of
+from cyxnode.protocol.messages.busy_hint import with_wait
+from cyxnode.protocol.messages.hosting import HostStatus
+from cyxnode.protocol.units import base58
+from gateway_world import opened
+from scripted_hosts import lora_tensors, run_threads_inline, save_adapter, scripted_hosts
+
+pytestmark = pytest.mark.slow
+NAME = "ft:tiny:cyxnode:0000abcd"
+RUN = "ftjob-00000000000000000000abcd"
+JOB = base58(b"j" * 32)
+MESSAGES = {"messages": [{"role": "user", "content": "Hi"}]}
+BODIES = {
+    "/v1/chat/completions": MESSAGES,
+    "/v1/completions": {"prompt": "Hi"},
+    "/v1/responses": {"input": "Hi"},
+    "/v1/messages": MESSAGES | {"max_tokens": 9},
+    "/api/chat": MESSAGES,
+    "/api/generate": {"prompt": "Hi"},
+}
+
+
+@pytest.fixture(autouse=True)
+def _inline_threads(monkeypatch):
+    run_threads_inline(monkeypatch)
+
+
+@asynccontextmanager
+async def finetuned(folder, nodes=1):
+    """Yield a gateway whose key has a finished run with a checkpoint of step 2."""
+    async with opened(folder, nodes=nodes, usd_per_cyx=1) as service:
+        keys = service.office.keys
+        runs = KeyRuns(keys, keys.find(service.key))
+        spec = {"model": "me/Tiny", "run_name": "first"}
+        run = StoredRun(id=RUN, created_at=1, kind="finetune", spec=spec, given=[], jobs=[JOB], is_active=False)
+        folders = [save_adapter(folder / f"adapter{value}", lora_tensors(value)) for value in (1, 2)]
+        result, checkpoint = (store_adapter(path, RUN, run, runs.files) for path in folders)
+        runs.add(run)
+        runs.update(RUN, status="succeeded", result_files=[result], checkpoints=[new_checkpoint(2, checkpoint)])
+        cids = [cid_of((path / "adapter_model.safetensors").read_bytes()) for path in folders]
+        transport = httpx.ASGITransport(gateway(service.office))
+        headers = {"x-api-key": service.key}
+        async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1", headers=headers) as http:
+            hosts = scripted_hosts(service.world)
+            yield http, SimpleNamespace(hosts=hosts, keys=keys, cids=cids, file=result, world=service.world)
+
+
+async def chat(http, model):
+    return await http.post("/v1/chat/completions", json={"model": model, "max_tokens": 3, **MESSAGES})
+
+
+async def listed(http):
+    return {card["id"]: card["context_window"] for card in (await http.get("/v1/models")).json()["data"]}
+
+
+async def test_an_adapter_is_listed_without_loading_and_answers_in_every_api(autojump_clock, tmp_path):
+    async with finetuned(tmp_path) as (http, setup):
+        assert await listed(http) == {"sim": 4_096, NAME: None, f"{NAME}:ckpt-step-2": None}
+        assert NAME in [card["name"] for card in (await http.get("/api/tags")).json()["models"]]
+        assert (await http.get(f"/v1/models/{NAME}")).json()["id"] == NAME
+        assert "completion" in (await http.post("/api/show", json={"model": NAME})).json()["capabilities"]
+        assert (await http.post("/v1/messages/count_tokens", json={"model": NAME, **MESSAGES})).json()["input_tokens"]
+        assert (await http.post("/v1/embeddings", json={"model": NAME, "input": "a"})).status_code == 400
+        assert not setup.hosts[0].requests
+        for path, body in BODIES.items():
+            response = await http.post(path, json={"model": NAME, **body})
+            assert response.status_code == 200, response.text
+        assert {request.model.adapter.weights for request in setup.hosts[0].starts} == {setup.cids[0]}
+        assert (await listed(http))[NAME] == 4_096
+
+
+async def test_each_name_selects_its_own_weights(autojump_clock, tmp_path):
+    async with finetuned(tmp_path) as (http, setup):
+        result, checkpoint = setup.cids
+        names = dict.fromkeys((RUN, JOB, JOB[:6], "first", f"{NAME}:latest"), result)
+        names |= {f"{NAME}:ckpt-step-2": checkpoint, "first:checkpoint-2": checkpoint, f"{NAME}:base": None}
+        for name, weights in names.items():
+            setup.hosts[0].requests.clear()
+            assert (await chat(http, name)).status_code == 200
+            adapter = setup.hosts[0].starts[-1].model.adapter
+            assert (adapter and adapter.weights) == weights, name
+            await trio.sleep(11)
+        missing = await chat(http, f"{NAME}:ckpt-step-3")
+        assert missing.status_code == 404 and "no checkpoint of step 3" in missing.text
+        await http.delete(f"/v1/files/{setup.file}")
+        assert "was deleted" in (await chat(http, NAME)).text and NAME not in await listed(http)
+
+
+async def test_a_key_reaches_neither_other_keys_adapters_nor_folders(autojump_clock, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    async with finetuned(tmp_path) as (http, setup):
+        assert (await chat(http, NAME)).status_code == 200
+        setup.hosts[0].requests.clear()
+        http.headers["x-api-key"] = setup.keys.add("other")
+        assert list(await listed(http)) == ["sim"]
+        for name in (NAME, RUN, JOB, "first", setup.file, "adapter1", "./adapter1", str(tmp_path / "adapter1")):
+            assert (await chat(http, name)).status_code == 404, name
+        assert not setup.hosts[0].requests
+
+
+async def test_an_adapter_moves_to_another_node_when_its_own_is_gone(autojump_clock, tmp_path):
+    async with finetuned(tmp_path, nodes=2) as (http, setup):
+        first, second = setup.hosts
+        assert (await chat(http, f"{NAME}:{base58(first.id)}")).headers["x-cyxnode-worker"] == base58(first.id)
+        assert not second.requests
+        setup.world.kill(first.id)
+        assert (await chat(http, NAME)).headers["x-cyxnode-worker"] == base58(second.id)
+
+
+async def test_a_busy_node_gives_503_with_retry_after(autojump_clock, tmp_path):
+    async with finetuned(tmp_path) as (http, setup):
+        setup.hosts[0].probe = HostStatus(state="failed", reason=with_wait("a training is using the GPU", 1_500_000))
+        for path, body in BODIES.items():
+            response = await http.post(path, json={"model": NAME, "stream": True, **body})
+            assert (response.status_code, response.headers["retry-after"]) == (503, "1500")
+            assert "busy until about" in response.text and "a training is using the GPU" in response.text
