@@ -95,7 +95,8 @@ class Hosts:
         """Return a model with its latest offer, or without nodes if it was never prepared. No node is asked."""
         preparation = self._preparations.get(_key(model))
         offers = {} if preparation is None else preparation.offers
-        return ModelProviders(model.name, _key(model), offers, sellers, model)
+        model_id = next((offer.model for offer in offers.values()), _key(model))
+        return ModelProviders(model.name, model_id, offers, sellers, model)
 
     def forget(self, model: HostedModel) -> None:
         """Make the next `prepare` ask again, because the node has failed or may have dropped the model."""

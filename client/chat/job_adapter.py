@@ -107,7 +107,8 @@ def _combined_adapter(job_index: JobIndex, job_log: JobLog, name: AdapterName) -
 async def _result(session: JobSession, job: str) -> Path:
     job_log = session.job_index.find(job)
     files = session.job_index.results(job_log)
-    if not job_log.ended or "weights" not in files or await trio.to_thread.run_sync(set_aside_damaged, files):
+    damage: list[str] = await trio.to_thread.run_sync(set_aside_damaged, files) if job_log.ended else []
+    if not job_log.ended or "weights" not in files or damage:
         result = await session.result(job)
         if "weights" not in result.files:
             problem = f"job {job[:ID_SHOWN]} has no adapter: {result.reason or result.status}"

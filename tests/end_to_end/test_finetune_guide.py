@@ -4,12 +4,13 @@ import json
 import re
 import shlex
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 import torch
 
-from commands import CYXNODE, EXAMPLES, environment, in_process, processes, ready_line, until
+from commands import EXAMPLES, environment, in_process, processes, ready_line
 from installed_programs import installed_program
 from ollama_server import ollama_server, run_ollama
 from patience import HANG_S
@@ -18,6 +19,19 @@ from small_model import REPOSITORY, small_gguf
 peft = pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
 GUIDE = Path(__file__).parents[2] / "docs" / "finetune.md"
+README = GUIDE.parents[1] / "README.md"
+WITHOUT_EXTRAS = """
+import sys
+sys.modules.update(dict.fromkeys(["gguf", "huggingface_hub", "peft", "torch", "transformers", "xllamacpp"]))
+"""
+COMMAND = "import runpy; runpy.run_module('cyxnode.cli.main', run_name='__main__')"
+PROGRAM = """
+import cyxnode
+question = input()
+with cyxnode.Client() as client:
+    for model in sys.argv[1:]:
+        print(cyxnode.chat(model, question, client=client).text.strip())
+"""
 
 
 def guide_commands():
@@ -57,30 +71,36 @@ def test_a_model_learns_and_answers_in_chat_and_ollama(tmp_path, monkeypatch, wi
     (work / "examples").symlink_to(EXAMPLES)
     monkeypatch.chdir(work)
     question, answer = (one["content"] for one in first_record("chats.jsonl")["messages"])
-    up, teach, prefer, add, chat, export, create, run = guide_commands()
+    up, teach, prefer, chat, export, create, run = guide_commands()
 
     def cyxnode(words):
         ended = in_process(home, *words[1:])
         assert words[0] == "cyxnode" and ended.returncode == 0, ended.stderr
         return ended.stdout
 
+    def on_laptop(script, *arguments):
+        """Ask the question in a process that can neither run a model nor download one."""
+        options = {"env": environment(home), "capture_output": True, "text": True, "timeout": 2 * HANG_S}
+        command = [sys.executable, "-c", WITHOUT_EXTRAS + script, *arguments]
+        ended = subprocess.run(command, input=f"{question}\n", check=False, **options)
+        assert ended.returncode == 0, ended.stderr
+        return ended
+
     with processes(home) as start:
         ready_line(node := start("up", *up[1:]))
-        assert re.search(r"^status +settled$", cyxnode(teach), re.MULTILINE)
+        summary = cyxnode([*teach, "--save-steps", "40"])
+        assert re.search(r"^status +settled$", summary, re.MULTILINE)
+        assert summary.endswith(f"cyxnode chat --model {work / 'adapter'}\n")
+        readme = README.read_text().splitlines()
+        first_chat = on_laptop(COMMAND, *shlex.split(readme[readme.index(shlex.join(teach)) + 1])[1:])
+        assert first_chat.stdout.strip() == answer and f"converts {REPOSITORY}" in first_chat.stderr
         if with_dpo:
             assert f"cyxnode models add NAME --from {work / 'improved'}" in cyxnode(prefer)
         else:
             (work / "adapter").rename("improved")
-        assert shlex.join(chat) in cyxnode(add)
-        how = {"env": environment(home), "capture_output": True, "text": True, "timeout": HANG_S}
-
-        def chatted():
-            """None if the machine is so busy that `chat` has stopped waiting for the node's announcement."""
-            ended = subprocess.run([*CYXNODE, *chat[1:]], input=f"{question}\n", check=False, **how)
-            return None if "no node serves" in ended.stderr else ended
-
-        said = until(chatted, "the node offers the model")
-        assert said.stdout.strip() == answer, said.stderr
+        assert on_laptop(COMMAND, *chat[1:]).stdout.strip() == answer
+        job = re.search(r"^job id +(\w{8})", summary, re.MULTILINE)[1]
+        assert on_laptop(PROGRAM, job, f"{job}:checkpoint-40").stdout.splitlines() == [answer, answer]
         cyxnode(["cyxnode", "down"])
         assert node.wait(HANG_S) == 0
 

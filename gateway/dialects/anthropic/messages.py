@@ -162,5 +162,6 @@ async def count_tokens(market: Market, request: Request) -> Response:
     body = await COUNT_TOKENS.read(request)
     task = await body.task(1, SamplingFields().sampling)
     providers = capable_providers(await market.find(body.model), task)
-    tokens = market.token_estimator.estimate(providers.model, task, providers.offer.image_tokens or 0)
+    image_tokens = max((offer.image_tokens or 0 for offer in providers.nodes.values()), default=0)
+    tokens = market.token_estimator.estimate(providers.model, task, image_tokens)
     return json_response({"input_tokens": tokens})

@@ -84,6 +84,7 @@ def test_a_suffix_selects_the_checkpoint_or_the_base(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:The following alpha_pattern keys did not match")  # "proj" is only part of a name.
 @pytest.mark.parametrize("rslora", [False, True])
 def test_each_layer_has_the_scale_that_peft_gives_it(tmp_path, rslora):
     import peft

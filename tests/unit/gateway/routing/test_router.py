@@ -21,7 +21,7 @@ from cyxnode.gateway.routing.response_stream import CompletedResponse, Inference
 from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask, Turn
-from cyxnode.protocol.units import JobId
+from cyxnode.scheduler.buyer.auction.busy import NodesBusy
 from cyxnode.scheduler.buyer.conversation import Conversation
 from cyxnode.simulation.world.world import BALANCE
 from gateway_lines import LONG, board, say
@@ -94,16 +94,22 @@ async def test_who_has_too_little_money_hears_it_at_once(autojump_clock: MockClo
         assert refused.value.status == 402 and trio.current_time() < begun + 5
 
 
-async def test_nobody_waits_for_nodes_that_are_busy_for_long(autojump_clock: MockClock) -> None:
+@pytest.mark.parametrize(
+    "hint",
+    ["another job is running; it can run in about {} minutes", "another job is running, for about {} minutes"],
+    ids=["current", "release 0.4.0"],
+)
+async def test_nobody_waits_for_nodes_that_are_busy_for_long(autojump_clock: MockClock, hint: str) -> None:
     async with board() as (here, world):
-        for node in world.nodes.values():
-            assert node.bidder.take(JobId(b"of somebody else"), "train", b"")
-            node.bidder.active_leases[b"of somebody else"].free_at_ms = world.buyer.clock.unix_ms() + 1_800_000
-        await trio.sleep(60)
+        for minutes, node in enumerate(world.nodes.values(), 29):
+            node.bidder.sharing_obstacle = lambda pool, minutes=minutes: hint.format(minutes)
         begun = trio.current_time()
-        with pytest.raises(TransientError, match="all nodes that serve sim are busy for about 29 minutes"):
+        with pytest.raises(NodesBusy, match=r"serve sim is busy until about \d\d:\d\d.*: another job is") as busy:
             await say(here, "a")
-        assert trio.current_time() < begun + 5
+        assert trio.current_time() < begun + 5 and busy.value.wait_s == 29 * 60
+        free_at = trio.current_time() + 20
+        node.bidder.sharing_obstacle = lambda pool: "a job is starting" if trio.current_time() < free_at else ""
+        assert (await say(here, "a")).worker == node.party.me, "a node that is busy only briefly is waited for"
 
 
 async def test_a_dialogue_goes_on_with_whoever_has_read_it(autojump_clock: MockClock) -> None:

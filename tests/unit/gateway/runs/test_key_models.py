@@ -43,7 +43,7 @@ async def finetuned(folder, nodes=1):
     """Yield a gateway whose key has a finished run with a checkpoint of step 2."""
     async with opened(folder, nodes=nodes, usd_per_cyx=1) as service:
         keys = service.office.keys
-        runs = KeyRuns(keys, keys.find(service.key))
+        runs = KeyRuns(keys, keys.authenticate(service.key))
         spec = {"model": "me/Tiny", "run_name": "first"}
         run = StoredRun(id=RUN, created_at=1, kind="finetune", spec=spec, given=[], jobs=[JOB], is_active=False)
         folders = [save_adapter(folder / f"adapter{value}", lora_tensors(value)) for value in (1, 2)]
