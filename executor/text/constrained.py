@@ -38,11 +38,6 @@ class GrammarCursor:
             raise LocalError("does not match the JSON schema", field="task.begun", fix="remove one of them")
         return cls(matcher, np.array([engine.ends(token) for token in range(engine.vocabulary)]))
 
-    @property
-    def has_failed(self) -> bool:
-        """Whether llguidance has given up, for example at one of its limits."""
-        return self._matcher.is_error()
-
     def copy(self) -> GrammarCursor:
         return GrammarCursor(self._matcher.deep_copy(), self._is_end_token)
 

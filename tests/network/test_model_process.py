@@ -18,6 +18,7 @@ import trio.testing
 from msgspec import structs
 
 from cyxnode.executor.serving.backends.llama import LlamaInference
+from cyxnode.executor.serving.backends.llama_cpp.options import LoadOptions
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
 from inference_models import Heard, ask
@@ -30,7 +31,7 @@ SHORT, LONG = ask("What is the capital of France?", num_predict=8), ask("Tell me
 
 
 async def test_only_who_waits_for_an_answer_notices_that_its_process_died() -> None:
-    model = await LlamaInference().load(small_model(256))
+    model = await LlamaInference().load(small_model(256), options=LoadOptions(sequences=1))
     answers, killed = list[Generated](), list[psutil.Process]()
 
     async def answer(task: InferTask = SHORT) -> None:
@@ -59,7 +60,7 @@ async def test_only_who_waits_for_an_answer_notices_that_its_process_died() -> N
 
 
 async def test_who_leaves_does_not_keep_the_next_one_waiting() -> None:
-    model = await LlamaInference().load(small_model(4_096))
+    model = await LlamaInference().load(small_model(4_096), options=LoadOptions(sequences=1))
     process, long = only_worker(), structs.replace(LONG, num_predict=4_000)
     for words in (1, 3_000):  # it writes, or still reads
         with trio.move_on_after(2) as patience:

@@ -11,7 +11,7 @@ import os
 import platform
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import asdict, replace
+from dataclasses import replace
 from importlib.metadata import version
 from importlib.util import find_spec
 
@@ -263,7 +263,6 @@ class LlamaInference:
             if not command.options.verified:
                 stamp = await trio.to_thread.run_sync(_check_digest, paths, manifest.digest, stamp)
             pipe, placement = await start_process(self._sandbox, command, Placement)
-            log.info("model_placed", model=manifest.name, **asdict(placement))
             return ModelConnection(pipe, placement)
 
         return LlamaModel(start, await start(), manifest.name)

@@ -120,16 +120,14 @@ class TextEngine:
     def _complete(self, active: ActiveRequest, draw: Draw) -> Generated:
         task = active.request.task
         self._check_support(task)
-        schema_mask = self._schema_mask(active, draw) if task.form else None
-        draw.masks += [schema_mask] if schema_mask else []
+        if task.form:
+            draw.masks.append(self._schema_mask(active, draw))
         draw.masks.append(_ForcedTokens(active, draw.tokens, self._vocabulary, reasons=bool(self._reasoning_tags)))
         stream = CompletionStream(active.request, draw, self._vocabulary, self._context, active.emit)
         if task.plain:
             self._run(active, {"prompt": task.prompts[draw.index]}, draw, stream)
         else:
             self._run_chat(active, draw, stream)
-        if schema_mask is not None and stream.has_finished:
-            schema_mask.raise_failure()
         return stream.finish()
 
     def _run_chat(self, active: ActiveRequest, draw: Draw, stream: CompletionStream) -> None:

@@ -49,11 +49,6 @@ class CompletionStream:
         self._reasoning = ""
         self._calls = list[CallDelta]()
 
-    @property
-    def has_finished(self) -> bool:
-        """Whether the server has ended the response, and so no longer uses the draw."""
-        return bool(self._finish_reason)
-
     def add(self, event: dict[str, Any]) -> None:
         """Take the server's next chunk. Raises LocalError or ExecutionFailed if it reports an error."""
         self._draw.raise_failure()

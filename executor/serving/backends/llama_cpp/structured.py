@@ -40,11 +40,6 @@ class SchemaMask:
         self._position = len(self._tokens)
         return self._cursor.allowed(logits)
 
-    def raise_failure(self) -> None:
-        """Raise LocalError if the response has ended only because llguidance could not continue."""
-        if self._cursor.has_failed:
-            raise LocalError("cannot be enforced for this response", field="task.form", fix="simplify the schema")
-
 
 class SchemaCompiler:
     """Compiles schemas for one model's vocabulary."""
