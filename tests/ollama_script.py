@@ -56,7 +56,7 @@ class Server:
             while len(body) < length:
                 body += await stream.receive_some(4096)
             path = head.split()[1].decode()
-            if path == "/":
+            if path in ("/", "/props"):
                 await self._reply(stream, 404, "no such thing")
             elif path == "/api/version":
                 await self._reply(stream, 200, json.dumps({"version": self.version}))

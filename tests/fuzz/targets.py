@@ -36,7 +36,7 @@ from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
 from cyxnode.protocol.order import AnswerOrder, ConversationOrder, TrainOrder, encode_order
 from cyxnode.protocol.tree import Tree
-from fuzz import byte_targets, machine_targets, member_targets, queue_targets
+from fuzz import byte_targets, conversation_targets, machine_targets, member_targets, queue_targets
 from fuzz.sample_receipt import awarded, receipt
 from gossip_world import TOPIC, frame, key, publishing, signed
 from sample_messages import ADDRESS, CID, CLAIM_FILE, GENESIS, INNER, KEY, MESSAGES
@@ -208,6 +208,9 @@ TARGETS: dict[str, Fuzzed] = {
     "bundle": Fuzzed(byte_targets.bundle, tuple(_bundles()), _PACK),
     "member_list": Fuzzed(member_targets.member_list, (), _PACK),
     "greeting": Fuzzed(member_targets.greeting, (), _PACK),
+    "prompt_parts": Fuzzed(conversation_targets.prompt_parts, conversation_targets.PROMPTS, _PACK),
+    "response_piece": Fuzzed(conversation_targets.response_piece, conversation_targets.PIECES, _PACK),
+    "tool_text": Fuzzed(conversation_targets.tool_text, conversation_targets.TOOL_TEXTS),
     "queue_list": Fuzzed(queue_targets.queue_list, tuple(queue_targets.sample_lists()), _PACK),
     "frames": Fuzzed(byte_targets.frames, tuple(_streams()), _STREAM),
     "frame_reader": Fuzzed(machine_targets.frame_reader, tuple(_yamux())),

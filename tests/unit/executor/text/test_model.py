@@ -9,7 +9,7 @@ import pytest
 from cyxnode.executor.text.model import ModelManifest, check_manifest, check_task
 from cyxnode.protocol.envelope.codec import decode, encode
 from cyxnode.protocol.errors import LocalError, RemoteError
-from cyxnode.protocol.inference import InferTask, Turn, max_prompt_tokens
+from cyxnode.protocol.inference import Image, InferTask, Tool, ToolCall, Turn, max_prompt_tokens
 from cyxnode.protocol.limits.compute import PROMPT_MAX_BYTES, PROMPTS_MAX, TURNS_MAX
 
 TORCH: dict[str, Any] = {
@@ -71,6 +71,16 @@ def test_bad_manifests_are_refused_with_field_and_fix(fields: dict[str, Any], fi
         ({"turns": (Turn("user", "é" * (PROMPT_MAX_BYTES // 2 + 1)),)}, "task.turns[0].text"),
         ({"turns": (Turn("user", "a" * PROMPT_MAX_BYTES),) * 3}, "task.turns"),
         ({"turns": (Turn("user", ""),) * (TURNS_MAX + 1)}, "task.turns"),
+        ({"tool_choice": "required"}, "task.tool_choice"),
+        ({"tools": (Tool(""),)}, "task.tools[0].name"),
+        ({"tools": (Tool("f" * 300),)}, "task.tools[0].name"),
+        ({"tools": (Tool("f", "\ud800"),)}, "task.tools[0].description"),
+        ({"tools": (Tool("f", "", "[]"),)}, "task.tools[0].parameters"),
+        ({"turns": (Turn("user", "", calls=(ToolCall("f", "{}"),)),)}, "task.turns[0].calls"),
+        ({"turns": (Turn("user", "", images=(Image("image/png", b"RIFF....WAVE"),)),)}, "task.turns[0].images[0]"),
+        ({"turns": (Turn("user", "", images=(Image("image/gif", b"GIF89a", 1),)),)}, "task.turns[0].images[0].offset"),
+        ({"turns": (Turn("user", "", images=(Image("image/gif", b"GIF89a"),)),) * 101}, "task.turns"),
+        ({"date": "2026-02-30"}, "task.date"),
         ({"begun": "é" * (PROMPT_MAX_BYTES // 2 + 1)}, "task.begun"),
         ({"plain": True, "system": "Be kind."}, "task.system"),
         ({"temperature_micro": -1}, "task.temperature_micro"),

@@ -5,14 +5,17 @@ from __future__ import annotations
 from hashlib import sha256
 
 import pytest
+from msgspec.structs import replace
 
 from cyxnode.protocol.errors import RemoteError
+from cyxnode.protocol.inference import CallDelta, ToolCall
 from cyxnode.protocol.limits.compute import PREDICT_MAX
 from cyxnode.protocol.limits.conversation import PIECE_MAX_CHARS, SILENT_TOKENS_MAX
 from cyxnode.protocol.messages.conversation import Answered, Piece, Prompt
 from cyxnode.protocol.order import ConversationOrder
-from cyxnode.scheduler.contract.usage import MeteredResponse, UsageMeter, overcharged
+from cyxnode.scheduler.contract.usage import MeteredResponse, ResponseOutput, UsageMeter, overcharged
 from inference_models import ask
+from tool_tasks import QUESTION
 
 TAB = UsageMeter(ConversationOrder(model=bytes(32), secret=bytes(32)), 1_000_000)
 
@@ -40,7 +43,9 @@ def test_no_answer_is_paid_that_its_receipt_would_not_prove(job: bytes, text: by
     assert "different response" in overcharged(TAB, prompt, heard, said)
 
 
-@pytest.mark.parametrize(("text", "tokens"), [("a" * PIECE_MAX_CHARS, b""), ("", bytes(4 * PREDICT_MAX))])
+@pytest.mark.parametrize(
+    ("text", "tokens"), [("a" * PIECE_MAX_CHARS, b""), ("", bytes(4 * PREDICT_MAX))], ids=["text", "tokens"]
+)
 def test_a_worker_sends_no_more_than_so_many_tokens_have(text: str, tokens: bytes) -> None:
     answer = MeteredResponse(ask("Hello", num_predict=20))
     with pytest.raises(RemoteError, match="received more output"):
@@ -64,3 +69,25 @@ def test_an_answer_that_comes_again_in_other_pieces_is_told_once() -> None:
 def test_a_worker_sends_whole_tokens() -> None:
     with pytest.raises(RemoteError, match="received a truncated token"):
         MeteredResponse(ask("Hello")).take(Piece(job=bytes(32), number=1, sequence=0, text="a", tokens=bytes(5)))
+
+
+def test_the_digest_covers_reasoning_and_calls_and_is_unchanged_for_text() -> None:
+    outputs = [ResponseOutput("ab"), ResponseOutput("a", reasoning="b"), ResponseOutput("a", reasoning="c")]
+    outputs += [ResponseOutput("ab", calls=(ToolCall(*call),)) for call in (("f", "{}"), ("g", "{}"), ("f", "{ }"))]
+    assert len({output.digest for output in outputs}) == len(outputs)
+    assert outputs[0].digest == sha256(b"ab").digest()
+
+
+@pytest.mark.parametrize(
+    ("fields", "deltas", "reason"),
+    [
+        ({"tools": ()}, [CallDelta(0, "tide")], "not requested"),
+        ({"single_call": True}, [CallDelta(0, "tide"), CallDelta(1, "tide")], "not requested"),
+        ({}, [CallDelta(0, "", "{}")], "out of order"),
+        ({}, [CallDelta(1, "tide")], "out of order"),
+        ({"num_predict": 1}, [CallDelta(0, "tide", " " * 300)], "more output"),
+    ],
+)
+def test_invalid_calls_are_refused(fields: dict[str, object], deltas: list[CallDelta], reason: str) -> None:
+    with pytest.raises(RemoteError, match=reason):
+        MeteredResponse(replace(QUESTION, **fields)).add_output("", deltas)

@@ -14,8 +14,10 @@ import trio
 from cyxnode.executor.serving.backends.server import ServerInference, digest_of, open_server
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
+from cyxnode.protocol.inference import ToolCall
 from inference_models import Heard, answers, ask
 from ollama_script import Script, Send, Server
+from tool_tasks import CALL, CALL_TEXT, QUESTION
 
 MANIFEST = ModelManifest(
     name="big", kind="server", digest=digest_of("big"), tokenizer="model", quantisation="unknown", context_length=4_096
@@ -123,3 +125,50 @@ async def test_a_server_that_is_down_is_a_passing_error() -> None:
     with pytest.raises(TransientError, match="no model server answers"):
         async with open_server(backend._client.url) as gone:
             await gone.models()
+
+
+def call_part(name: str | None, arguments: str | None, **fields: Any) -> bytes:
+    return told(delta={"tool_calls": [{"function": {"name": name, "arguments": arguments}, **fields}]})
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        [call_part("a", None, index=0, id="x"), call_part(None, '{"n":1}', index=0), call_part("b", "", index=1)],
+        [call_part("a", '{"n"', index=1), call_part("a", ":1}", index=1), call_part("b", "{}", index=2)],
+        [call_part("a", '{"n":1}', index=0, id="x"), call_part("b", "{}", index=0, id="y")],
+        [call_part("a", '{"n":1}'), call_part("b", None)],
+    ],
+    ids=["standard", "repeated name", "same index", "no index"],
+)
+async def test_calls_are_read_however_a_server_numbers_them(parts: list[bytes]) -> None:
+    async def script(_: dict[str, Any], send: Send) -> None:
+        await send(b"".join(parts) + END)
+
+    async with backend_of(script) as backend:
+        (both,) = await answers(backend, MODEL, QUESTION)
+        (single,) = await answers(backend, MODEL, ask("When?", tools=QUESTION.tools, single_call=True))
+    assert both.calls == (ToolCall("a", '{"n":1}'), ToolCall("b", "{}"))
+    assert single.calls == both.calls[:1]
+
+
+async def test_a_server_that_refuses_tools_gets_them_as_text_and_is_stopped_after_the_call() -> None:
+    async def script(request: dict[str, Any], send: Send) -> None:
+        if "tools" in request:
+            return await send(b'data: {"error": {"code": 400, "message": "needs --enable-auto-tool-choice"}}\n\n')
+        await send(told(delta={"content": CALL_TEXT + "It is"}))
+        await trio.sleep_forever()
+
+    async with backend_of(script) as backend:
+        (response,) = await answers(backend, MODEL, QUESTION)
+    assert (response.text, response.calls, response.stop_reason) == ("", (CALL,), "end")
+
+
+async def test_a_long_task_gets_more_time_and_a_larger_response() -> None:
+    async def script(_: dict[str, Any], send: Send) -> None:
+        await trio.sleep(0.05)
+        await send(told(delta={"content": "a"}, padding=" " * 3_000) * 2_000 + END)
+
+    async with backend_of(script, silence_max_s=0.01) as backend:
+        (response,) = await answers(backend, MODEL, ask("word " * 4_000, num_predict=2_000))
+    assert response.text == "a" * 2_000
