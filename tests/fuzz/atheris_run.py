@@ -22,6 +22,7 @@ INSTRUMENTED = [
     "cyxnode.protocol", "cyxnode.p2p", "cyxnode.bootstrap", "cyxnode.ledger", "cyxnode.executor.program.check",
     "cyxnode.executor.program.operations", "cyxnode.executor.data.tensors", "cyxnode.scheduler.data", "msgspec",
     "solana.rpc", "cyxnode.client.requester.activity", "cyxnode.scheduler.buyer.queues",
+    "cyxnode.scheduler.contract", "cyxnode.executor.text.model",
 ]  # fmt: skip
 with atheris.instrument_imports(include=INSTRUMENTED):
     from fuzz.targets import TARGETS

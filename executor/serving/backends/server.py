@@ -173,7 +173,8 @@ class ServerInference:
 
     @asynccontextmanager
     async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[ServerSession]:
-        check_manifest(model.manifest)
+        # Servers name a model as they like, often by the path of its file.
+        check_manifest(msgspec.structs.replace(model.manifest, name="model"))
         check_task(task)
         await check_output_schema(task)
         if task.plain and task.logprobs is not None:

@@ -10,7 +10,7 @@ from cyxnode.executor.text.model import ModelManifest, check_manifest, check_tas
 from cyxnode.protocol.envelope.codec import decode, encode
 from cyxnode.protocol.errors import LocalError, RemoteError
 from cyxnode.protocol.inference import Image, InferTask, Tool, ToolCall, Turn, max_prompt_tokens
-from cyxnode.protocol.limits.compute import PROMPT_MAX_BYTES, PROMPTS_MAX, TURNS_MAX
+from cyxnode.protocol.limits.compute import PREDICT_MAX, PROMPT_MAX_BYTES, PROMPTS_MAX, TURNS_MAX
 
 TORCH: dict[str, Any] = {
     "name": "tiny",
@@ -89,7 +89,7 @@ def test_bad_manifests_are_refused_with_field_and_fix(fields: dict[str, Any], fi
         ({"top_k": 0}, "task.top_k"),
         ({"top_k": 257}, "task.top_k"),
         ({"num_predict": 0}, "task.num_predict"),
-        ({"num_predict": 4097}, "task.num_predict"),
+        ({"num_predict": PREDICT_MAX + 1}, "task.num_predict"),
         ({"seed": -1}, "task.seed"),
         ({"seed": 2**53 + 1}, "task.seed"),
     ],
@@ -112,4 +112,4 @@ def test_a_peers_bytes_meet_the_same_bounds() -> None:
     good = InferTask(prompts=("a",), temperature_micro=700_000)
     assert decode(encode(good), InferTask, max_bytes=1000) == good
     with pytest.raises(RemoteError, match="num_predict"):
-        decode(encode(InferTask(prompts=("a",), num_predict=10**6)), InferTask, max_bytes=1000)
+        decode(encode(InferTask(prompts=("a",), num_predict=PREDICT_MAX + 1)), InferTask, max_bytes=1000)
