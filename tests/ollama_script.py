@@ -39,6 +39,7 @@ class Server:
     def __init__(self, script: Script = says_good_day, *, status: int = 200) -> None:
         self.script, self.status = script, status
         self.requests: list[dict[str, Any]] = []
+        self.capabilities = ["completion"]
         self.broken_off = trio.Event()
         self.disk = trio.Lock()  # a load waits while a test holds it
         self.version, self.tells, self.loaded = "0.99", True, False
@@ -67,7 +68,7 @@ class Server:
                 await self._reply(stream, 200, json.dumps({"models": loaded}))
             elif path == "/api/show" and self.tells:
                 shown = {"details": {"quantization_level": "Q4_K_M"}, "model_info": {"tiny.context_length": 512}}
-                await self._reply(stream, 200, json.dumps(shown))
+                await self._reply(stream, 200, json.dumps(shown | {"capabilities": self.capabilities}))
             elif path in ("/api/ps", "/api/show"):
                 await self._reply(stream, 404, "no such thing")
             elif self.status != 200:

@@ -23,7 +23,7 @@ from ...protocol.inference import InferTask
 from ...protocol.limits.compute import MODEL_NAME_MAX_CHARS, PROMPT_MAX_BYTES, PROMPTS_MAX, TEMPERATURE_MICRO_MAX
 from ...protocol.limits.shared import MICRO
 
-LINES_MAX_BYTES = PROMPTS_MAX * (PROMPT_MAX_BYTES + 2)
+LINES_MAX_BYTES = 2 * PROMPT_MAX_BYTES  # far more than one job holds
 _PIPE_WAIT_S = 0.5
 """How long to wait for piped input. A pipe that a parent process merely left open never delivers any."""
 _MODEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]*")

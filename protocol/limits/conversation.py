@@ -26,6 +26,7 @@ REQUEST_ITEMS_MAX = 5 * TURNS_MAX  # containers in an encoded prompt
 WHOLE_PROMPT_MAX_BYTES = 8 * MAX_ITEMS  # a larger prompt could have too many containers, and is sent in parts
 PART_BYTES = BLOB_CHUNK_BYTES
 REQUESTS_HELD_MAX_BYTES = 256 * 1024**2  # total size of the prompts of several parts that a node holds in memory
+UNCOUNTED_CHARS_PER_TOKEN = 6  # bills a prompt whose server reported no count; English has about 4
 MARKUP_TOKENS_MAX = 32  # billable tokens for the markup around a tool call or the reasoning
 UNBILLED_TOKENS_MAX = 16_384  # input tokens above the billable ones that a buyer believes, per prompt and per image
 SILENT_TOKENS_MAX = 8  # tokens that may add no text: control tokens, and an incomplete character

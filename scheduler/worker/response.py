@@ -29,6 +29,7 @@ from ...protocol.limits.conversation import (
     PIECES_MAX,
     PROGRESS_INTERVAL_S,
     QUIET_MAX_S,
+    UNCOUNTED_CHARS_PER_TOKEN,
 )
 from ...protocol.messages.conversation import Answered, Outcome, Piece, Prompt
 from ...protocol.plain_chat import inline_reasoning
@@ -130,6 +131,9 @@ class PendingResponse:
         """Finish the response with its outcome and its token counts, and bill at most what the buyer accepts."""
         if outcome in FREE:
             self._input_tokens = self._output_tokens = 0
+        elif self._output_tokens and not self._input_tokens:  # Ollama reports counts only if it is not stopped.
+            texts = (*self.prompt.task.prompts, *self.prompt.task.shared_texts().values())
+            self._input_tokens = sum(map(len, texts)) // UNCOUNTED_CHARS_PER_TOKEN
         output = ResponseOutput(
             "".join(piece.text for piece in self.pieces),
             tuple(piece.vector for piece in self.pieces if piece.vector),

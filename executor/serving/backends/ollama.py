@@ -19,15 +19,14 @@ import trio
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import Generated, InferTask, StopReason, TokensGenerated
 from ....protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_SILENCE_S
-from ....protocol.tool_text import needs_text_tools
 from ...device.class_digest import class_digest
 from ...limits import MODEL_CONTEXT_DEFAULT, MODEL_POLL_TIMEOUT_S
 from ...text.model import ModelFiles, ModelManifest, check_manifest, check_task
 from . import ollama_api as api
 from .features import ModelFeatures
 from .http_client import ModelServerClient, open_client
-from .repeated_text import Emit, RepeatingSession, check_output_schema, with_text_tools
-from .server_response import ServerResponse
+from .repeated_text import Emit, RepeatingSession, check_output_schema
+from .server_response import ServerResponse, complete
 
 _CONTINUED_TOKENS_MAX = 2
 """The most tokens that a one-letter prefill adds to a prompt, unless the template opens a new turn after it."""
@@ -59,9 +58,22 @@ class OllamaSession(RepeatingSession):
     async def _complete(self, index: int, emit: Emit | None) -> Generated:
         task = self._task
         # Ollama cannot require a call, and does not parse the calls that follow a raw prompt with a prefill.
-        is_native = self._features.tools and not (needs_text_tools(task) or task.tool_choice or task.begun)
-        response = ServerResponse(task, index, emit, "this version of Ollama", text_tools=not is_native)
-        path, request = await self._request(task if is_native else await with_text_tools(task), index)
+        takes_tools = self._features.tools and not (task.tool_choice or task.begun)
+        try:
+            return await complete(
+                self._read, task, index, emit, server="this version of Ollama", takes_tools=takes_tools
+            )
+        except ExecutionFailed as error:
+            # Ollama's runner crashes on an image that it cannot decode. That must not take the model off the market.
+            if task.images and "runner has unexpectedly stopped" in str(error):
+                fix = "send an intact PNG or JPEG file, or a smaller one"
+                raise LocalError("has an image that Ollama could not process", field="task.turns", fix=fix) from None
+            raise
+
+    async def _read(self, task: InferTask, response: ServerResponse) -> Generated:
+        """Send `task`, and stream the server's lines into `response`."""
+        index = response.index
+        path, request = await self._request(task, index)
         last: api.Completion | None = None
         async with self._client.translate_errors(), aclosing(self._client.lines(path, request, index)) as lines:
             async for line in lines:

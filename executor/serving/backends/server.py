@@ -21,7 +21,6 @@ import trio
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokensGenerated
 from ....protocol.limits.compute import MODEL_SERVER_SILENCE_S
-from ....protocol.tool_text import needs_text_tools
 from ...device.class_digest import class_digest
 from ...limits import MODEL_POLL_TIMEOUT_S
 from ...text.model import ModelFiles, check_manifest, check_task
@@ -37,8 +36,8 @@ from .openai_api import (
     request_of,
 )
 from .reading import check
-from .repeated_text import Emit, RepeatingSession, check_output_schema, with_text_tools
-from .server_response import ServerResponse
+from .repeated_text import Emit, RepeatingSession, check_output_schema
+from .server_response import ServerResponse, complete
 
 T = TypeVar("T")
 _ABORTED_REASONS = "", "abort", "error"  # finish reasons that the model did not choose
@@ -94,22 +93,13 @@ class ServerSession(RepeatingSession):
         task = self._task
         features = await self._server.features() if task.uses_tools or task.images else ModelFeatures()
         features.check(task)
-        if not task.uses_tools or (features.tools and not needs_text_tools(task)):
-            response = ServerResponse(task, index, emit, "this model's server", text_tools=False)
-            try:
-                return await self._read(task, index, response)
-            except LocalError:
-                # vLLM refuses tools unless it was started with a parser for them.
-                if response.output_chunks or not task.uses_tools:
-                    raise
-        response = ServerResponse(task, index, emit, "this model's server", text_tools=True)
-        return await self._read(await with_text_tools(task), index, response)
+        return await complete(self._read, task, index, emit, server="this model's server", takes_tools=features.tools)
 
-    async def _read(self, task: InferTask, index: int, response: ServerResponse) -> Generated:
+    async def _read(self, task: InferTask, response: ServerResponse) -> Generated:
         """Send `task`, and stream the server's chunks into `response`."""
         usage = ServerUsage()
         reason = ""
-        async with aclosing(self._chunks(task, index)) as chunks:
+        async with aclosing(self._chunks(task, response.index)) as chunks:
             async for chunk in chunks:
                 usage = chunk.usage or usage
                 if chunk.prompt_progress is not None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
 import trio
@@ -18,9 +18,9 @@ from ....protocol.inference import (
     merge_calls,
 )
 from ....protocol.limits.compute import CALLS_MAX, TOOL_NAME_MAX_CHARS
-from ....protocol.tool_text import ToolTextParser
+from ....protocol.tool_text import ToolTextParser, needs_text_tools
 from .openai_api import ServerCall, ServerChoice, chunk_logprobs
-from .repeated_text import Emit
+from .repeated_text import Emit, with_text_tools
 
 
 class _CallReader:
@@ -73,7 +73,7 @@ class ServerResponse:
     def __init__(self, task: InferTask, index: int, emit: Emit | None, server: str, *, text_tools: bool) -> None:
         """`server` names the server in errors. With `text_tools`, calls are parsed from the text."""
         self._task = task
-        self._index = index
+        self.index = index
         self._emit = emit
         self._server = server
         self._parser = ToolTextParser(task) if text_tools else None
@@ -133,7 +133,7 @@ class ServerResponse:
             self._logprobs = ()
         await self._send(text, "", calls, stop)
         return Generated(
-            self._index,
+            self.index,
             "".join(chunk.text for chunk in self._chunks),
             tuple(self._tokens),
             self.prompt_tokens,
@@ -149,7 +149,7 @@ class ServerResponse:
         self, text: str, reasoning: str, calls: tuple[CallDelta, ...], stop: StopReason | None = None
     ) -> None:
         chunk = TokensGenerated(
-            self._index,
+            self.index,
             self._emitted_tokens if self._tokens else len(self._chunks),
             tuple(self._tokens[self._emitted_tokens :]),
             text,
@@ -164,3 +164,29 @@ class ServerResponse:
         if self._emit is not None:
             await self._emit(replace(chunk, logprobs=self._logprobs))
         self._logprobs = ()
+
+
+async def complete(
+    read: Callable[[InferTask, ServerResponse], Awaitable[Generated]],
+    task: InferTask,
+    index: int,
+    emit: Emit | None,
+    *,
+    server: str,
+    takes_tools: bool,
+) -> Generated:
+    """Generate a response with `read`, which sends a task. Tools become text if the server lacks or refuses them.
+
+    vLLM refuses tools unless it was started with a parser for them, and other servers refuse some schemas.
+    """
+    if not task.uses_tools or (takes_tools and not needs_text_tools(task)):
+        response = ServerResponse(task, index, emit, server, text_tools=False)
+        try:
+            return await read(task, response)
+        except LocalError as error:
+            if not task.uses_tools or error.field == "task.logprobs":
+                raise
+            if response.output_chunks:
+                # The server could not parse a call. A refusal would make all the output before it free.
+                return await response.finish(0, is_cut_off=True)
+    return await read(await with_text_tools(task), ServerResponse(task, index, emit, server, text_tools=True))

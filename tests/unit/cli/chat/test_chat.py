@@ -59,7 +59,7 @@ async def test_each_line_that_says_something_is_a_prompt(pipe: tuple[InputLines,
     assert [await lines.next() for _ in range(4)] == ["Hello", "Wie geht’s?", "the end", None]
 
 
-@pytest.mark.parametrize("line", [b"\xff\n", b"x" * (PROMPT_MAX_BYTES + 1)])
+@pytest.mark.parametrize("line", [b"\xff\n", b"x" * (PROMPT_MAX_BYTES + 1)], ids=["not UTF-8", "too long"])
 async def test_a_line_that_is_no_prompt_is_refused(line: bytes) -> None:
     lines = InputLines(-1, _buffer=line)
     with pytest.raises(LocalError, match="prompt"):

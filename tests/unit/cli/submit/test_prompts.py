@@ -52,7 +52,7 @@ MODEL = ("--model", "tiny-lm")
         ((*MODEL, "--prompt", "a", "--temperature", "nan"), "temperature", "not a number"),
         ((*MODEL, "--prompt", "a", "--temperature", "0.0000001"), "temperature", "six decimals"),
         ((*MODEL, "--prompt", "a", "--num-predict", "0"), "num_predict", "4096"),
-        ((*MODEL, "--prompt", "a", "--num-predict", "4097"), "num_predict", "4096"),
+        ((*MODEL, "--prompt", "a", "--num-predict", "1048577"), "num_predict", "1048576"),
         ((*MODEL, "--prompt", "a", "--top-k", "0"), "top_k", "256"),
         ((*MODEL, "--prompt", "a", "--top-k", "257"), "top_k", "256"),
         ((*MODEL, "--prompt", "a", "--seed", "-1"), "seed", "range"),
@@ -74,6 +74,7 @@ def test_a_bad_value_is_named_with_its_fix(ask: Command, arguments: tuple[str, .
 @pytest.mark.parametrize(
     ("data", "text"),
     [(b"", "is empty"), (b"\n\n", "is empty"), (b"a\xffb", "byte 1"), (b"x" * (PROMPT_MAX_BYTES + 9), "more than")],
+    ids=lambda value: repr(value[:16]),
 )
 def test_standard_input_that_is_no_prompt(ask: Command, data: bytes, text: str) -> None:
     for arguments in ((), ("--prompt", "-")):
@@ -90,6 +91,7 @@ def test_standard_input_that_is_no_prompt(ask: Command, data: bytes, text: str) 
         (b"a\n\xe4\n", "batch", "byte 2"),
         (b"a\n" + b"x" * (PROMPT_MAX_BYTES + 1), "batch line 2", "at most"),
     ],
+    ids=lambda value: repr(value[:16]),
 )
 def test_a_file_that_is_no_batch(ask: Command, tmp_path: Path, data: bytes, field: str, text: str) -> None:
     (tmp_path / "batch.txt").write_bytes(data)

@@ -205,3 +205,10 @@ async def test_a_worker_of_release_0_4_gets_tools_as_text_and_is_stopped_after_i
     assert (response.text, response.calls, response.outcome, response.generated_tokens) == ("Wait.", (CALL,), "end", 3)
     assert models.tasks[0].turns == (Turn("user", "When?"), Turn("assistant", CALL_TEXT))
     assert models.tasks[0].prompts == ("<tool_response>\nAt noon.\n</tool_response>",)
+
+
+async def test_a_prompt_is_not_free_if_the_server_was_stopped_before_it_reported_a_count(autojump_clock):
+    async with conversation_with(ScriptedModels(chunk("Yes"), 60)) as conversation:
+        nursery = conversation.chain.party.nursery
+        response = await conversation.ask(ask("a" * 6_000), lambda _: nursery.start_soon(conversation.stop))
+    assert (response.outcome, response.units) == ("stopped", 1_000 + 4)

@@ -16,6 +16,7 @@ from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError, PeerU
 from cyxnode.protocol.inference import TokensGenerated, Turn
 from inference_models import Heard, answers, ask, judged
 from ollama_script import DIGEST, END, MANIFEST, MODEL, Send, Server, part, says_good_day
+from tool_tasks import image_task
 
 
 @asynccontextmanager
@@ -246,3 +247,17 @@ async def test_a_claim_of_another_server_is_judged_by_text() -> None:
 
     async with backend_of(Server(other)) as backend:
         assert not (await judged(backend, MODEL, ask("Hello"), claim)).ok
+
+
+async def test_images_reach_a_vision_model_and_a_crash_on_one_is_the_buyers_fault() -> None:
+    async def script(_: dict[str, Any], send: Send) -> None:
+        await send({"error": "model runner has unexpectedly stopped"})
+
+    server = Server(script)
+    server.capabilities = ["vision"]
+    async with backend_of(server) as backend:
+        with pytest.raises(LocalError, match="could not process"):
+            await answers(backend, MODEL, image_task())
+        with pytest.raises(ExecutionFailed):
+            await answers(backend, MODEL, ask("Hello"))
+    assert server.requests[0]["messages"] == [{"role": "user", "content": "Is this red?", "images": ["iVBORw0KGgo="]}]

@@ -172,3 +172,13 @@ async def test_a_long_task_gets_more_time_and_a_larger_response() -> None:
     async with backend_of(script, silence_max_s=0.01) as backend:
         (response,) = await answers(backend, MODEL, ask("word " * 4_000, num_predict=2_000))
     assert response.text == "a" * 2_000
+
+
+async def test_an_unparsable_call_cuts_the_response_off_instead_of_making_it_free() -> None:
+    async def script(_: dict[str, Any], send: Send) -> None:
+        await send(told(delta={"content": "An essay."}))
+        await send(b'data: {"error": {"code": 500, "message": "Failed to parse input at pos 44"}}\n\n')
+
+    async with backend_of(script) as backend:
+        (response,) = await answers(backend, MODEL, QUESTION)
+    assert (response.text, response.generated_tokens, response.stop_reason) == ("An essay.", 1, "context")
