@@ -16,6 +16,7 @@ from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.evidence.replies import Replies, Reply
 from cyxnode.protocol.evidence.verdict import assess
 from cyxnode.protocol.evidence.verification import FailedClaim
+from cyxnode.protocol.inference import ToolCall
 from cyxnode.protocol.order import continued
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.contract.instalments import read_claim
@@ -112,8 +113,9 @@ def test_the_best_checkpoint_is_not_taken_for_the_last(verify, tmp_path):
     assert "not checked  job.safetensors: it is the best checkpoint" in output
 
 
-def test_saved_answers_are_hashed(verify, tmp_path):
-    reply = Reply(text="sí", tokens=bytes(range(8)), prompt_tokens=3, stop_reason="length")
+@pytest.mark.parametrize("parts", [{}, {"reasoning": "Hm.", "calls": (ToolCall("look", "{}"),)}])
+def test_saved_answers_are_hashed(verify, tmp_path, parts):
+    reply = Reply(text="sí", tokens=bytes(range(8)), prompt_tokens=3, stop_reason="length", **parts)
     data = codec.encode(Replies(replies=(reply,)))
     files = save_result(SimpleNamespace(name="job", kind="infer", result=data, receipt=None), tmp_path)
     document = receipt(awarded().delivered(cid_of(data)))

@@ -21,7 +21,7 @@ from gateway_lines import board, say, workers
 from simulated_models import SimulatedModels
 from talkers_world import talkers
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("autojump_clock")]
+pytestmark = pytest.mark.slow
 ENGINE = "llama.cpp/1/1"
 TASK = InferTask(prompts=("Well", "So"), num_predict=200)
 
@@ -57,7 +57,7 @@ async def jurors(network, pool):
 @pytest.mark.parametrize(
     ("majority", "minority", "version", "speedup"), [(ENGINE, UNSET, 6, 1), (UNSET, ENGINE, 5, 15)]
 )
-async def test_a_job_stays_among_the_nodes_of_one_engine(majority, minority, version, speedup):
+async def test_a_job_stays_among_the_nodes_of_one_engine(autojump_clock, majority, minority, version, speedup):
     engines = (majority, majority, majority, minority, minority, "")
     async with talkers(serve=by_node(*engines), nodes=6, min_jurors=0) as network:
         request = await job_request(network)
@@ -73,7 +73,7 @@ async def test_a_job_stays_among_the_nodes_of_one_engine(majority, minority, ver
     assert terms.fee == 38_000 + -(-4 * request.size.work_mflop // speedup)
 
 
-async def test_an_updated_node_leaves_its_old_pool_and_declines_its_jobs():
+async def test_an_updated_node_leaves_its_old_pool_and_declines_its_jobs(autojump_clock):
     async with talkers(serve=by_node(UNSET), nodes=1, min_jurors=0) as network:
         request = await job_request(network)
         (node,) = await jurors(network, model_pool(ORDER.model))
@@ -88,7 +88,7 @@ async def test_an_updated_node_leaves_its_old_pool_and_declines_its_jobs():
     assert not result.money.contracts and "update cyxnode" in str(result)
 
 
-async def test_a_claim_survives_a_restart_after_which_the_model_rounds_differently(monkeypatch):
+async def test_a_claim_survives_a_restart_after_which_the_model_rounds_differently(autojump_clock, monkeypatch):
     have_approved = ClaimSender.have_approved
     send_worker, workers = trio.open_memory_channel(1)
 
@@ -116,7 +116,7 @@ async def test_a_claim_survives_a_restart_after_which_the_model_rounds_different
 @pytest.mark.parametrize(
     ("engines", "is_checked"), [([ENGINE] * 5, True), ([UNSET, *"abcd"], False), ([""] * 5, False)]
 )
-async def test_a_spot_check_needs_a_node_with_the_same_engine(engines, is_checked, monkeypatch):
+async def test_a_spot_check_needs_a_node_with_the_same_engine(autojump_clock, engines, is_checked, monkeypatch):
     judge = Conversation.judge
     checks = []
 
@@ -134,7 +134,7 @@ async def test_a_spot_check_needs_a_node_with_the_same_engine(engines, is_checke
     assert set(checks) == ({(True, "")} if is_checked else set())
 
 
-async def test_a_replay_costs_as_much_as_the_response():
+async def test_a_replay_costs_as_much_as_the_response(autojump_clock):
     task = InferTask(prompts=("Well",))
     async with conversations(EngineModels()) as world:
         conversation = open_conversation(world.offices["buyer"], world.start(), ORDER)
@@ -143,7 +143,7 @@ async def test_a_replay_costs_as_much_as_the_response():
         assert conversation.usage.units == 2 * response.units
 
 
-async def test_a_gateway_of_release_0_4_gets_no_verdict_from_a_new_engine():
+async def test_a_gateway_of_release_0_4_gets_no_verdict_from_a_new_engine(autojump_clock):
     task = InferTask(prompts=("Well",))
     async with conversations(EngineModels()) as world:
         conversation = open_conversation(world.offices["buyer"], world.start(), ORDER, "0.4.0")

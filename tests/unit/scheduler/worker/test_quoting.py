@@ -66,7 +66,10 @@ def test_who_is_busy_for_long_says_for_how_long() -> None:
 def test_text_costs_what_its_model_says() -> None:
     """However long it takes, and whatever a buyer says of its tokens where it pays for units."""
     offer = replace(OFFER, kinds=frozenset({"infer", "converse"}), model=altered(OFFERED, price=CYX))
-    for asked in ({"kind": "infer", "tokens": 40_000}, {"kind": "converse", "units": 40_000, "tokens": 1}):
+    for asked in (
+        {"kind": "infer", "tokens": 40_000, "pool": OFFERED.job_pool},
+        {"kind": "converse", "units": 40_000, "tokens": 1},
+    ):
         said = quote(JOB, announce(**asked, price_limit=10 * CYX), offer, NOW)
         assert isinstance(said, Bid) and said.price == 10 * CYX
 
