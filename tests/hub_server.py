@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -29,6 +30,7 @@ class HubServer(ThreadingHTTPServer):
         self.faults: list[str] = []  # of the next requests: a status, "drop", "cut", "whole", "unsized" or "moved"
         # "page" sends a web page, and "block" rounds the range down and sends at most BLOCK_BYTES.
         self.gated: dict[str, str] = {}  # by repository, the token that has access
+        self.lists_files = False  # whether it has the API that `snapshot_download` needs
         self.faulty_methods = ("GET",)
         self.private: dict[str, str] = {}  # the same
 
@@ -62,6 +64,8 @@ class _Handler(BaseHTTPRequestHandler):
             return self._headers(302, 0, {"Location": hub.redirect + self.path})
         if "/additional_chat_templates" in self.path:
             return self._headers(404, 0, {"X-Error-Code": "EntryNotFound"})
+        if hub.lists_files and (api := re.match(r"/api/models/([\w.-]+/[\w.-]+)(/tree)?", self.path)):
+            return self._list(api[1], as_tree=bool(api[2]))
         asked = re.fullmatch(r"/([\w.-]+/[\w.-]+)/resolve/(\w+)/([\w./-]+)", self.path)
         if asked is None or not (hub.folder / asked[1]).is_dir():
             return self._headers(404, 0, {"X-Error-Code": "RepoNotFound"})
@@ -71,6 +75,17 @@ class _Handler(BaseHTTPRequestHandler):
         if not path.is_file():
             return self._headers(404, 0, {"X-Error-Code": "EntryNotFound", "X-Repo-Commit": COMMIT})
         self._send(path)
+
+    def _list(self, repository: str, *, as_tree: bool) -> None:
+        files = {path.name: path.read_bytes() for path in (self.server.folder / repository).iterdir()}
+        tree = [
+            {"type": "file", "path": name, "size": len(data), "oid": hashlib.sha256(data).hexdigest()}
+            for name, data in files.items()
+        ]
+        info = {"id": repository, "sha": COMMIT, "siblings": [{"rfilename": name} for name in files]}
+        body = json.dumps(tree if as_tree else info).encode()
+        self._headers(200, len(body), {})
+        self.wfile.write(body)
 
     def _send(self, path: Path) -> None:
         hub, size = self.server, path.stat().st_size

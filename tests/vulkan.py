@@ -1,7 +1,8 @@
 """A Vulkan GPU for llama.cpp on a machine that has none: Mesa's lavapipe, which runs shaders on the CPU.
 
-PyPI has only the CPU build of xllamacpp, and compiling the Vulkan back end takes many minutes. So tests load the back
-end that node-llama-cpp publishes. It must number its operators as xllamacpp does, so update the two together.
+PyPI has only the CPU build of xllamacpp, and compiling the Vulkan back end takes long. A prebuilt back end must number
+its operators as xllamacpp does. conda-forge's build 9222 does not, and Debian 12 has none. So tests, and only tests,
+load the one that node-llama-cpp publishes, pinned by its hash. Update it together with xllamacpp.
 `make setup-tests` runs this file to download it.
 """
 

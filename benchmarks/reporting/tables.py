@@ -376,6 +376,41 @@ TABLES = {
             derive=derived.rejected_completions(lambda kind: kind == "int8 weights, tokens only"),
         ),
     ],
+    "serving": [
+        Figure(
+            "Prompts that equal those of transformers",
+            "serving",
+            "",
+            derive=derived.count_of("prompts_equal", "prompts"),
+            at_least=50,
+        ),
+        Figure("Time per token, against llama.cpp alone", "serving", "decode_of_server", TIMES, at_most=1.1),
+        Figure(
+            "Time per token with 8 requests at once, against one", "serving", "batched_of_single", TIMES, at_most=0.65
+        ),
+        Figure(
+            "A turn of two alternating chats, against reading the whole prompt",
+            "serving",
+            "alternating_of_prefill",
+            TIMES,
+            at_most=0.1,
+        ),
+        Figure(
+            "Honest completions that a juror rejects",
+            "serving",
+            "",
+            derive=derived.count_of("honest_rejected", "honest"),
+            at_most=0,
+        ),
+        Figure(
+            "Completions by Q4_0 that pass as Q8_0",
+            "serving",
+            "",
+            derive=derived.count_of("cheats_passed", "cheats"),
+            at_most=0,
+        ),
+        Figure("CPU time of verifying a completion, against generating it", "serving", "replay_of_generation", TIMES),
+    ],
     "gateway": [
         Figure("Added time to the first token", "gateway", "first_token_added_ms", "{:.1f} ms", at_most=25),
         Figure("Throughput, as a share of the model's own", "gateway", "throughput_share", PERCENT, at_least=0.98),

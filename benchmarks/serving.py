@@ -1,0 +1,248 @@
+"""Measures GGUF inference: its speed through the gateway, its prompts, and its verification.
+
+A private network, a provider with two threads and a buyer's gateway run as real processes, with SmolLM2-135M.
+All timings are wall-clock times, so the machine should be idle.
+
+    .venv/bin/python benchmarks/serving.py [--only speed|prompts|jury] [--quick] [--json]
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, redirect_stdout
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import mean, median
+from typing import Any
+
+import httpx
+from reporting.store import store_result
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
+
+import jury_measurement
+
+from chat_template_comparison import prompts_equal
+from commands import cyxnode, processes, ready_line, until
+from patience import HANG_S
+from small_model import small_gguf
+
+LOWER_LIMITS = {"prompts_equal": 50}
+UPPER_LIMITS = {
+    "decode_of_server": 1.1,
+    "batched_of_single": 0.65,
+    "alternating_of_prefill": 0.1,
+    "honest_rejected": 0,
+    "cheats_passed": 0,
+}
+MODEL = "smollm2"
+THREADS = 2
+BATCH = 8
+TOKENS = 96
+UNTIL_EXIT = "--until-stdin-closes"  # so that no process outlives a killed benchmark
+SAMPLING = {"temperature": 0.7, "top_k": 40, "top_p": 1, "min_p": 0, "seed": 1}
+SERVER_PROGRAM = f"""
+import json, os, sys, xllamacpp
+parameters = xllamacpp.CommonParams()
+parameters.model.path = sys.argv[1]
+parameters.n_ctx = 4096
+parameters.n_gpu_layers = 0
+parameters.cpuparams.n_threads = parameters.cpuparams_batch.n_threads = {THREADS}
+parameters.hostnames = ["127.0.0.1"]
+parameters.port = 0
+parameters.verbosity = 1
+server = xllamacpp.Server(parameters)
+print(json.dumps(dict(url=server.listening_address)), flush=True)
+sys.stdin.read()
+os._exit(0)
+"""
+Messages = list[dict[str, str]]
+
+
+@dataclass(frozen=True, slots=True)
+class TimedResponse:
+    """A streamed response, with the seconds from the request to its first and to its last text."""
+
+    text: str
+    prompt_tokens: int
+    tokens: int
+    first_text_s: float
+    last_text_s: float
+
+    @property
+    def decode_ms(self) -> float:
+        """The time per token after the first."""
+        return 1_000 * (self.last_text_s - self.first_text_s) / (self.tokens - 1)
+
+
+@contextmanager
+def open_gateway() -> Iterator[httpx.Client]:
+    """Start a network with one provider, and yield a client of a gateway in another home."""
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        provider = stack.enter_context(processes(folder / "provider"))
+        buyer = stack.enter_context(processes(folder / "buyer"))
+        addition = cyxnode(folder / "provider", "models", "add", MODEL, "--from", str(small_gguf()))
+        assert addition.returncode == 0, addition.stderr
+        invite = str(folder / "invite")
+        addresses = ("--listen", "127.0.0.1", "--host", "127.0.0.1", "--rpc-port", "0", "--peer-port", "0")
+        ready_line(provider("network", "network", "create", "--name", "bench", *addresses, "--out", invite, UNTIL_EXIT))
+        hardware = ("--device", "cpu", "--threads", str(THREADS))
+        listen = ("--listen", "127.0.0.1:0")
+        ready_line(provider("node", "up", "--yes", "--skip-checks", "--no-mdns", *listen, *hardware, UNTIL_EXIT))
+        url = ready_line(buyer("gateway", "gateway", "--invite", invite, "--no-key", *listen, UNTIL_EXIT))["url"]
+        client = stack.enter_context(httpx.Client(base_url=url, timeout=HANG_S))
+        until(lambda: client.get(f"/v1/models/{MODEL}").is_success, "the model is offered")
+        yield client
+
+
+@contextmanager
+def open_server() -> Iterator[httpx.Client]:
+    """Start the same llama.cpp alone, with its own sampler and without a sandbox, and yield a client of it."""
+    command = [sys.executable, "-c", SERVER_PROGRAM, str(small_gguf())]
+    with (
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process,
+        httpx.Client(base_url=ready_line(process)["url"], timeout=HANG_S) as client,
+    ):
+        yield client
+
+
+def chat(client: httpx.Client, messages: Messages, tokens: int = TOKENS) -> TimedResponse:
+    """Stream one response, and time its text."""
+    body = {"model": MODEL, "messages": messages, "max_tokens": tokens, **SAMPLING}
+    body |= {"stream": True, "stream_options": {"include_usage": True}}
+    parts = []
+    times_s = []
+    usage = {}
+    start_s = time.perf_counter()
+    with client.stream("POST", "/v1/chat/completions", json=body) as reply:
+        assert reply.is_success, reply.read()
+        for line in reply.iter_lines():
+            if not line.startswith("data: {"):
+                continue
+            chunk = json.loads(line.removeprefix("data: "))
+            assert "error" not in chunk, chunk
+            usage = chunk.get("usage") or usage
+            if chunk["choices"] and (text := chunk["choices"][0]["delta"].get("content")):
+                parts.append(text)
+                times_s.append(time.perf_counter() - start_s)
+    return TimedResponse("".join(parts), usage["prompt_tokens"], usage["completion_tokens"], times_s[0], times_s[-1])
+
+
+def story(number: int) -> Messages:
+    """Return a short prompt for a long response."""
+    return [{"role": "user", "content": f"Write a long story about ship {number}."}]
+
+
+def measure_decoding(gateway: httpx.Client, repetitions: int) -> dict[str, Any]:
+    """Send each request to the gateway and to llama.cpp alone, and compare their times per token."""
+    with open_server() as server:
+        for client in (gateway, server):
+            chat(client, story(0))  # This opens the contract and reads the weights.
+        pairs = [
+            (chat(gateway, story(number)).decode_ms, chat(server, story(number)).decode_ms)
+            for number in range(1, repetitions + 1)
+        ]
+    ratios = [gateway_ms / server_ms for gateway_ms, server_ms in pairs]
+    return {
+        "decode_of_server": median(ratios),
+        "decode_of_server_range": [min(ratios), max(ratios)],
+        "decode_ms": median(gateway_ms for gateway_ms, _ in pairs),
+        "server_decode_ms": median(server_ms for _, server_ms in pairs),
+    }
+
+
+def measure_batching(gateway: httpx.Client, repetitions: int) -> dict[str, Any]:
+    """Compare the time per token of concurrent requests with that of consecutive ones, prompts included."""
+
+    def ms_per_token(first_story: int, count: int, concurrency: int) -> float:
+        start_s = time.perf_counter()
+        with ThreadPoolExecutor(concurrency) as pool:
+            tokens = sum(pool.map(lambda index: chat(gateway, story(first_story + index)).tokens, range(count)))
+        return 1_000 * (time.perf_counter() - start_s) / tokens
+
+    first_batch_ms = ms_per_token(100, BATCH, BATCH)  # It opens the further contracts.
+    pairs = [
+        (ms_per_token(200 + BATCH * number, BATCH, BATCH), ms_per_token(500 + 2 * number, 2, 1))
+        for number in range(repetitions)
+    ]
+    return {
+        "batched_of_single": median(batched_ms / single_ms for batched_ms, single_ms in pairs),
+        "batched_ms": median(batched_ms for batched_ms, _ in pairs),
+        "single_ms": median(single_ms for _, single_ms in pairs),
+        "first_batch_ms": first_batch_ms,
+    }
+
+
+def measure_alternating(gateway: httpx.Client, repetitions: int) -> dict[str, Any]:
+    """Let two long chats take turns, and compare the time to the first token of later turns with that of the first."""
+
+    def take_turn(messages: Messages) -> TimedResponse:
+        response = chat(gateway, messages, 8)
+        messages.append({"role": "assistant", "content": response.text})
+        messages.append({"role": "user", "content": "And which left last?"})
+        return response
+
+    chats = [
+        [{"role": "user", "content": " ".join(f"{word} {number} left the harbour at dawn." for number in range(90))}]
+        for word in ("Boat", "Ferry")
+    ]
+    first_turns = [take_turn(messages) for messages in chats]
+    prefill_s = mean(response.first_text_s for response in first_turns)
+    # A median would hide that one of the chats loses its cache now and then.
+    turn_s = mean(take_turn(messages).first_text_s for messages in chats * repetitions)
+    return {
+        "alternating_of_prefill": turn_s / prefill_s,
+        "alternating_turn_s": turn_s,
+        "prefill_s": prefill_s,
+        "prefill_tokens": first_turns[0].prompt_tokens,
+    }
+
+
+def measure_speed(quick: bool) -> dict[str, Any]:
+    """Return all timings through the gateway."""
+    with open_gateway() as gateway:
+        figures = measure_decoding(gateway, 3 if quick else 21)
+        figures |= measure_batching(gateway, 1 if quick else 5)
+        return figures | measure_alternating(gateway, 1 if quick else 5)
+
+
+def measure_prompts(_: bool) -> dict[str, Any]:
+    """Count the prompts that equal those of transformers."""
+    equal, total = prompts_equal()
+    return {"prompts_equal": equal, "prompts": total}
+
+
+def main() -> int:
+    """Print and store the figures. Return 1 if a target is missed."""
+    parts = {"speed": measure_speed, "prompts": measure_prompts, "jury": jury_measurement.measure}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", choices=parts)
+    parser.add_argument("--quick", action="store_true", help="take few samples, and store them in a separate file")
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args()
+    figures = dict[str, Any]()
+    with redirect_stdout(sys.stderr):
+        for name in [options.only] if options.only else parts:
+            figures |= parts[name](options.quick)
+    missed = [name for name, bound in UPPER_LIMITS.items() if figures.get(name, bound) > bound]
+    missed += [name for name, bound in LOWER_LIMITS.items() if figures.get(name, bound) < bound]
+    store_result("serving", figures, quick=options.quick or None)
+    if options.json:
+        print(json.dumps(figures, indent=1))
+    else:
+        for name, value in figures.items():
+            text = f"{value:.3g}" if isinstance(value, float) else value
+            print(f"{name:24} {text}{'  MISSED' if name in missed else ''}")
+    return 1 if missed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,66 @@
+"""llama.cpp's GPU path in the product's sandbox, on Mesa's lavapipe, and the completion check of `make gpu`."""
+
+from pathlib import Path
+
+import msgspec
+import numpy as np
+import psutil
+import pytest
+
+pytest.importorskip("xllamacpp")
+
+from byte_gguf import byte_model, respond, serving
+from cyxnode.executor.local_slots import SlotPlan
+from cyxnode.executor.worker.sandbox import choose_sandbox
+from cyxnode.node.hardware import completion
+from cyxnode.node.hardware.model_device import find_model_device
+from vulkan import BACKEND, vulkan_environment
+
+pytestmark = pytest.mark.slow
+
+
+def assert_gpu_process_is_confined(model_path, secret):
+    folders = [Path(f"/proc/{child.pid}") for child in psutil.Process().children(recursive=True)]
+    (process,) = [folder for folder in folders if str(BACKEND) in (folder / "maps").read_text()]
+    assert "Seccomp:\t2" in (process / "status").read_text()
+    assert Path(f"{process}/root{model_path}").exists() and not Path(f"{process}/root{secret}").exists()
+
+
+@pytest.mark.long
+async def test_a_completion_runs_with_all_layers_on_the_gpu_in_the_sandbox(monkeypatch, tmp_path):
+    if choose_sandbox("auto") != "bubblewrap":
+        pytest.skip("NO SANDBOX HERE")
+    for name, value in vulkan_environment().items():
+        monkeypatch.setenv(name, value)
+    # A prompt of a few tokens spares lavapipe compiling the shaders for large batches.
+    task = msgspec.structs.replace(completion.TASK, prompts=("a",), plain=True, num_predict=16)
+    monkeypatch.setattr(completion, "TASK", task)
+    files = byte_model(tmp_path, context=256)
+    secret = tmp_path / "key.json"
+    secret.touch()
+    device = await find_model_device(SlotPlan())
+    async with serving(files, hardware=device.placement) as on_gpu, serving(files) as on_cpu:
+        placement = on_gpu.placement
+        assert (placement.backend, placement.gpu_layers, placement.layers) == ("Vulkan", 2, 2)
+        assert placement.vram_bytes > 0 and on_cpu.placement.gpu_layers == 0
+        response = await respond(on_gpu, task)
+        expected = await respond(on_cpu, task)
+        assert response.tokens == expected.tokens and len(set(response.tokens)) > 8
+        assert response.trace != expected.trace  # a GPU rounds differently
+        np.testing.assert_allclose(np.frombuffer(response.trace, "f4"), np.frombuffer(expected.trace, "f4"), atol=0.02)
+        passed, detail = await completion.verify_mutually(on_gpu, on_cpu)
+        assert passed, detail
+        assert_gpu_process_is_confined(files.path, secret)
+
+
+async def test_the_completion_check_passes_on_the_cpu_and_fails_for_a_wrong_result(monkeypatch, tmp_path):
+    files = byte_model(tmp_path)
+    monkeypatch.setattr(completion, "MODEL", files.path)
+    passed, detail = await completion.check_completion(SlotPlan("cpu", threads=1))
+    assert passed and "accept each other's completions" in detail, detail
+    async with (
+        serving(files, template="Another prompt: {{ messages[0].content }}") as faulty,
+        serving(files) as reference,
+    ):
+        passed, detail = await completion.verify_mutually(faulty, reference)
+    assert not passed and "rejects the completion" in detail
