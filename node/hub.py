@@ -216,7 +216,9 @@ class HttpHub:
         raise HubUnavailable(f"{self.url} {problem}")
 
     async def _read_start(self, client: httpx2.AsyncClient, url: str, count: int, gated: bool) -> FileStart | None:
-        headers = {"Accept-Encoding": "identity"} | ({"Range": f"bytes=0-{count - 1}"} if count else {})
+        headers = {"Accept-Encoding": "identity"}
+        if count and url.endswith(".safetensors"):  # For other files, `count` is only a limit.
+            headers["Range"] = f"bytes=0-{count - 1}"
         commit = etag = ""
         for hop in range(HUB_REDIRECTS_MAX + 1):
             response = await self._send(client, "GET" if count else "HEAD", url, headers, gated=gated)

@@ -34,6 +34,7 @@ T = TypeVar("T")
 LAST_HOST = b"chat/host/"  # the journal's prefix for the node that last served a model
 _ACTIVITIES = {
     "waiting": "waits",
+    "checking": "checks {}",
     "receiving": "receives the adapter",
     "downloading": "downloads {}",
     "converting": "converts {}",

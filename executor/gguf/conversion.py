@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from fcntl import F_SETPIPE_SZ, fcntl
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Literal
@@ -79,6 +80,8 @@ class Conversion:
         sandbox = await trio.to_thread.run_sync(choose_sandbox, self._sandbox)
         with TemporaryFile() as errors:
             reader, writer = os.pipe()
+            with suppress(OSError):  # A larger pipe is faster, but the user's quota may not allow it.
+                fcntl(reader, F_SETPIPE_SZ, WORKER_READ_BYTES)
             async with trio.lowlevel.FdStream(reader) as stream:
                 process = self._start(sandbox, writer, errors)
                 try:

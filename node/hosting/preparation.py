@@ -78,7 +78,7 @@ class Preparation:
     model: HubModel
     repository: Repository
     allowance: DailyAllowance
-    _state: HostState = "downloading"
+    _state: HostState = "checking"
     _done_bytes: int = 0
     _total_bytes: int = 0
     _plan: ConversionReport = field(default_factory=ConversionReport)
@@ -92,7 +92,7 @@ class Preparation:
     def status(self) -> HostStatus:
         """The progress of `run`."""
         done_bytes = self._done_bytes
-        reason = self.resources.pause_reason() if self._state == "converting" else ""
+        reason = self.resources.pause_reason() if self._state in ("checking", "converting") else ""
         if self._state == "receiving" and self.model.adapter is not None:
             done_bytes = self._upload.blobs.stored_bytes(self.model.adapter.weights)
         elif self._state == "downloading":
@@ -110,7 +110,7 @@ class Preparation:
             try:
                 if adapter is not None:
                     self._upload_paths = [await self._receive(adapter)]
-                self._enter("converting")
+                self._enter("checking")
                 async with self.resources.check_lock:
                     header_path = await self._make_plan(folder)
                     adapter_file = await self._convert_adapter(folder, adapter) if adapter else None

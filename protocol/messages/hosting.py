@@ -21,14 +21,15 @@ AlphaMicro = Annotated[int, Meta(ge=1, le=10**12)]
 LayerName = Annotated[str, Meta(max_length=160)]
 Token = Count | Annotated[str, Meta(min_length=1, max_length=128)]  # an id or a text in the base model's vocabulary
 HostState = Literal[
-    "available", "waiting", "receiving", "downloading", "converting", "loading", "ready", "gated", "refused", "failed"
-]
+    "available", "waiting", "checking", "receiving", "downloading", "converting", "loading",
+    "ready", "gated", "refused", "failed",
+]  # fmt: skip
 """How far a node is with a model.
 
 "available" answers a request without `start`. "gated" asks for `HostRequest.access`. "refused" means that this node
 will not serve the request as it is, and "failed" that a later attempt may succeed.
 """
-PREPARING_STATES = ("waiting", "receiving", "downloading", "converting", "loading")
+PREPARING_STATES = ("waiting", "checking", "receiving", "downloading", "converting", "loading")
 
 
 class LoraAdapter(Message, frozen=True, kw_only=True):

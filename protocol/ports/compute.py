@@ -199,7 +199,7 @@ class Compute(Protocol):
         """Details for the operator, including `device`, `memory_mb` and `sandbox`."""
 
     def offers(self) -> tuple[ModelOffer, ...]:
-        """Return the language models currently served, sorted by name and at most MODELS_OFFERED_MAX."""
+        """Return the language models currently served, as `Models.offers` does."""
 
     def prepare(self) -> None:
         """Start warming up in the background for work that is expected soon."""
@@ -235,7 +235,7 @@ class Models(Protocol):
     """The language models that a node serves, each on the backend of its kind."""
 
     def offers(self) -> tuple[ModelOffer, ...]:
-        """Return the models currently served, sorted by name and at most MODELS_OFFERED_MAX."""
+        """Return at most MODELS_OFFERED_MAX registered models by name, and then the private ones of buyers."""
 
     def prepare(self, model: bytes) -> None:
         """Start loading a model in the background for work that is expected soon."""

@@ -64,6 +64,23 @@ async def test_everybody_computes_the_same_winner_from_gossip_and_from_the_award
         assert (explained.place, explained.fault, explained.terms) == (0, "", sold.contract.terms)
 
 
+@pytest.mark.parametrize("has_bid", [False, True])
+async def test_a_private_pool_ignores_the_announces_and_awards_of_others(autojump_clock: object, has_bid: bool) -> None:
+    async with world() as made:
+        seller = await made.seller()
+        buying = await made.buyer()
+        owner = NodeId(bytes(32))
+        if has_bid:
+            seller.compute.prepare = lambda: seller.bidder.private_pools.update({POOL: {owner}})
+        else:
+            seller.bidder.private_pools[POOL] = {owner}
+        assert isinstance(await sale(buying, announce())[0].run(), Unsold)
+        assert not seller.compute.opened and bool(seller.bidder.announces) == has_bid
+        assert seller.bidder.sells_to(owner, announce(kind="converse"))
+        assert not seller.bidder.sells_to(owner, announce(kind="infer"))
+        assert not seller.bidder.sells_to(buying.party.me, announce(kind="converse"))
+
+
 async def listen(floor: MarketTopics, bids: list[Signed[Bid]]) -> None:
     def hear(signed: Signed[msgspec.Struct]) -> None:
         if isinstance(signed.message, Bid):

@@ -1,0 +1,272 @@
+"""A node prepares hub models and adapters on demand, with the real converter, sandbox, llama.cpp and chain."""
+
+import shutil
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from cyxnode.client.asking import ModelProviders, conversation_request
+from cyxnode.executor.serving.models.kinds.llama import LlamaSource
+from cyxnode.executor.serving.models.registry import open_registry
+from cyxnode.node.hosting.service import serve_on_demand
+from cyxnode.node.hub import HttpHub
+from cyxnode.p2p.store.store import file_store
+from cyxnode.protocol.contract.statements import model_pool
+from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.limits import hosting as limits
+from cyxnode.protocol.messages.hosting import (
+    PREPARING_STATES,
+    HostRequest,
+    HostStatus,
+    HubModel,
+    LoraAdapter,
+    adapter_job,
+    config_proof,
+)
+from cyxnode.scheduler.buyer.auction.sellers import Sellers
+from cyxnode.scheduler.data.hub import HubFetcher
+from cyxnode.scheduler.node import open_node
+from cyxnode.scheduler.wire.protocols import HOSTING
+from cyxnode.simulation.plan import Plan
+from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
+from data_world import LATER_MS
+from gguf_families import saved_family
+from hub_server import COMMIT, serving
+from node_world import MACHINE
+from patience import HANG_S, until
+from random_adapters import save_adapter
+from talkers_world import ModelCompute
+
+torch = pytest.importorskip("torch")
+pytestmark = pytest.mark.slow
+BARE = HubModel(repository="org/tiny")
+QUESTION = "A harbour at night"
+
+
+@pytest.fixture(scope="module")
+def trained(tmp_path_factory):
+    """A hub's folder with a sharded model whose tokenizer adds BOS, the adapted model, and the tokenizer."""
+    folder = tmp_path_factory.mktemp("hub")
+    model, tokenizer = saved_family("llama3", folder / "org/tiny")
+    (folder / "org/tiny/model.safetensors").unlink()
+    model.save_pretrained(folder / "org/tiny", max_shard_size="300KB")
+    tokenizer.add_bos_token = True
+    tokenizer.save_pretrained(folder / "org/tiny")
+    save_adapter(model, folder / "adapter", size=0.1)
+    return folder, model, tokenizer
+
+
+@pytest.fixture
+def hub(trained, monkeypatch):
+    monkeypatch.setattr(limits, "OUTCOME_KEPT_S", HANG_S)
+    monkeypatch.setattr(limits, "LOOKUP_TIMEOUT_S", HANG_S)
+    with serving(trained[0]) as server:
+        yield server
+
+
+@dataclass
+class Market:
+    world: Any
+    node: Any
+    service: Any
+    hub: Any
+    folder: Path
+
+    async def buyer(self, name="buyer", home=""):
+        peer = self.world.new_peer(name, micro_cyx=BALANCE, home=home)
+        await self.world.open_requester(peer, lambda update: None)
+        await peer.service.funds.open_escrow()
+        peer.service.party.wire.transport.learn(self.node.party.me, self.node.party.wire.transport.addresses())
+        return peer.service
+
+    async def adapter(self, buyer, weights=None, **fields):
+        weights = weights or (self.hub.folder / "adapter/adapter_model.safetensors").read_bytes()
+        data = buyer.purchases.records.data
+        cid = await data.store.put(weights, until_ms=LATER_MS)
+        data.grant(cid, {self.node.party.me}, job=adapter_job(self.node.party.me), until_ms=LATER_MS)
+        return replace(BARE, adapter=LoraAdapter(weights=cid, size=len(weights), alpha_micro=8_000_000, **fields))
+
+    async def ask(self, buyer, model, **fields):
+        request = HostRequest(model=model, **fields)
+        return (await buyer.party.wire.ask(self.node.party.me, HOSTING, request, HostStatus, within_s=HANG_S)).message
+
+    async def prepare(self, buyer, model, **fields):
+        with trio.fail_after(HANG_S):
+            while True:
+                status = await self.ask(buyer, model, start=True, **fields)
+                if status.state not in PREPARING_STATES:
+                    return status
+                await trio.sleep(0.05)
+
+    async def chat(self, buyer, offer):
+        node = self.node.party.me
+        buyer.private_offers[node, offer.model] = offer
+        providers = ModelProviders(offer.name, offer.model, {node: offer}, Sellers(only=frozenset({node})))
+        async with buyer.converse(conversation_request(providers, 0)) as conversation:
+            return await conversation.ask(InferTask(prompts=(QUESTION,), num_predict=8))
+
+    async def expire(self):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(limits, "HOSTED_IDLE_S", 0)
+            await until(lambda: all(hosted.failure for hosted in self.service.models.values()))
+
+    def files_with(self, content):
+        return [path for path in self.folder.iterdir() if content in path.read_bytes()]
+
+    @property
+    def has_weights(self):
+        return bool(list(self.folder.glob("b*.link")))
+
+
+@asynccontextmanager
+async def market(hub, folder, mode="auto", *, members=True, memory=10**9, disk=10**9, token=""):
+    async with open_world(Plan(seed=1, private=members)) as world:
+        peer = world.new_peer("node", MACHINE, micro_cyx=STAKE)
+        peer.store = file_store(folder, disk, peer.clock)
+        ports = world.ports(peer)
+        hubs = [HttpHub(hub.url, [hub.url], token)]
+        async with (
+            ports.transport.run(),
+            open_registry([], {"gguf": LlamaSource()}, budget=memory) as registry,
+            open_node(ports, _Compute(registry), peer.settings, registry) as node,
+        ):
+            node.data.hub = HubFetcher(hubs)
+            yield Market(world, node, serve_on_demand(node, registry, hubs, mode, "auto"), hub, folder)
+
+
+class _Compute(ModelCompute):
+    @property
+    def pools(self):
+        return (bytes(32), *super().pools)
+
+
+async def test_an_adapter_answers_as_in_peft_for_its_buyer_alone_and_is_then_deleted(hub, trained, tmp_path):
+    _, adapted, tokenizer = trained
+    prompt = tokenizer(f"Q: {QUESTION}!", add_special_tokens=False)["input_ids"]
+    expected = adapted.generate(torch.tensor([prompt]), max_new_tokens=3, do_sample=False)[0, len(prompt) :].tolist()
+    async with market(hub, tmp_path) as here:
+        buyer = await here.buyer()
+        other = await here.buyer("other")
+        template = "{% for m in messages %}Q: {{ m.content }}{{ eos_token }}{% endfor %}"
+        model = await here.adapter(buyer, chat_template=template, eos_token="!", stop_tokens=(expected[-1],))
+        status = await here.prepare(buyer, model)
+        assert status.state == "ready", status
+        offer = status.offer
+        response = await here.chat(buyer, offer)
+        assert (response.prompt_tokens, response.text) == (len(prompt), tokenizer.decode(expected[:-1]))
+
+        assert offer.warm and offer.tokens_per_s_micro and offer.job_pool is None
+        assert here.node.offers.capability(1, 1).models == ()
+        assert not (await here.node.party.ledger.roll(model_pool(offer.model))).places
+        assert here.node.bidder.private_pools == {model_pool(offer.model): {buyer.party.me}}
+        assert (await here.ask(other, model)).state == "available"
+        assert (await here.prepare(other, model)).state == "failed", "it knows the hash, but lacks the bytes"
+
+        assert here.files_with(b"lora_a") and not here.files_with(b"lora_A")
+        await here.expire()
+        assert not here.files_with(b"lora_a") and not here.node.compute.offers()
+        assert len(here.files_with(b"token_embd.weight")) == 1
+
+
+async def test_a_conversion_fits_the_memory_is_shared_and_outlasts_a_restart_without_the_hub(hub, tmp_path):
+    model = replace(BARE, revision=COMMIT)
+    async with market(hub, tmp_path, memory=400_000) as here:
+        offers = [(await here.prepare(await here.buyer(name), model)).offer for name in ("a", "b")]
+        assert offers[0].model == offers[1].model and offers[0].quantisation == "Q5_1"
+    (conversion,) = here.files_with(b"token_embd.weight")
+    inode = conversion.stat().st_ino
+    hub.status = 500
+    async with market(hub, tmp_path, memory=400_000) as here:
+        assert (await here.prepare(await here.buyer(), model)).state == "ready"
+        assert conversion.stat().st_ino == inode
+        await here.expire()
+        assert here.node.data.store.room() > 10**9 - 200_000, "a job may take the space"
+
+
+@pytest.mark.parametrize(
+    ("settings", "weights", "problem"),
+    [
+        ({"memory": 200_000}, None, "even in Q4_0"),
+        ({"disk": 800_000}, None, "--max-disk"),
+        ({}, b"\x80\x04not tensors", "not a safetensors file"),
+        ({"mode": "none"}, None, "--on-demand all"),
+    ],
+)
+async def test_a_refusal_comes_before_the_download(hub, tmp_path, settings, weights, problem):
+    async with market(hub, tmp_path, **settings) as here:
+        buyer = await here.buyer()
+        status = await here.prepare(buyer, await here.adapter(buyer, weights))
+        assert status.state == "refused" and problem in status.reason + status.fix
+        assert not here.has_weights and not here.files_with(b"lora_")
+
+
+async def test_a_public_node_takes_only_adapters_of_the_models_that_it_has(hub, tmp_path):
+    async with market(hub, tmp_path, members=False) as here:
+        buyer = await here.buyer()
+        model = await here.adapter(buyer)
+        assert "downloads no model" in (await here.ask(buyer, model, start=True)).reason
+        repository = await here.service._resources.repositories.find(model, lambda: None)
+        await here.node.data.weights.fetch("a training", repository.files)
+        status = await here.ask(buyer, model)
+        assert status.state == "available" and status.done_bytes == status.total_bytes > 0
+        assert (await here.ask(buyer, BARE)).state == "refused"
+
+
+async def test_a_gated_model_needs_the_owners_token_and_each_buyers_proof(hub, tmp_path):
+    hub.gated["org/tiny"] = hub.private["org/private"] = "secret"
+    shutil.copytree(hub.folder / "org/tiny", hub.folder / "org/private")
+    async with market(hub, tmp_path, token="secret") as here:
+        buyer = await here.buyer()
+        proof = config_proof((hub.folder / "org/tiny/config.json").read_bytes(), buyer.party.me)
+        assert (await here.prepare(buyer, BARE)).state == "gated"
+        assert (await here.prepare(buyer, BARE, access=proof)).state == "ready"
+        assert (await here.prepare(await here.buyer("other"), BARE, access=proof)).state == "gated"
+        assert "no public model" in (await here.ask(buyer, HubModel(repository="org/private"))).reason
+    async with market(hub, tmp_path) as here:
+        status = await here.ask(await here.buyer(), replace(BARE, revision=COMMIT), access=proof)
+        assert "--gated-models" in status.fix
+
+
+async def test_a_redirect_is_followed_only_to_an_allowed_hub(hub, tmp_path):
+    with serving(hub.folder) as other_hub:
+        hub.redirect = other_hub.url
+        async with market(hub, tmp_path) as here:
+            assert "which --hub does not allow" in (await here.ask(await here.buyer(), BARE)).reason
+        assert not other_hub.requests
+
+
+async def test_models_and_bytes_are_limited_per_home(hub, tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "HOSTED_MAX", 2)
+    monkeypatch.setattr(limits, "HOSTED_PER_BUYER_MAX", 1)
+    monkeypatch.setattr(limits, "MEMBER_BYTES_PER_DAY", 3 * limits.PREPARATION_COST_BYTES // 2)
+    async with market(hub, tmp_path) as here, here.service._resources.check_lock:
+        first, second, friend, third = [await here.buyer(name, name[0]) for name in ("a1", "a2", "b", "c")]
+
+        async def start(buyer):
+            return (await here.ask(buyer, await here.adapter(buyer), start=True)).reason
+
+        assert not await start(first) and not await start(friend)
+        assert "you already use 1 models" in await start(second)
+        assert "already serves 2 models" in await start(third)
+        monkeypatch.setattr(limits, "OUTCOME_KEPT_S", 0)
+        assert not await start(second)
+        await until(lambda: len(here.service.models) == 2)
+        assert "375 MB a day" in await start(first)
+        await here.expire()
+
+
+async def test_a_base_with_a_merged_layer_is_deleted_with_its_adapter(hub, tmp_path):
+    base, _ = saved_family("gemma4", hub.folder / "org/gemma")
+    save_adapter(base, tmp_path / "adapter")
+    async with market(hub, tmp_path / "store") as here:
+        buyer = await here.buyer()
+        model = await here.adapter(buyer, (tmp_path / "adapter/adapter_model.safetensors").read_bytes())
+        assert (await here.prepare(buyer, replace(model, repository="org/gemma"))).state == "ready"
+        assert len(here.files_with(b"general.architecture")) == 2
+        await here.expire()
+        assert here.has_weights and not here.files_with(b"general.architecture")
