@@ -13,7 +13,7 @@ import numpy as np
 
 from ...common.files import read_or_map
 from ...common.text import plain, size_text
-from ...executor.data.tensors import BadTensors, as_numeric, read_tensors
+from ...executor.data.tensors import BadTensors, locate_tensors
 from ...frontend.finetuning.saved_adapter import PICKLED_WEIGHTS, SavedAdapter, adapter_error
 from ...frontend.finetuning.settings import CONFIG, WEIGHTS
 from ...protocol.envelope.cid import cid_of
@@ -124,19 +124,19 @@ def _read_weights(folder: Path) -> Buffer:
 def _checked_ranks(weights: Buffer) -> dict[str, int]:
     """Return the rank of each layer. Raises LocalError unless the file has only finite LoRA matrices."""
     try:
-        tensors = read_tensors(weights)
+        tensors = locate_tensors(weights, len(weights))
     except BadTensors as error:
         raise adapter_error(f"{WEIGHTS} is not valid safetensors", error) from None
     ranks = {}
     for name, tensor in tensors.items():
         match = _LORA_TENSOR.fullmatch(name)
-        if match is None or tensor.ndim != 2:
+        if match is None or not tensor.is_float or len(tensor.shape) != 2:
             raise LocalError(f"{name[:120]!r} is not a LoRA matrix of a linear layer", field="adapter", fix=OWNER_FIX)
-        if not np.isfinite(as_numeric(tensor)).all():
+        if not np.isfinite(tensor.read(weights)).all():
             fix = "use an earlier checkpoint, or train it again"
             raise LocalError(f"{name[:120]!r} has NaN or infinity", field="adapter", fix=fix)
         if name.endswith(".lora_A.weight"):
-            ranks[match[1]] = len(tensor)
+            ranks[match[1]] = tensor.shape[0]
     if not ranks:
         raise LocalError(f"{WEIGHTS} has no LoRA layers", field="adapter", fix="save the adapter again")
     if (rank := max(ranks.values())) > ADAPTER_RANK_MAX:

@@ -235,9 +235,10 @@ def _failure_status(model: HubModel, error: CyxError | OSError) -> HostStatus:
         return HostStatus(state="failed", reason="the node's disk is full, or cannot be written")
     if not isinstance(error, LocalError):
         return HostStatus(state="failed", reason=shortened(str(error)))
-    subject = {"adapter": "the adapter", "from": model.repository}.get(error.field)
-    reason = f"{subject} cannot be served: {error.message}" if subject else error.message
-    return HostStatus(state="refused", reason=shortened(reason), fix=shortened(error.fix))
+    is_about_base = error.field == "from" and model.adapter is not None
+    reason = f"base model {model.repository}: {error.message}" if is_about_base else error.message
+    fix = error.fix.replace("a GGUF file", "a GGUF file that the node's owner adds")
+    return HostStatus(state="refused", reason=shortened(reason), fix=shortened(fix))
 
 
 def serve_on_demand(

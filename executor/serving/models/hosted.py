@@ -56,6 +56,17 @@ class _HostedSource:
         return self.files.size.availability
 
     async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> ModelHandle:
+        """Load the model. An error goes to the buyer, so it names none of the owner's paths."""
+        try:
+            return await self._load(registered, placement)
+        except ExecutionFailed as error:
+            if template_problem := str(error).partition("common_chat_templates_init: ")[2]:
+                problem = f"llama.cpp cannot read its chat template: {template_problem}"
+                raise LocalError(problem, fix="correct or simplify chat_template.jinja") from None
+            problem = str(error).replace(registered.record.path, "the model")
+            raise ExecutionFailed(problem.replace(f"{registered.folder.absolute()}/", "")) from None
+
+    async def _load(self, registered: RegisteredModel, placement: ModelPlacement) -> ModelHandle:
         files = self.files
         return await self.llama.load(
             registered,

@@ -1,5 +1,6 @@
 """A node prepares hub models and adapters on demand, with the real converter, sandbox, llama.cpp and chain."""
 
+import json
 import shutil
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -11,6 +12,7 @@ import trio
 from msgspec.structs import replace
 
 from cyxnode.client.asking import ModelProviders, conversation_request
+from cyxnode.client.chat.adapter_folder import read_adapter
 from cyxnode.executor.serving.models.kinds.llama import LlamaSource
 from cyxnode.executor.serving.models.registry import open_registry
 from cyxnode.node.hosting.service import serve_on_demand
@@ -45,7 +47,6 @@ from talkers_world import ModelCompute
 torch = pytest.importorskip("torch")
 pytestmark = pytest.mark.slow
 BARE = HubModel(repository="org/tiny")
-QUESTION = "A harbour at night"
 
 
 @pytest.fixture(scope="module")
@@ -103,12 +104,12 @@ class Market:
                     return status
                 await trio.sleep(0.05)
 
-    async def chat(self, buyer, offer):
+    async def chat(self, buyer, offer, question):
         node = self.node.party.me
         buyer.private_offers[node, offer.model] = offer
         providers = ModelProviders(offer.name, offer.model, {node: offer}, Sellers(only=frozenset({node})))
         async with buyer.converse(conversation_request(providers, 0)) as conversation:
-            return await conversation.ask(InferTask(prompts=(QUESTION,), num_predict=8))
+            return await conversation.ask(InferTask(prompts=(question,), num_predict=8))
 
     async def expire(self):
         with pytest.MonkeyPatch.context() as patch:
@@ -145,19 +146,33 @@ class _Compute(ModelCompute):
         return (bytes(32), *super().pools)
 
 
+def greedy_answer(model, tokenizer, question):
+    """Return PEFT's first three tokens, after their smallest lead, which quantisation must not overturn."""
+    prompt = tokenizer(f"Q: {question}!", add_special_tokens=False)["input_ids"]
+    tokens = []
+    leads = []
+    for _ in range(3):
+        best = model(torch.tensor([prompt + tokens])).logits[0, -1].detach().topk(2)
+        leads.append(float(best.values[0] - best.values[1]))
+        tokens.append(int(best.indices[0]))
+    return min(leads) * (len(set(tokens)) == 3), question, prompt, tokens
+
+
 async def test_an_adapter_answers_as_in_peft_for_its_buyer_alone_and_is_then_deleted(hub, trained, tmp_path):
-    _, adapted, tokenizer = trained
-    prompt = tokenizer(f"Q: {QUESTION}!", add_special_tokens=False)["input_ids"]
-    expected = adapted.generate(torch.tensor([prompt]), max_new_tokens=3, do_sample=False)[0, len(prompt) :].tolist()
+    folder, adapted, tokenizer = trained
+    _, question, prompt, expected = max(greedy_answer(adapted, tokenizer, f"Harbour {index}") for index in range(40))
+    config = json.loads((folder / "adapter/adapter_config.json").read_text())
+    (folder / "adapter/adapter_config.json").write_text(json.dumps(config | {"base_model_name_or_path": "org/tiny"}))
     async with market(hub, tmp_path) as here:
         buyer = await here.buyer()
         other = await here.buyer("other")
+        assert read_adapter(folder / "adapter", "adapter").source == await here.adapter(buyer)
         template = "{% for m in messages %}Q: {{ m.content }}{{ eos_token }}{% endfor %}"
         model = await here.adapter(buyer, chat_template=template, eos_token="!", stop_tokens=(expected[-1],))
         status = await here.prepare(buyer, model)
         assert status.state == "ready", status
         offer = status.offer
-        response = await here.chat(buyer, offer)
+        response = await here.chat(buyer, offer, question)
         assert (response.prompt_tokens, response.text) == (len(prompt), tokenizer.decode(expected[:-1]))
 
         assert offer.warm and offer.tokens_per_s_micro and offer.job_pool is None
@@ -203,6 +218,14 @@ async def test_a_refusal_comes_before_the_download(hub, tmp_path, settings, weig
         status = await here.prepare(buyer, await here.adapter(buyer, weights))
         assert status.state == "refused" and problem in status.reason + status.fix
         assert not here.has_weights and not here.files_with(b"lora_")
+
+
+async def test_a_broken_template_is_refused_without_the_owners_paths(hub, tmp_path):
+    async with market(hub, tmp_path) as here:
+        buyer = await here.buyer()
+        status = await here.prepare(buyer, await here.adapter(buyer, chat_template="{% for %}"))
+        assert status.state == "refused" and "cannot read its chat template" in status.reason
+        assert str(tmp_path) not in status.reason and not here.files_with(b"lora_")
 
 
 async def test_a_public_node_takes_only_adapters_of_the_models_that_it_has(hub, tmp_path):
