@@ -28,7 +28,6 @@ from reporting.store import store_result
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 import jury_measurement
-
 from chat_template_comparison import prompts_equal
 from commands import cyxnode, processes, ready_line, until
 from patience import HANG_S

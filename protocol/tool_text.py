@@ -6,6 +6,7 @@ tags. If the task requires a call, constrained decoding guarantees one. Otherwis
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import groupby
@@ -23,6 +24,7 @@ from .limits.compute import CALLS_MAX, SCHEMA_MAX_BYTES
 
 _OPEN = "<tool_call>"
 _CLOSE = "</tool_call>"
+_TAGGED_REASONING = re.compile(r"\s*<think>.*?</think>", re.DOTALL)  # a node of release 0.4.0 puts it before JSON
 _TOOLS_PROMPT = """\
 You may call one or more functions to assist with the user query.
 
@@ -103,8 +105,9 @@ class ToolTextParser:
         if self._is_constrained:
             if not last:
                 return "", ()
-            call = self._parse(self._buffer)
-            return ("", (call,)) if call else (self._buffer, ())
+            reasoning = match[0] if (match := _TAGGED_REASONING.match(self._buffer)) else ""
+            call = self._parse(self._buffer.removeprefix(reasoning))
+            return (reasoning, (call,)) if call else (self._buffer, ())
         visible_text = "" if self._call_count else self._take_text()
         calls = list[CallDelta]()
         while remainder := self._buffer.lstrip():

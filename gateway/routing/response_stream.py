@@ -125,7 +125,7 @@ class ResponseStream:
         self._call_deltas.clear()
         self._tool_names = frozenset(tool.name for tool in task.tools or ())
         self._single_call = bool(task.single_call)
-        self._think_tags = ThinkTagParser("answer" if task.plain or task.begun else "start")
+        self._think_tags = ThinkTagParser("answer" if task.plain else "start")
         self._expected_reasoning = self.reasoning
         return task
 

@@ -8,7 +8,6 @@ import trio
 pytest.importorskip("xllamacpp")
 
 from byte_gguf import byte_model
-
 from cyxnode.cli.doctor.checkup import Level
 from cyxnode.cli.doctor.models import check_models
 from cyxnode.executor.serving.backends.llama_cpp.options import ANY_GPU, GpuDevice

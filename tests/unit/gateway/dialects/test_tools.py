@@ -112,3 +112,10 @@ async def test_earlier_calls_and_what_they_brought_are_read() -> None:
     await ask(anthropic.message, worker, FOR_ANTHROPIC | {"messages": said})
     assert worker.asked.task.turns == first.turns and worker.asked.task.prompts == first.prompts
     assert '"city":"Paris"' in first.turns[-1].text and "rain" in first.prompts[0]
+
+
+async def test_a_required_call_may_follow_reasoning_in_tags() -> None:
+    worker = Worker('<think>\nHm.\n</think>\n\n{"name": "weather", "arguments": {}}')
+    completion = msgspec.json.decode(await ask(openai.chat, worker, FOR_OPENAI | {"tool_choice": "required"}))
+    message = completion["choices"][0]["message"]
+    assert (message["reasoning_content"], message["content"], len(message["tool_calls"])) == ("Hm.", None, 1)

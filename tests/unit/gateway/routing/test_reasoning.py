@@ -41,6 +41,12 @@ def test_a_text_completion_keeps_its_tags() -> None:
     assert stream.emitted_text == "<think>a</think>b"
 
 
+def test_reasoning_after_a_prefill_is_separated() -> None:
+    stream = started(InferTask(prompts=("a",), begun="{"))
+    stream.take("<think>a</think>}")
+    assert (stream.reasoning, stream.emitted_text) == ("a", "}")
+
+
 def test_logprobs_are_those_of_the_answer() -> None:
     stream = started()
     for position, token in enumerate(["<think>", "Yes", "</think>", "\n\n", "Yes", "."]):
