@@ -139,7 +139,7 @@ class LlamaModel:
         check_task(task)
         request = ModelRequest(task)
         if task.form or task.uses_tools:
-            request = await trio.to_thread.run_sync(self._checked_request, task, abandon_on_cancel=True)
+            request = await trio.to_thread.run_sync(self._checked_request, task)
         if self._freed:
             raise ExecutionFailed("the model has been unloaded")
         ended = trio.Event()

@@ -131,7 +131,7 @@ class ModelConnection:
 
     async def _send(self, command: object) -> None:
         """Send a command, or give the process up. This is shielded, as a partial frame would corrupt the next one."""
-        with trio.move_on_after(WORKER_FORK_TIMEOUT_S, shield=True) as timeout:
+        with trio.CancelScope(deadline=trio.current_time() + WORKER_FORK_TIMEOUT_S, shield=True) as timeout:
             async with self._send_lock:
                 try:
                     if not self._failure:

@@ -51,7 +51,7 @@ def written(folder: Path, **changes: Any) -> Path:
         ({"path": ""}, "model.path"),
         ({"server": "http://127.0.0.1:11434"}, "model.server"),
         ({"at_once": 0}, "at_once"),
-        ({"at_once": 2}, "serves one request at a time"),
+        ({"at_once": 2}, "whose concurrency the node sets"),
         ({"server": "file:///etc/passwd"}, "server"),
     ],
 )
