@@ -244,17 +244,18 @@ class Hosts:
             data.grant(adapter.weights, {node}, job=adapter_job(node), until_ms=self._kept_until_ms())
         latest_end = trio.current_time() + limits.HOST_PREPARATION_MAX_S
         previous_status = None
+        node_name = self._name_of(node)  # Its record expires during a long wait.
         with trio.move_on_after(limits.HOST_STALLED_S) as timeout:
             while (status := await self._ask(node, model, model.source, start=True)).offer is None:
                 if status != previous_status and status.state in PREPARING_STATES:
                     previous_status = status
                     timeout.deadline = min(latest_end, trio.current_time() + limits.HOST_STALLED_S)
-                    activity = f"{self._name_of(node)} {_ACTIVITIES[status.state].format(model.source.repository)}"
+                    activity = f"{node_name} {_ACTIVITIES[status.state].format(model.source.repository)}"
                     activity += f": {plain(status.reason)}" if status.reason else ""
                     on_progress(LoadProgress(activity, status.done_bytes, status.total_bytes))
                 await trio.sleep(HOSTING_POLL_S)
             return status.offer
-        raise TransientError(f"{self._name_of(node)} has stalled while it prepared {plain(model.name)}")
+        raise TransientError(f"{node_name} has stalled while it prepared {plain(model.name)}")
 
     async def _ask(self, node: NodeId, model: HostedModel, source: HubModel, *, start: bool) -> HostStatus:
         """Return a node's status for a model. Raises if the node refuses it, has failed or is busy for long."""

@@ -225,6 +225,7 @@ class ActiveRun:
         """
         name = model_name(self.run)
         home = self._session.folder.parent
+        await self._market.refresh()
         if has_hub_base(Path(result.files["adapter"])) and not self._has_live_node(home):
             return None  # Any node serves it on request.
         self._write_record(lambda record: record.add_note(f"adding {name} to the local model registry"))

@@ -132,6 +132,8 @@ class BuyerService:
         order = request.order
         chain = self.purchases.chain
         assert isinstance(order, ConversationOrder)
+        if not self.offers(request):  # The nodes' records expire while a model loads or a user thinks.
+            await self.presence.exchange.survey()
         with self.running(_discard_result) as run:
             quote = await self.priced(request)
             self.sales.ignored.spare(self.offers(request), self.party.wire.clock.monotonic_ms())
