@@ -214,9 +214,9 @@ def _shared_transport(
 
 
 def _jobs_of(service: BuyerService) -> set[bytes]:
-    """Return the ids of the auctions and contracts about which peers may contact this process."""
+    """Return the ids of the auctions, contracts and uploads about which peers may contact this process."""
     current_ids = (run.recorder.job_log.job for run in service.runs)
-    return {*(job for job in current_ids if job is not None), *service.purchases.running}
+    return {*(job for job in current_ids if job is not None), *service.purchases.running, *service.adapter_uploads}
 
 
 async def _poll_cancel_requests(service: BuyerService) -> None:

@@ -139,9 +139,11 @@ class _Chat:
 
         open_buyer, folder = self.options.join()
         async with open_buyer(JobView().observe) as service, plain_nursery() as nursery:
-            session = JobSession(service, nursery, folder, JobView().observe)
+            training_view = JobView()
+            session = JobSession(service, nursery, folder, training_view.observe)
             sellers = await service.resolve(self.options.node)
-            connector = ChatConnector(service, await resolve_model(session, model, sellers), sellers)
+            async with training_view.live_display():
+                connector = ChatConnector(service, await resolve_model(session, model, sellers), sellers)
             await nursery.start(self._handle_interrupts, service)
             history = ChatHistory(self.options.system, 0, self.options.num_predict)
             click.echo(NOT_VERIFIED_NOTE, err=True)

@@ -213,7 +213,7 @@ class Hosts:
 
         async def probe(node: NodeId) -> None:
             try:
-                statuses[node] = await self._ask(node, model, source, start=False)
+                statuses[node] = await self._ask(node, model, source, start=False, within_s=limits.HOST_ANSWER_S)
                 timeout.deadline = min(timeout.deadline, trio.current_time() + limits.HOST_PROBE_GRACE_S)
             except CyxError as error:
                 errors.append(error)
@@ -238,15 +238,26 @@ class Hosts:
         return sorted(statuses, key=rank)
 
     async def _prepare_on(self, node: NodeId, model: HostedModel, on_progress: OnProgress) -> ModelOffer:
-        """Let one node download the adapter, and poll it for as long as it advances."""
-        if (adapter := model.source.adapter) is not None:
-            data = self.service.purchases.records.data
-            data.grant(adapter.weights, {node}, job=adapter_job(node), until_ms=self._kept_until_ms())
+        """Let one node download the adapter from this process, and wait for its offer."""
+        if (adapter := model.source.adapter) is None:
+            return await self._poll(node, model, on_progress)
+        job = adapter_job(node, adapter.weights)
+        self.service.purchases.records.data.grant(adapter.weights, {node}, job=job, until_ms=self._kept_until_ms())
+        self.service.adapter_uploads.append(job)
+        try:
+            return await self._poll(node, model, on_progress)
+        finally:
+            self.service.adapter_uploads.remove(job)
+
+    async def _poll(self, node: NodeId, model: HostedModel, on_progress: OnProgress) -> ModelOffer:
+        """Repeat the request for as long as the node advances. One that has begun gets more time to reconnect."""
+        within_s = limits.HOST_ANSWER_S
         latest_end = trio.current_time() + limits.HOST_PREPARATION_MAX_S
         previous_status = None
         node_name = self._name_of(node)  # Its record expires during a long wait.
         with trio.move_on_after(limits.HOST_STALLED_S) as timeout:
-            while (status := await self._ask(node, model, model.source, start=True)).offer is None:
+            while (status := await self._ask(node, model, model.source, start=True, within_s=within_s)).offer is None:
+                within_s = limits.HOST_RECONNECT_S
                 if status != previous_status and status.state in PREPARING_STATES:
                     previous_status = status
                     timeout.deadline = min(latest_end, trio.current_time() + limits.HOST_STALLED_S)
@@ -257,14 +268,16 @@ class Hosts:
             return status.offer
         raise TransientError(f"{node_name} has stalled while it prepared {plain(model.name)}")
 
-    async def _ask(self, node: NodeId, model: HostedModel, source: HubModel, *, start: bool) -> HostStatus:
+    async def _ask(
+        self, node: NodeId, model: HostedModel, source: HubModel, *, start: bool, within_s: float
+    ) -> HostStatus:
         """Return a node's status for a model. Raises if the node refuses it, has failed or is busy for long."""
         preparation = self._preparation_of(model)
         request = HostRequest(model=source, start=start, access=preparation.access)
-        status = await self._send(node, request)
+        status = await self._send(node, request, within_s)
         if status.state == "gated":
             preparation.access = await trio.to_thread.run_sync(access_proof, source, self.service.party.me)
-            status = await self._send(node, structs.replace(request, access=preparation.access))
+            status = await self._send(node, structs.replace(request, access=preparation.access), within_s)
         if split_wait(status.reason)[1] is not None:
             raise busy_error(model.name, [status.reason], self.service.party.wire.clock.unix_ms())
         problem = plain(f"{self._name_of(node)} cannot serve {model.name}: {status.reason}")
@@ -274,17 +287,11 @@ class Hosts:
             raise TransientError(f"{problem} (fix: {plain(status.fix)})" if status.fix else problem)
         return status
 
-    async def _send(self, node: NodeId, request: HostRequest) -> HostStatus:
-        """Send a request, and repeat it after a lost connection, so that a long download is not given up."""
-        wire = self.service.party.wire
-        cause = CyxError()
-        for delay_s in limits.HOST_RETRY_DELAYS_S:
-            await trio.sleep(delay_s)
-            try:
-                return (await wire.ask(node, HOSTING, request, HostStatus, within_s=limits.HOST_ANSWER_S)).message
-            except (TransientError, RemoteError) as error:
-                cause = error
-        raise _NoAnswer(f"{self._name_of(node)} does not answer the request for a model: {cause}")
+    async def _send(self, node: NodeId, request: HostRequest, within_s: float) -> HostStatus:
+        try:
+            return (await self.service.party.wire.ask(node, HOSTING, request, HostStatus, within_s=within_s)).message
+        except (TransientError, RemoteError) as error:
+            raise _NoAnswer(f"{self._name_of(node)} does not answer the request for a model: {error}") from None
 
     def _preparation_of(self, model: HostedModel) -> _Preparation:
         preparation = self._preparations.get(_key(model)) or _Preparation()

@@ -169,7 +169,7 @@ class Preparation:
         size = await upload.bring(
             adapter.weights,
             [self.buyer],
-            job=adapter_job(upload.wire.me),
+            job=adapter_job(upload.wire.me, adapter.weights),
             max_bytes=adapter.size,
             min_bytes_per_s=QUEUED_UPLOAD_MIN_BYTES_PER_S if upload.wire.members.has_list else DATA_MIN_BYTES_PER_S,
         )

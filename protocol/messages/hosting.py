@@ -75,9 +75,9 @@ class HostStatus(Message, frozen=True, kw_only=True):
     offer: ModelOffer | None = None  # set if the state is "ready"
 
 
-def adapter_job(node: bytes) -> JobId:
-    """Return the job id under which a node downloads adapters from their buyers."""
-    return JobId(sha256(b"cyx/hosting/adapter" + node).digest())
+def adapter_job(node: bytes, weights: str) -> JobId:
+    """Return the job id under which a node downloads an adapter. It also routes among the buyer's processes."""
+    return JobId(sha256(b"cyx/hosting/adapter" + node + weights.encode()).digest())
 
 
 def config_proof(config: bytes, buyer: bytes) -> bytes:

@@ -109,6 +109,7 @@ class BuyerService:
         default_factory=lambda: BoundedDict(PRIVATE_OFFERS_MAX)
     )
     """The models that nodes have prepared for this buyer and do not announce, by node and model."""
+    adapter_uploads: list[JobId] = field(default_factory=list)  # see `adapter_job`
     _turns: SaleTurns = field(default_factory=SaleTurns)
 
     def __post_init__(self) -> None:

@@ -11,6 +11,7 @@ import pytest
 import torch
 
 from commands import EXAMPLES, environment, in_process, processes, ready_line
+from cyxnode import Client
 from installed_programs import installed_program
 from ollama_server import ollama_server, run_ollama
 from patience import HANG_S
@@ -92,7 +93,8 @@ def test_a_model_learns_and_answers_in_chat_and_ollama(tmp_path, monkeypatch, wi
         assert re.search(r"^status +settled$", summary, re.MULTILINE)
         assert summary.endswith(f"cyxnode chat --model {work / 'adapter'}\n")
         readme = README.read_text().splitlines()
-        first_chat = on_laptop(COMMAND, *shlex.split(readme[readme.index(shlex.join(teach)) + 1])[1:])
+        with Client(home=home):  # Like a gateway, it runs the identity's host, and must pass the download on.
+            first_chat = on_laptop(COMMAND, *shlex.split(readme[readme.index(shlex.join(teach)) + 1])[1:])
         assert first_chat.stdout.strip() == answer and f"converts {REPOSITORY}" in first_chat.stderr
         if with_dpo:
             assert f"cyxnode models add NAME --from {work / 'improved'}" in cyxnode(prefer)

@@ -33,7 +33,8 @@ async def test_only_the_chosen_node_gets_the_adapter_and_is_chosen_again(autojum
         cached.probe = HostStatus(state="available", done_bytes=9, total_bytes=9)
         assert list((await hosts.prepare(model, ANYBODY)).nodes) == [cached.id]
         grants = hosts.service.purchases.records.data._grants
-        assert {job: allowed for (_, job), (allowed, _) in grants.items()} == {adapter_job(cached.id): {cached.id}}
+        upload = adapter_job(cached.id, model.source.adapter.weights)
+        assert {job: allowed for (_, job), (allowed, _) in grants.items()} == {upload: {cached.id}}
         assert cached.starts[0].model.adapter.chat_template == "secret"
         assert list((await Hosts(hosts.service).prepare(replace(model, trainer=last.id), ANYBODY)).nodes) == [cached.id]
         for other in (first, last):

@@ -89,7 +89,7 @@ class Market:
         weights = weights or (self.hub.folder / "adapter/adapter_model.safetensors").read_bytes()
         data = buyer.purchases.records.data
         cid = await data.store.put(weights, until_ms=LATER_MS)
-        data.grant(cid, {self.node.party.me}, job=adapter_job(self.node.party.me), until_ms=LATER_MS)
+        data.grant(cid, {self.node.party.me}, job=adapter_job(self.node.party.me, cid), until_ms=LATER_MS)
         return replace(BARE, adapter=LoraAdapter(weights=cid, size=len(weights), alpha_micro=8_000_000, **fields))
 
     async def ask(self, buyer, model, **fields):
