@@ -42,7 +42,9 @@ def plain_task(task: InferTask, check_schema: Callable[[str], object] | None = N
         single_call=UNSET,
         date=UNSET,
     )
-    sizes = [len(text.encode()) for text in (*task.prompts, *task.shared_texts().values())]
+    prompt_sizes = [len(prompt.encode()) for prompt in task.prompts]
+    sizes = [len(text.encode()) for text in task.shared_texts().values()]
+    sizes += prompt_sizes if task.dimensions else [max(prompt_sizes)]
     if max(sizes) > PLAIN_TEXT_MAX_BYTES or sum(sizes) > PLAIN_DIALOGUE_MAX_BYTES or len(task.turns) > PLAIN_TURNS_MAX:
         raise LocalError("is too long for a node of release 0.4.0", field="prompt", fix=UPDATE_FIX)
     return task

@@ -26,8 +26,11 @@ from ..limits.compute import (
     PROMPT_TOKEN_UNITS,
     PROMPTS_MAX,
 )
+from ..limits.shared import SPEC_MAX_BYTES
 from ..order import AnswerOrder, AnyOrder
 from ..tree import Tree, leaf_hash, single
+
+_TASK_MAX_BYTES = SPEC_MAX_BYTES - 1_024  # leaves space for the rest of an order
 
 
 class Reply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -61,7 +64,10 @@ class Replies(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 
 def check_job_size(task: InferTask) -> None:
-    """Raise LocalError if a job's responses could have more tokens than one delivered file holds."""
+    """Raise LocalError if a job's input does not fit an order, or its responses might not fit one delivered file."""
+    if (size := len(codec.encode(task))) > _TASK_MAX_BYTES:
+        fix = "split the prompts over several jobs, or use `cyxnode chat` or the gateway's chat routes"
+        raise LocalError(f"have {size} bytes, and a job has at most {_TASK_MAX_BYTES}", field="task.prompts", fix=fix)
     prompts = len(task.prompts)
     if prompts * task.num_predict > JOB_TOKENS_MAX:
         message = f"allows {prompts * task.num_predict} tokens for all prompts, and a job has at most {JOB_TOKENS_MAX}"

@@ -51,7 +51,7 @@ MODEL = ("--model", "tiny-lm")
         ((*MODEL, "--prompt", "a", "--temperature", "hot"), "temperature", "not a number"),
         ((*MODEL, "--prompt", "a", "--temperature", "nan"), "temperature", "not a number"),
         ((*MODEL, "--prompt", "a", "--temperature", "0.0000001"), "temperature", "six decimals"),
-        ((*MODEL, "--prompt", "a", "--num-predict", "0"), "num_predict", "4096"),
+        ((*MODEL, "--prompt", "a", "--num-predict", "0"), "num_predict", "1048576"),
         ((*MODEL, "--prompt", "a", "--num-predict", "1048577"), "num_predict", "1048576"),
         ((*MODEL, "--prompt", "a", "--top-k", "0"), "top_k", "256"),
         ((*MODEL, "--prompt", "a", "--top-k", "257"), "top_k", "256"),
