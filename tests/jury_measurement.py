@@ -20,7 +20,7 @@ import trio
 
 from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
 from cyxnode.executor.serving.backends.llama_cpp.options import ANY_GPU, LoadOptions
-from cyxnode.executor.serving.models.placement import ModelPlacement
+from cyxnode.executor.serving.backends.placement import ModelPlacement
 from cyxnode.protocol.inference import InferenceCheck, InferTask, Penalties
 from small_model import small_model
 from vulkan import vulkan_environment

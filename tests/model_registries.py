@@ -9,7 +9,7 @@ from typing import Any
 
 import trio
 
-from cyxnode.executor.serving.models.placement import DEFAULT_PLACEMENT, ModelPlacement
+from cyxnode.executor.serving.backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from cyxnode.executor.serving.models.record import ModelRecord, RegisteredModel, write_record
 from cyxnode.executor.serving.models.registry import ModelRegistry
 from cyxnode.executor.serving.models.sources import AvailableModel

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 from cyxnode.executor.device.memory import GpuMemory, Memory
-from cyxnode.executor.serving.models.placement import ModelPlacement
+from cyxnode.executor.serving.backends.placement import ModelPlacement
 from cyxnode.executor.serving.models.registry import open_registry
 from cyxnode.executor.serving.models.slot import ModelSlot
 from cyxnode.executor.worker import capacity

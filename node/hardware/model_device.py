@@ -14,7 +14,7 @@ from ...executor.limits import MODEL_VRAM_HEADROOM_BYTES
 from ...executor.local_slots import SlotPlan
 from ...executor.serving.backends.llama import LlamaInference
 from ...executor.serving.backends.llama_cpp.options import ANY_GPU, GpuDevice
-from ...executor.serving.models.placement import ModelPlacement
+from ...executor.serving.backends.placement import ModelPlacement
 from ...install import choose_llama_build, find_nvidia_gpus, installed_llama_build, llama_library_fix
 from ...protocol.errors import ExecutionFailed, LocalError
 

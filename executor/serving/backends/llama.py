@@ -30,10 +30,10 @@ from ...text.grammar import check_schema
 from ...text.model import ModelFiles, check_manifest, check_task
 from ...worker import landlock
 from ...worker.sandbox import NO_SANDBOX, SandboxChoice, choose_sandbox
-from ..models.placement import ModelPlacement
 from .llama_cpp.connection import Emit, ModelConnection, ProcessLost, start_process
 from .llama_cpp.messages import DeviceList, ModelRequest, RequestDone, StartServer
 from .llama_cpp.options import ANY_GPU, GpuDevice, LoadOptions, Placement, files_digest
+from .placement import ModelPlacement
 
 log = structlog.get_logger()
 

@@ -22,7 +22,7 @@ from ...limits import (
     MODEL_CONTEXT_DEFAULT,
 )
 from ...text.model import ModelManifest
-from .placement import DEFAULT_PLACEMENT, ModelPlacement
+from ..backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from .proof import run_self_test
 from .record import ModelRecord, check_record, write_record
 from .session import Speed

@@ -16,10 +16,10 @@ from ....protocol.ports.machine import BlobFile
 from ...gguf.conversion import SERVED_QUANTISATIONS, ChatSettings, ConversionReport
 from ...limits import MODEL_FILE_MAX_BYTES, MODEL_TEST_TOKENS
 from ...text.model import ModelManifest
+from ..backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from .adding import checked_record
 from .gguf import read_gguf_header
 from .kinds.llama import LlamaSource
-from .placement import DEFAULT_PLACEMENT, ModelPlacement
 from .record import RegisteredModel
 from .registry import ModelRegistry
 from .served import ServedModel

@@ -22,8 +22,8 @@ from ....protocol.inference import ModelKind
 from ....protocol.limits.shared import MICRO
 from ... import limits
 from ...worker.resident_models import ModelVram
+from ..backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from .memory import LoadedModel, check_fits_budget, choose_evictions, idle, mebibytes, vram_share
-from .placement import DEFAULT_PLACEMENT, ModelPlacement
 from .served import ServedModel
 from .slot import ModelSlot, with_margin
 from .sources import AvailableModel, Evictable, ModelHandle, ModelSource, Offloaded, SelfTested

@@ -19,7 +19,7 @@ from ...limits import (
     MODEL_VRAM_HEADROOM_BYTES,
 )
 from ...worker.capacity import SlotCapacity
-from .placement import ModelPlacement
+from ..backends.placement import ModelPlacement
 
 
 def with_margin(size: int) -> int:

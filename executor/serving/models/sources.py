@@ -20,7 +20,7 @@ from ....protocol.inference import InferTask
 from ....protocol.ports.compute import InferenceSession
 from ...text.model import Inference
 from ..backends.llama_cpp.options import Placement
-from .placement import DEFAULT_PLACEMENT, ModelPlacement
+from ..backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from .record import RegisteredModel
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from typing import Any
 
 import structlog
 
@@ -13,7 +14,7 @@ from ..launch import WorkerSettings
 from ..pipes import WorkerPipe
 from ..pool import first_frame
 from ..sandbox import worker_command
-from ..wire import Ready
+from ..wire import REPORTS, Ready
 from .messages import GPU_REFUSED
 
 log = structlog.get_logger()
@@ -29,9 +30,9 @@ class RanksPipe(WorkerPipe):
         except ExecutionFailed as error:
             raise DeviceFailed(str(error)) from None
 
-    async def receive(self, *, silence_max_s: float) -> object:
+    async def receive(self, *, silence_max_s: float, kinds: dict[str, Any] = REPORTS) -> object:
         try:
-            return await super().receive(silence_max_s=silence_max_s)
+            return await super().receive(silence_max_s=silence_max_s, kinds=kinds)
         except ExecutionFailed as error:
             raise DeviceFailed(str(error)) from None
 

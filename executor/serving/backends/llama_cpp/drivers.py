@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from ...models.placement import ModelPlacement
+from ..placement import ModelPlacement
 from .options import ANY_GPU
 
 DRIVER_DEVICES = ("/dev/nvidia-modeset",)  # NVIDIA's Vulkan driver opens it

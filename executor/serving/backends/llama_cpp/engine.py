@@ -204,9 +204,9 @@ class TextEngine:
         if probe.thinking not in self._generation_prompts:
             settings = {"id_slot": active.sequence, "cache_prompt": False, "max_tokens": 1, "seed": 0, "verbose": True}
             # An empty response is one that every parser accepts.
-            settings |= {"logit_bias": [[self._vocabulary.end_token, 1e6]]}
+            bias = {"logit_bias": [[self._vocabulary.end_token, 1e6]]}
             try:
-                reply = self._server.handle_chat_completions(_chat_body(probe, 0) | settings)
+                reply = self._server.handle_chat_completions(_chat_body(probe, 0) | settings | bias)
                 text = reply["__verbose"]["generation_settings"]["generation_prompt"]
             except (RuntimeError, ValueError, KeyError):
                 message = "cannot be used with this model's chat template"

@@ -10,7 +10,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from ...models.placement import DEFAULT_PLACEMENT, ModelPlacement
+from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 
 SEQUENCES_MAX = 8
 ANY_GPU = "any"  # as `ModelPlacement.gpu`: all GPUs that llama.cpp finds, and all their free VRAM unless limited

@@ -17,8 +17,8 @@ from ....data.tokens import encode_prompt
 from ....text.engine_names import TORCH_ENGINE
 from ....text.model import ModelFiles, ModelManifest
 from ....text.writing import encode_prompts
+from ...backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..adding import ModelDraft, checked_record
-from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel
 from ..sources import AvailableModel, ModelHandle, TorchRunner, stat_files
 

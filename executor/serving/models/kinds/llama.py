@@ -16,10 +16,10 @@ from ....worker.sandbox import SandboxChoice
 from ...backends.llama import LlamaInference, LlamaModel
 from ...backends.llama_cpp.options import SEQUENCES_MAX, LoadOptions, files_digest
 from ...backends.llama_cpp.template import reasoning_tags
+from ...backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..gguf import GgufHeader, read_gguf_header
 from ..gguf_files import check_projector, model_shards
-from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel
 from ..sources import AvailableModel, stat_files
 

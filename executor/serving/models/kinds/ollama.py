@@ -13,8 +13,8 @@ from ....limits import MODEL_POLL_TIMEOUT_S, OLLAMA_CACHE_BYTES_PER_TOKEN, OLLAM
 from ....text.model import ModelManifest
 from ...backends.features import ModelFeatures
 from ...backends.ollama import OllamaInference, num_ctx_of, open_ollama
+from ...backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
-from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel
 from ..sources import AvailableModel, ModelHandle
 from .remote import ServerLoaded

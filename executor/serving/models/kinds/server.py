@@ -11,10 +11,10 @@ from ....limits import (
 )
 from ....text.model import ModelManifest
 from ...backends.ollama import is_ollama, open_ollama
+from ...backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from ...backends.reading import template_suffix
 from ...backends.server import digest_of, models_at, open_server
 from ..adding import ModelDraft, checked_record, context_length
-from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel
 from ..sources import AvailableModel, ModelHandle
 from .ollama import OllamaFeatures, OllamaLoaded, OllamaVram

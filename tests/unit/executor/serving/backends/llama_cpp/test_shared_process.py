@@ -17,7 +17,7 @@ from cyxnode.executor.serving.backends.llama_cpp.images import check_images
 from cyxnode.executor.serving.backends.llama_cpp.messages import ModelRequest, RequestChunk, StartServer
 from cyxnode.executor.serving.backends.llama_cpp.options import GpuDevice, LoadOptions
 from cyxnode.executor.serving.backends.llama_cpp.startup import fit_to_vram
-from cyxnode.executor.serving.models.placement import ModelPlacement
+from cyxnode.executor.serving.backends.placement import ModelPlacement
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.inference import Image, InferTask, TokensGenerated, Turn
 from inference_models import Heard, ask
