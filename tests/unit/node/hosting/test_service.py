@@ -155,7 +155,7 @@ def greedy_answer(model, tokenizer, question):
         best = model(torch.tensor([prompt + tokens])).logits[0, -1].detach().topk(2)
         leads.append(float(best.values[0] - best.values[1]))
         tokens.append(int(best.indices[0]))
-    return min(leads) * (len(set(tokens)) == 3), question, prompt, tokens
+    return min(leads) * (len(set(tokens) & set(range(3, len(tokenizer)))) == 3), question, prompt, tokens
 
 
 async def test_an_adapter_answers_as_in_peft_for_its_buyer_alone_and_is_then_deleted(hub, trained, tmp_path):
