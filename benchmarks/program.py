@@ -28,8 +28,9 @@ from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Contract, Terms
 from cyxnode.protocol.contract.draw import SIGNERS_MAX
-from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, job_id, pool_id
+from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, job_id
 from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import JobId, Lamports, MicroCyx
 
 CYX = 10**6

@@ -13,12 +13,12 @@ import structlog
 import trio
 
 from ..protocol.contract.accounts import Contract
-from ..protocol.contract.statements import model_pool
 from ..protocol.errors import CyxError
 from ..protocol.limits.compute import OFFERS_POLL_S
 from ..protocol.limits.deal import LEAVING_S, RESTORE_CHECK_S, STAKE_RETRY_S
 from ..protocol.messages.queue import QueueRequest
 from ..protocol.order import ConversationOrder, decode_order
+from ..protocol.pool_ids import model_pool
 from ..protocol.ports.compute import Compute, Models, Order
 from ..protocol.ports.ledger import Faucet
 from ..protocol.ports.machine import Randomness

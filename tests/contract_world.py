@@ -24,8 +24,9 @@ from cyxnode.ledger.runtime.addresses import LOADER_PROGRAM, program_data_addres
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Config, Contract, JurorRegistry, Purse, Terms, Waits
 from cyxnode.protocol.contract.draw import majority
-from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, job_id, pool_id
+from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, job_id
 from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import JobId, Lamports, MicroCyx, NodeId
 from svm_world import Cluster, Rejected, refused
 

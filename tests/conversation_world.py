@@ -19,10 +19,11 @@ from cyxnode.p2p.memory.network import MemoryNetwork
 from cyxnode.p2p.memory.transport import MemoryTransport
 from cyxnode.protocol.contract.accounts import Contract, Terms
 from cyxnode.protocol.contract.instructions import Start
-from cyxnode.protocol.contract.statements import award_message, job_id, model_pool
+from cyxnode.protocol.contract.statements import award_message, job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.order import ConversationOrder, encode_order, order_hash
+from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.ports.compute import Models
 from cyxnode.protocol.ports.machine import Journal
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId

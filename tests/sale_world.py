@@ -17,7 +17,6 @@ from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.p2p.memory.network import MemoryNetwork, constant_latency
 from cyxnode.p2p.memory.transport import MemoryTransport
 from cyxnode.protocol.contract.accounts import Contract, Purse
-from cyxnode.protocol.contract.statements import pool_id
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.envelope.identity import KeyPair
@@ -26,6 +25,7 @@ from cyxnode.protocol.evidence.ranking import terms_of
 from cyxnode.protocol.limits.trade import INSTALMENT_S
 from cyxnode.protocol.messages.trade import Announce, Bid
 from cyxnode.protocol.order import encode_order, order_hash
+from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.ports.compute import Order, TrialResult, WorkSession
 from cyxnode.protocol.ports.ledger import Ledger
 from cyxnode.protocol.slots import DeviceSlot

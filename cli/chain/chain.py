@@ -117,8 +117,8 @@ def chain_info(home: Path, rpc: str, program: str | None, as_json: bool) -> None
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
     from ...ledger.deployment.waits import describe_waits
-    from ...protocol.contract.statements import pool_id
     from ...protocol.envelope.identity import KeyPair
+    from ...protocol.pool_ids import pool_id
 
     async def read() -> dict[str, object]:
         async with open_http_rpc(rpc, send_policy()) as client:

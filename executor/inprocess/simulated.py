@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 
 import trio
 
-from ...protocol.contract.statements import pool_id
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.limits.shared import MICRO
@@ -22,6 +21,7 @@ from ...protocol.limits.trade import STEPS_CHECKED
 from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.order import TrainOrder
+from ...protocol.pool_ids import pool_id
 from ...protocol.ports.compute import (
     BatchDone,
     ClaimStatus,

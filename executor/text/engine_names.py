@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import cache
 from importlib.metadata import version
 
-from ...protocol.contract.pools import REPLAY_ENGINE_PREFIX
+from ...protocol.pool_ids import REPLAY_ENGINE_PREFIX
 
 TORCH_ENGINE = "torch/1"
 _LLAMA_REVISION = 1

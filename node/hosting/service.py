@@ -22,7 +22,6 @@ from ...executor.serving.models.registry import ModelRegistry
 from ...executor.serving.models.served import ServedModel
 from ...executor.worker.sandbox import SandboxChoice
 from ...protocol.causes import shortened
-from ...protocol.contract.statements import model_pool
 from ...protocol.envelope import codec
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
@@ -30,6 +29,7 @@ from ...protocol.limits import hosting as limits
 from ...protocol.limits.conversation import CONVERSATION_IDLE_S
 from ...protocol.limits.data import UNPAID_BYTES_PER_DAY
 from ...protocol.messages.hosting import HostRequest, HostStatus, HubModel, config_proof
+from ...protocol.pool_ids import model_pool
 from ...protocol.slots import main_slot
 from ...protocol.units import JobId, NodeId, base58
 from ...scheduler.node import Node

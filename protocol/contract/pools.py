@@ -10,19 +10,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from msgspec import UNSET, UnsetType
-
 from ..limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, LARGE_UNIT_MFLOP
+from ..pool_ids import pool_id
 from ..units import Precision
-from .statements import model_pool, pool_id
-
-REPLAY_ENGINE_PREFIX = "llama.cpp/"  # the engines whose jurors decode a response again, instead of prefilling it
-_REPLAY_POOL_SUFFIX = b"cyx/replay"  # marks their pools, because a fee must follow from a contract's terms alone
 
 
 @dataclass(frozen=True, slots=True)
 class ProgramPool:
-    """A pool for captured programs. For language models, see `inference_pool`."""
+    """A pool for captured programs. For language models, see `pool_ids.inference_pool`."""
 
     precision: Precision
     large: bool = False
@@ -55,22 +50,6 @@ PROGRAM_POOLS: Mapping[bytes, ProgramPool] = {
 def pool_for(precision: Precision, work_mflop: int, units: int) -> ProgramPool:
     """Return the pool of a job whose `units` steps or batches are `work_mflop` together."""
     return ProgramPool(precision, large=work_mflop > units * LARGE_UNIT_MFLOP)
-
-
-def inference_pool(model: bytes, engine: str | UnsetType) -> bytes:
-    """Return the pool of a language model's jobs on one engine.
-
-    Release 0.4.0 names no engine, and sells its jobs in the pool of the model's conversations.
-    """
-    if engine is UNSET:
-        return model_pool(model)
-    pool = pool_id(f"{model.hex()}/{engine}")
-    return pool[: -len(_REPLAY_POOL_SUFFIX)] + _REPLAY_POOL_SUFFIX if engine.startswith(REPLAY_ENGINE_PREFIX) else pool
-
-
-def is_replayed(pool: bytes) -> bool:
-    """Return whether a pool's jurors decode a response token by token, which costs as much as generating it."""
-    return pool.endswith(_REPLAY_POOL_SUFFIX)
 
 
 def precision_of(pool: bytes) -> Precision | None:

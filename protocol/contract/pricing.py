@@ -9,11 +9,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ..limits import trade as limits
+from ..pool_ids import is_replayed
 from ..units import MicroCyx
 from .accounts import Terms
 from .draw import SIGNERS_MAX
 from .footprint import juror_states_mb
-from .pools import is_large, is_replayed, precision_of
+from .pools import is_large, precision_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

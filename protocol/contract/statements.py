@@ -11,6 +11,7 @@ from dataclasses import astuple
 from enum import IntEnum
 from hashlib import sha256
 
+from ..pool_ids import pool_id
 from ..units import JobId, NodeId
 from .accounts import Contract, Terms
 
@@ -31,17 +32,7 @@ def job_id(requester: NodeId, number: int) -> JobId:
     return JobId(sha256(b"cyx/contract" + requester + struct.pack("<Q", number)).digest())
 
 
-def pool_id(name: str) -> bytes:
-    """Return the id of a pool such as 'float32'. The nodes of a pool can verify each other's work."""
-    return sha256(b"cyx/pool" + name.encode()).digest()
-
-
 FLOAT32 = pool_id("float32")  # the standard pool for float32 jobs, on any hardware
-
-
-def model_pool(model: bytes) -> bytes:
-    """Return the pool of a language model's conversations, given its `model_id` (`executor/text/model.py`)."""
-    return pool_id(model.hex())
 
 
 def terms_bytes(terms: Terms) -> bytes:

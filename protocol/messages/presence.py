@@ -8,8 +8,6 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
 
-from ..contract.pools import inference_pool
-from ..contract.statements import model_pool
 from ..inference import LOCAL_KINDS, EngineName, ModelKind, ModelName
 from ..limits.compute import (
     CONTEXT_MAX,
@@ -22,6 +20,7 @@ from ..limits.compute import (
 from ..limits.conversation import CONVERSATIONS_MAX
 from ..limits.presence import DISPLAY_NAME_MAX_CHARS, PEERS_ASKED_MAX, RECORDS_MAX, SLOT_GROUPS_MAX
 from ..limits.shared import ID_BYTES
+from ..pool_ids import inference_pool, model_pool
 from ..units import Bytes32, Precision
 from .fields import Addresses, Amount, Count, Evidence, Message, UInt53, Word
 

@@ -11,8 +11,8 @@ from msgspec import UNSET
 from ...protocol.causes import cause_of
 from ...protocol.contract.accounts import NO_DIGEST, Contract, Terms
 from ...protocol.contract.money import closing_charge
-from ...protocol.contract.pools import inference_pool, pool_for
-from ...protocol.contract.statements import acceptance_message, approval_message, model_pool
+from ...protocol.contract.pools import pool_for
+from ...protocol.contract.statements import acceptance_message, approval_message
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import RemoteError
@@ -28,6 +28,7 @@ from ...protocol.order import (
     TrainOrder,
     continued,
 )
+from ...protocol.pool_ids import inference_pool, model_pool
 from ...protocol.units import Buffer
 
 ClaimedOrder = ProgramOrder | AnswerOrder

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from ...protocol import stored
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Accept, Close, Instruction
-from ...protocol.contract.statements import acceptance_message, model_pool
+from ...protocol.contract.statements import acceptance_message
 from ...protocol.envelope.envelope import open_any
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import Refusal
@@ -33,6 +33,7 @@ from ...protocol.limits.shared import FRAME_MAX_BYTES
 from ...protocol.messages.conversation import Answered, Prompt, PromptPart, Replay, Stop
 from ...protocol.messages.deal import AcceptAnswer
 from ...protocol.order import ConversationOrder, decode_order, encode_order
+from ...protocol.pool_ids import model_pool
 from ...protocol.ports.compute import Models
 from ...protocol.ports.machine import Journal
 from ...protocol.ports.transport import Stream

@@ -15,7 +15,6 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from ...protocol.causes import shortened
-from ...protocol.contract.pools import is_replayed
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.evidence.replies import claimed_response, read_reply
 from ...protocol.inference import CallDelta, TokenLogprobs, TokensGenerated, max_quiet_s, merge_calls
@@ -33,6 +32,7 @@ from ...protocol.limits.conversation import (
 )
 from ...protocol.messages.conversation import Answered, Outcome, Piece, Prompt
 from ...protocol.plain_chat import inline_reasoning
+from ...protocol.pool_ids import is_replayed
 from ...protocol.ports.compute import InferenceSession, Models
 from ...protocol.ports.transport import Stream
 from ..contract.usage import FREE, ResponseOutput, UsageMeter, billable_tokens

@@ -9,10 +9,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...protocol.contract.pools import precision_of
-from ...protocol.contract.statements import model_pool
 from ...protocol.limits.conversation import STATED_WAIT_MIN_MS
 from ...protocol.messages.busy_hint import with_wait
 from ...protocol.order import AnswerOrder
+from ...protocol.pool_ids import model_pool
 from ...protocol.slots import DeviceSlot, JobDemand, main_slot
 from .queue import JobQueue
 from .queue_listing import SHORTEST_REST_MS, QueueListing

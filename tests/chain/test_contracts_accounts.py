@@ -14,8 +14,9 @@ from contract_world import CYX, POOL, PROGRAM, Rejected, World, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.ledger.contracts.instructions import initialise
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.statements import job_id, pool_id
+from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx
 
 Step = tuple[KeyPair, list[Instruction]]

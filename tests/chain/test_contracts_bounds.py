@@ -16,7 +16,7 @@ from cyxnode.ledger.contracts.instructions import initialise
 from cyxnode.ledger.runtime.addresses import LOADER_PROGRAM, program_data_address
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Waits
-from cyxnode.protocol.contract.statements import pool_id
+from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx
 
 AMOUNT_MAX = 2**63 // 10_000

@@ -11,7 +11,7 @@ from solders.pubkey import Pubkey
 from contract_world import CYX, HOUR, POOL, PROGRAM, World, keys, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.statements import pool_id
+from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx
 
 

@@ -19,7 +19,8 @@ from cyxnode.ledger.runtime.addresses import ED25519_PRECOMPILE
 from cyxnode.ledger.runtime.precompile import SignedMessage, ed25519
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Contract
-from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, pool_id
+from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message
+from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 
 PROXY = Pubkey.from_string("Proxy11111111111111111111111111111111111111")

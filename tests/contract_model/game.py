@@ -10,8 +10,9 @@ from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract import money
 from cyxnode.protocol.contract.accounts import Contract, Terms
 from cyxnode.protocol.contract.draw import approvals_needed, can_seat
-from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, pool_id
+from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message
 from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx, NodeId
 
 from .chain import CONFIG, CYX

@@ -20,8 +20,8 @@ from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT
 from cyxnode.protocol.contract.instructions import CheckIn
-from cyxnode.protocol.contract.statements import pool_id
 from cyxnode.protocol.limits.shared import MICRO
+from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import base58
 from patience import HANG_S
 

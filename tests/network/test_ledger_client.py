@@ -6,8 +6,9 @@ import pytest
 
 from cyxnode.ledger.client.http import open_http_rpc
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.statements import job_id, pool_id
+from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.errors import ChainRejected
+from cyxnode.protocol.pool_ids import pool_id
 from ledger_town import BUYER, WORKER, start
 from ledger_world import CYX, open_ledger
 

@@ -9,7 +9,7 @@ from contract_world import CLAIM_DEPOSIT, CYX, MEMORY_MB, POOL, PROGRAM, SOL, Wo
 from cyxnode.ledger.contracts import layout
 from cyxnode.ledger.contracts.instructions import deposit
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.statements import pool_id
+from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx, NodeId
 from refusals.table import DEPOSIT, other, own, refuses, send
 

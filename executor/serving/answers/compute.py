@@ -12,11 +12,11 @@ from functools import partial
 
 from msgspec import structs
 
-from ....protocol.contract.pools import inference_pool, is_replayed
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.evidence.replies import check_job_size, open_replies
 from ....protocol.inference import InferTask
 from ....protocol.order import AnswerOrder, ConversationOrder, decode_order, order_hash
+from ....protocol.pool_ids import inference_pool, is_replayed
 from ....protocol.ports.compute import Finding, InferenceSession, JudgingTask, Models, Order, RevealState
 from ....protocol.units import Buffer
 from ...text.model import check_task

@@ -15,8 +15,9 @@ from cyxnode.dashboard.status import JobRow
 from cyxnode.ledger.local.history import TransactionHistory
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.statements import FLOAT32, model_pool
+from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.units import base58
 from ledger_town import BUYER, KEYS, TERMS, WORKER, Town
 from ledger_world import CYX, founded

@@ -18,9 +18,9 @@ from cyxnode.gateway.limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_
 from cyxnode.gateway.refusals import Refused
 from cyxnode.gateway.routing.connections import ConnectionPool
 from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
-from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask, Turn
+from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.scheduler.buyer.auction.busy import NodesBusy
 from cyxnode.scheduler.buyer.conversation import Conversation
 from cyxnode.simulation.world.world import BALANCE

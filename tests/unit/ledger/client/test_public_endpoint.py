@@ -25,9 +25,10 @@ from cyxnode.ledger.wallet.faucet import transfer_lamports
 from cyxnode.ledger.wallet.history import read_history
 from cyxnode.ledger.wallet.movements import ContractHistory
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.statements import job_id, pool_id
+from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainReset, ChainUnreachable, NotFinalYet, TransactionUnknown, first_error
+from cyxnode.protocol.pool_ids import pool_id
 from ledger_town import start
 from ledger_world import CYX, SOL, START_S, founded, lamports_of, open_ledger, wallet
 

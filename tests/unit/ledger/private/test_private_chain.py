@@ -32,9 +32,9 @@ from cyxnode.ledger.private.chain import open_private_chain
 from cyxnode.ledger.private.quotas import MemberLimits
 from cyxnode.ledger.runtime.addresses import LOADER_PROGRAM, local_keypair, program_data_address
 from cyxnode.protocol.contract.instructions import CheckIn, Deposit, Stake
-from cyxnode.protocol.contract.statements import pool_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainRejected, LocalError
+from cyxnode.protocol.pool_ids import pool_id
 from invite_world import served
 from ledger_world import CYX, SOL
 from patience import HANG_S

@@ -18,7 +18,6 @@ from cyxnode.executor.serving.models.registry import open_registry
 from cyxnode.node.hosting.service import serve_on_demand
 from cyxnode.node.hub import HttpHub
 from cyxnode.p2p.store.store import file_store
-from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits import hosting as limits
 from cyxnode.protocol.messages.hosting import (
@@ -30,6 +29,7 @@ from cyxnode.protocol.messages.hosting import (
     adapter_job,
     config_proof,
 )
+from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.data.hub import HubFetcher
 from cyxnode.scheduler.node import open_node

@@ -1,7 +1,8 @@
 """Which pool a job is sold in, and which pools a node joins."""
 
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS, is_large, pool_for, pools_for, precision_of
-from cyxnode.protocol.contract.statements import FLOAT32, model_pool, pool_id
+from cyxnode.protocol.contract.statements import FLOAT32
+from cyxnode.protocol.pool_ids import model_pool, pool_id
 
 BF16, FLOAT32_LARGE, BF16_LARGE = map(pool_id, ("bf16", "float32-large", "bf16-large"))
 

@@ -13,10 +13,11 @@ from cyxnode.protocol.contract import money
 from cyxnode.protocol.contract.draw import SIGNERS_MAX
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS
 from cyxnode.protocol.contract.pricing import JobSize, max_judging_s, min_fee, price_with_fees
-from cyxnode.protocol.contract.statements import FLOAT32, model_pool, pool_id
+from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.evidence.ranking import terms_of
 from cyxnode.protocol.limits import trade as limits
 from cyxnode.protocol.messages.trade import Announce, Bid
+from cyxnode.protocol.pool_ids import model_pool, pool_id
 from sample_messages import MESSAGES
 
 ANNOUNCE, BID = (one for one in MESSAGES if isinstance(one, Announce | Bid))

@@ -5,12 +5,13 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cyxnode.protocol.contract.statements import award_message, job_id, pool_id
+from cyxnode.protocol.contract.statements import award_message, job_id
 from cyxnode.protocol.envelope.envelope import open_as, seal
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.evidence.ranking import audit, counts, terms_of
 from cyxnode.protocol.messages.trade import Announce, Award, Bid
+from cyxnode.protocol.pool_ids import pool_id
 
 GENESIS, PROGRAM = b"G" * 32, b"P" * 32
 BUYER, *SELLERS = (KeyPair(bytes([number]) * 32) for number in range(1, 5))

@@ -11,13 +11,14 @@ from hypothesis import strategies as st
 from msgspec import UNSET, structs
 
 from cyxnode.protocol.contract import money
-from cyxnode.protocol.contract.pools import PROGRAM_POOLS, inference_pool
+from cyxnode.protocol.contract.pools import PROGRAM_POOLS
 from cyxnode.protocol.contract.statements import terms_bytes
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, seal
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence import ranking
 from cyxnode.protocol.evidence.receipt import NEWEST, load_receipt, open_receipt, verify_receipt
 from cyxnode.protocol.messages.trade import Announce, Bid
+from cyxnode.protocol.pool_ids import inference_pool
 from fuzz.sample_receipt import JURORS, NETWORK, WORKER, awarded, receipt
 from sample_messages import GENESIS, KEY, MESSAGES
 

@@ -9,11 +9,10 @@ from msgspec import UNSET, structs
 from conversation_world import MODEL, ORDER, conversations
 from cyxnode.client.asking import find_model, inference_request
 from cyxnode.gateway.routing import router
-from cyxnode.protocol.contract.pools import inference_pool
-from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.pool_ids import inference_pool, model_pool
 from cyxnode.scheduler.buyer.conversation import Conversation, open_conversation
 from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.worker.claims import ClaimSender

@@ -10,10 +10,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, TransientError
 from cyxnode.protocol.limits.trade import EMPTY_AWARDS_MAX, IGNORED_MAX
 from cyxnode.protocol.order import ConversationOrder, encode_order, order_hash
+from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.buyer.auction.auction import Sold

@@ -11,10 +11,10 @@ from cyxnode.executor.inprocess.costs import Hardware
 from cyxnode.executor.inprocess.simulated import SimulatedCompute, SimulatedWork, simulated_order
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.contract.accounts import Purse
-from cyxnode.protocol.contract.statements import pool_id
 from cyxnode.protocol.evidence.ranking import counts, longest_ms, size_of
 from cyxnode.protocol.messages.trade import Bid, Reason
 from cyxnode.protocol.order import encode_order, order_hash
+from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.ports.compute import Order, TrialResult
 from cyxnode.scheduler.contract.events import Declined
 from cyxnode.scheduler.worker.quoting import Offer, objection, quote

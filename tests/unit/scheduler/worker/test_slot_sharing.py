@@ -13,11 +13,11 @@ import trio
 from cyxnode.executor.compute import NodeCompute
 from cyxnode.executor.slot_set import SlotSet
 from cyxnode.node.desktop import Devices
-from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S, RESPONSE_GRACE_S
 from cyxnode.protocol.messages.busy_hint import split_wait
+from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.scheduler.node import open_node
 from cyxnode.simulation.world import world
 from model_registries import BACKEND

@@ -20,10 +20,10 @@ from cyxnode.executor.serving.models.record import write_record
 from cyxnode.executor.serving.models.registry import open_registry
 from cyxnode.executor.text.penalties import penalised
 from cyxnode.executor.text.sampling import SamplingParameters, choose
-from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.evidence.replies import claimed_response, open_replies
 from cyxnode.protocol.inference import InferTask, Penalties, Tool, ToolCall
 from cyxnode.protocol.order import AnswerOrder, encode_order
+from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.ports.compute import Order
 from jury_measurement import discard, measure
 from small_model import loaded_gguf, logits_of, small_model

@@ -8,8 +8,8 @@ import trio
 from cyxnode.executor.limits import MODEL_IDLE_WANTED_S, MODEL_POLL_INTERVAL_S
 from cyxnode.executor.serving.models.kinds.ollama import OllamaSource, draft_ollama
 from cyxnode.executor.serving.models.record import write_record
-from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.errors import DeviceBusy, TransientError
+from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.slots import JobDemand
 from model_registries import names, used
 from ollama_script import Server
