@@ -92,7 +92,7 @@ class Conversion:
                         yield piece
                 finally:
                     process.kill()
-                    with trio.move_on_after(WORKER_EXIT_TIMEOUT_S, shield=True):
+                    with trio.CancelScope(shield=True, deadline=trio.current_time() + WORKER_EXIT_TIMEOUT_S):
                         await process.ended()
             self.report = _read_report(errors)
 
