@@ -16,6 +16,7 @@ ID_SHOWN = 10  # length of an abbreviated job id, which is still enough to look 
 QUEUE_TIMEOUT_S = 4.0  # for a provider to list its queue
 QUEUE_CACHE_TTL_S = 2.0  # how long a session reuses the providers' answers
 SURVEY_TIMEOUT_S = 3.0  # for one peer
+CHAIN_SURVEY_TIMEOUT_S = 10.0  # for connecting to the chain, or reading its jurors; each takes several round trips
 MEMBERS_DIALLED_MAX = 32  # per survey; the other members are known from their replies
 MEMBERS_MAX = 256  # members that are stored and shown
 MEMBER_ADDRESSES_KEPT = 4

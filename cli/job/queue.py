@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
-from ...client.limits import ID_SHOWN, SURVEY_TIMEOUT_S
+from ...client.limits import CHAIN_SURVEY_TIMEOUT_S, ID_SHOWN
 from ...common.text import aligned, plain
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.units import parse_id
@@ -57,7 +57,7 @@ async def _observe(home: Path, invite: Invite) -> NetworkQueue:
     rpc = find_account(home=home).profile.rpc
     async with AsyncExitStack() as stack:
         ledger = None
-        with trio.move_on_after(SURVEY_TIMEOUT_S), suppress(CyxError):  # `read_queue` reports a missing chain.
+        with trio.move_on_after(CHAIN_SURVEY_TIMEOUT_S), suppress(CyxError):  # `read_queue` reports a missing chain.
             ledger = LedgerClient(await stack.enter_async_context(open_http_rpc(rpc)), KeyPair.generate(), program)
         bootstrap = seeds(home, SeedSources(current_view(home, invite).bootstrap))
         async with open_observer(home, parse_id(invite.genesis, field="genesis"), program) as presence:

@@ -20,7 +20,7 @@ from ...scheduler.peers.service import PresenceService
 from ...scheduler.wire.protocols import QUEUE
 from ...scheduler.wire.supervision import plain_nursery
 from ...scheduler.wire.wire import Wire
-from ..limits import QUEUE_TIMEOUT_S, SURVEY_TIMEOUT_S
+from ..limits import CHAIN_SURVEY_TIMEOUT_S, QUEUE_TIMEOUT_S
 from ..network.roster import KnownMember, load_roster, remember
 from ..network.survey import heard_members, read_jurors, survey_peers
 from .activity import JobActivity, entry_activity, forecast_text, local_forecast, with_detail
@@ -86,7 +86,7 @@ async def read_queue(
     jurors = dict[NodeId, int]()
     problems = ["the chain cannot be reached, so no job can be submitted or paid"]
     if ledger is not None:
-        with trio.move_on_after(SURVEY_TIMEOUT_S), suppress(CyxError):
+        with trio.move_on_after(CHAIN_SURVEY_TIMEOUT_S), suppress(CyxError):
             jurors = await read_jurors(ledger, wire.clock.unix_ms())
             problems.clear()
     roster = load_roster(home)
