@@ -15,9 +15,10 @@ _ENVIRONMENT = {
     "OPENBLAS_NUM_THREADS": "1",
     "RAYON_NUM_THREADS": "1",
     "MALLOC_ARENA_MAX": "4",
-    # Threads meet after every operation. Sleeping at once is slow on an idle machine, and long spinning on a busy one.
-    "GOMP_SPINCOUNT": "3000",
 }
+# Threads wait for each other after every operation. Spinning saves a wake-up, but only if each has a core to itself.
+_IDLE_SPINS = 3_000
+_BUSY_SPINS = 100
 
 
 def driver_paths() -> list[str]:
@@ -29,8 +30,10 @@ def driver_paths() -> list[str]:
 
 def process_environment(hardware: ModelPlacement) -> dict[str, str]:
     """Return the environment of a model process. On a GPU, it includes the owner's settings for the drivers."""
+    is_busy = os.getloadavg()[0] > (os.cpu_count() or 1)
+    environment = _ENVIRONMENT | {"GOMP_SPINCOUNT": str(_BUSY_SPINS if is_busy else _IDLE_SPINS)}
     if not hardware.gpu:
-        return _ENVIRONMENT | {"CUDA_VISIBLE_DEVICES": "-1", "HIP_VISIBLE_DEVICES": "-1", "GGML_DISABLE_VULKAN": "1"}
+        return environment | {"CUDA_VISIBLE_DEVICES": "-1", "HIP_VISIBLE_DEVICES": "-1", "GGML_DISABLE_VULKAN": "1"}
     settings = {name: value for name, value in os.environ.items() if name.startswith(_VARIABLE_PREFIXES)}
     selection = {} if hardware.gpu == ANY_GPU else {"CUDA_VISIBLE_DEVICES": hardware.gpu}
-    return _ENVIRONMENT | {"MESA_SHADER_CACHE_DISABLE": "true"} | settings | selection
+    return environment | {"MESA_SHADER_CACHE_DISABLE": "true"} | settings | selection
