@@ -77,7 +77,7 @@ class Registration:
 
 @dataclass(frozen=True, slots=True)
 class JurorRegistry:
-    """The juror registry of a pool. `pool` is the hash of its name (`statements.pool_id`)."""
+    """The juror registry of a pool. `pool` is the hash of its name (`pool_ids.pool_id`)."""
 
     pool: bytes
     places: tuple[Registration, ...]
