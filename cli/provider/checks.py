@@ -36,6 +36,8 @@ async def check_machine(options: NodeConfig, notify: Callable[[str], None], *, n
     skipped = SKIPPED_CHECKS | (set() if network else NETWORK_CHECKS) | ({"gpu"} if options.device == "cpu" else set())
     if options.disable_gpu_sandbox or options.sandbox == "none":  # the check would try the GPU in the whole sandbox
         skipped |= {"gpu"}
+    if "gpu" in skipped or options.judge_only:  # the check reads the saved options, and these are not saved yet
+        skipped |= {"models"}
     if options.sandbox == "landlock":  # the check would advise bubblewrap
         choose_sandbox(options.sandbox)
         skipped |= {"sandbox"}
