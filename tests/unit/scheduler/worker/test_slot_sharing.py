@@ -10,6 +10,7 @@ import msgspec
 import pytest
 import trio
 
+from cyxnode.client.asking import find_model, inference_request
 from cyxnode.executor.compute import NodeCompute
 from cyxnode.executor.slot_set import SlotSet
 from cyxnode.node.desktop import Devices
@@ -18,6 +19,7 @@ from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S, RESPONSE_GRACE_S
 from cyxnode.protocol.messages.busy_hint import split_wait
 from cyxnode.protocol.pool_ids import model_pool
+from cyxnode.scheduler.buyer.terms import terms_of
 from cyxnode.scheduler.node import open_node
 from cyxnode.simulation.world import world
 from model_registries import BACKEND
@@ -129,3 +131,13 @@ async def test_endless_chats_do_not_starve_the_queue(tmp_path, autojump_clock, m
                 await machine.until(lambda: machine.turns)
             assert timeout.deadline - trio.current_time() < 15, "a response in progress gets its time"
         assert await machine.finish() == 1
+
+
+async def test_a_batch_of_completions_with_a_wait_outlasts_a_training(tmp_path, autojump_clock):
+    async with gaming_pc(tmp_path) as (machine, _, ada, bob):
+        await machine.submit(ada, training(100, memory_gb=10))
+        request = inference_request(await find_model(bob.service, "large"), QUESTION, terms_of({"wait": "10m"}))
+        submitted_s = trio.current_time()
+        with bob.service.running(lambda result: trio.lowlevel.checkpoint()) as run:
+            await run.run(await bob.service.priced(request))
+        assert await machine.finish() == 2 and trio.current_time() - submitted_s > 90
