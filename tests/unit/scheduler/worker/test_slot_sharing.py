@@ -138,6 +138,6 @@ async def test_a_batch_of_completions_with_a_wait_outlasts_a_training(tmp_path, 
         await machine.submit(ada, training(100, memory_gb=10))
         request = inference_request(await find_model(bob.service, "large"), QUESTION, terms_of({"wait": "10m"}))
         submitted_s = trio.current_time()
-        with bob.service.running(lambda result: trio.lowlevel.checkpoint()) as run:
+        with bob.service.running(trio.Path(tmp_path, "result").write_bytes) as run:
             await run.run(await bob.service.priced(request))
         assert await machine.finish() == 2 and trio.current_time() - submitted_s > 90
