@@ -23,6 +23,7 @@ RECORDS = (
     "Money",
     "ContractMoney",
     "Balance",
+    "ChatResponse",
     "Stage",
     "Measured",
     "ExportedModel",

@@ -162,6 +162,12 @@ class ConnectionPool:
         for connection in [candidate for candidate in self._open if candidate.worker == worker]:
             connection.close()
 
+    def close_idle(self, worker: NodeId) -> None:
+        """Close the free connections to `worker`. A pause, a training or a crash ends all its contracts together."""
+        for connection in self._open:
+            if connection.free and connection.worker == worker:
+                connection.close()
+
     def record_failure(self, error: CyxError, excluded: frozenset[NodeId] = frozenset()) -> None:
         """Record a failed purchase.
 

@@ -128,6 +128,7 @@ class Router:
                 blamed = fresh or stream.tokens > tokens_before
                 if blamed or not isinstance(error, ConversationEnded):
                     attempts += 1
+                    connection.pool.close_idle(connection.worker)
                 if blamed:
                     at_fault = isinstance(error, RemoteError)
                     self.service.avoid(connection.worker, IGNORED_S if at_fault else FAILED_WORKER_COOLDOWN_S)

@@ -1,5 +1,7 @@
 """Concurrent requests share one node, and a chat returns to the node that has it cached."""
 
+from functools import partial
+
 import pytest
 import trio
 from msgspec.structs import replace
@@ -61,3 +63,17 @@ async def test_more_chats_than_connections_each_stay_on_their_node(autojump_cloc
             assert (
                 await router.answer(InferenceRequest("sim", task), ResponseStream((), print))
             ).worker == first.worker
+
+
+async def test_the_idle_connections_to_a_lost_worker_are_not_tried_one_by_one(autojump_clock):
+    async with talkers(serve=EightPlaces, nodes=1) as world, plain_nursery() as nursery:
+        router = Router(world.service, Market(world.service), nursery)
+        async with plain_nursery() as requests:
+            for _ in range(8):
+                requests.start_soon(say, router, LONG)
+        await world.world.nursery.start(partial(world.add, talks=True), "spare")
+        await trio.sleep(60)
+        await router.market.refresh()
+        world.kill(world.peers["node0"].node_id)
+        assert (await say(router, LONG)).worker == world.peers["spare"].node_id
+        nursery.cancel_scope.cancel()
