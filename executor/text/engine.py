@@ -16,7 +16,7 @@ from ...protocol.inference import InferTask
 class Tolerance:
     """How far, in logits, an honest response may deviate when it is checked on a machine with other arithmetic."""
 
-    token: float  # the gap of any one token; also the margin for counting a token among the top k
+    token: float  # the gap of any one token
     mean: float  # the mean gap, after allowing for one gap of `token`
     trace: float  # the difference between the two machines' logits for a chosen token
 

@@ -39,7 +39,7 @@ class Replay(Draw):
             self.aborted = True
             return int(logits.argmax())
         token = self._claim.tokens[position]
-        (gap,) = gaps(logits[None], self._sampling, position, [token], border=QUANTISED.token)
+        (gap,) = gaps(logits[None], self._sampling, position, [token])
         if position < len(self.gaps):
             # Rounding can decide whether the worker needed a second draw, so either draw may explain the token.
             self.gaps[position] = min(gap, self.gaps[position])

@@ -104,7 +104,7 @@ def choose_token(logits: NDArray[np.float32], sampling: SamplingParameters, posi
     candidates = top_k_ids(logits, sampling.top_k)
     if sampling.top_p < 1.0 or sampling.min_p > 0.0:
         ordered = np.sort(logits[candidates])[::-1].astype(np.float64)
-        candidates = candidates[logits[candidates] >= ordered[_nucleus_size(ordered, sampling, 1.0) - 1]]
+        candidates = candidates[logits[candidates] >= ordered[_nucleus_size(ordered, sampling) - 1]]
     gumbel = noise(sampling, position, candidates, len(logits))
     scores = logits[candidates].astype(np.float64) + sampling.temperature * gumbel
     return int(candidates[scores.argmax()])
@@ -127,58 +127,63 @@ def top_k_ids(logits: NDArray[np.float32], count: int) -> NDArray[np.int64]:
     return np.sort(ids[np.argsort(-logits[ids], kind="stable")[:count]])
 
 
-def _nucleus_size(ordered: Floats, sampling: SamplingParameters, slack: float) -> int:
-    """Return how many of the descending logits `ordered` are kept by `top_p` and `min_p`.
-
-    `slack` scales the odds at the cutoff. Tokens between the counts for a low and a high slack may fall on either side
-    of the cutoff on another honest machine.
-    """
+def _nucleus_size(ordered: Floats, sampling: SamplingParameters) -> int:
+    """Return how many of the descending logits `ordered` are kept by `top_p` and `min_p`."""
     weights = np.exp((ordered - ordered[0]) / sampling.temperature)
-    count = max(1, int((slack * weights >= sampling.min_p).sum()))
+    count = max(1, int((weights >= sampling.min_p).sum()))
     if sampling.top_p >= 1.0:
         return count
     sums = np.cumsum(weights)
     tail_mass = np.maximum(sums[-1] - sums, 1e-300)
-    return min(count, 1 + int(np.searchsorted(sums / tail_mass, slack * sampling.top_p / (1.0 - sampling.top_p))))
+    return min(count, 1 + int(np.searchsorted(sums / tail_mass, sampling.top_p / (1.0 - sampling.top_p))))
 
 
-def gaps(
-    logits: NDArray[np.float32],
-    sampling: SamplingParameters,
-    first: int,
-    tokens: Sequence[int],
-    *,
-    border: float = 0.001,
-) -> list[float]:
-    """Return how far each claimed token's score is below the best one, in logits; 0 if `choose` picks it.
+def gaps(logits: NDArray[np.float32], sampling: SamplingParameters, first: int, tokens: Sequence[int]) -> list[float]:
+    """Return how far each claimed token is from being drawn, in logits; 0 if `choose` picks it.
 
-    `border` is how far two honest machines' logits may differ, and so the margin for being among the top k.
+    If no logit of an honest worker is more than e away from these, none of its gaps exceeds 2e.
     """
     rows = enumerate(zip(logits, choose(logits, sampling, first), tokens, strict=True), start=first)
-    return [
-        0.0 if token == best else _gap(row, sampling, position, token, border) for position, (row, best, token) in rows
-    ]
+    return [0.0 if token == best else _gap(row, sampling, position, token) for position, (row, best, token) in rows]
 
 
-def _gap(logits: NDArray[np.float32], sampling: SamplingParameters, position: int, token: int, border: float) -> float:
+def _gap(logits: NDArray[np.float32], sampling: SamplingParameters, position: int, token: int) -> float:
     """Return the gap of a token that is not the best one.
 
-    Another honest machine's logits differ slightly, so its last top-k candidate may differ too. The token is accepted
-    as a candidate if it is within `border` of the cutoff, and is compared only with candidates clearly above the
-    cutoff.
+    On another machine, the cutoff may lie at another rank. For each rank, three things would have to happen: the cutoff
+    moves there, the token rises above it, and each rival with a better score loses its lead or falls below the cutoff.
+    The gap is the largest of these distances, at the rank where that is smallest.
     """
-    if sampling.temperature == 0.0:
-        return float(np.float64(logits.max()) - np.float64(logits[token]))
-    k = min(sampling.top_k, len(logits))
-    ordered = np.sort(logits[top_k_ids(logits, k + 1)])[::-1].astype(np.float64)
-    slack = math.exp(min(700.0, 2.0 * border / sampling.temperature))
-    min_count, max_count = (_nucleus_size(ordered[:k], sampling, factor) for factor in (1.0 / slack, slack))
-    last_in = ordered[max_count - 1]
-    first_out = ordered[min_count] if min_count < len(logits) else -np.inf
-    certain_ids = np.flatnonzero(logits.astype(np.float64) > first_out + border)
-    scored_ids = np.append(certain_ids, token)
-    scores = logits[scored_ids].astype(np.float64) + sampling.temperature * noise(
-        sampling, position, scored_ids, len(logits)
-    )
-    below_cutoff = max(0.0, last_in - float(logits[token]))
-    return max(0.0, float(scores.max() - scores[-1])) + (below_cutoff if below_cutoff > border else 0.0)
+    logit = float(logits[token])
+    if sampling.temperature == 0.0 or logit == -math.inf:
+        return float(logits.max()) - logit
+    ids = top_k_ids(logits, sampling.top_k + 1)
+    ids = ids[np.isfinite(logits[ids])]
+    values = logits[ids].astype(np.float64)
+    ordered = np.append(np.sort(values)[::-1], -np.inf)
+    count = min(sampling.top_k, len(ids))
+    last_kept = ordered[:count]
+    first_dropped = ordered[1 : count + 1]
+    margins = _cutoff_margins(last_kept, sampling)
+    distances = np.maximum.reduce([-margins[:-1], margins[1:], last_kept - logit])
+    gumbel = noise(sampling, position, np.append(ids, token), len(logits))
+    leads = values - logit + sampling.temperature * (gumbel[:-1] - gumbel[-1])
+    for rival in np.flatnonzero(leads > 0):
+        distances = np.maximum(distances, np.minimum(leads[rival], values[rival] - first_dropped))
+    return max(0.0, float(distances.min()))
+
+
+def _cutoff_margins(ordered: Floats, sampling: SamplingParameters) -> Floats:
+    """Return by how many logits each rank passes `top_p` and `min_p`, given the top k logits in descending order.
+
+    A rank that is cut off has a negative margin. The result has one more entry, for the first rank beyond the top k.
+    """
+    log_weights = (ordered - ordered[0]) / sampling.temperature
+    margins = np.full(len(ordered) - 1, np.inf)
+    if sampling.min_p > 0.0:
+        margins = log_weights[1:] - math.log(sampling.min_p)
+    if sampling.top_p < 1.0:
+        log_head = np.logaddexp.accumulate(log_weights)[:-1]
+        log_tail = np.logaddexp.accumulate(log_weights[::-1])[::-1][1:]
+        margins = np.minimum(margins, math.log(sampling.top_p / (1.0 - sampling.top_p)) - log_head + log_tail)
+    return np.concatenate([[np.inf], sampling.temperature * margins, [-np.inf]])

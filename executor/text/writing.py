@@ -181,7 +181,6 @@ def check(generator: TextGenerator, claimed: Generated) -> Generator[None, None,
         return refusal(reason)
     prompt = generator.prompts[claimed.prompt_index]
     sampling = SamplingParameters.of(generator.task, claimed.prompt_index)
-    border = generator.engine.tolerance.token
     token_gaps = list[float]()
     trace = b""
     grammar = generator.grammar_cursor()
@@ -191,7 +190,7 @@ def check(generator: TextGenerator, claimed: Generated) -> Generator[None, None,
             prefix = claimed.tokens[: len(token_gaps) + len(logits) - 1]
             penalised_logits = penalised(logits, generator.task.penalties, prompt, prefix)
             allowed = penalised_logits if grammar is None else grammar.judged(penalised_logits, tokens)
-            token_gaps += gaps(allowed, sampling, len(token_gaps), tokens, border=border)
+            token_gaps += gaps(allowed, sampling, len(token_gaps), tokens)
             trace += _trace(logits, tokens)
             yield
     return judge(claimed, token_gaps, trace, generator.engine.tolerance)

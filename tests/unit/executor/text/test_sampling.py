@@ -127,7 +127,7 @@ def test_gaps_name_the_distance_in_logits() -> None:
     greedy = SamplingParameters(0, 0, 0.0, 40)
     assert [gap(logits, greedy, 0, token) for token in range(4)] == [2.0, 0.0, 0.5, 7.0]
     sampled = SamplingParameters(0, 0, 1.0, 2)
-    assert gap(logits, sampled, 0, 3) > 6.5  # not among the top two: its distance to them counts as well
+    assert gap(logits, sampled, 0, 3) == 6.5  # its distance to the top two
 
 
 @given(st.integers(0, 10_000), st.integers(0, 200))
