@@ -25,7 +25,7 @@ from .embedding import EmbeddingEngine, embedding_size
 from .engine import ActiveRequest, TextEngine
 from .messages import COMMANDS, CancelRequest, DeviceList, RequestChunk, RequestDone, RunRequest, StartServer
 from .options import SEQUENCES_MAX, GpuDevice, Placement
-from .startup import finish_log, first_error, gpu_devices, import_library, offloaded, server_parameters
+from .startup import finish_log, first_error, gpu_devices, import_library, offloaded, server_parameters, start_server
 from .template import prepare_template, supports_tools
 from .vocabulary import Vocabulary
 
@@ -91,7 +91,9 @@ class ModelProcess:
         template = prepare_template(*([command.options.template] if command.options.template else own_templates))
         embeds = bool(embedding_size(vocabulary))
         parameters = server_parameters(xllamacpp, command, gpus, template, embeds=embeds)
-        server = xllamacpp.Server(parameters)
+        server = start_server(xllamacpp, parameters, "" if command.options.template or embeds else own_templates[0])
+        if not parameters.use_jinja:
+            template = ""  # The built-in formats have neither tools nor reasoning.
         gpu_layers, vram_bytes = offloaded(finish_log(library_path))
         hook = None if embeds else install_hook(library_path, server.handle_completions)
         if embeds:

@@ -22,6 +22,7 @@ _GPU_BATCH_TOKENS = 512
 _CHECKPOINTS = 4  # states per sequence that a recurrent or sliding-window model can return to
 _LOG_ERRORS = 1
 _LOG_TRACE = 4
+_TEMPLATE_FAILURE = "failed to initialize chat template"
 _GPU_BUFFER = re.compile(r"\b(?:CUDA|Vulkan|ROCm)\d+ +[\w ]+ buffer size = +([\d.]+) MiB")
 
 
@@ -95,7 +96,7 @@ def server_parameters(
     parameters.n_ctx_checkpoints = _CHECKPOINTS
     parameters.cache_ram_mib = 0  # this cache would hand one buyer's tokens to another
     # The server insists on listening. Nobody knows the key, and seccomp then forbids it to accept connections.
-    parameters.hostnames = [f"@cyxnode-{secrets.token_hex(16)}.sock"]
+    parameters.hostnames = [_socket_name()]
     parameters.api_keys = [secrets.token_hex(16)]
     parameters.n_threads_http = 1
     parameters.ui = False
@@ -105,13 +106,42 @@ def server_parameters(
     return parameters
 
 
+def start_server(xllamacpp: Any, parameters: Any, own_template: str) -> Any:
+    """Start the server. Raises RuntimeError or ValueError if that fails.
+
+    If the model's `own_template` is a name such as "chatml", or Jinja that llama.cpp cannot parse, `parameters` are
+    changed to the built-in chat format that it resembles.
+    """
+    if own_template and "{" not in own_template:
+        parameters.chat_template = own_template
+    else:
+        try:
+            return xllamacpp.Server(parameters)
+        except (RuntimeError, ValueError):
+            if not own_template or _TEMPLATE_FAILURE not in _read_log(xllamacpp.xllamacpp.__file__):
+                raise
+        # A comment is valid Jinja, and still has the markers by which llama.cpp recognises the format.
+        parameters.chat_template = "{# " + own_template.replace("#}", "") + " #}"
+    parameters.use_jinja = False
+    parameters.hostnames = [_socket_name()]
+    return xllamacpp.Server(parameters)
+
+
+def _socket_name() -> str:
+    return f"@cyxnode-{secrets.token_hex(16)}.sock"
+
+
 def finish_log(library_path: str) -> str:
     """Return what llama.cpp has logged so far, and let it log only errors from now on."""
+    ctypes.CDLL(library_path)["_Z30common_log_set_verbosity_tholdi"](_LOG_ERRORS)
+    return _read_log(library_path)
+
+
+def _read_log(library_path: str) -> str:
     library = ctypes.CDLL(library_path)
     main_log = library["_Z15common_log_mainv"]
     main_log.restype = ctypes.c_void_p
     library["_Z16common_log_flushP10common_log"](ctypes.c_void_p(main_log()))
-    library["_Z30common_log_set_verbosity_tholdi"](_LOG_ERRORS)
     # The node has made standard error a file in memory.
     return os.pread(2, WORKER_FILE_BYTES_MAX, 0).rstrip(b"\0").decode(errors="replace")
 
@@ -124,5 +154,6 @@ def first_error(log: str) -> str:
 
 def offloaded(log: str) -> tuple[int, int]:
     """Return the number of layers on the GPU, and the bytes of the buffers there."""
+    log = log.rpartition(_TEMPLATE_FAILURE)[2]  # A failed first start has logged its buffers too.
     layer_counts = re.findall(r"offloaded (\d+)/\d+ layers to GPU", log)
     return int(layer_counts[-1]) if layer_counts else 0, round(_MIB * sum(map(float, _GPU_BUFFER.findall(log))))
