@@ -52,6 +52,7 @@ import json, os, sys, xllamacpp
 parameters = xllamacpp.CommonParams()
 parameters.model.path = sys.argv[1]
 parameters.n_ctx = 4096
+parameters.n_parallel = int(sys.argv[2])
 parameters.n_gpu_layers = 0
 parameters.cpuparams.n_threads = parameters.cpuparams_batch.n_threads = {THREADS}
 parameters.hostnames = ["127.0.0.1"]
@@ -103,9 +104,9 @@ def open_gateway() -> Iterator[httpx.Client]:
 
 
 @contextmanager
-def open_server() -> Iterator[httpx.Client]:
+def open_server(sequences: int = 1) -> Iterator[httpx.Client]:
     """Start the same llama.cpp alone, with its own sampler and without a sandbox, and yield a client of it."""
-    command = [sys.executable, "-c", SERVER_PROGRAM, str(small_gguf())]
+    command = [sys.executable, "-c", SERVER_PROGRAM, str(small_gguf()), str(sequences)]
     with (
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process,
         httpx.Client(base_url=ready_line(process)["url"], timeout=HANG_S) as client,
@@ -210,6 +211,8 @@ def measure_speed(quick: bool) -> dict[str, Any]:
     with open_gateway() as gateway:
         figures = measure_decoding(gateway, 3 if quick else 21)
         figures |= measure_batching(gateway, 1 if quick else 5)
+        with open_server(BATCH) as server:
+            figures |= {f"server_{key}": value for key, value in measure_batching(server, 1 if quick else 5).items()}
         return figures | measure_alternating(gateway, 1 if quick else 5)
 
 

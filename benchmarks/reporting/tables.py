@@ -388,6 +388,7 @@ TABLES = {
         Figure(
             "Time per token with 8 requests at once, against one", "serving", "batched_of_single", TIMES, at_most=0.65
         ),
+        Figure("The same for llama.cpp alone", "serving", "server_batched_of_single", TIMES),
         Figure(
             "A turn of two alternating chats, against reading the whole prompt",
             "serving",
