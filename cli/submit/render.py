@@ -206,7 +206,7 @@ def last_lines(result: Result) -> list[str]:
 
 def adapter_hints(folder: str) -> list[str]:
     """Return suggested commands for an adapter. The last is the chat, if nodes can download its base model."""
-    from ...client.chat.adapter_folder import has_hub_base  # It imports numpy.
+    from ...client.chat.adapter_folder import has_hub_base
 
     adapter = shell_line(folder)
     hints = [

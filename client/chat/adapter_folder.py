@@ -9,11 +9,9 @@ from pathlib import Path
 from typing import Annotated
 
 import msgspec
-import numpy as np
 
 from ...common.files import read_or_map
 from ...common.text import plain, size_text
-from ...executor.data.tensors import BadTensors, locate_tensors
 from ...frontend.finetuning.saved_adapter import PICKLED_WEIGHTS, SavedAdapter, adapter_error
 from ...frontend.finetuning.settings import CONFIG, WEIGHTS
 from ...protocol.envelope.cid import cid_of
@@ -123,6 +121,10 @@ def _read_weights(folder: Path) -> Buffer:
 
 def _checked_ranks(weights: Buffer) -> dict[str, int]:
     """Return the rank of each layer. Raises LocalError unless the file has only finite LoRA matrices."""
+    import numpy as np  # An idle gateway does not load it.
+
+    from ...executor.data.tensors import BadTensors, locate_tensors
+
     try:
         tensors = locate_tensors(weights, len(weights))
     except BadTensors as error:

@@ -245,6 +245,6 @@ def test_either_wall_leaves_a_model_to_be_read_and_nothing_beside_it(landlocked:
     key.write_text("secret")
     command = [sys.executable, "-s", "-B", "-c", READER, str(model), str(key), landlocked]
     if not landlocked:
-        command = bubblewrap(command, {"PYTHONPATH": "/app"}, gpu=False, file=str(model))
+        command = bubblewrap(command, {"PYTHONPATH": "/app"}, gpu=False, files=(str(model),))
     done = subprocess.run(command, capture_output=True, text=True, timeout=HANG_S, check=False)
     assert (done.stdout, done.stderr) == ("", "")

@@ -20,7 +20,7 @@ class Board:
     def __init__(self) -> None:
         self.salts = list[str]()
 
-    async def answer(self, asked: InferenceRequest, spoken: ResponseStream) -> CompletedResponse:
+    async def answer(self, asked: InferenceRequest, spoken: ResponseStream, market) -> CompletedResponse:
         self.salts.append(asked.task.salt)
         return CompletedResponse("", 1, 1, "end", "", MicroCyx(0), JobId(b""), NodeId(b""))
 
