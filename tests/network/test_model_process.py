@@ -17,6 +17,7 @@ import trio
 import trio.testing
 from msgspec import structs
 
+from byte_gguf import serving
 from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.executor.serving.backends.llama_cpp.options import LoadOptions
 from cyxnode.protocol.errors import ExecutionFailed
@@ -60,18 +61,21 @@ async def test_only_who_waits_for_an_answer_notices_that_its_process_died() -> N
 
 
 async def test_who_leaves_does_not_keep_the_next_one_waiting() -> None:
-    model = await LlamaInference().load(small_model(4_096), options=LoadOptions(sequences=1))
-    process, long = only_worker(), structs.replace(LONG, num_predict=4_000)
-    for words in (1, 3_000):  # it writes, or still reads
-        with trio.move_on_after(2) as patience:
-            async with model.session(structs.replace(long, prompts=("boat " * words,))) as session:
-                await session.generate(Heard())
-        assert patience.cancelled_caught
-        with trio.fail_after(HANG_S):
-            async with model.session(SHORT) as session:
-                assert "Paris" in (await session.generate(Heard()))[0].text
-    assert only_worker() == process
-    await model.free()
+    async def leave(_: TokensGenerated) -> None:
+        request_scope.cancel()
+        await trio.lowlevel.checkpoint()
+
+    async with serving(small_model(4_096), sequences=1) as model:
+        process = only_worker()
+        for prompt in (LONG.prompts[0], "boat " * 3_000):  # the first chunk is a token, or the prefill's progress
+            with trio.CancelScope() as request_scope:
+                async with model.session(ask(prompt, num_predict=4_000)) as session:
+                    await session.generate(leave)
+            assert request_scope.cancelled_caught
+            with trio.fail_after(HANG_S):
+                async with model.session(SHORT) as session:
+                    assert "Paris" in (await session.generate(Heard()))[0].text
+        assert only_worker() == process
 
 
 def test_a_file_that_llama_cpp_aborts_on_ends_no_node(tmp_path: Path) -> None:
@@ -89,6 +93,7 @@ NODE = """
 import sys, trio
 sys.path.insert(0, sys.argv[1])
 from cyxnode.executor.serving.backends.llama import LlamaInference
+from byte_gguf import serving
 from inference_models import ask
 from small_model import small_model
 
