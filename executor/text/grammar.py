@@ -24,14 +24,13 @@ from ..limits import (
     SCHEMA_DEPTH_MAX,
     SCHEMA_INTEGER_MAX,
     SCHEMA_PARTS_MAX,
-    SCHEMA_WHITESPACE_MAX,
 )
 
 Schema = dict[str, Any]
 
 _COMBINATORS = ("anyOf", "oneOf", "allOf")
 _NUMBER_CONSTRAINTS = {"minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf"}
-_COMPILER_OPTIONS = {"coerce_one_of": True, "whitespace_pattern": rf"[\x20\x0A\x09]{{1,{SCHEMA_WHITESPACE_MAX}}}"}
+_COMPILER_OPTIONS = {"coerce_one_of": True, "whitespace_pattern": r"[\x20\x0A\x09]+"}
 _KEYWORDS_WITHOUT_EFFECT = {"uniqueItems": False, "propertyNames": {"type": "string"}}
 _TYPES = ("string", "number", "integer", "boolean", "null", "object", "array")
 

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 
 from .....protocol.errors import LocalError
 from .....protocol.inference import InferTask
-from ....text.constrained import GrammarCursor
+from ....text.constrained import GrammarCursor, whitespace_lengths
 from ....text.grammar import compilation_error, json_rule
 from ....text.grammar_compiler import build_tokenizer, compile_grammar
 from .template import ReasoningTags
@@ -47,7 +47,9 @@ class SchemaCompiler:
     def __init__(self, vocabulary: Vocabulary, stop_tokens: tuple[int, ...]) -> None:
         tokens = range(vocabulary.size)
         self._vocabulary = vocabulary
-        self._tokenizer = build_tokenizer([vocabulary.spell(token) or _CONTROL_TOKEN % token for token in tokens])
+        texts = [vocabulary.spell(token) or _CONTROL_TOKEN % token for token in tokens]
+        self._tokenizer = build_tokenizer(texts)
+        self._whitespace = whitespace_lengths(texts)
         self._is_end_token = np.array([vocabulary.ends(token) or token in stop_tokens for token in tokens])
 
     def cursor(self, task: InferTask, tags: ReasoningTags | None, generation_prompt: str) -> GrammarCursor:
@@ -64,7 +66,7 @@ class SchemaCompiler:
         prefill = task.begun.lstrip()
         if prefill and not matcher.consume_tokens(self._tokenizer.tokenize_str(prefill)):
             raise LocalError("does not match the JSON schema", field="task.begun", fix="remove one of them")
-        return GrammarCursor(matcher, self._is_end_token)
+        return GrammarCursor(matcher, self._is_end_token, self._whitespace)
 
     def _reasoning_rules(self, tags: ReasoningTags, generation_prompt: str) -> str:
         end = self._literal(tags.end)

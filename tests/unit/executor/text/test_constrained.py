@@ -168,3 +168,13 @@ def test_bounds_patterns_and_formats_are_enforced(seed):
     (response,) = last(generate(generator))
     jsonschema.validate(json.loads(response.text), schema, format_checker=jsonschema.FormatChecker())
     assert last(check(generator, response)).ok
+
+
+@pytest.mark.parametrize(("prefix", "spaces", "allows_more"), [("{", 23, True), ("{", 24, False), ('{"', 40, True)])
+def test_whitespace_is_limited_only_outside_strings(prefix, spaces, allows_more):
+    cursor = author(form='{"type": "object"}', begun=prefix).grammar_cursor()
+    for _ in range(spaces):
+        cursor.take(ord(" "))
+    is_allowed = np.isfinite(cursor.allowed(np.zeros(VOCABULARY, np.float32)))
+    assert is_allowed[ord(" ")] == allows_more
+    assert is_allowed[ord('"')]

@@ -84,7 +84,6 @@ def requiring(name):
         (requiring("a"), '{"a": 1}', '{"a": 1, "invented": 2}'),
         (requiring("a"), '{"a": 1}', '"no object"'),
         (requiring("a"), '{"a": 99999999999999999}', '{"a": 999999999999999999}'),
-        ({"type": "object"}, "{" + " " * 24 + "}", "{" + " " * 25 + "}"),
         ({"allOf": [requiring("a"), requiring("b")]}, '{"a": 1, "b": 2}', '{"a": 1}'),
         ({**requiring("a"), "anyOf": [requiring("b")]}, '{"a": 1, "b": 2}', '{"b": 2}'),
         ({"oneOf": [requiring("a"), requiring("b")], "discriminator": {}}, '{"b": 2}', "{}"),
