@@ -109,7 +109,7 @@ def open_server(sequences: int = 1) -> Iterator[httpx.Client]:
     command = [sys.executable, "-c", SERVER_PROGRAM, str(small_gguf()), str(sequences)]
     with (
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process,
-        httpx.Client(base_url=ready_line(process)["url"], timeout=HANG_S) as client,
+        httpx.Client(base_url=ready_line(process)["url"], timeout=HANG_S, headers={"connection": "close"}) as client,
     ):
         yield client
 
