@@ -69,7 +69,7 @@ class GrammarCursor:
         if not self._is_end_token[token]:
             self._matcher.consume_token(token)
 
-    def judged(self, logits: NDArray[np.float32], tokens: Sequence[int]) -> NDArray[np.float32]:
+    def mask_claimed(self, logits: NDArray[np.float32], tokens: Sequence[int]) -> NDArray[np.float32]:
         """Advance by claimed tokens, and return their masked logits. A forbidden token gets a low but finite one."""
         rows = []
         for row, token in zip(logits, tokens, strict=True):

@@ -46,7 +46,7 @@ def json_rule(schema_text: str) -> str:
 
 
 def lark_grammar(schema_text: str) -> str:
-    """Return the grammar of a schema's documents, in the form that both llguidance and llama.cpp read."""
+    """Return the llguidance grammar of a schema's documents."""
     return f"%llguidance {{}}\nstart: {json_rule(schema_text)}"
 
 

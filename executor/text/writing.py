@@ -189,7 +189,7 @@ def check(generator: TextGenerator, claimed: Generated) -> Generator[None, None,
         for logits, tokens in _prefill(generator, prompt, claimed.tokens):
             prefix = claimed.tokens[: len(token_gaps) + len(logits) - 1]
             penalised_logits = penalised(logits, generator.task.penalties, prompt, prefix)
-            allowed = penalised_logits if grammar is None else grammar.judged(penalised_logits, tokens)
+            allowed = penalised_logits if grammar is None else grammar.mask_claimed(penalised_logits, tokens)
             token_gaps += gaps(allowed, sampling, len(token_gaps), tokens)
             trace += _trace(logits, tokens)
             yield
