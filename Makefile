@@ -10,12 +10,16 @@ RUNTIME_READY := $(VENV)/.runtime-ready
 READY := $(VENV)/.ready
 FINETUNE_READY := $(VENV)/.finetune-ready
 LLAMA_READY := $(VENV)/.llama-ready
+STUDIO_READY := $(VENV)/.studio-ready
 MODELS_READY := $(VENV)/.models-ready
 RAY_READY := $(VENV)/.ray-ready
 # Third-party programs that the long tests run, and the list of their conda-forge packages.
 PROGRAMS := $(VENV)/programs
 PROGRAM_PACKAGES := tests/conda_packages.txt
 ADD_EXTRAS := $(BIN)/python -P -m cyxnode.install --exact --torch none --extras
+# The linters and type definitions of the web app. Building the page does not need them.
+WEB_READY := web/node_modules/.ready
+DENO := cd web && DENO_NO_UPDATE_CHECK=1 DENO_TLS_CA_STORE=$${DENO_TLS_CA_STORE:-mozilla,system} "$(abspath $(BIN))/deno"
 ARGS ?=
 # Test files that run side by side. Many wait for processes or timers most of their time.
 JOBS ?= 3
@@ -29,11 +33,12 @@ marked = $(sort $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests))
 # Tests start many processes, and without cached bytecode each would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-tests demo test test-long test-gpu test-machines mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
-	mutate-program fuzz clean distclean
+.PHONY: help setup setup-tests page demo studio test test-long test-gpu test-machines mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
+	web-formatted web-linted web-typed mutate-program fuzz clean distclean
 
 help:
 	@echo 'make demo       install cyxnode into .venv, then run a whole network and one paid job on this machine'
+	@echo 'make studio     install cyxnode with fine-tuning and serving, then open the studio on a network on this machine'
 	@echo 'make setup      install cyxnode and the developer tools (TORCH=cpu or TORCH=cuda overrides the build of PyTorch that it chooses)'
 	@echo 'make test       every test but the long ones (ARGS="-m \"not slow and not long\"" skips those that take over half a second)'
 	@echo 'make test-long  the long tests: networks of real processes, third-party programs, and larger sweeps'
@@ -42,6 +47,7 @@ help:
 	@echo 'make test-cluster RPC=URL  deploy to a Solana test cluster and run real nodes on it (KEY=FILE pays instead of the faucet)'
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
 	@echo 'make format     rewrite the code in the checked format'
+	@echo 'make page       build the web page from web/, if its sources have changed'
 	@echo 'make bench      run every script of benchmarks/'
 	@echo 'make gpu        check the GPU of this machine, with a real fine-tuning beside PEFT and a completion; writes build/gpu-report.md'
 	@echo 'make sim-soak   the tests that are too costly for CI, then new seeds until one fails (SOAK="--peers 50 --faults harsh" sets the options)'
@@ -73,6 +79,10 @@ $(LLAMA_READY): $(RUNTIME_READY)
 	$(ADD_EXTRAS) llama
 	@touch $@
 
+$(STUDIO_READY): $(RUNTIME_READY)
+	$(ADD_EXTRAS) data,finetune,llama
+	@touch $@
+
 # Only tests need these: llama.cpp, transformers, references, a real small model from the hub (tests that need it are
 # skipped where there is none).
 $(MODELS_READY): $(READY)
@@ -91,13 +101,23 @@ $(PROGRAMS)/.ready: $(PROGRAM_PACKAGES) | $(READY)
 		&& touch $@ || echo 'could not install $<: the tests that need these programs are skipped'; \
 	else echo 'micromamba is missing: the tests that need the programs of $< are skipped'; fi
 
+$(WEB_READY): web/package.json web/deno.lock | $(READY)
+	$(DENO) install --quiet --frozen
+	@touch $@
+
+page: $(RUNTIME_READY)
+	$(BIN)/python -P -m cyxnode.dashboard.bundle
+
+studio: $(STUDIO_READY)
+	@$(BIN)/cyxnode studio --local $(ARGS)
+
 demo: $(RUNTIME_READY)
 	@$(BIN)/cyxnode demo $(ARGS)
 
-test: $(READY) $(MODELS_READY)
+test: $(READY) $(MODELS_READY) page
 	$(PYTEST) -m 'not long' $(ARGS)
 
-setup-tests: $(MODELS_READY) $(RAY_READY) $(PROGRAMS)/.ready
+setup-tests: $(MODELS_READY) $(RAY_READY) $(PROGRAMS)/.ready page
 	PYTHONPATH=tests $(BIN)/python tests/vulkan.py
 
 test-long: setup-tests
@@ -120,7 +140,7 @@ test-machines: $(READY) $(FINETUNE_READY)
 test-cluster: $(READY)
 	@$(BIN)/python scripts/check_cluster.py --rpc "$(RPC)" $(if $(KEY),--key "$(KEY)") $(ARGS)
 
-static: formatted linted typed layered program-rebuilt
+static: formatted linted typed layered web-formatted web-linted web-typed program-rebuilt
 
 formatted: $(READY)
 	$(BIN)/ruff format --check .
@@ -134,14 +154,18 @@ typed: $(READY)
 layered: $(READY)
 	$(BIN)/lint-imports --no-logo
 
+web-formatted web-linted web-typed: web-%: $(WEB_READY)
+	$(DENO) task $*
+
 program-rebuilt: $(READY)
 	$(BIN)/python -m cyxnode.ledger.program.build --check
 
 check: static test
 
-format: $(READY)
+format: $(READY) $(WEB_READY)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
+	$(DENO) task format
 
 bench: export CYXNODE_UPNP = 0
 bench: export DBUS_SYSTEM_BUS_ADDRESS = unix:path=/nonexistent
@@ -184,8 +208,8 @@ mutate-program: $(READY)
 	$(BIN)/python scripts/mutate_program.py --out benchmarks/results/program_mutants.txt $(ARGS)
 
 clean:
-	rm -rf build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis $(RUNTIME_READY)
+	rm -rf build dist dashboard/static .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis $(RUNTIME_READY)
 	find . -path ./$(VENV) -prune -o -name __pycache__ -type d -exec rm -rf {} +
 
 distclean: clean
-	rm -rf $(VENV) tests/network/js/node_modules tests/end_to_end/coding_tools/node_modules
+	rm -rf $(VENV) web/node_modules tests/network/js/node_modules tests/end_to_end/coding_tools/node_modules

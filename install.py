@@ -404,6 +404,16 @@ def complete_environment(options: argparse.Namespace) -> None:
             raise InstallError("pip could not install the dependencies (fix: see its message above)")
 
 
+def prepare_page() -> None:
+    """Build the web page of a checkout, or check that a wheel brought it. All else works without it, so this warns."""
+    if (HERE / "web").is_dir() and util.find_spec("deno") is None:
+        _pip_install("--only-binary", ":all:", f"deno=={pinned_versions()['deno']}", quiet=True)
+    command = [sys.executable, "-P", "-m", "cyxnode.dashboard.bundle"]
+    process = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+    if process.returncode:
+        print(f"warning: {process.stderr.strip()}. Only the studio and the dashboard need it.", file=sys.stderr)
+
+
 # Installing into a virtual environment
 
 
@@ -515,6 +525,7 @@ def main() -> None:
         if options.venv or options.python or options.editable:
             raise InstallError("--venv, --python and --editable need a SOURCE (fix: give a checkout, wheel or git URL)")
         complete_environment(options)
+        prepare_page()
     except InstallError as error:
         print(f"error: {error}", file=sys.stderr)
         sys.exit(2)

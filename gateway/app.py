@@ -21,7 +21,7 @@ from ..client.cache import Cache
 from ..client.requester.session import JobSession
 from ..dashboard.home import HomeReader
 from ..dashboard.network import NetworkWatcher
-from ..dashboard.web import FILES, STATUS_PATH, static_file
+from ..dashboard.web import ASSET_ROUTES, STATUS_PATH
 from ..protocol.errors import CyxError
 from ..scheduler.buyer.auction.busy import NodesBusy
 from .auth.budgets import Budgets
@@ -131,7 +131,7 @@ RUN_ROUTES: dict[tuple[str, str], RunEndpoint] = {
     ("GET", "/v1/fine_tuning/jobs/{name}/checkpoints"): tunings.list_checkpoints,
 }
 # these reveal nothing and cost nothing, so they need no key
-PUBLIC_PATHS = frozenset({"/", "/api/version", "/openapi.json", *FILES})
+PUBLIC_PATHS = frozenset({"/", "/api/version", "/openapi.json"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,7 +242,7 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     routes.append(Route("/v1/network", partial(network, context.market, own_nodes, context.budgets)))
     routes.append(Route("/openapi.json", _describe))
     routes.append(Route("/", greet))
-    routes += [Route(path, static_file) for path in FILES]
+    routes += ASSET_ROUTES
     service = context.session.service
     folder = context.session.folder
     watcher = NetworkWatcher(folder.parent, presence=service.presence, ledger=service.party.ledger)

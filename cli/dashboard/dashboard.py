@@ -67,6 +67,7 @@ def dashboard(
         click.echo(files("cyxnode.dashboard").joinpath("grafana.json").read_text("utf-8"), nl=False)
         return
     _check_endpoint(rpc, program)
+    _prepare_page()
     open_browser = browser and not no_open and not as_json
     serve = partial(_serve, home, rpc, program, bootstrap, port, open_browser, as_json)
     run_with_graceful_stop(serve, until_stdin_closes=until_stdin_closes)
@@ -104,6 +105,16 @@ async def _serve(
             threading.Thread(target=_open_browser, args=(url,), daemon=True).start()
         await stop.wait()
         nursery.cancel_scope.cancel()
+
+
+def _prepare_page() -> None:
+    """Build the page if necessary. A failure is only a warning, because programs can still read the status."""
+    from ...dashboard.web import require_page
+
+    try:
+        require_page()
+    except LocalError as error:
+        click.echo(f"warning: {error}", err=True)
 
 
 def _has_browser() -> bool:

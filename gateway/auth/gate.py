@@ -10,6 +10,7 @@ from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...client.cache import Cache
+from ...dashboard.web import is_page_file
 from ...protocol.callers import refusal_reason
 from ..limits import GATEWAY_REQUESTS_MAX, KEY_CACHE_TTL_S, KEYS_MAX
 from ..refusals import Refused
@@ -57,7 +58,7 @@ class AuthMiddleware:
             raise Refused(403, reason)
         if self._active_requests > GATEWAY_REQUESTS_MAX:
             raise Refused(503, f"{GATEWAY_REQUESTS_MAX} requests are already in progress", fix="try again later")
-        if self.open or path in self.public_paths:
+        if self.open or path in self.public_paths or is_page_file(path):
             return ANONYMOUS_KEY
         secret = headers.get("authorization", "").removeprefix("Bearer ").strip() or headers.get("x-api-key", "")
         key = self._look_up(secret) if secret else None

@@ -54,6 +54,8 @@ def test_commands_python_names_routes_and_metrics_of_a_release_still_work(releas
     released = json.loads((release / "surface.json").read_text())
     for name in DEFAULTS_THAT_0_2_0_CHANGED if release.name == "145b2eb" else ():
         del released[f"command cyxnode {name}"]["default"]
+    # Only the page itself loaded its scripts and style sheets, whose names now change with every build.
+    released = {name: entry for name, entry in released.items() if not re.search(r" GET /\w+\.(js|css)$", name)}
     assert breaking_changes(released, Surface()) == []
 
 

@@ -16,7 +16,7 @@ from cyxnode.dashboard.record import Booking, EarningsRecord
 from cyxnode.dashboard.running import node_url, publish_url
 from cyxnode.dashboard.slots import gpus_by_id, slot_rows
 from cyxnode.dashboard.status import Balances, JobRow
-from cyxnode.dashboard.web import FILES, STATIC, dashboard_routes, loopback_app
+from cyxnode.dashboard.web import dashboard_routes, loopback_app
 from cyxnode.executor.device.gpus import GpuReading
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.slots import SlotStatus
@@ -64,18 +64,13 @@ async def test_a_damaged_record_is_named_and_hides_nothing_else(home):
 async def test_only_this_machine_and_its_own_pages_are_served(home):
     transport = httpx2.ASGITransport(loopback_app(dashboard_routes(HomeReader(home))))
     async with httpx2.AsyncClient(transport=transport, base_url="http://127.0.0.1:1") as client:
-        for path in ("/", "/dashboard/status", *FILES):
+        for path in ("/", "/dashboard/status", "/licenses.txt"):
             assert "default-src 'none'" in (await client.get(path)).headers["content-security-policy"]
             for headers in ({"host": "example.org"}, {"origin": "https://example.org"}, {"origin": "null"}):
                 assert (await client.get(path, headers=headers)).status_code == 403
         assert (await client.post("/dashboard/status")).status_code == 405
         for limit in ("0", "-1", "x", "321", "9" * 5_000):
             assert (await client.get(f"/dashboard/status?limit={limit}")).status_code == 400
-
-
-def test_the_page_never_writes_markup():
-    code = "".join(path.read_text() for path in STATIC.glob("*.js"))
-    assert not [word for word in ("innerHTML", "outerHTML", "insertAdjacentHTML", "document.write") if word in code]
 
 
 def test_the_terminal_shows_the_same_without_a_chain_and_prints_no_escape(home, monkeypatch):

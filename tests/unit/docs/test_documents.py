@@ -21,7 +21,7 @@ SCRIPTS = ROOT / "scripts"
 DOCUMENTS = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
 FOLDERS = (
     "common|frontend|node|protocol|scheduler|p2p|executor|ledger|bootstrap|client|gateway|cli|simulation|dashboard|"
-    "scripts|benchmarks|examples|tests|docs"
+    "scripts|benchmarks|examples|tests|docs|packaging|web/src"
 )
 
 
