@@ -1,1 +1,1 @@
-"""The `doctor` command and its independent checks."""
+"""The `doctor` command, which prints the results of `node.checks`."""

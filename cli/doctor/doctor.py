@@ -14,7 +14,7 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources, current_sources
 from ...common.options import Heading, option
 from ...protocol.errors import LocalError
-from ..options.paying import sends_no_transaction
+from ..options.paying import send_policy, sends_no_transaction
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 
@@ -50,8 +50,8 @@ def doctor(
 ) -> int:
     """Check this machine, the chain, the wallet and peers without changing anything. Exits with code 9 if a node
     could not run here."""
-    from .checkup import Level, run_checks
-    from .examination import Examination
+    from ...node.checks.checkup import Level, run_checks
+    from ...node.checks.examination import Examination
     from .fixes import given_options, runnable
     from .gpu_report import report_on_gpu
 
@@ -62,7 +62,7 @@ def doctor(
     bootstrap = current_sources(profile.home, profile.rpc, bootstrap)
     if click.get_current_context().get_parameter_source("listen") is click.core.ParameterSource.DEFAULT:
         listen = load_config(profile.home).with_saved(profile.home / profile.name).get(UP, "listen") or listen
-    results = trio.run(run_checks, Examination(profile, bootstrap, listen).checks())
+    results = trio.run(run_checks, Examination(profile, bootstrap, listen, send_policy()).checks())
     options = given_options(click.get_current_context())
     results = [(check, replace(result, fix=runnable(result.fix, options))) for check, result in results]
     if as_json:

@@ -12,8 +12,8 @@ import trio
 
 from ...executor.device.availability import find_gpu
 from ...executor.device.determinism import DeviceChoice, configure_environment, pin_torch
+from ...node.checks.checkup import Level
 from ...protocol.errors import LocalError
-from .checkup import Level
 
 if TYPE_CHECKING:
     from ...node.hardware.examination import GpuExamination, GpuResult

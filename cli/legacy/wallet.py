@@ -138,8 +138,8 @@ def unstake(profile: Profile, yes: bool, as_json: bool) -> None:
 
 
 async def _unstake(profile: Profile, yes: bool) -> Json:
+    from ...node.network.staking import leave_registries, report_stake
     from ...node.process import NodeProcess
-    from ..provider.staking import leave_registries, report_stake
 
     key_pair, folder = profile.identity()
     async with open_wallet(profile.rpc, profile.program, key_pair) as wallet:

@@ -238,7 +238,8 @@ async def _test_model(draft: ModelDraft, options: AddOptions, on_text: Callable[
     if not is_linux():
         raise needs_linux("running a model")
     from ...executor.worker.runner import open_runner
-    from .devices import configured_plan, find_device
+    from ...node.hardware.configured import configured_plan
+    from .devices import find_device
 
     backend = BACKENDS[draft.record.manifest.kind]
     if draft.record.manifest.kind == "gguf":

@@ -8,40 +8,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
-import msgspec
 
-from ...client.config import UP, load_config
 from ...common.platforms import is_linux
 from ...common.text import plain
 from ...executor.serving.models.record import RegisteredModel
-from ...protocol.errors import CyxError, LocalError
+from ...protocol.errors import CyxError
 
 if TYPE_CHECKING:
-    from ...executor.local_slots import SlotPlan
     from ...node.hardware.model_device import ModelDevice
-
-_DEFAULT_IDENTITY = "node"
-
-
-def configured_plan(home: Path, name: str | None) -> SlotPlan:
-    """Return the hardware options of an identity's node. Raises LocalError if a configured value is invalid."""
-    from ...executor.local_slots import SlotPlan
-
-    config = load_config(home).with_saved(home / (name or _DEFAULT_IDENTITY))
-    values = {"device": "auto"} | {
-        key: value for key in ("device", "threads", "sandbox") if (value := config.get(UP, key))
-    }
-    layers = config.get(UP, "disable_gpu_sandbox") or []
-    try:
-        return msgspec.convert(
-            {**values, "disable_gpu_sandbox": [layers] if isinstance(layers, str) else layers}, SlotPlan, strict=False
-        )
-    except msgspec.ValidationError as error:
-        raise LocalError(str(error), field="config", fix="correct this option of `cyxnode up`") from None
 
 
 async def find_device(home: Path, name: str | None) -> ModelDevice:
     """Return the device for GGUF models, and print a warning if it has a problem."""
+    from ...node.hardware.configured import configured_plan
     from ...node.hardware.model_device import find_model_device
 
     device = await find_model_device(configured_plan(home, name))

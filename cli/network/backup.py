@@ -7,9 +7,9 @@ from pathlib import Path
 
 import click
 
+from ...node.network.state import NetworkFolder
 from ..options.settings import home_option
 from .joining import json_option
-from .state import NetworkFolder
 
 
 @click.command()
@@ -22,7 +22,7 @@ def backup(file: Path, home: Path, replace: bool, as_json: bool) -> None:
 
     The file is not encrypted, and whoever has it controls the network.
     """
-    from .recovery import back_up
+    from ...node.network.recovery import back_up
 
     folder = NetworkFolder.of(home)
     state = back_up(folder, file, overwrite=replace)
@@ -47,7 +47,7 @@ def restore(file: Path, home: Path, replace: bool, as_json: bool) -> None:
     Start it with `cyxnode network run`, and its members follow. A private chain loses the payments and contracts since
     the backup.
     """
-    from .recovery import restore_into
+    from ...node.network.recovery import restore_into
 
     folder = NetworkFolder.of(home)
     state, moved_to = restore_into(folder, file, replaces=replace)

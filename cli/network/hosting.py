@@ -1,276 +1,77 @@
-"""Runs a network: starts its chain or deploys it, runs its bootstrap node, and writes its invite."""
+"""Runs a network with the options of `cyxnode network create` or `run`, in this process or as a service."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager
+from functools import partial
 
 import click
 import trio
-from msgspec.structs import replace
-from solders.pubkey import Pubkey
 
-from ...client.network.enrolment import home_key, preferred_name, save_enrolment
-from ...client.network.invite import Invite, read_invite
-from ...client.network.joining import authority_of, join_network
-from ...client.profile import Profile
-from ...client.seeds import SeedSources
-from ...client.world import SystemClock
-from ...common.http_server import open_listeners
-from ...ledger.client.http import open_http_rpc
-from ...ledger.deployment.deploy import program_data
-from ...ledger.deployment.founding import read_config
-from ...ledger.private.access import ChainAccess
-from ...ledger.private.chain import CHAIN_FOLDER, open_private_chain
-from ...ledger.private.tls import load_certificate
-from ...p2p.members.gate import MemberGate
-from ...p2p.upnp import PortForwarding, forward_ports
-from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import LocalError
-from ...protocol.members.enrolment import MANAGE_PROTOCOL
-from ...protocol.members.greeting import ENROL_PROTOCOL
-from ...protocol.members.member_list import SignedList
-from ...protocol.ports.machine import Journal
-from ...protocol.units import NodeId, base58
-from ...scheduler.peers.service import PresenceService
-from ..node.bootstrap import open_bootstrap_node
-from ..node.config import BootstrapConfig
+from ...common.systemd import is_service, require_systemd
+from ...ledger.client.rpc import Rpc
+from ...node.network.hosting import open_network, prepare
+from ...node.network.service import NetworkService
+from ...node.network.start_report import StartReport
+from ...node.network.state import NetworkFolder, NetworkState, local_host
+from ..options.late_link import wait_for_address, wait_for_chain
+from ..options.lingering import check_linger, offer_lingering
 from ..options.paying import send_policy
-from .addresses import ALL_INTERFACES, with_host_noted
-from .awake import keep_awake
-from .deploying import deploy_on_cluster, deployment_plan
-from .interfaces import read_interfaces, usable_addresses
-from .options import NetworkOptions
-from .publishing import AddressPublisher, has_only_moved, with_token_of
-from .registry import MemberRegistry, share_with_own_home
-from .report import StartReport
-from .state import CURRENT_INVITE, NetworkFolder, NetworkState
-
-OPEN_WARNING = (
-    "this network is open: anybody can connect to its members (fix: have all members upgrade, check with "
-    "`cyxnode network status` that they have enrolled, then run `cyxnode network close`)"
-)
+from ..options.serving import run_with_graceful_stop
+from .deploying import deploy_on_cluster
+from .options import NetworkOptions, next_state
+from .report import show_report
 
 
-async def prepare(folder: NetworkFolder, state: NetworkState, options: NetworkOptions) -> NetworkState:
-    """Check the bootstrap node's port and the invite's path; then, on a cluster, finish the deployment."""
-    _check_invite_path(folder, state)
-    state = with_host_noted(state, usable_addresses(read_interfaces()))
-    listeners = await open_listeners(state.listen, state.peer_port, field="peer-port")
-    state = replace(state, peer_port=listeners[0].socket.getsockname()[1])
-    for listener in listeners:
-        await listener.aclose()
-    if not state.cluster_rpc:
-        return state
-    async with open_http_rpc(state.cluster_rpc, send_policy()) as rpc:
-        genesis = base58(await rpc.genesis_hash())
-        if state.genesis not in ("", genesis):
-            text = f'it serves the chain {genesis}, but "{state.name}" is on {state.genesis}'
-            raise LocalError(text, field="rpc", fix="give a URL of that cluster, or another --home for a new network")
-        state = replace(state, genesis=genesis)
-        if await read_config(rpc, Pubkey.from_bytes(folder.key("program").node_id)) is None:
-            await deploy_on_cluster(rpc, folder, state, options)
-    if state.invite_rpc:
-        async with open_http_rpc(state.invite_rpc, send_policy()) as rpc:
-            if base58(await rpc.genesis_hash()) != genesis:
-                raise LocalError(
-                    "serves another chain than --rpc", field="invite-rpc", fix="give a URL of that cluster"
-                )
-    return state
+def start_network(options: NetworkOptions) -> None:
+    folder = NetworkFolder.of(options.home)
+    check_linger(options.linger, service=options.service)
+    if options.service:
+        return _start_service(folder, options)
+    with folder.locked():
+        state = next_state(options, folder.load())
+        if is_service():
+            wait_for_address(state.listen)
+            state = wait_for_chain(partial(trio.run, _prepare, folder, state, options))
+        else:
+            state = trio.run(_prepare, folder, state, options)
+        run_with_graceful_stop(partial(_serve, folder, state, options), until_stdin_closes=options.until_stdin_closes)
 
 
-async def serve(folder: NetworkFolder, state: NetworkState, options: NetworkOptions, stop: trio.Event) -> None:
-    """Run the network until `stop` is set."""
-    async with open_network(folder, state, options) as report:
-        report.show(as_json=options.as_json)
-        await stop.wait()
+def _start_service(folder: NetworkFolder, options: NetworkOptions) -> None:
+    """Install the network as a service, after a trial start here, where prompts and errors reach the user."""
+
+    async def start_once() -> StartReport:
+        state = await _prepare(folder, next_state(options, folder.load()), options)
+        async with _open(folder, state, options) as report:
+            return report
+
+    require_systemd("cyxnode network create")
+    service = NetworkService(options.home, options.metrics)
+    with service.paused(), folder.locked():
+        report = trio.run(start_once)
+    service.start_network(local_host(report.state.listen), report.state.peer_port)
+    show_report(report, as_json=options.as_json, service=service.unit)
+    offer_lingering(options.linger, yes=options.yes, as_json=options.as_json)
 
 
-@asynccontextmanager
-async def open_network(
+async def _prepare(folder: NetworkFolder, state: NetworkState, options: NetworkOptions) -> NetworkState:
+    async def deploy(rpc: Rpc, checked_state: NetworkState) -> None:
+        await deploy_on_cluster(rpc, folder, checked_state, options)
+
+    return await prepare(folder, state, send_policy(), deploy)
+
+
+def _open(
     folder: NetworkFolder, state: NetworkState, options: NetworkOptions
-) -> AsyncIterator[StartReport]:
-    """Run the chain and the bootstrap node, write the invite, and make this home a member."""
-    access = ChainAccess({})
-    async with _open_chain(folder, state, access) as state:
-        registry = MemberRegistry(folder, state)
-        if options.new_invite:
-            registry.remove_all()
-        access.replace(registry.chain_callers())
-        state = replace(state, begins_open=False)
-        folder.save(state)
-        program = base58(folder.key("program").node_id)
-        profile = Profile(folder.path, "bootstrap", None, state.own_rpc, program)
-        node = BootstrapConfig(
-            profile=profile,
-            bootstrap=SeedSources(),
-            listen=(state.listen, state.peer_port),
-            deny_list=None,
-            mdns=False,
-            metrics=options.metrics,
-            as_json=options.as_json,
-            until_stdin_closes=options.until_stdin_closes,
-        )
-        key, node_folder = profile.identity()
-        publisher = await _new_publisher(folder, state, key, registry)
-
-        def follow_list(_: SignedList) -> None:
-            access.replace(registry.chain_callers())
-            publisher.change_terms(registry.with_invite_token)
-            share_with_own_home(folder, registry.signed)
-
-        async def serve_members(presence: PresenceService, journal: Journal) -> None:
-            presence.wire.transport.serve(ENROL_PROTOCOL, registry.answer_enrolment)
-            presence.wire.transport.serve(MANAGE_PROTOCOL, registry.answer_change)
-            await publisher.run(presence, journal)
-
-        def is_local(provider: NodeId) -> bool:
-            return provider in registry.roster.keys_of(registry.roster.home_of(own_home) or "")
-
-        own_home = home_key(folder.path.parent).node_id
-        registry.roster.listeners.append(follow_list)
-        gate = MemberGate(registry.roster, SystemClock())
-        async with _forward_ports(state, publisher) as forwarding:
-            previous_invite = publisher.invite
-            invite = publisher.publish()
-            changes = _invite_warnings(previous_invite, publisher, must_rejoin=bool(options.new_invite))
-            join_warnings = _join_own_network(folder, registry)
-            async with (
-                open_bootstrap_node(node, key, node_folder, (), serve_members, gate=gate) as (_, metrics_url),
-                keep_awake(state, key, program, is_local) as sleep_warning,
-            ):
-                warnings = changes + join_warnings + ([] if registry.members.closed else [OPEN_WARNING])
-                warnings += [sleep_warning] if sleep_warning else []
-                has_joined = not join_warnings
-                yield StartReport(
-                    folder, state, invite, publisher.addresses, warnings, has_joined, metrics_url, forwarding
-                )
-
-
-@asynccontextmanager
-async def _forward_ports(state: NetworkState, publisher: AddressPublisher) -> AsyncIterator[PortForwarding]:
-    """Ask the router to forward the ports, and advertise its public address.
-
-    The external port numbers must equal the local ones, because earlier invites contain them.
-    """
-
-    def on_change(forwarding: PortForwarding) -> None:
-        publisher.set_router_address(forwarding.host or None)
-        click.echo(str(forwarding), err=True)
-
-    async with forward_ports(state.listen, state.ports, on_change, enabled=state.upnp, same_ports=True) as forwarding:
-        publisher.set_router_address(forwarding.host or None)
-        yield forwarding
-
-
-@asynccontextmanager
-async def _open_chain(folder: NetworkFolder, state: NetworkState, access: ChainAccess) -> AsyncIterator[NetworkState]:
-    """Serve the private chain, if that is what the network runs on. Yields the state with its port and genesis hash."""
-    if state.cluster_rpc:
-        yield state
-        return
-    chain_lost_error = LocalError(
-        f'{folder.path / CHAIN_FOLDER} does not hold the chain of "{state.name}"',
-        field="home",
-        fix=f"restore it from a backup, or move {folder.path} away to create a new network",
+) -> AbstractAsyncContextManager[StartReport]:
+    notify = partial(click.echo, err=True)
+    return open_network(
+        folder, state, send_policy(), notify, new_invite=bool(options.new_invite), metrics=options.metrics
     )
-    if state.genesis and not (folder.path / CHAIN_FOLDER).is_dir():
-        raise chain_lost_error
-    tls = None
-    certificate = ""
-    if state.tls:
-        tls, certificate = load_certificate(folder.path)
-    plan = deployment_plan(folder)
-    listeners = await _open_rpc_listeners(state)
-    port = listeners[0].socket.getsockname()[1]
-    plain_http = state.plain_http or bool(state.invite_rpc)  # The proxy of --invite-rpc connects without TLS.
-    async with open_private_chain(
-        folder.path, plan, state.limits, access, listeners, tls=tls, plain_http=plain_http
-    ) as cluster:
-        genesis = base58(cluster.genesis_hash)
-        if state.genesis not in ("", genesis):
-            raise chain_lost_error
-        yield replace(state, rpc_port=port, genesis=genesis, certificate=certificate)
 
 
-async def _open_rpc_listeners(state: NetworkState) -> list[trio.SocketListener]:
-    """Listen on the RPC port. A wildcard address covers both IPv4 and IPv6, where they are available."""
-    listeners = await open_listeners(state.listen, state.rpc_port, field="rpc-port")
-    if state.listen in ALL_INTERFACES:
-        (other_wildcard,) = set(ALL_INTERFACES) - {state.listen}
-        with suppress(LocalError):
-            listeners += await open_listeners(other_wildcard, listeners[0].socket.getsockname()[1], field="rpc-port")
-    return listeners
-
-
-def _check_invite_path(folder: NetworkFolder, state: NetworkState) -> None:
-    path = folder.invite_path(state)
-    if not path.parent.is_dir():
-        raise LocalError(f"{path.parent} is not a directory", field="out", fix="give --out another path")
-    if path.exists():
-        try:
-            is_own_invite = read_invite(path).program == base58(folder.key("program").node_id)
-        except LocalError:
-            is_own_invite = False
-        if not is_own_invite:
-            raise LocalError(f"{path} exists and is not this network's invite", field="out", fix="choose another path")
-
-
-async def _new_publisher(
-    folder: NetworkFolder, state: NetworkState, key: KeyPair, registry: MemberRegistry
-) -> AddressPublisher:
-    """Create the address publisher, with invite terms from the chain. `key` is the bootstrap node's key."""
-    program = Pubkey.from_bytes(folder.key("program").node_id)
-    async with open_http_rpc(state.own_rpc, send_policy()) as rpc:
-        installed = await program_data(rpc, program)
-        config = await read_config(rpc, program)
-    if installed is None or config is None:
-        raise LocalError(f"the program {program} is no longer on the chain", field="rpc", fix="create a new network")
-    terms = Invite(
-        name=state.name,
-        rpc=state.members_rpc,
-        genesis=state.genesis,
-        program=str(program),
-        mint=base58(config.mint),
-        bootstrap=(),
-        faucet=state.limits.faucet and not state.cluster_rpc,
-        min_jurors=state.min_jurors,
-        issued_at_s=0,
-        authority=base58(authority_of(installed, config)),
-    )
-    terms = registry.with_invite_token(terms)
-    return AddressPublisher(folder, state, terms, "authority" if installed.authority else "treasury", key)
-
-
-def _invite_warnings(previous_invite: Invite | None, publisher: AddressPublisher, *, must_rejoin: bool) -> list[str]:
-    """Return warnings that tell the operator what to do if the invite has changed since the last start."""
-    invite = publisher.invite
-    record = publisher.exchange.record
-    assert invite is not None and record is not None, "it has published"
-    if not publisher.has_current_token:
-        return ["the invite has a former token, since the authority's key is offline (fix: start once with the key)"]
-    if invite.sequence < record.sequence:
-        return ["the invite has former addresses, since the authority's key is offline (fix: start once with the key)"]
-    if previous_invite is None or previous_invite == invite:
-        return []
-    if not must_rejoin:
-        invite = with_token_of(previous_invite, invite)
-        if replace(invite, issued_at_s=previous_invite.issued_at_s) == previous_invite:
-            return ["the invite has a new token: give newcomers the new file. Members need to do nothing"]
-    if has_only_moved(previous_invite, invite):
-        return [
-            "the network's addresses have changed. Members follow if they reach one of them, or a member who knows; "
-            "send the new invite to the others"
-        ]
-    return ["the invite has changed: send the new file to all members, who join with it again"]
-
-
-def _join_own_network(folder: NetworkFolder, registry: MemberRegistry) -> list[str]:
-    """Make the operator's home a member. Returns a warning if that fails, as for a home in another network."""
-    home = folder.path.parent
-    try:
-        invite = join_network(home, folder.path / CURRENT_INVITE, verify=False).invite
-        save_enrolment(home, invite, registry.enrol(home_key(home).node_id, preferred_name(home)))
-    except LocalError as error:
-        return [f"this home has not joined its own network: {error.message} (fix: {error.fix})"]
-    return []
+async def _serve(folder: NetworkFolder, state: NetworkState, options: NetworkOptions, stop: trio.Event) -> None:
+    async with _open(folder, state, options) as report:
+        show_report(report, as_json=options.as_json)
+        await stop.wait()

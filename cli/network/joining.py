@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 import click
 import trio
 
+from ...node.network.state import CURRENT_INVITE, NetworkFolder
 from ...protocol.errors import LocalError
 from ..options.settings import home_option
-from .state import CURRENT_INVITE, NetworkFolder
 
 if TYPE_CHECKING:
     from ...client.network.invite import Invite
@@ -48,7 +48,7 @@ def join(invite: Path, home: Path, switch: bool, display_name: str, as_json: boo
     for setting in overriding_settings(home, current_view(home, result.invite)):
         click.echo(f"warning: {setting} overrides the invite (fix: remove it)", err=True)
     if result.home_name is None and invite_token(result.invite):
-        from .founder_release import unenrolled_warning
+        from ...node.network.founder_release import unenrolled_warning
 
         click.echo(f"warning: {trio.run(unenrolled_warning, current_view(home, result.invite))}", err=True)
     if result.is_new:

@@ -22,18 +22,15 @@ from ...common.listen import parse_listen
 from ...common.options import Heading, included, setting
 from ...ledger.client.endpoint import check_url
 from ...ledger.private.quotas import MemberLimits
+from ...node.network.addresses import AUTO, default_listen, parse_bind_address, parse_host
+from ...node.network.state import FORMAT_VERSION, NetworkFolder, NetworkState
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import parse_cyx
 from ..options.lingering import linger_setting
 from ..options.serving import json_option, until_stdin_closes_option
 from ..options.settings import BOOTSTRAP_PORT, CHAIN_PORT, home_option
-from .addresses import AUTO, default_listen, parse_bind_address, parse_host
-from .state import FORMAT_VERSION, NetworkFolder, NetworkState
 
-GRANT_SOL_PRIVATE = "1"
-GRANT_SOL_CLUSTER = "0.05"
-GRANT_RESERVE_LAMPORTS = 3_100_000  # the fee, and rent for the authority and for a new token account
 _DEFAULTS = MemberLimits()
 _LIMIT_OPTIONS = ("faucet", "faucet_per_key", "faucet_per_home", "faucet_per_day", "jurors_per_home")
 _PORT = click.IntRange(0, 65535)

@@ -15,7 +15,7 @@ from ..options.settings import home_option
 from .joining import json_option
 
 if TYPE_CHECKING:
-    from .managing import ChangeResult
+    from ...node.network.managing import ChangeResult
 
 
 @click.command()
@@ -27,7 +27,7 @@ def remove(member: str, home: Path, as_json: bool) -> None:
 
     NAME is the name or id of a home or provider in `cyxnode network status`. An open network is also closed.
     """
-    from .managing import list_members, remove_member
+    from ...node.network.managing import list_members, remove_member
 
     was_open = not list_members(home).closed
     removed_home, result = trio.run(remove_member, home, member)
@@ -43,7 +43,7 @@ def remove(member: str, home: Path, as_json: bool) -> None:
 @json_option
 def close(home: Path, new_invite: bool, as_json: bool) -> None:
     """Let only enrolled homes connect. A network from before release 0.5.0 is open until then."""
-    from .managing import close_network
+    from ...node.network.managing import close_network
 
     result = trio.run(partial(close_network, home, new_invite=new_invite))
     lines = ["The network is closed. A latecomer upgrades, joins with the invite, and keeps its keys and money."]

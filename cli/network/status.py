@@ -36,7 +36,8 @@ if TYPE_CHECKING:
 def status(home: Path, rpc: str | None, program: str | None, bootstrap: SeedSources, as_json: bool) -> None:
     """Show the members with their GPUs, who is online, busy, paused or missing, and what your open jobs wait for. It
     needs no running node. The exit code is 4 if the chain or the bootstrap node cannot be reached."""
-    from .homes import current_providers, membership_lines, membership_status
+    from ...node.network.homes import current_providers, membership_status
+    from .homes import membership_lines
 
     network = trio.run(_survey, home, rpc, program, _follow_network(home, rpc, bootstrap))
     is_excluded = any(problem.code == "membership" for problem in network.problems)

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 import trio
@@ -15,20 +12,14 @@ import trio
 from ...client.profile import identity, program_id
 from ...client.seeds import SEEDS_FILE, SeedSources, seeds
 from ...common.options import options_from
-from ...node.lan import wants_lan
 from ...p2p.limits.discovery import SEED_LIST_DAYS_MAX
 from ...p2p.peer_id import peer_id_text
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.units import base58
-from ..options.paying import sends_no_transaction
+from ..options.paying import send_policy, sends_no_transaction
 from ..options.serving import print_ready, run_with_graceful_stop
 from ..options.settings import home_option, key_options
 from .config import BootstrapConfig
-
-if TYPE_CHECKING:
-    from ...p2p.members.gate import MemberGate
-    from ...protocol.ports.machine import Journal
-    from ...scheduler.peers.service import PresenceService
 
 
 @click.group()
@@ -60,67 +51,17 @@ async def serve(
     """Run a bootstrap node until `stop` is set."""
     from ...client.network.admission import gate_of
     from ...client.network.following import AddressFollower
+    from ...node.network.bootstrap_node import open_bootstrap_node
 
     profile = options.profile
     follower = AddressFollower.of(profile.home, profile.rpc, program_id(profile.program))
     follow = None if follower is None else lambda presence, _: follower.run(presence)
     gate = gate_of(profile.home, key_pair.node_id, program_id(profile.program))
-    async with open_bootstrap_node(options, key_pair, folder, peers, follow, gate) as (addresses, url):
+    async with open_bootstrap_node(options, send_policy(), key_pair, folder, peers, follow, gate) as (addresses, url):
         (options.profile.home / SEEDS_FILE).write_text("".join(f"{address}\n" for address in addresses))
         lines = ["bootstrap node ready at", *addresses, *([f"metrics {url}/metrics"] if url else ())]
         print_ready(options.as_json, "\n  ".join(lines), addresses=addresses, metrics=url)
         await stop.wait()
-
-
-@asynccontextmanager
-async def open_bootstrap_node(
-    options: BootstrapConfig,
-    key_pair: KeyPair,
-    folder: Path,
-    peers: tuple[str, ...],
-    background_task: Callable[[PresenceService, Journal], Awaitable[None]] | None = None,
-    gate: MemberGate | None = None,
-) -> AsyncIterator[tuple[tuple[str, ...], str]]:
-    """Run a bootstrap node with a relay, and yield its addresses and the URL of its metrics.
-
-    `background_task`, if given, runs for as long as the node does.
-    """
-    from ...bootstrap.discovery import DiscoveryModes, open_discovery
-    from ...bootstrap.server import open_bootstrap
-    from ...client.world import SystemClock, SystemRandomness
-    from ...ledger.client.same_chain import on_one_chain
-    from ...ledger.identity_journal import open_node_journal
-    from ...node.metrics import Gauges
-    from ...node.metrics_server import open_metrics
-    from ...p2p.admission.bans import Bans
-    from ...p2p.transport import Libp2pTransport
-    from ...scheduler.wire.supervision import plain_nursery
-    from ..chain.session import open_wallet
-
-    profile = options.profile
-    host, port = options.listen
-    with closing(open_node_journal(folder / "journal")) as journal:
-        transport = Libp2pTransport(
-            key_pair, host=host, port=port, deny_list=options.deny_list, bans=Bans(journal), relay=True, gate=gate
-        )
-        async with (
-            open_wallet(profile.rpc, profile.program, key_pair) as wallet,
-            on_one_chain(wallet.ledger) as genesis,
-            transport.run(),
-            open_bootstrap(
-                key_pair, transport, genesis, SystemClock(), SystemRandomness(), peers, transport.members
-            ) as presence,
-            open_discovery(
-                transport, presence, DiscoveryModes(point=True, lan=lambda: wants_lan(host, options.mdns))
-            ) as discovery,
-            open_metrics(options.metrics, Gauges(transport, presence, discovery=discovery)) as url,
-            plain_nursery() as nursery,
-        ):
-            if background_task is not None:
-                nursery.start_soon(background_task, presence, journal)
-            yield transport.addresses(), url
-            await transport.drain()
-            nursery.cancel_scope.cancel()
 
 
 @bootstrap.group("list")

@@ -14,19 +14,16 @@ import trio
 from ...client.profile import Profile, identity_folder, load_key
 from ...client.programs import ProgramFiles
 from ...common.text import utc_text
+from ...node.network import local, staking
+from ...node.network.provider_service import UserService
+from ...node.network.staking import StakeReport, cyx, duration
+from ...node.network.stopping import stop_node
 from ...node.process import DRAIN_MAX_S, NodeProcess
+from ...node.saved_choices import SavedChoices
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError
-from ...protocol.limits.deal import LEAVING_S
 from ..chain.session import open_wallet
 from ..options.settings import profile_options
-from . import local, staking
-from .saved import SavedChoices
-from .service import UserService
-from .staking import StakeReport, cyx, duration
-
-EXIT_GRACE_S = 30.0  # Added to the node's own shutdown timeouts.
-POLL_INTERVAL_S = 0.1
 
 
 @click.command()
@@ -57,7 +54,7 @@ def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
     if record is not None:
         drain_note = ": it saves its work and finishes its juries first" if timeout else ""
         notify(f"stopping the node (process {record.pid}){drain_note}")
-        _stop(process, timeout)
+        stop_node(process, timeout)
     removed = UserService(profile.home, profile.name).remove()
     if record is None and folder.exists() and ProgramFiles(folder).host_lock.held_by_another():
         fix = "stop it with Ctrl-C or SIGTERM; it is a buyer, or a node of an earlier version"
@@ -110,20 +107,6 @@ def stake_lines(report: StakeReport, now_s: float) -> list[str]:
     if report.open_contracts:
         lines.append(f"open contracts: {report.open_contracts}; `cyxnode up` continues them")
     return lines
-
-
-def _stop(process: NodeProcess, drain_s: float) -> None:
-    """Ask the node to stop, and wait for it to exit.
-
-    The node enforces the timeout itself, so interrupting this command does not affect it.
-    """
-    deadline = time.monotonic() + LEAVING_S + max(drain_s, process.drain_s()) + EXIT_GRACE_S
-    process.request_stop(drain_s)
-    while (record := process.find()) is not None:
-        if time.monotonic() > deadline:
-            fix = f"end it with `kill {record.pid}`, then run `cyxnode down` again"
-            raise LocalError(f"the node (process {record.pid}) has not stopped in time", field="timeout", fix=fix)
-        time.sleep(POLL_INTERVAL_S)
 
 
 async def _settle(

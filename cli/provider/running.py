@@ -1,41 +1,20 @@
-"""Lets `cyxnode up` wait for a node that runs in another process, and report on it."""
+"""Lets `cyxnode up` report on a node that runs in another process."""
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...node.expected_gpu import WAY_OUT
-from ...node.process import NodeProcess, ProcessRecord
-from ...protocol.errors import LocalError
+from ...node.network import staking
+from ...node.network.provider_service import UserService
+from ...node.process import ProcessRecord
 from ..options.lingering import offer_lingering
 from ..options.serving import print_ready
-from . import staking
 from .options import UpConfig
-from .service import UserService
 
 if TYPE_CHECKING:
     from ...client.network.joining import JoinResult
-
-READY_TIMEOUT_S = 900.0  # The first start on a GPU is slow, because it includes a comparison with the CPU.
-READY_POLL_S = 0.25
-
-
-def start_service(service: UserService, process: NodeProcess) -> ProcessRecord:
-    """Install the service and wait until its node is ready. If the node cannot start, remove the service."""
-    ready_records: list[ProcessRecord] = []
-
-    def is_ready() -> bool:
-        if (record := process.find()) is not None and (record.phase == "ready" or "gpu_missing" in record.facts):
-            ready_records.append(record)
-        return bool(ready_records)
-
-    failure = "the node did not start, so the service was removed; `cyxnode down --unstake` returns any stake"
-    service.start(is_ready, READY_TIMEOUT_S, failure)
-    _check_gpu(ready_records[0])
-    return ready_records[0]
 
 
 def update_service(options: UpConfig) -> None:
@@ -45,28 +24,6 @@ def update_service(options: UpConfig) -> None:
         if service.update():
             click.echo(f"updated {service.path}", err=options.as_json)
         offer_lingering(options.linger, yes=options.yes, as_json=options.as_json)
-
-
-def _check_gpu(record: ProcessRecord) -> None:
-    """Raise LocalError if the node waits for its GPU, which may take for ever."""
-    if message := record.facts.get("gpu_missing"):
-        raise LocalError(f"the node (process {record.pid}) is {message}", field="device", fix=WAY_OUT)
-
-
-def wait_until_ready(process: NodeProcess, options: UpConfig) -> ProcessRecord | None:
-    """Wait while the node is starting or stopping, then return its record, or None if it is not running."""
-    deadline = time.monotonic() + READY_TIMEOUT_S
-    announced = False
-    while (record := process.find()) is not None and record.phase != "ready":
-        _check_gpu(record)
-        if time.monotonic() > deadline:
-            fix = "wait for it, or stop it with `cyxnode down`"
-            raise LocalError(f"the node (process {record.pid}) is still {record.phase}", field="name", fix=fix)
-        if not announced:
-            click.echo(f"the node is {record.phase}; waiting for it", err=options.as_json)
-        announced = True
-        time.sleep(READY_POLL_S)
-    return record
 
 
 def report_already_running(options: UpConfig, record: ProcessRecord, changed: list[str]) -> None:

@@ -19,8 +19,14 @@ from ...common import wsl
 from ...common.links import lacks_address
 from ...common.systemd import is_service
 from ...node.expected_gpu import DeviceRecord
+from ...node.network import local, staking
+from ...node.network.ports import reserved_port
+from ...node.network.price import propose_price
+from ...node.network.provider_service import UserService
+from ...node.network.starting import start_service
 from ...node.process import NodeProcess
 from ...node.provider import check_simulated, cpu_settings_of
+from ...node.saved_choices import SavedChoices
 from ...node.uplink import is_on_loopback
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import CyxError, DeviceFailed, LocalError, TransientError
@@ -33,13 +39,9 @@ from ..options.configured import config_for, file_values
 from ..options.late_link import wait_for_address, wait_for_chain
 from ..options.lingering import offer_lingering
 from ..options.serving import print_ready
-from . import local, staking
+from .consent import confirm
 from .options import FIRST_PORT, PORTS_TRIED, UpConfig
-from .ports import reserved_port
-from .price import propose_price
-from .running import start_service, summary
-from .saved import SavedChoices
-from .service import UserService
+from .running import summary
 
 if TYPE_CHECKING:
     from ...protocol.messages.presence import Capability
@@ -182,7 +184,7 @@ class Startup:
             return
         if not options.faucet:
             staking.check_funds(plan)
-        staking.confirm(plan, partial(click.echo, err=True), yes=options.yes)
+        confirm(plan, partial(click.echo, err=True), yes=options.yes)
         if options.faucet:
             staking.check_funds(trio.run(partial(self._plan_stake, top_up=True)))
 
@@ -193,9 +195,9 @@ class Startup:
         async with open_wallet(profile.rpc, profile.program, profile.identity()[0]) as wallet:
             if top_up:
                 await funding.top_up(wallet.rpc, wallet.ledger, wallet.key.node_id)
-                plan = await staking.plan_stake(wallet, self.options.stake)
+                plan = await staking.plan_stake(wallet.ledger, self.options.stake)
                 await funding.refill(wallet.rpc, wallet.ledger, wallet.key.node_id, plan.missing - plan.balance)
-            return await staking.plan_stake(wallet, self.options.stake)
+            return await staking.plan_stake(wallet.ledger, self.options.stake)
 
     async def _main(self, stop: trio.Event) -> None:
         """Start and run the node.

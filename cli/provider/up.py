@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,14 +17,16 @@ from ...client.profile import identity_folder
 from ...common.options import options_from, unlisted
 from ...common.systemd import require_systemd
 from ...node.expected_gpu import DeviceRecord
+from ...node.network.starting import wait_until_ready
 from ...node.process import NodeIsRunning, NodeProcess
+from ...node.saved_choices import SavedChoices
 from ...protocol.errors import LocalError
 from ..node.wsl import check_when_idle
 from ..options.configured import DISPLAY_NAME, JOIN_RESULT, select_settings
 from ..options.lingering import check_linger
 from .options import UpConfig
-from .running import report_already_running, report_invite_effect, update_service, wait_until_ready
-from .saved import SavedChoices, options_given
+from .running import report_already_running, report_invite_effect, update_service
+from .saved import options_given
 from .startup import Startup
 
 HARDWARE_KEYS = {"device", "instructions", "slots", "threads", "ray"}  # after a change, the price is proposed again
@@ -61,6 +64,7 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     running, nothing changes. Stop it with `cyxnode down`.
     """
     profile = options.profile
+    notify = partial(click.echo, err=options.as_json)
     folder = identity_folder(profile.home, profile.name)
     saved = SavedChoices(folder / SAVED_FILE, {}, {}) if options.reset else SavedChoices.load(folder)
     sources = {ParameterSource.COMMANDLINE, *([ParameterSource.ENVIRONMENT] if options.service else [])}
@@ -68,7 +72,7 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     changed = [key for key, value in explicit_options.items() if saved.chosen.get(key) != value]
     check_linger(options.linger, service=options.service)
     check_when_idle(options, is_new="when_idle" in changed)
-    if (record := wait_until_ready(NodeProcess(folder), options)) is not None:
+    if (record := wait_until_ready(NodeProcess(folder), notify)) is not None:
         report_already_running(options, record, changed)
         report_invite_effect(ctx.meta.get(JOIN_RESULT))
         update_service(options)
@@ -88,6 +92,6 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     try:
         Startup(ctx, options, saved).run()
     except NodeIsRunning:  # another `up` was quicker
-        if (record := wait_until_ready(NodeProcess(folder), options)) is None:
+        if (record := wait_until_ready(NodeProcess(folder), notify)) is None:
             raise
         report_already_running(options, record, [])

@@ -80,7 +80,7 @@ def test_a_wheel_runs_the_demo_and_the_fixes_of_the_doctor_work(machine):
     result = machine.demo()
     assert result["status"] == "settled" and result["held_out"]["accuracy"] >= 0.95
 
-    check = "from cyxnode.cli.doctor.machine import check_packages as c; print(*(one.fix for one in c()), sep='\\n')"
+    check = "from cyxnode.node.checks.machine import check_packages as c; print(*(one.fix for one in c()), sep='\\n')"
     machine.run(machine.python, "-m", "pip", "uninstall", "--yes", "varint", "libp2p")
     fixes = machine.run(machine.python, "-c", check).stdout.splitlines()
     assert len(fixes) == 2

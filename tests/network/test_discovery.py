@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import trio
 
-from cyxnode.cli.doctor.checkup import Level
+from cyxnode.node.checks.checkup import Level
 from cyxnode.node.metrics import METRICS, discovery_samples
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.messages.presence import Capability
@@ -29,8 +29,8 @@ with warnings.catch_warnings():
     warnings.simplefilter("ignore")
     from cyxnode.bootstrap import discovery as service
     from cyxnode.bootstrap.discovery import Discovery, DiscoveryModes, open_discovery
-    from cyxnode.cli.doctor.discovery import DhtCheck, assess_lookup
     from cyxnode.client.world import SystemClock, SystemRandomness
+    from cyxnode.node.checks.discovery import DhtCheck, assess_lookup
     from cyxnode.p2p.discovery import dht as dht_node
     from cyxnode.p2p.transport import Libp2pTransport
 

@@ -11,12 +11,12 @@ import pytest
 import torch
 
 import mock_cuda
-from cyxnode.cli.doctor import gpu as doctor
-from cyxnode.cli.doctor.checkup import Level
 from cyxnode.executor.device import startup
 from cyxnode.executor.kernels.registry import kernels_for
 from cyxnode.executor.kernels.selftest import self_test
 from cyxnode.executor.worker import landlock, launch
+from cyxnode.node.checks import gpu as doctor
+from cyxnode.node.checks.checkup import Level
 from cyxnode.node.decoys import falsify_order
 from cyxnode.node.hardware.models import fixed_order
 from cyxnode.node.qualification import slot_lines

@@ -16,8 +16,6 @@ from archives import DATA_ONLY
 from commands import in_process
 from contract_world import PROGRAM_0_4_0
 from cyxnode.cli.chain.chain import QUICK
-from cyxnode.cli.network.deploying import deployment_plan
-from cyxnode.cli.network.state import NetworkFolder
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.contracts.layout import CONTRACT_TAG, LOCAL_PROGRAM_ID, PURSE_TAG, config_address, purse_address
 from cyxnode.ledger.deployment.deploy import program_data
@@ -33,6 +31,8 @@ from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.server.http import open_rpc_listeners, serve_http
 from cyxnode.ledger.wallet.history import read_history
 from cyxnode.ledger.wallet.movements import ContractHistory
+from cyxnode.node.network.deployment import deployment_plan
+from cyxnode.node.network.state import NetworkFolder
 from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.contract.instructions import Release
 from cyxnode.protocol.contract.statements import job_id

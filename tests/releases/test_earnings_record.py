@@ -8,8 +8,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from cyxnode.cli.network.deploying import deployment_plan
-from cyxnode.cli.network.state import NetworkFolder
 from cyxnode.dashboard.earnings import EarningsSync
 from cyxnode.dashboard.record import EarningsRecord
 from cyxnode.dashboard.status import OPEN_STATUSES
@@ -17,6 +15,8 @@ from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.deployment.network import deploy_network
 from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.node.network.deployment import deployment_plan
+from cyxnode.node.network.state import NetworkFolder
 from cyxnode.protocol.envelope.identity import KeyPair
 from releases.stored_home import unpack
 

@@ -3,12 +3,12 @@
 import pytest
 
 from command_line import refused
-from cyxnode.cli.doctor.wsl import check_wsl
-from cyxnode.cli.network.addresses import advertised_addresses, reach_warnings
-from cyxnode.cli.network.interfaces import Interface, usable_addresses
 from cyxnode.cli.network.options import NetworkOptions, next_state
 from cyxnode.cli.provider.startup import Startup
 from cyxnode.common import wsl
+from cyxnode.node.checks.wsl import check_wsl
+from cyxnode.node.network.addresses import advertised_addresses, reach_warnings
+from cyxnode.node.network.interfaces import Interface, usable_addresses
 
 INTERFACES = [Interface("lo", ("127.0.0.1", "10.255.255.254")), Interface("eth0", ("172.28.54.51",), True)]
 

@@ -2,10 +2,10 @@
 
 import trio
 
-from cyxnode.cli.network.awake import CONTRACTS_POLL_S, ChainActivity
 from cyxnode.executor.inprocess.simulated import POOL
 from cyxnode.executor.slot_set import SlotSet
 from cyxnode.node.desktop import Desktop, Devices
+from cyxnode.node.network.awake import CONTRACTS_POLL_S, ChainActivity
 from cyxnode.node.owner.enforcer import RuleEnforcer
 from deal_world import HOUR, UNITS, open_deals
 

@@ -8,8 +8,8 @@ import pytest
 import trio
 import trio.testing
 
-from cyxnode.cli.doctor.checkup import Level
-from cyxnode.cli.doctor.reach import ReachChecks
+from cyxnode.node.checks.checkup import Level
+from cyxnode.node.checks.reach import ReachChecks
 from cyxnode.node.reachability import reachability_line, report_reachability
 from cyxnode.p2p.reach.figures import ReachReport
 from cyxnode.p2p.reach.reachability import NatMapping, ReachVerdict

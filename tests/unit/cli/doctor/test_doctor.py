@@ -5,9 +5,9 @@ import socket
 import pytest
 import trio
 
-from cyxnode.cli.doctor.examination import Examination
 from cyxnode.client.profile import Profile
 from cyxnode.client.seeds import SeedSources
+from cyxnode.node.checks.examination import Examination
 from cyxnode.node.process import NodeProcess
 
 

@@ -9,12 +9,12 @@ import pytest
 
 from commands import environment, in_process
 from cyxnode.cli import main
-from cyxnode.cli.doctor import machine
-from cyxnode.cli.doctor.checkup import Level
 from cyxnode.cli.doctor.doctor import doctor
 from cyxnode.cli.doctor.fixes import given_options, runnable
 from cyxnode.cli.main import cli
 from cyxnode.common import hints
+from cyxnode.node.checks import machine
+from cyxnode.node.checks.checkup import Level
 from patience import HANG_S
 
 

@@ -8,11 +8,11 @@ import trio
 pytest.importorskip("xllamacpp")
 
 from byte_gguf import byte_model
-from cyxnode.cli.doctor.checkup import Level
-from cyxnode.cli.doctor.models import check_models
 from cyxnode.executor.serving.backends.llama_cpp.options import ANY_GPU, GpuDevice
 from cyxnode.executor.serving.backends.placement import ModelPlacement
 from cyxnode.install import NvidiaGpus, installed_llama_build
+from cyxnode.node.checks.checkup import Level
+from cyxnode.node.checks.models import check_models
 from cyxnode.node.hardware import model_device
 from vulkan import vulkan_environment
 

@@ -9,12 +9,12 @@ from zipfile import ZipFile
 import pytest
 from click.testing import CliRunner
 
-from cyxnode.cli.network.archive import MANIFEST
 from cyxnode.cli.network.network import network
-from cyxnode.cli.network.registry import MemberRegistry
-from cyxnode.cli.network.state import NetworkFolder, NetworkState
 from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.private.restoring import skip_lost_slots
+from cyxnode.node.network.archive import MANIFEST
+from cyxnode.node.network.registry import MemberRegistry
+from cyxnode.node.network.state import NetworkFolder, NetworkState
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.members.enrolment import ListChange
 from cyxnode.protocol.units import base58

@@ -4,10 +4,10 @@ import json
 import socket
 from contextlib import ExitStack
 
-from cyxnode.cli.network.service import NetworkService
-from cyxnode.cli.network.state import NetworkFolder
 from cyxnode.client.network.membership import joined_invite
 from cyxnode.common import systemd
+from cyxnode.node.network.service import NetworkService
+from cyxnode.node.network.state import NetworkFolder
 
 
 def test_the_network_is_created_here_then_handed_to_systemd_until_it_is_stopped(command, home, tmp_path, monkeypatch):

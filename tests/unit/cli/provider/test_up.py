@@ -10,11 +10,12 @@ import trio
 
 from command_line import refused
 from cyxnode.cli.chain.session import open_wallet
-from cyxnode.cli.provider import staking
+from cyxnode.cli.provider import consent
 from cyxnode.client.network.funding import top_up
 from cyxnode.client.profile import identity
 from cyxnode.ledger.local_chain import serve_chain
 from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.node.network import staking
 from cyxnode.node.process import NodeProcess
 from cyxnode.protocol.contract.instructions import CheckIn
 from cyxnode.protocol.contract.pools import ProgramPool
@@ -53,7 +54,7 @@ def on_chain(url, home, action):
 
 def is_untouched(url, home):
     return (
-        on_chain(url, home, partial(staking.plan_stake, target=0)).available == 0
+        on_chain(url, home, lambda wallet: staking.plan_stake(wallet.ledger, 0)).available == 0
         and not (home / "node/up.toml").exists()
     )
 
@@ -80,7 +81,7 @@ def test_switching_and_leaving_name_the_node_that_stays_on_the_old_network(comma
 
 
 def test_a_no_stakes_nothing(up, url, home, monkeypatch):
-    monkeypatch.setattr(staking, "on_terminal", lambda: True)
+    monkeypatch.setattr(consent, "on_terminal", lambda: True)
     monkeypatch.setattr(click.termui, "visible_prompt_func", lambda _: "")
     assert up().code == 130 and is_untouched(url, home)
 

@@ -7,13 +7,13 @@ import trio
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from cyxnode.cli.network.registry import MemberRegistry
-from cyxnode.cli.network.state import CURRENT_INVITE, NetworkFolder, NetworkState
 from cyxnode.client.network.admission import NotAMember, follow_stored_list, gate_of
 from cyxnode.client.network.enrolment import home_key
 from cyxnode.client.network.joining import join_network
 from cyxnode.client.profile import save_key
 from cyxnode.ledger.client import routes
+from cyxnode.node.network.registry import MemberRegistry
+from cyxnode.node.network.state import CURRENT_INVITE, NetworkFolder, NetworkState
 from cyxnode.p2p.members.gate import MemberGate
 from cyxnode.protocol.limits.members import ROUND_S
 from cyxnode.protocol.members.enrolment import ListChange

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 import trio
 
-from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, run_checks
-from cyxnode.cli.doctor.network import ChainChecks, PeerChecks
-from cyxnode.cli.limits import RPC_SLOW_S
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.wallet.faucet import request_airdrop, request_tokens
+from cyxnode.node.checks.checkup import Check, CheckResult, Level, run_checks
+from cyxnode.node.checks.limits import RPC_SLOW_S
+from cyxnode.node.checks.network import ChainChecks, PeerChecks
 from cyxnode.p2p.memory.transport import MemoryTransport
 from cyxnode.protocol.contract.instructions import CheckIn, Deposit, Stake
 from cyxnode.protocol.envelope.identity import KeyPair

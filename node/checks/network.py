@@ -29,8 +29,8 @@ from ...protocol.units import NodeId, base58, format_cyx, format_sol
 from ...scheduler.peers.access import JOIN_FIX, MEMBERS_ONLY, is_members_only
 from ...scheduler.peers.versions import upgrade_advice, version_behind
 from ...scheduler.wire.wire import PEERS
-from ..limits import RPC_SLOW_S
 from .checkup import CheckResult, Level, failure, success, warning
+from .limits import RPC_SLOW_S
 from .split import check_partitions
 
 LAMPORTS_LOW = 10_000_000  # Enough for the fees of a few hundred settlements.

@@ -13,10 +13,10 @@ from typing import Protocol
 
 import trio
 
-from ...node.reachability import MAPPINGS, ReachableTransport, port_fix, reach_scope
 from ...p2p.reach.figures import ReachReport
 from ...p2p.reach.reachability import NatMapping, ReachVerdict
 from ...protocol.errors import CyxError, LocalError
+from ..reachability import MAPPINGS, ReachableTransport, port_fix, reach_scope
 from .checkup import CheckResult, success, warning
 
 _VERDICT_TIMEOUT_S = 9.0

@@ -10,7 +10,9 @@ from dataclasses import dataclass
 import structlog
 import trio
 
-from ...node.sleep.inhibitor import SleepInhibitor
+from ...ledger.client.http import open_http_rpc
+from ...ledger.client.ledger import LedgerClient
+from ...ledger.client.policy import SendPolicy
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
@@ -18,7 +20,7 @@ from ...protocol.ports.ledger import Ledger
 from ...protocol.units import NodeId
 from ...scheduler.contract.ports import registered_nodes
 from ...scheduler.wire.supervision import plain_nursery
-from ..chain.session import open_wallet
+from ..sleep.inhibitor import SleepInhibitor
 from .state import NetworkState
 
 CONTRACTS_POLL_S = 30.0
@@ -55,14 +57,14 @@ class ChainActivity:
 
 @asynccontextmanager
 async def keep_awake(
-    state: NetworkState, key: KeyPair, program: str, is_local: Callable[[NodeId], bool]
+    state: NetworkState, key: KeyPair, program: NodeId, policy: SendPolicy, is_local: Callable[[NodeId], bool]
 ) -> AsyncIterator[str]:
     """Block sleep whenever the chain has work. Yields a warning if the system does not allow that."""
     if state.allow_sleep or state.cluster_rpc:
         yield ""
         return
-    async with open_wallet(state.own_rpc, program, key) as wallet, plain_nursery() as nursery:
-        activity = ChainActivity(wallet.ledger, is_local)
+    async with open_http_rpc(state.own_rpc, policy) as rpc, plain_nursery() as nursery:
+        activity = ChainActivity(LedgerClient(rpc, key, program), is_local)
         inhibitor = SleepInhibitor("Other members' jobs need this machine's chain", activity.has_work)
         warning = await inhibitor.check_permission()
         nursery.start_soon(inhibitor.run)

@@ -1,12 +1,9 @@
-"""Plans and confirms a provider's stake before the start, and reports and releases it after the stop."""
+"""Plans a provider's stake before the start, and reports and releases it after the stop."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any
-
-import click
 
 from ...protocol.contract.accounts import Config
 from ...protocol.contract.draw import SIGNERS_MAX
@@ -14,9 +11,9 @@ from ...protocol.contract.instructions import CheckIn, Stake, Withdraw
 from ...protocol.contract.pools import PROGRAM_POOLS
 from ...protocol.errors import LocalError
 from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol
-from ..chain.session import WalletSession, on_terminal
 
 if TYPE_CHECKING:
+    from ...ledger.client.ledger import LedgerClient
     from ...protocol.ports.ledger import Ledger
 
 START_LAMPORTS = 20_000_000  # rent of the escrow account and the juror registrations, and the first transaction fees
@@ -70,10 +67,9 @@ class StakePlan:
         ]
 
 
-async def plan_stake(wallet: WalletSession, target: int) -> StakePlan:
+async def plan_stake(ledger: LedgerClient, target: int) -> StakePlan:
     """Read the node's funds from the chain and plan a stake of `target`. No transaction is sent."""
-    ledger = wallet.ledger
-    node_id = wallet.key.node_id
+    node_id = ledger.signer
     terms = await ledger.config()
     purse = await ledger.purse(node_id)
     holdings = await ledger.wallet(node_id)
@@ -103,19 +99,6 @@ def check_funds(plan: StakePlan) -> None:
         advice = f"send it there, or ask the network's operator for it (`cyxnode network grant {plan.address}`)"
         text = f"the address {plan.address} needs {needed} more to stake {cyx(plan.missing)} and pay fees"
         raise LocalError(f"{text}; nothing was staked", field="stake", fix=f"{advice}, then run this command again")
-
-
-def confirm(plan: StakePlan, notify: Callable[[str], None], *, yes: bool) -> None:
-    """Explain the stake, and raise unless the user agrees. Without a terminal, `yes` must be set."""
-    notify("\n".join(plan.explanation()))
-    if yes:
-        return
-    if not on_terminal():
-        text = f"staking {cyx(plan.missing)} needs your confirmation, and there is no terminal; nothing was staked"
-        raise LocalError(text, field="yes", fix="run it in a terminal, or add --yes")
-    if not click.confirm(f"Stake {cyx(plan.missing)}?", err=True):
-        click.echo("nothing was staked", err=True)
-        raise click.Abort
 
 
 @dataclass(frozen=True, slots=True)

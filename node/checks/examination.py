@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ...client.network.admission import gate_of
@@ -17,13 +17,13 @@ from ...executor.limits import WORKER_START_TIMEOUT_S
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.json_rpc import JsonRpc
 from ...ledger.client.ledger import LedgerClient
-from ...node.process import NodeProcess
+from ...ledger.client.policy import SendPolicy
 from ...p2p.members.gate import MemberGate
 from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.units import NodeId
-from ..options.paying import send_policy
+from ..process import NodeProcess
 from . import machine
 from .checkup import Check, in_sequence, in_thread
 from .discovery import DhtCheck
@@ -41,6 +41,7 @@ class Examination:
     profile: Profile
     bootstrap: SeedSources
     listen: str
+    policy: SendPolicy = field(default_factory=SendPolicy)
 
     @property
     def folder(self) -> Path:
@@ -70,7 +71,7 @@ class Examination:
 
     def open_rpc(self) -> AbstractAsyncContextManager[JsonRpc]:
         """Connect to the chain's RPC server."""
-        return open_http_rpc(self.profile.rpc, send_policy())
+        return open_http_rpc(self.profile.rpc, self.policy)
 
     @asynccontextmanager
     async def genesis(self) -> AsyncIterator[bytes]:

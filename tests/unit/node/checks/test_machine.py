@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from cyxnode.cli.doctor import machine
-from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, in_thread, run_checks, success
-from cyxnode.cli.limits import DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
 from cyxnode.client.profile import save_key
 from cyxnode.ledger.journal import LevelJournal
+from cyxnode.node.checks import machine
+from cyxnode.node.checks.checkup import Check, CheckResult, Level, in_thread, run_checks, success
+from cyxnode.node.checks.limits import DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainUnreachable, LocalError
 from databases import needs_plyvel

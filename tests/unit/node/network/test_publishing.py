@@ -7,11 +7,6 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.cli.network.addresses import reach_warnings, with_host_noted
-from cyxnode.cli.network.interfaces import Interface, usable_addresses
-from cyxnode.cli.network.publishing import RECORD_FILE, AddressPublisher, has_only_moved
-from cyxnode.cli.network.service import NetworkService
-from cyxnode.cli.network.state import CURRENT_INVITE, NetworkFolder, NetworkState
 from cyxnode.client.network.address_record import open_record, sign_record
 from cyxnode.client.network.following import AddressFollower, RecordExchange
 from cyxnode.client.network.joining import join_network
@@ -22,6 +17,11 @@ from cyxnode.ledger.client import routes
 from cyxnode.ledger.client.routes import current_url, routes_of
 from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.private.tls import load_certificate
+from cyxnode.node.network.addresses import reach_warnings, with_host_noted
+from cyxnode.node.network.interfaces import Interface, usable_addresses
+from cyxnode.node.network.publishing import RECORD_FILE, AddressPublisher, has_only_moved
+from cyxnode.node.network.service import NetworkService
+from cyxnode.node.network.state import CURRENT_INVITE, NetworkFolder, NetworkState
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.units import parse_id
 from cyxnode.scheduler.peers.known import KnownPeers

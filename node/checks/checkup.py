@@ -15,7 +15,7 @@ import trio
 
 from ...protocol.causes import shortened
 from ...protocol.errors import ChainUnreachable, CyxError, LocalError, first_error
-from ..limits import CHECK_TIMEOUT_S
+from .limits import CHECK_TIMEOUT_S
 
 log = structlog.get_logger()
 

@@ -6,10 +6,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from cyxnode.cli.network.home_names import find_home, unique_name
-from cyxnode.cli.network.homes import current_providers, membership_lines, membership_status
-from cyxnode.cli.network.registry import LIST_FILE, MemberRegistry
-from cyxnode.cli.network.state import CURRENT_INVITE, NetworkFolder, NetworkState
+from cyxnode.cli.network.homes import membership_lines
 from cyxnode.client.network.enrolment import InviteRevoked, enrol, home_key
 from cyxnode.client.network.joining import join_network
 from cyxnode.client.network.membership import current_rpc
@@ -17,6 +14,10 @@ from cyxnode.client.profile import save_key
 from cyxnode.ledger.client import routes
 from cyxnode.ledger.client.routes import token_of
 from cyxnode.ledger.private.access import INVITEE, UNENROLLED
+from cyxnode.node.network.home_names import find_home, unique_name
+from cyxnode.node.network.homes import current_providers, membership_status
+from cyxnode.node.network.registry import LIST_FILE, MemberRegistry
+from cyxnode.node.network.state import CURRENT_INVITE, NetworkFolder, NetworkState
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError, Refusal
 from cyxnode.protocol.members.enrolment import EnrolRequest, ListChange
@@ -144,7 +145,7 @@ async def test_only_a_home_gets_its_token_and_only_the_founder_changes_the_list(
 
 
 async def test_a_full_network_says_so(network, monkeypatch):
-    monkeypatch.setattr("cyxnode.cli.network.registry.HOMES_MAX", 1)
+    monkeypatch.setattr("cyxnode.node.network.registry.HOMES_MAX", 1)
     network.start()
     with pytest.raises(Refusal, match="maximum of 1 members"):
         await network.join("ann")

@@ -30,8 +30,8 @@ from ...ledger.identity_journal import open_node_journal
 from ...ledger.journal import JournalInUse
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
-from ..limits import CHECK_TIMEOUT_S, DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
 from .checkup import CheckResult, failure, success, warning
+from .limits import CHECK_TIMEOUT_S, DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
 
 CONSTRAINTS = HERE / "constraints.txt" if (HERE / "pyproject.toml").exists() else None
 NEED_THE_INSTALLER = ("libp2p", "torch")  # pip would compile fastecdsa, and choose the wrong build of PyTorch

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import trio
 
-from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, in_sequence, run_checks, success
+from cyxnode.node.checks.checkup import Check, CheckResult, Level, in_sequence, run_checks, success
 
 
 async def test_of_two_in_turn_the_second_waits_even_for_a_first_that_fails(autojump_clock: object) -> None:

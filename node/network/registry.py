@@ -9,6 +9,7 @@ from __future__ import annotations
 import hmac
 import secrets
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -27,8 +28,8 @@ from ...protocol.members.enrolment import INVITE_REVOKED, EnrolResponse, ListCha
 from ...protocol.members.member_list import Home, MemberList, SignedList, open_list, sign_list
 from ...protocol.members.roster import Roster
 from ...protocol.units import NodeId, base58, parse_id
-from .deploying import warn
 from .home_names import unique_name
+from .notices import log_warning
 from .state import CURRENT_INVITE, NetworkFolder, NetworkState, write_private
 
 LIST_FILE = "signed.members"
@@ -41,7 +42,8 @@ class MemberRegistry:
     A network without a stored list gets one with the founder's home: open if it is being upgraded, otherwise closed.
     """
 
-    def __init__(self, folder: NetworkFolder, state: NetworkState) -> None:
+    def __init__(self, folder: NetworkFolder, state: NetworkState, warn: Callable[[str], None] = log_warning) -> None:
+        self._warn = warn
         self._folder = folder
         self._state = state
         self._key, _ = identity(folder.path, "bootstrap", None)
@@ -189,7 +191,7 @@ class MemberRegistry:
         try:
             self._store(self.signed)
         except LocalError as error:
-            warn(f"the member list was not stored: {error}")
+            self._warn(f"the member list was not stored: {error}")
 
 
 def share_with_own_home(folder: NetworkFolder, signed: SignedList) -> None:

@@ -8,8 +8,8 @@ import trio
 
 from ...executor.device.availability import find_gpu
 from ...executor.worker.runner import open_runner
-from ...node.qualification import WITHOUT_KERNELS
 from ...protocol.errors import LocalError
+from ..qualification import WITHOUT_KERNELS
 from .checkup import CheckResult, success, warning
 
 

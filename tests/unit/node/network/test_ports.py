@@ -3,7 +3,7 @@
 import socket
 from contextlib import ExitStack
 
-from cyxnode.cli.provider.ports import reserved_port
+from cyxnode.node.network.ports import reserved_port
 
 HOST = "127.0.0.1"
 

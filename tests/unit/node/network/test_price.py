@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cyxnode.cli.provider.price import PriceProposal, propose_price
+from cyxnode.node.network.price import PriceProposal, propose_price
 from cyxnode.protocol.messages.presence import Capability
 from sample_messages import MESSAGES
 

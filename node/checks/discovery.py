@@ -12,8 +12,8 @@ import trio
 from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
-from ..limits import LOOKUP_SLOW_S
 from .checkup import CheckResult, success, warning
+from .limits import LOOKUP_SLOW_S
 
 log = structlog.get_logger()
 _DIAL_TIMEOUT_S = 8.0

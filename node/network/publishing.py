@@ -25,8 +25,8 @@ from ...protocol.units import NodeId
 from ...scheduler.peers.known import KnownPeers
 from ...scheduler.peers.service import PresenceService
 from .addresses import LOOPBACK, Address, advertised_addresses, peer_address
-from .deploying import warn
 from .interfaces import Interface, read_interfaces, usable_addresses
+from .notices import log_warning
 from .state import CURRENT_INVITE, NetworkFolder, NetworkState, local_host, write_private
 
 RECORD_FILE = "signed.addresses"
@@ -51,6 +51,7 @@ class AddressPublisher:
         signer: str,
         key: KeyPair,
         interfaces: Callable[[], list[Interface]] = read_interfaces,
+        warn: Callable[[str], None] = log_warning,
     ) -> None:
         self._folder = folder
         self._state = state
@@ -58,6 +59,7 @@ class AddressPublisher:
         self._signer = signer
         self._key = key
         self._interfaces = interfaces
+        self._warn = warn
         self._router: Address | None = None
         self.addresses: list[Address] = []
         """The advertised addresses. The list is empty while this machine has no address."""
@@ -81,7 +83,7 @@ class AddressPublisher:
             try:
                 self.publish()
             except LocalError as error:
-                warn(f"the new invite was not written: {error}")
+                self._warn(f"the new invite was not written: {error}")
 
     @property
     def has_current_token(self) -> bool:
@@ -156,10 +158,12 @@ class AddressPublisher:
             except LocalError as error:
                 if failure != str(error):
                     failure = str(error)
-                    warn(f"the new addresses were not stored: {failure}")
+                    self._warn(f"the new addresses were not stored: {failure}")
             if self.addresses != before:
                 hosts = ", ".join(address.host for address in self.addresses)
-                warn(f"this machine's addresses are now {hosts}" if hosts else "this machine has lost its addresses")
+                self._warn(
+                    f"this machine's addresses are now {hosts}" if hosts else "this machine has lost its addresses"
+                )
 
     def _last_addresses(self) -> list[Address]:
         """Return the last published addresses, which stay in use while the machine is offline."""

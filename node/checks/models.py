@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from ...node.hardware.model_device import find_model_device
 from ...protocol.limits.shared import MICRO
-from ..models.devices import configured_plan
+from ..hardware.configured import configured_plan
+from ..hardware.model_device import find_model_device
 from .checkup import CheckResult, success, warning
 
 

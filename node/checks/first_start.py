@@ -1,0 +1,34 @@
+"""Selects the checks that a provider runs before it first stakes."""
+
+from __future__ import annotations
+
+from ...executor.worker.sandbox import choose_sandbox
+from ...ledger.client.policy import SendPolicy
+from ..config import ProviderConfig
+from ..uplink import is_on_loopback
+from .checkup import Check
+from .examination import Examination
+
+NETWORK_CHECKS = {"port", "rpc", "genesis", "clock", "peers", "reach"}
+SKIPPED_CHECKS = {"key", "wallet", "wsl", "dht"}
+
+
+def first_start_checks(options: ProviderConfig, policy: SendPolicy, *, network: bool) -> list[Check]:
+    """Return the checks that apply to these options. Without `network`, only the machine is checked."""
+    host, port = options.listen
+    skipped = SKIPPED_CHECKS | (set() if network else NETWORK_CHECKS) | ({"gpu"} if options.device == "cpu" else set())
+    if options.disable_gpu_sandbox or options.sandbox == "none":  # the check would try the GPU in the whole sandbox
+        skipped |= {"gpu"}
+    if "gpu" in skipped or options.judge_only:  # the check reads the saved options, and these are not saved yet
+        skipped |= {"models"}
+    if options.sandbox == "landlock":  # the check would advise bubblewrap
+        choose_sandbox(options.sandbox)
+        skipped |= {"sandbox"}
+    if options.public_address:  # the checks know only the local port; the running node tests the mapped one
+        skipped |= {"port", "reach"}
+    examination = Examination(
+        options.profile, options.bootstrap, f"[{host}]:{port}" if ":" in host else f"{host}:{port}", policy
+    )
+    if is_on_loopback(examination.addresses()):  # no other machine could connect, whatever the port
+        skipped |= {"port", "reach"}  # Skip both, because `reach` waits for `port` to finish.
+    return [check for check in examination.checks() if check.name not in skipped]

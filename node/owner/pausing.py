@@ -1,0 +1,64 @@
+"""Pauses and resumes a node from another process, through marker files in its folder."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Literal
+
+from ...protocol.errors import LocalError
+from .rules import AFTER_JOB_FILE, PAUSE_FILE
+
+PauseState = Literal["none", "now", "after_job"]
+
+
+def pause_state(folder: Path) -> PauseState:
+    """Return the pause that the owner has asked of the node in this identity's folder."""
+    if (folder / PAUSE_FILE).exists():
+        return "now"
+    return "after_job" if (folder / AFTER_JOB_FILE).exists() else "none"
+
+
+def pause_node(folder: Path, *, after_job: bool = False) -> bool:
+    """Pause a node, and return whether that changed anything. `after_job` does not end a pause that has begun."""
+    finishes_jobs = after_job and pause_state(folder) != "now"
+    return _set_marker(folder, AFTER_JOB_FILE if finishes_jobs else PAUSE_FILE, True)
+
+
+def resume_node(folder: Path) -> bool:
+    """End either kind of pause, and return whether there was one."""
+    was_finishing = _set_marker(folder, AFTER_JOB_FILE, False)
+    return _set_marker(folder, PAUSE_FILE, False) or was_finishing
+
+
+def server_notes(folder: Path) -> list[str]:
+    """Return a note for each local model server whose memory a pause cannot free."""
+    from ...client.local.models import registry_folders
+    from ...executor.device.local_servers import is_local
+    from ...executor.serving.models.record import read_registry
+
+    models, _ = read_registry(registry_folders(folder.parent, folder.name))
+    return [
+        f"unless it is Ollama, the server of {record.manifest.name} keeps its memory: stop it yourself to free the GPU"
+        for record in (model.record for model in models)
+        if record.manifest.kind == "server" and is_local(record.server)
+    ]
+
+
+def _set_marker(folder: Path, name: str, paused: bool) -> bool:
+    """Create or remove a pause file, and return whether the state changed.
+
+    The file is empty, so pausing also works on a full disk.
+    """
+    if not folder.is_dir():
+        fix = "give the --home and --name that the node runs with"
+        raise LocalError(f"there is no node named {folder.name} in {folder.parent}", field="name", fix=fix)
+    path = folder / name
+    was_paused = path.exists()
+    try:
+        if paused:
+            path.touch()
+        else:
+            path.unlink(missing_ok=True)
+    except OSError as error:
+        raise LocalError(f"{path}: {error.strerror}", field="home", fix="run this as the node's user") from None
+    return was_paused != paused
