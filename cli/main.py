@@ -32,6 +32,7 @@ from .linux_only import LINUX_COMMANDS, LinuxOnlyCommand, replace_linux_subcomma
 
 COMMAND_GROUPS = {
     "Get started": {
+        "studio": ("studio.studio:studio", "Fine-tune, compare runs and chat in a browser."),
         "demo": ("demo.demo:demo", "Start a complete network on this machine and run one paid job on it."),
         "doctor": ("doctor.doctor:doctor", "Check whether a node can run on this machine."),
         "config": ("config:config", "Show the settings that are in force, and where they come from."),

@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
-import sys
-import threading
-import webbrowser
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from functools import partial
 from importlib.resources import files
 from pathlib import Path
@@ -20,6 +16,7 @@ from ...client.seeds import SeedSources
 from ...common.options import option
 from ...dashboard.limits import JOBS_SHOWN_MAX
 from ...protocol.errors import LocalError
+from ..browser import has_browser, open_in_browser
 from ..options.seeding import IN_HOME, seed_options
 from ..options.serving import print_ready, ready_options, run_with_graceful_stop
 from ..options.settings import Command, home_option, program_option
@@ -100,9 +97,8 @@ async def _serve(
         app = loopback_app(dashboard_routes(HomeReader(home, nursery, rpc, program, network=watcher)))
         nursery.start_soon(serve_asgi, app, listeners, LIMITS)
         print_ready(as_json, f"dashboard {url} (Ctrl-C stops it)", url=url)
-        if open_browser and _has_browser():
-            # Use a thread, because `webbrowser.open` may block until the browser exits.
-            threading.Thread(target=_open_browser, args=(url,), daemon=True).start()
+        if open_browser and has_browser():
+            open_in_browser(url)
         await stop.wait()
         nursery.cancel_scope.cancel()
 
@@ -115,16 +111,6 @@ def _prepare_page() -> None:
         require_page()
     except LocalError as error:
         click.echo(f"warning: {error}", err=True)
-
-
-def _has_browser() -> bool:
-    """Return whether a browser can be opened. Without a display, Python would start a text browser in this terminal."""
-    return sys.platform != "linux" or any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY")))
-
-
-def _open_browser(url: str) -> None:
-    with suppress(webbrowser.Error, OSError):  # the URL is printed in any case
-        webbrowser.open(url)
 
 
 def _check_endpoint(rpc: str | None, program: str | None) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
@@ -13,18 +12,17 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
-from ...common.options import Heading, option
 from ...protocol.callers import is_loopback
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.units import MicroCyx
-from ...scheduler.buyer.auction.sellers import Sellers
 from ..options.seeding import IN_HOME, seed_options
 from ..options.serving import listen_option, print_ready, ready_options, run_with_graceful_stop
 from ..options.settings import bundled, faucet_option, profile_options
-from ..submit.options import BuyerOptions, node_option
 from ..submit.prices import parse_budget
-from .keys import FOLDER, keys
+from .keys import keys
+from .server_record import ServerRecord
+from .serving import ServingOptions, build_app, purchase_options
 
 if TYPE_CHECKING:
     from ...gateway.auth.keys import Keys
@@ -42,23 +40,12 @@ SESSION_KEY_NAME = "session"
 
 
 @dataclass(frozen=True, slots=True)
-class GatewayOptions(BuyerOptions):
+class GatewayOptions(ServingOptions):
     """The options of `cyxnode gateway`."""
 
     listen: tuple[str, int]
-    prefer: str
-    node: Sellers
-    daily_budget: MicroCyx
-    usd_per_cyx: float
     no_key: bool
-    local: bool
     places: tuple[str, ...]
-    as_json: bool
-    until_stdin_closes: bool
-
-
-def _daily_budget(_: click.Context, __: click.Parameter, text: str | None) -> MicroCyx:
-    return parse_budget(text, field="daily_budget")
 
 
 @click.group("gateway", invoke_without_command=True)
@@ -77,36 +64,7 @@ def _daily_budget(_: click.Context, __: click.Parameter, text: str | None) -> Mi
     ),
 )
 @click.option("--no-key", is_flag=True, help="Accept requests from this machine without an API key.")
-@option(
-    "--budget",
-    default=None,
-    help="Maximum price of each inference contract, in CYX (default: ten minutes of generation). "
-    "The gateway opens further contracts as needed; --daily-budget limits the total.",
-    group=Heading.PRICE,
-)
-@option(
-    "--daily-budget",
-    default=None,
-    callback=_daily_budget,
-    help="Daily spending limit over all keys, in CYX (default: none).",
-    group=Heading.PRICE,
-)
-@option(
-    "--prefer",
-    type=click.Choice(["cheapest", "fastest"]),
-    default="cheapest",
-    show_default=True,
-    help="How to choose a worker. A request can override it with MODEL:cheapest, MODEL:fastest or MODEL:NODE_ID.",
-    group=Heading.PRICE,
-)
-@node_option
-@option(
-    "--usd-per-cyx",
-    type=click.FloatRange(0, 1_000_000),
-    default=0,
-    help="Also show prices in US dollars, at this exchange rate.",
-    group=Heading.PRICE,
-)
+@purchase_options
 @faucet_option
 @ready_options
 @bundled("options", GatewayOptions)
@@ -121,10 +79,6 @@ def gateway(options: GatewayOptions) -> None:
         )
     if options.places and not options.local:
         raise LocalError("applies only with --local", field="from", fix="add --local, or see cyxnode models add")
-    if math.isnan(options.usd_per_cyx):
-        raise LocalError(
-            "is not a number", field="usd_per_cyx", fix="give the price of one CYX in US dollars, such as 0.05"
-        )
     budget = parse_budget(options.budget)
     models = _local_models(options) if options.local else []
     run_with_graceful_stop(partial(_serve, options, models, budget), until_stdin_closes=options.until_stdin_closes)
@@ -157,24 +111,20 @@ def _local_models(options: GatewayOptions) -> list[LocalModel]:
 async def _serve(options: GatewayOptions, models: list[LocalModel], budget: MicroCyx, stop: trio.Event) -> None:
     """Serve the API until `stop` is set, and then end all contracts with workers immediately."""
     from ...client.requester.session import JobSession
-    from ...gateway.app import GatewayContext
-    from ...gateway.app import gateway as gateway_app
-    from ...gateway.auth.budgets import Budgets
-    from ...gateway.auth.keys import Keys
-    from ...gateway.routing.market import Market
-    from ...gateway.routing.router import Router
     from ...gateway.server import serve_app
     from ...scheduler.wire.supervision import plain_nursery
 
     async with _join_network(options, models) as (service, folder), plain_nursery() as nursery:
-        key_store = Keys(folder / FOLDER)
-        sellers = await service.resolve(options.node)
-        market = Market(service, sellers.only, options.prefer == "fastest", options.usd_per_cyx)
-        budgets = Budgets(key_store, options.daily_budget)
-        router = Router(service, market, nursery, budget, partial(budgets.spend, budgets.gateway_account))
-        context = GatewayContext(market, router, budgets, JobSession(service, nursery, folder))
-        app = gateway_app(context, local=is_loopback(options.listen[0]), no_key=options.no_key)
+        session = JobSession(service, nursery, folder)
+        app, context = await build_app(session, options, budget, options.listen[0], no_key=options.no_key)
+        market = context.market
+        key_store = context.keys
         url = await nursery.start(partial(serve_app, app, *options.listen))
+        server = ServerRecord(folder)
+        if server.claim():
+            server.publish(url)
+        elif other_url := server.url():
+            click.echo(f"note: this identity already serves the same API at {other_url}", err=True)
         key = _session_key(key_store)
         try:
             # Sort embedding models last, because the greeting uses the first model in a chat example.
@@ -183,6 +133,7 @@ async def _serve(options: GatewayOptions, models: list[LocalModel], budget: Micr
             await stop.wait()
             nursery.cancel_scope.cancel()
         finally:
+            server.release()
             key_store.remove(SESSION_KEY_NAME)
 
 

@@ -1,0 +1,105 @@
+"""The options and the application that `cyxnode gateway` and `cyxnode studio` share."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
+
+import click
+
+from ...common.options import Heading, option, stacked
+from ...protocol.callers import is_loopback
+from ...protocol.errors import LocalError
+from ...protocol.units import MicroCyx
+from ...scheduler.buyer.auction.sellers import Sellers
+from ..submit.options import BuyerOptions, node_option
+from ..submit.prices import parse_budget
+from .keys import FOLDER
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp
+
+    from ...client.requester.session import JobSession
+    from ...gateway.app import GatewayContext
+
+
+@dataclass(frozen=True, slots=True)
+class ServingOptions(BuyerOptions):
+    """The options of a command that runs a gateway."""
+
+    prefer: str
+    node: Sellers
+    daily_budget: MicroCyx
+    usd_per_cyx: float
+    local: bool
+    as_json: bool
+    until_stdin_closes: bool
+
+
+def _daily_budget(_: click.Context, __: click.Parameter, text: str | None) -> MicroCyx:
+    return parse_budget(text, field="daily_budget")
+
+
+def _exchange_rate(_: click.Context, __: click.Parameter, rate: float) -> float:
+    if math.isnan(rate):
+        fix = "give the price of one CYX in US dollars, such as 0.05"
+        raise LocalError("is not a number", field="usd_per_cyx", fix=fix)
+    return rate
+
+
+purchase_options = stacked(
+    option(
+        "--budget",
+        default=None,
+        help="Maximum price of each inference contract, in CYX (default: ten minutes of generation). "
+        "The gateway opens further contracts as needed; --daily-budget limits the total.",
+        group=Heading.PRICE,
+    ),
+    option(
+        "--daily-budget",
+        default=None,
+        callback=_daily_budget,
+        help="Daily spending limit over all keys, in CYX (default: none).",
+        group=Heading.PRICE,
+    ),
+    option(
+        "--prefer",
+        type=click.Choice(["cheapest", "fastest"]),
+        default="cheapest",
+        show_default=True,
+        help="How to choose a worker. A request can override it with MODEL:cheapest, MODEL:fastest or MODEL:NODE_ID.",
+        group=Heading.PRICE,
+    ),
+    node_option,
+    option(
+        "--usd-per-cyx",
+        type=click.FloatRange(0, 1_000_000),
+        default=0,
+        callback=_exchange_rate,
+        help="Also show prices in US dollars, at this exchange rate.",
+        group=Heading.PRICE,
+    ),
+)
+
+
+async def build_app(
+    session: JobSession, options: ServingOptions, budget: MicroCyx, host: str, *, no_key: bool = False
+) -> tuple[ASGIApp, GatewayContext]:
+    """Build the gateway of a session, to be served on `host`. `budget` is the maximum price of one conversation."""
+    from ...client.requester.offline import OfflineSession
+    from ...gateway.app import GatewayContext
+    from ...gateway.app import gateway as gateway_app
+    from ...gateway.auth.budgets import Budgets
+    from ...gateway.auth.keys import Keys
+    from ...gateway.routing.market import Market
+    from ...gateway.routing.router import Router
+
+    service = session.service
+    sellers = Sellers() if isinstance(session, OfflineSession) else await service.resolve(options.node)
+    market = Market(service, sellers.only, options.prefer == "fastest", options.usd_per_cyx)
+    budgets = Budgets(Keys(session.folder / FOLDER), options.daily_budget)
+    router = Router(service, market, session.nursery, budget, partial(budgets.spend, budgets.gateway_account))
+    context = GatewayContext(market, router, budgets, session)
+    return gateway_app(context, local=is_loopback(host), no_key=no_key), context

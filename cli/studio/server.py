@@ -1,0 +1,157 @@
+"""Runs the studio's gateway. While the network cannot be joined, it serves what the home has stored."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import click
+import trio
+
+from ...client.account import Account, find_account
+from ...client.compose import check_network
+from ...client.config import load_config
+from ...client.requester.offline import open_offline_session
+from ...client.requester.session import JobSession, open_session
+from ...common.http_server import serve_asgi, url_of
+from ...common.text import plain
+from ...gateway.server import LIMITS
+from ...protocol.errors import LocalError, TransientError
+from ...protocol.units import MicroCyx
+from ...scheduler.wire.supervision import plain_nursery
+from ..browser import has_browser, is_remote_shell, open_in_browser
+from ..gateway.server_record import ServerRecord
+from ..gateway.serving import build_app
+from ..options.serving import print_ready
+from .access import HOST, KEY_FILE, listen, owner_key
+from .local import open_local_network
+from .options import StudioOptions
+from .sign_in import sign_in
+
+FIRST_CHECK_TIMEOUT_S = 5.0  # A PC that is switched off does not answer at all, and must not hold the page up.
+RECONNECT_INTERVAL_S = 3.0
+OTHER_SERVER_POLL_S = 0.2
+NO_NETWORK = "this home has not joined a network; run `cyxnode network join INVITE`, or `cyxnode studio --local`"
+_report = partial(click.echo, err=True)
+
+
+async def serve(options: StudioOptions, budget: MicroCyx, stop: trio.Event) -> None:
+    """Run the studio until `stop` is set. If the identity already runs a studio or a gateway, only open that one."""
+    async with plain_nursery() as nursery:
+        server = _Server(options, budget, options.profile.identity()[1], nursery, nursery.cancel_scope)
+        nursery.start_soon(server.stop_at, stop)
+        await server.run()
+        nursery.cancel_scope.cancel()
+
+
+@dataclass(slots=True)
+class _Server:
+    """One run of the command.
+
+    A stop cancels `stop_scope`. Once the studio is connected, that is only its gateway, which then still has the
+    network to end its conversations.
+    """
+
+    options: StudioOptions
+    budget: MicroCyx
+    folder: Path
+    nursery: trio.Nursery
+    stop_scope: trio.CancelScope
+    _listeners: list[trio.SocketListener] = field(default_factory=list)
+    _has_greeted: bool = False
+
+    async def stop_at(self, stop: trio.Event) -> None:
+        await stop.wait()
+        self.stop_scope.cancel()
+
+    async def run(self) -> None:
+        record = ServerRecord(self.folder)
+        while not record.claim():
+            if url := record.url():
+                _report("this identity's studio or gateway is already running, and keeps its options")
+                await self._greet(url.replace("//0.0.0.0:", f"//{HOST}:").replace("//[::]:", "//[::1]:"))
+                return
+            await trio.sleep(OTHER_SERVER_POLL_S)
+        async with AsyncExitStack() as stack:
+            stack.callback(record.release)
+            self._listeners = await listen(self.folder, self.options.port)
+            for listener in self._listeners:
+                stack.enter_context(listener.socket)
+            owner_key(self.folder)  # A second command must find the key once it finds the address.
+            record.publish(url_of(self._listeners))
+            if self.options.local:
+                account = await stack.enter_async_context(open_local_network(self.options.profile, _report))
+            else:
+                account = await self._wait_for_network(self.options.account)
+            async with open_session(account) as session:
+                self.stop_scope = session.nursery.cancel_scope
+                await self._start_gateway(session)
+                await trio.sleep_forever()
+
+    async def _wait_for_network(self, account: Account) -> Account:
+        """Serve the stored runs until the network answers, and return the account with which to join it."""
+        obstacle = "the network's chain does not answer"
+        with trio.move_on_after(FIRST_CHECK_TIMEOUT_S):
+            obstacle = await _find_obstacle(account)
+        if not obstacle:
+            return account
+        _report(f"warning: {obstacle}. The studio shows what is stored, and connects as soon as it can.")
+        profile = account.profile
+        settings = load_config(profile.home).network
+        async with open_offline_session(account, obstacle) as session:
+            await self._start_gateway(session)
+            while await _find_obstacle(account):
+                await trio.sleep(RECONNECT_INTERVAL_S)
+                if (new_settings := load_config(profile.home).network) != settings:
+                    settings = new_settings
+                    account = _with_joined_network(account)
+        _report("the network answers; connecting")
+        return account
+
+    async def _start_gateway(self, session: JobSession) -> None:
+        """Serve for as long as a session lasts. It gets copies of the sockets, so the port stays open for the next."""
+        app, _ = await build_app(session, self.options, self.budget, HOST)
+        listeners = [trio.SocketListener(listener.socket.dup()) for listener in self._listeners]
+        session.nursery.start_soon(serve_asgi, app, listeners, LIMITS)
+        if not self._has_greeted:
+            self._has_greeted = True
+            self.nursery.start_soon(self._greet, url_of(listeners))
+
+    async def _greet(self, url: str) -> None:
+        """Print the address and open the browser. Only a terminal gets the key, since other output may be logged."""
+        link = f"{url}/#key={owner_key(self.folder)}"
+        key_file = str((self.folder / KEY_FILE).absolute())
+        lines = [f"studio {link}" if sys.stdout.isatty() else f"studio {url} (sign in with the key in {key_file})"]
+        if is_remote_shell():
+            port = urlsplit(url).port
+            lines.append(f"to open it on your own computer, run there: ssh -N -L {port}:{HOST}:{port} USER@THIS_HOST")
+        if self._listeners:
+            lines.append("Ctrl-C stops it; runs, chats and drafts are kept")
+        home = str(self.folder.parent.absolute())
+        print_ready(self.options.as_json, "\n  ".join(lines), url=url, key_file=key_file, home=home)
+        if self.options.browser and not self.options.as_json and has_browser():
+            await sign_in(link, open_in_browser)
+
+
+async def _find_obstacle(account: Account) -> str:
+    """Return why the network cannot be joined now, or "" if it can. Raises LocalError for a wrong setting."""
+    try:
+        await check_network(account)
+    except TransientError as error:
+        return plain(str(error))
+    except LocalError as error:
+        if error.field != "bootstrap" or account.bootstrap.bootstrap:
+            raise
+        return NO_NETWORK
+    return ""
+
+
+def _with_joined_network(account: Account) -> Account:
+    """Return `account` with the addresses of the network that its home has joined since the start."""
+    member = find_account(home=account.profile.home)
+    profile = replace(account.profile, rpc=member.profile.rpc, program=member.profile.program)
+    return replace(account, profile=profile, bootstrap=member.bootstrap, faucet=account.faucet or member.faucet)
