@@ -5,6 +5,7 @@ _SIMULATION = "--peers --minutes --jobs --buyers --faults --cheaters --json"
 _SUBMISSION = "--estimate --max-cost --detach --output"
 
 ESSENTIAL_OPTIONS = {
+    "studio": "--local --port --browser --daily-budget --node --invite --home",
     "doctor": "--gpu --report --json --listen --rpc --home --name",
     "finetune": f"--config --validation --max-length --rank --quantize --epochs --lr --dry-run {_SUBMISSION}",
     "submit train": f"--config --epochs --lr --precision --gpus --required-device --dry-run --json {_SUBMISSION}",

@@ -18,6 +18,7 @@ from starlette.routing import Match, Route
 from starlette.types import ASGIApp
 
 from ..client.cache import Cache
+from ..client.requester.offline import OfflineSession
 from ..client.requester.session import JobSession
 from ..dashboard.home import HomeReader
 from ..dashboard.network import NetworkWatcher
@@ -38,6 +39,7 @@ from .files.files import Files
 from .jobs import deciding, looking
 from .jobs.receipts import keep_receipt, show_answer_receipt
 from .jobs.submitting import submit
+from .offline import OfflineMiddleware
 from .page.answers import ResponseHistory
 from .page.metrics import metrics
 from .page.network import network
@@ -245,7 +247,10 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     routes += ASSET_ROUTES
     service = context.session.service
     folder = context.session.folder
-    watcher = NetworkWatcher(folder.parent, presence=service.presence, ledger=service.party.ledger)
+    if isinstance(context.session, OfflineSession):
+        watcher = NetworkWatcher(folder.parent)
+    else:
+        watcher = NetworkWatcher(folder.parent, presence=service.presence, ledger=service.party.ledger)
     home = HomeReader(folder.parent, context.session.nursery, network=watcher)
     routes.append(Route(STATUS_PATH, partial(context.call_job_endpoint, partial(status, home))))
     handlers = {CyxError: _handle_error, 404: _handle_unknown_route, 405: _handle_unknown_route}
@@ -255,10 +260,13 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
         Route(path, partial(handler, batch_runner), methods=[method])
         for (method, path), handler in BATCH_ROUTES.items()
     )
-    batch_runner.resume()
     migrate_tunings(context.keys)
-    runner.resume()
-    orders.resume()
+    if isinstance(context.session, OfflineSession):
+        app.add_middleware(OfflineMiddleware, context.session.message, error_response)
+    else:
+        batch_runner.resume()
+        runner.resume()
+        orders.resume()
     auth = AuthMiddleware(app, context.keys, error_response, PUBLIC_PATHS, local=local, open=no_key)
     caches: dict[str, Cache[Any, Any]]
     caches = {

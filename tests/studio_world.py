@@ -1,0 +1,75 @@
+"""A real `cyxnode studio` process for tests, which can be restarted."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import httpx
+
+from commands import left_over, ready_line, started, until
+from hub_server import serving
+from patience import HANG_S
+from tiny_model import save_tiny_model
+
+
+class Studio:
+    """`home` is the home of its network, and `http` a client with its key. `prefix` sets its environment."""
+
+    model = "me/tiny"
+
+    def __init__(self, user_home: Path, *options: str, prefix: Sequence[str] = ()) -> None:
+        self.user_home = user_home
+        self.log = user_home / "studio.log"
+        self.prefix = prefix
+        self._options = options
+        self._stack = ExitStack()
+
+    def __enter__(self) -> Studio:
+        self.user_home.mkdir(exist_ok=True)
+        self.start("--port", "0")
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def start(self, *options: str) -> None:
+        arguments = ("studio", "--json", "--until-stdin-closes", *self._options, *options)
+        self.process = self._stack.enter_context(started(self.user_home, *arguments, log=self.log, prefix=self.prefix))
+        try:
+            ready = ready_line(self.process)
+        except AssertionError:
+            self._stack.close()
+            raise AssertionError(self.log.read_text()) from None
+        self.url = ready["url"]
+        self.home = Path(ready["home"])
+        self.key = Path(ready["key_file"]).read_text().strip()
+        limits = httpx.Limits(max_keepalive_connections=0)
+        client = httpx.Client(base_url=self.url, headers={"x-api-key": self.key}, timeout=HANG_S, limits=limits)
+        self.http = self._stack.enter_context(client)
+
+    def stop(self) -> None:
+        with self._stack:
+            self.process.terminate()
+            assert self.process.wait(HANG_S) == 0, self.log.read_text()
+
+    def restart(self) -> None:
+        self.stop()
+        self.start()
+
+    def link(self, route: str = "/") -> str:
+        """Return the address of a screen, such as "/runs", that also signs in."""
+        return f"{self.url}/#{route}{'&' if '?' in route else '?'}key={self.key}"
+
+
+@contextmanager
+def local_studio(folder: Path) -> Iterator[Studio]:
+    """Run `cyxnode studio --local` with a model hub on loopback that has `Studio.model`."""
+    save_tiny_model(folder / "hub" / Studio.model)
+    with serving(folder / "hub") as hub:
+        hub.lists_files = True
+        prefix = ("env", f"HF_ENDPOINT={hub.url}", f"HF_HOME={folder / 'cache'}")
+        with Studio(folder / "home", "--local", prefix=prefix) as studio:
+            yield studio
+        until(lambda: not left_over(studio.home), "the network has ended")
