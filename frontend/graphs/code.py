@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
 
+from .names import MODULE_ATTRIBUTES
 from .operations import OPS, has_shortcut, numbers
 from .reader import INPUT, JsonGraph, JsonGraphNode
 
@@ -29,12 +30,6 @@ BLOCK_CLASSES = {
 BLOCK_PARAMETERS = {"embed_dim": "width", "num_heads": "heads", "feedforward": "inner"}
 # Other arguments are left out where they have their default, which is PyTorch's too.
 ALWAYS_WRITTEN = frozenset({"dim", "p"})
-# The public attributes of `nn.Module`, which a layer must not replace.
-MODULE_ATTRIBUTE = re.compile(
-    r"(get|named|register|set)_\w+|add_module|apply|bfloat16|buffers|call_super_init|children|compile|cpu|cuda|double"
-    r"|dump_patches|eval|extra_repr|float|forward|half|ipu|load_state_dict|modules|mtia|parameters|requires_grad_"
-    r"|share_memory|state_dict|to|to_empty|train|training|type|xpu|zero_grad"
-)
 RESERVED_VARIABLES = frozenset({*keyword.kwlist, INPUT, "inputs", "self", "torch", "x"})
 FILE_DOCSTRING = '''"""A model with {parameters:,} parameters, exported from a cyxnode graph.
 
@@ -97,7 +92,7 @@ def _batch_shape(shape: Sequence[int]) -> str:
 
 
 def _is_reserved(node_id: str) -> bool:
-    return keyword.iskeyword(node_id) or MODULE_ATTRIBUTE.fullmatch(node_id) is not None
+    return keyword.iskeyword(node_id) or node_id in MODULE_ATTRIBUTES
 
 
 def _layer(node_id: str) -> str:
