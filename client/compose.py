@@ -175,7 +175,7 @@ async def open_ledger(
 ) -> AsyncIterator[tuple[LedgerClient, Faucet | None]]:
     """Connect to the chain. With `faucet`, also fund the wallet and yield a callback that refills it later."""
     async with open_http_rpc(endpoints.rpc, endpoints.policy) as rpc:
-        ledger = LedgerClient(rpc, key, endpoints.program)
+        ledger = LedgerClient(rpc, key, endpoints.program, SystemRandomness())
         await ledger.config()
         if faucet:
             await top_up(rpc, ledger, key.node_id)

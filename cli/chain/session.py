@@ -13,6 +13,7 @@ import click
 import trio
 
 from ...client.profile import program_id
+from ...client.world import SystemRandomness
 from ...protocol.contract.accounts import Purse, Wallet
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, TransactionUnknown
@@ -91,7 +92,7 @@ async def open_wallet(rpc: str, program: str | None, key: KeyPair) -> AsyncItera
 
     async with open_http_rpc(rpc, send_policy()) as client:
         try:
-            yield WalletSession(key, client, LedgerClient(client, key, program_id(program)))
+            yield WalletSession(key, client, LedgerClient(client, key, program_id(program), SystemRandomness()))
         except (KeyboardInterrupt, trio.Cancelled):
             if client.last_sent:
                 click.echo(f"\n{TransactionUnknown(signature_of(client.last_sent), 'interrupted')}", err=True)

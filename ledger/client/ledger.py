@@ -29,7 +29,7 @@ from ...protocol.contract.statements import job_id
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainRejected, LocalError, RemoteError, RpcRefused
 from ...protocol.limits.shared import SLOT_MS_UNMEASURED
-from ...protocol.ports.machine import Journal
+from ...protocol.ports.machine import Journal, Randomness
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
 from ..contracts.errors import ERRORS, PLACE_TAKEN
 from ..contracts.instructions import InstructionEncoder, choose_place
@@ -63,6 +63,7 @@ from ..limits import (
 )
 from ..runtime.addresses import (
     ED25519_PRECOMPILE,
+    MEMO_PROGRAM,
     SLOT_HASHES_SYSVAR,
     TOKEN_PROGRAM,
     associated_token_address,
@@ -84,11 +85,13 @@ log = structlog.get_logger()
 class LedgerClient:
     """A client of the escrow program at the address `program`, which signs with `key`.
 
-    The `Ledger` port documents its methods.
+    The `Ledger` port documents its methods. Equal payments on one blockhash would be a single transaction, so a client
+    that shares its key with other processes needs `randomness`, for a memo that tells them apart.
     """
 
-    def __init__(self, rpc: HistoryRpc, key: KeyPair, program: bytes) -> None:
+    def __init__(self, rpc: HistoryRpc, key: KeyPair, program: bytes, randomness: Randomness | None = None) -> None:
         self._rpc = rpc
+        self._randomness = randomness
         self._keypair = Keypair.from_seed(key.seed)
         self._signer = key.node_id
         self._program = Pubkey.from_bytes(program)
@@ -320,7 +323,7 @@ class LedgerClient:
     async def _submit(self, actions: Sequence[Instruction]) -> str:
         for attempt in range(CHECK_IN_ATTEMPTS_MAX):
             encoder = await self._encoder(actions)
-            instructions = encoder.encode(actions)
+            instructions = [*encoder.encode(actions), *self._memo_for(actions)]
             try:
                 signature = await send_and_confirm(self._rpc, instructions, [self._keypair], self._sent_fees)
             except TransactionFault as fault:
@@ -333,6 +336,12 @@ class LedgerClient:
                         self._memory.forget(job)
                 return signature
         raise AssertionError("the last attempt returns or raises")
+
+    def _memo_for(self, actions: Sequence[Instruction]) -> list[SolanaInstruction]:
+        """Return a random memo for a payment. Other actions gain nothing from being executed twice."""
+        if self._randomness is None or not all(isinstance(action, Deposit | Withdraw | Stake) for action in actions):
+            return []
+        return [SolanaInstruction(MEMO_PROGRAM, self._randomness.bytes(8).hex().encode(), [])]
 
     async def _encoder(self, actions: Sequence[Instruction]) -> InstructionEncoder:
         config = await self.config()

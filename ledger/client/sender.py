@@ -6,7 +6,7 @@ is it certain that the old transaction never lands, even with several servers be
 after sending is reported as TransactionUnknown.
 
 Two identical payments on one blockhash have identical bytes, and the cluster would drop the second as a duplicate. The
-second therefore waits for a new blockhash.
+second therefore waits for a new blockhash. This works only within one client; across processes, callers add a memo.
 """
 
 from __future__ import annotations

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
+from cyxnode.client.world import SystemRandomness
 from cyxnode.ledger.client.chain_memory import ChainMemory
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
@@ -43,6 +44,14 @@ async def test_who_pays_the_same_twice_at_once_pays_twice(town: Town, autojump_c
     after = await town.buyer.purse(BUYER.node_id)
     assert before is not None and after is not None
     assert after.lamports - before.lamports == 14
+
+
+async def test_equal_deposits_of_two_processes_on_one_blockhash_both_count(town):
+    before = await town.buyer.purse(BUYER.node_id)
+    for _ in range(2):
+        client = LedgerClient(DirectRpc(town.cluster), BUYER, LOCAL_PROGRAM_ID, SystemRandomness())
+        await client.submit(ix.Deposit(MicroCyx(0), Lamports(7)))
+    assert (await town.buyer.purse(BUYER.node_id)).lamports - before.lamports == 14
 
 
 async def test_a_contract_is_read_from_its_start_until_it_is_released(town: Town) -> None:
