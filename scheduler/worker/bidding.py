@@ -67,6 +67,7 @@ class AnnounceState:
     accepts_queue: bool = False  # Whether the buyer has confirmed a QueueBid.
     next_queue_repetition: int = 0  # When to try again with a buyer that has not.
     queue_decline: Reason | None = None  # The latest reason that it has received in a QueueBid.
+    model_prices: dict[bytes, MicroCyx] = field(default_factory=dict)  # The first price quoted, by pool.
 
 
 def _response_rank(response: Bid | NoBid) -> int:
@@ -376,8 +377,20 @@ class Bidder:
             [self.group_of(job)] if job in self.active_leases else self._groups(announce.pool, slots_needed(announce))
         )
         # Read the offers before any await: after an award, the job's own data is about to use disk space.
-        offers = [(group, self.offer(announce.pool, group)) for group in groups]
+        offers = [(group, self._offer_for(job, announce.pool, group)) for group in groups]
         return next(iter(await self._quotes(job, announce, buyer, offers, is_queued=False)), None)
+
+    def _offer_for(self, job: JobId, pool: bytes, group: Group) -> Offer:
+        """Return the current offer, with a model's price fixed for the duration of the job's auction.
+
+        That price follows the measured throughput, so any response between bid and award could make the bid expire.
+        """
+        offer = self.offer(pool, group)
+        state = self.announces.get(job)
+        if offer.model is None or state is None or self.now_ms() - state.first_ms > 1_000 * limits.UNSOLD_AFTER_S:
+            return offer
+        price = state.model_prices.setdefault(pool, offer.model.price)
+        return replace(offer, model=msgspec.structs.replace(offer.model, price=price))
 
     async def quotes_at_turn(
         self, job: JobId, announce: Announce, buyer: NodeId, offer_at_turn: Callable[[bytes, Group], Offer]

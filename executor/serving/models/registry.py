@@ -208,7 +208,12 @@ class ModelRegistry:
                 raise
             failures_before = entry.failures
             try:
-                yield MeasuredSession(session, entry.speed, lambda error: self._session_failed(entry, error))
+                yield MeasuredSession(
+                    session,
+                    entry.speed,
+                    lambda error: self._session_failed(entry, error),
+                    lambda: entry.is_crowded(task),
+                )
             finally:
                 entry.failures = entry.failures if entry.failures > failures_before else 0
 

@@ -9,6 +9,7 @@ import trio
 from msgspec import UNSET
 
 from ....protocol.errors import CyxError
+from ....protocol.inference import InferTask
 from ....protocol.messages.presence import ModelOffer
 from .record import RegisteredModel
 from .session import Speed
@@ -59,6 +60,11 @@ class ServedModel:
             return False
         server_warm = self.availability.warm if self.availability is not None else None
         return self.loaded is not None if server_warm is None else server_warm
+
+    def is_crowded(self, task: InferTask) -> bool:
+        """Return whether more responses run at once, those to `task` included, than the model's price assumes."""
+        is_batched = self.availability is not None and self.availability.at_once > 1 and not task.dimensions
+        return self.users > self.registered.record.at_once or (is_batched and len(task.prompts) > 1)
 
     def withdraw(self, reason: str) -> None:
         """Stop offering the model until a refresh finds it healthy."""

@@ -29,22 +29,34 @@ class Speed:
 
 
 class MeasuredSession:
-    """Delegates to `session`, updates `speed`, and calls `on_failure` when this machine or its server fails."""
+    """Delegates to `session`, updates `speed`, and calls `on_failure` when this machine or its server fails.
 
-    def __init__(self, session: InferenceSession, speed: Speed, on_failure: Callable[[CyxError], None]) -> None:
+    A response that `is_crowded` at its start or its end is not measured, because batching would raise the price.
+    """
+
+    def __init__(
+        self,
+        session: InferenceSession,
+        speed: Speed,
+        on_failure: Callable[[CyxError], None],
+        is_crowded: Callable[[], bool],
+    ) -> None:
+        self._is_crowded = is_crowded
         self._session = session
         self._speed = speed
         self._on_failure = on_failure
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
         """Respond to every prompt, and record their combined throughput."""
+        was_crowded = self._is_crowded()
         try:
             answers = await self._session.generate(emit)
         except (ExecutionFailed, TransientError) as error:
             self._on_failure(error)
             raise
         tokens = sum(answer.prompt_tokens if answer.vector else answer.generated_tokens for answer in answers)
-        self._speed.add(tokens, sum(answer.compute_ms for answer in answers))
+        if not was_crowded and not self._is_crowded():
+            self._speed.add(tokens, sum(answer.compute_ms for answer in answers))
         return answers
 
     async def check(self, generated: Generated) -> InferenceCheck:

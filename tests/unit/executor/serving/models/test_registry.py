@@ -49,6 +49,18 @@ async def test_speed_is_measured_and_moves(tmp_path: Path, autojump_clock: MockC
         assert registry.offers()[0].tokens_per_s_micro == 2_000_000
 
 
+async def test_a_response_in_a_batch_does_not_raise_the_price(tmp_path, autojump_clock):
+    model = write_record(tmp_path, gguf_record("a", price=0, tokens_per_s_micro=4_000_000)).id
+    async with open_registry([tmp_path], {"gguf": CountingSource(a=5)}, budget=10) as registry:
+        price = registry.offers()[0].price
+        async with registry.session(model, ask("Hello")) as session:
+            async with registry.session(model, ask("Hi")):
+                await session.generate(Heard())
+            assert registry.offers()[0].price == price
+            await session.generate(Heard())
+        assert registry.offers()[0].price > price
+
+
 async def test_what_is_gone_has_no_offer_until_it_is_back(tmp_path: Path, autojump_clock: MockClock) -> None:
     source, ids = CountingSource(a=5, b=5), register_models(tmp_path, "ab")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
