@@ -12,16 +12,21 @@ from ...protocol.errors import LocalError
 
 
 def read_text(path: Path, field: str, max_bytes: int) -> str:
-    """Read a file as UTF-8, or as UTF-16 if it has the byte order mark that Windows writes."""
+    """Read a text file of at most `max_bytes`."""
     try:
         with path.open("rb") as file:
             data = file.read(max_bytes + 1)
         _check_size(len(data), field, max_bytes)
-        return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+        return decode_text(data)
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}", field=field, fix="correct the path") from None
     except ValueError as error:
         raise LocalError(f"{path!s:.200}: {error}", field=field, fix="save it as UTF-8") from None
+
+
+def decode_text(data: bytes) -> str:
+    """Decode UTF-8, or UTF-16 if it has the byte order mark that Windows writes. Raises ValueError."""
+    return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
 
 
 def parse_json(text: str | bytes, field: str, max_bytes: int) -> Any:

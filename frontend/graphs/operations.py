@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal
 
 Shape = tuple[int, ...]
@@ -32,6 +32,8 @@ class Arg:
     low: float = 0
     high: float = 1
     default: ArgValue | None = None
+    input_axis: int | None = None
+    """The axis of the input's shape whose size this argument repeats, if there is one."""
 
     def check(self, name: str, value: object) -> ArgValue:
         """Return `value` in its normal form, or raise OperationError. A bool is never taken for a number."""
@@ -57,7 +59,7 @@ class Arg:
         if self.kind == "bool":
             return "true or false"
         noun = {"int": "an integer", "float": "a number", "ints": "a list of 1 to 5 integers"}[self.kind]
-        return f"{noun} from {self.low:g} to {self.high:g}"
+        return f"{noun} from {self.low} to {self.high}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -310,10 +312,12 @@ def _product(*names: str) -> Callable[[Args], int]:
 
 
 _CHANNELS = _integer(1, 4096)
+_IN_CHANNELS = replace(_CHANNELS, input_axis=0)
+_EMBED_DIM = Arg("int", 1, 16384, input_axis=-1)
 _DIM = _integer(1, 5)
 _WINDOW = {"kernel_size": _integer(1, 31), "stride": _integer(0, 16, 0), "padding": _integer(0, 15, 0)}
 _CONV = {
-    "in_channels": _CHANNELS,
+    "in_channels": _IN_CHANNELS,
     "out_channels": _CHANNELS,
     "kernel_size": _integer(1, 31),
     "stride": _integer(1, 16, 1),
@@ -322,10 +326,10 @@ _CONV = {
     "groups": _integer(1, 4096, 1),
     "bias": _flag(True),
 }
-_LINEAR = {"in_features": _integer(1, 65536), "out_features": _integer(1, 65536), "bias": _flag(True)}
+_LINEAR = {"in_features": Arg("int", 1, 65536, input_axis=-1), "out_features": _integer(1, 65536), "bias": _flag(True)}
 _DROPOUT = Arg("float", 0, 0.95, 0.0)
-_HEADS = {"embed_dim": _integer(1, 16384), "num_heads": _integer(1, 256), "causal": _flag(False)}
-_NORM = {"num_features": _CHANNELS}
+_HEADS = {"embed_dim": _EMBED_DIM, "num_heads": _integer(1, 256), "causal": _flag(False)}
+_NORM = {"num_features": _IN_CHANNELS}
 
 OPS: Mapping[str, Op] = {
     "Linear": Op(_linear, _LINEAR, parameters=_linear_parameters),
@@ -335,7 +339,7 @@ OPS: Mapping[str, Op] = {
     "BatchNorm2d": Op(_batch_norm((3,)), _NORM, parameters=_features(2)),
     "LayerNorm": Op(
         _layer_norm,
-        {"normalized_shape": Arg("ints", 1, 65536)},
+        {"normalized_shape": Arg("ints", 1, 65536, input_axis=-1)},
         parameters=lambda args: 2 * math.prod(numbers(args, "normalized_shape")),
     ),
     "ReLU": Op(_same_shape),
@@ -357,7 +361,7 @@ OPS: Mapping[str, Op] = {
     ),
     "PositionEmbedding": Op(
         _sequence,
-        {"length": _integer(1, 65536), "embed_dim": _integer(1, 16384)},
+        {"length": Arg("int", 1, 65536, input_axis=0), "embed_dim": _EMBED_DIM},
         parameters=_product("length", "embed_dim"),
     ),
     "Add": Op(_all_equal, inputs=(2, 16)),
@@ -374,7 +378,7 @@ OPS: Mapping[str, Op] = {
     ),
     "ResidualBlock": Op(
         _residual,
-        {"in_channels": _CHANNELS, "out_channels": _CHANNELS, "stride": _integer(1, 4, 1)},
+        {"in_channels": _IN_CHANNELS, "out_channels": _CHANNELS, "stride": _integer(1, 4, 1)},
         parameters=_residual_parameters,
         scratch=lambda args, shape: 7 * math.prod(shape),
     ),

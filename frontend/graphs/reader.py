@@ -9,8 +9,8 @@ import math
 import re
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass
-from typing import Literal, NoReturn
+from dataclasses import dataclass, replace
+from typing import Any, Literal, NoReturn
 
 from ...protocol.errors import LocalError
 from ..limits import GRAPH_ACTIVATIONS_MAX_BYTES, GRAPH_MAX_BYTES, GRAPH_NODES_MAX, GRAPH_PARAMETERS_MAX, GRAPH_RANK_MAX
@@ -20,13 +20,13 @@ from .operations import OPS, Args, ArgValue, OperationError, Shape
 FIELD = "model_definition"
 INPUT = "input"
 """The name by which nodes refer to the model's input."""
-_ID = re.compile(r"[a-z][a-z0-9_]{0,47}")
+ID_PATTERN = re.compile(r"[a-z][a-z0-9_]{0,47}")
 _SIDE_MAX = 1 << 24
 
 
 @dataclass(frozen=True, slots=True)
 class JsonGraphNode:
-    """A validated operation with all defaults filled in. `position` is its index in the file."""
+    """One operation. In a `JsonGraph`, its arguments are valid and complete. `position` is its index in the file."""
 
     id: str
     op: str
@@ -53,13 +53,32 @@ class JsonGraph:
 def parse_graph(definition: object) -> JsonGraph:
     """Check a graph, given as JSON text or as the object that it holds. Raises LocalError."""
     document = _load(definition)
-    shape, dtype = _check_input(document["input"])
+    shape, dtype = check_input(document["input"])
     nodes = _check_nodes(document["nodes"])
+    if not nodes:
+        _refuse("nodes", "is not a list of nodes", "write at least one node")
+    for name, node in nodes.items():
+        check_input_count(node)
+        arguments = {argument: check_argument(node, argument) for argument in OPS[node.op].args}
+        nodes[name] = replace(node, args=arguments)
     output = document["output"]
     if not isinstance(output, str) or output not in nodes:
         _refuse("output", "names no node", "write the id of the last node")
     ordered = _sort(nodes, output)
     return _measure(shape, dtype, ordered, output)
+
+
+def parse_outline(definition: object) -> tuple[dict[str, Any], dict[str, JsonGraphNode]]:
+    """Return the document and the nodes of a graph that may be unfinished. Raises LocalError if it cannot be drawn.
+
+    Only keys, ids and operations are checked. Arguments stay as they were written, and the output may be "".
+    """
+    document = _load(definition)
+    _check_keys("input", document["input"], {"shape", "dtype"})
+    nodes = _check_nodes(document["nodes"])
+    if document["output"] not in ("", *nodes):
+        _refuse("output", "names no node", "write the id of the last node")
+    return document, nodes
 
 
 def check_batch(graph: JsonGraph, batch_size: int, field: str) -> None:
@@ -99,7 +118,8 @@ def _printable(key: str) -> str:
     return key if len(key) <= 40 and key.isidentifier() and key.isascii() else ascii(key[:40])
 
 
-def _check_input(value: object) -> tuple[Shape, Literal["float32", "int64"]]:
+def check_input(value: object) -> tuple[Shape, Literal["float32", "int64"]]:
+    """Return the shape and the type of a graph's input. Raises LocalError."""
     _check_keys("input", value, {"shape", "dtype"})
     assert isinstance(value, dict)
     shape = value["shape"]
@@ -118,7 +138,7 @@ def _check_input(value: object) -> tuple[Shape, Literal["float32", "int64"]]:
 
 
 def _check_nodes(value: object) -> dict[str, JsonGraphNode]:
-    if not isinstance(value, list) or not value:
+    if not isinstance(value, list):
         _refuse("nodes", "is not a list of nodes", "write at least one node")
     if len(value) > GRAPH_NODES_MAX:
         _refuse("nodes", f"has {len(value)} nodes", f"at most {GRAPH_NODES_MAX}")
@@ -145,38 +165,69 @@ def _check_node(position: int, value: object) -> JsonGraphNode:
     name = value["id"]
     kind = value["op"]
     sources = value["in"]
-    if not isinstance(name, str) or not _ID.fullmatch(name) or name == INPUT:
+    if not isinstance(name, str) or not ID_PATTERN.fullmatch(name) or name == INPUT:
         _refuse(f"{path}.id", "is not an id", "a lowercase letter, then lowercase letters, digits or _, 48 at most")
     if not isinstance(kind, str) or kind not in OPS:
         _refuse(f"{path}.op", f"{ascii(kind)[:40]} is not a supported operation", "see the table in docs/graph.md")
-    low, high = OPS[kind].inputs
     if not isinstance(sources, list) or not all(isinstance(source, str) for source in sources):
         _refuse(f"{path}.in", "is not a list of ids", f'for example ["{INPUT}"]')
-    if not low <= len(sources) <= high:
-        _refuse(f"{path}.in", f"has {len(sources)} ids", f"{kind} takes {low if low == high else f'{low} to {high}'}")
-    return JsonGraphNode(name, kind, tuple(sources), _check_args(path, kind, value["args"]), position)
+    return JsonGraphNode(name, kind, tuple(sources), _check_argument_names(path, kind, value["args"]), position)
 
 
-def _check_args(path: str, kind: str, arguments: object) -> dict[str, ArgValue]:
+def _check_argument_names(path: str, kind: str, arguments: object) -> dict[str, ArgValue]:
     specs = OPS[kind].args
     if not isinstance(arguments, dict):
         _refuse(f"{path}.args", "is not an object", "write {} when there are none")
     for name in arguments:
         if name not in specs:
             _refuse(f"{path}.args.{_printable(name)}", f"is unknown to {kind}", ", ".join(specs) or "it takes none")
-    values: dict[str, ArgValue] = {}
-    for name, arg in specs.items():
-        if name not in arguments and arg.default is None:
-            _refuse(f"{path}.args.{name}", "is missing", f"add {arg.describe()}")
-        try:
-            values[name] = arg.check(name, arguments.get(name, arg.default))
-        except OperationError as error:
-            _refuse(f"{path}.args.{name}", str(error), f"use {arg.describe()}")
-    return values
+    return arguments
 
 
-def _sort(nodes: dict[str, JsonGraphNode], output: str) -> list[JsonGraphNode]:
-    """Order nodes after their inputs, without recursion; refuse cycles and nodes that the output does not need."""
+def check_input_count(node: JsonGraphNode) -> None:
+    """Raise LocalError if a node has too few or too many inputs."""
+    low, high = OPS[node.op].inputs
+    if not low <= len(node.inputs) <= high:
+        fix = f"{node.op} takes {low if low == high else f'{low} to {high}'}"
+        _refuse(f"nodes[{node.position}].in", f"has {len(node.inputs)} ids", fix)
+
+
+def check_argument(node: JsonGraphNode, name: str) -> ArgValue:
+    """Return the value of one of a node's arguments, or its default. Raises LocalError."""
+    path = f"nodes[{node.position}].args.{name}"
+    arg = OPS[node.op].args[name]
+    if name not in node.args and arg.default is None:
+        _refuse(path, "is missing", f"add {arg.describe()}")
+    try:
+        return arg.check(name, node.args.get(name, arg.default))
+    except OperationError as error:
+        _refuse(path, str(error), f"use {arg.describe()}")
+
+
+def check_input_type(node: JsonGraphNode, dtype: str) -> None:
+    """Raise LocalError if a node gets indices in place of numbers, or the reverse. `dtype` is the graph's input type."""
+    takes_indices = OPS[node.op].takes_indices
+    if takes_indices != (dtype == "int64" and INPUT in node.inputs):
+        expected_type = "indices (int64)" if takes_indices else "numbers (float32)"
+        fix = "change input.dtype, or put an Embedding first"
+        _refuse(f"nodes[{node.position}].in", f"{node.op} takes {expected_type}", fix)
+
+
+def output_shape(node: JsonGraphNode, input_shapes: tuple[Shape, ...]) -> Shape:
+    """Return the shape that a node with valid arguments produces. Raises LocalError."""
+    path = f"nodes[{node.position}]"
+    try:
+        shape = OPS[node.op].shape(node.args, input_shapes)
+    except OperationError as error:
+        error_path = f"{path}.args.{error.arg}" if error.arg else path
+        _refuse(error_path, f"{node.id} ({node.op}): {error}", "make it fit its input")
+    if len(shape) > GRAPH_RANK_MAX:
+        _refuse(path, f"has {len(shape)} dimensions", f"at most {GRAPH_RANK_MAX}")
+    return shape
+
+
+def topological_order(nodes: dict[str, JsonGraphNode]) -> list[JsonGraphNode]:
+    """Order nodes after their inputs, without recursion. Nodes in or after a cycle are left out."""
     pending_inputs = {name: len({source for source in node.inputs if source != INPUT}) for name, node in nodes.items()}
     users: dict[str, list[str]] = {name: [] for name in nodes}
     for name, node in nodes.items():
@@ -191,8 +242,15 @@ def _sort(nodes: dict[str, JsonGraphNode], output: str) -> list[JsonGraphNode]:
             pending_inputs[user] -= 1
             if pending_inputs[user] == 0:
                 ready.append(user)
+    return ordered
+
+
+def _sort(nodes: dict[str, JsonGraphNode], output: str) -> list[JsonGraphNode]:
+    """Order nodes after their inputs; refuse cycles and nodes that the output does not need."""
+    ordered = topological_order(nodes)
     if len(ordered) < len(nodes):
-        stuck = next(node for name, node in nodes.items() if pending_inputs[name])
+        ordered_ids = {node.id for node in ordered}
+        stuck = next(node for name, node in nodes.items() if name not in ordered_ids)
         _refuse(f"nodes[{stuck.position}].in", f"node {stuck.id} depends on its own output", "break the cycle")
     used_ids = set(_ancestors(nodes, output))
     for node in nodes.values():
@@ -202,6 +260,7 @@ def _sort(nodes: dict[str, JsonGraphNode], output: str) -> list[JsonGraphNode]:
 
 
 def _ancestors(nodes: dict[str, JsonGraphNode], output: str) -> Iterator[str]:
+    """Yield `output` and the id of every node that it depends on."""
     seen = {output, INPUT}
     stack = [output]
     while stack:
@@ -219,18 +278,8 @@ def _measure(shape: Shape, dtype: Literal["float32", "int64"], ordered: list[Jso
     for node in ordered:
         op = OPS[node.op]
         path = f"nodes[{node.position}]"
-        sources = tuple(shapes[source] for source in node.inputs)
-        indices = dtype == "int64" and INPUT in node.inputs
-        if indices != op.takes_indices:
-            expected_type = "indices (int64)" if op.takes_indices else "numbers (float32)"
-            _refuse(f"{path}.in", f"{node.op} takes {expected_type}", "change input.dtype, or put an Embedding first")
-        try:
-            result = op.shape(node.args, sources)
-        except OperationError as error:
-            error_path = f"{path}.args.{error.arg}" if error.arg else path
-            _refuse(error_path, f"{node.id} ({node.op}): {error}", "make it fit its input")
-        if len(result) > GRAPH_RANK_MAX:
-            _refuse(path, f"has {len(result)} dimensions", f"at most {GRAPH_RANK_MAX}")
+        check_input_type(node, dtype)
+        result = output_shape(node, tuple(shapes[source] for source in node.inputs))
         shapes[node.id] = result
         parameters += op.parameters(node.args)
         activations += math.prod(result) + op.scratch(node.args, result)

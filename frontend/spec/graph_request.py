@@ -21,6 +21,7 @@ from .train import GraphSpec
 from .value_types import Schema
 
 SUFFIXES = (".json", ".toml")
+EDITOR_FIELD = "editor"  # The model editor's own state, such as the nodes' positions. Training ignores it.
 _TOML_TERMS = {
     "budget_cyx": "budget",
     "device": "required_device",
@@ -40,7 +41,16 @@ _DEVICES = {"any": None, "": None, "cpu": "cpu", "cuda": "cuda", "gpu": "cuda"}
 
 def graph_spec(request: Mapping[str, Any]) -> GraphSpec:
     """Parse a request, whose settings may also stand under `hyperparameters`. Raises LocalError, and reads no file."""
+    spec = partial_graph_spec(request)
+    spec.check_complete()
+    return spec
+
+
+def partial_graph_spec(request: Mapping[str, Any]) -> GraphSpec:
+    """Parse a request that may still lack its graph or its data. Raises LocalError."""
     fields = {name: value for name, value in request.items() if value is not None or name == "clip"}
+    if not isinstance(fields.pop(EDITOR_FIELD, {}), Mapping):
+        raise LocalError("is not an object", field=EDITOR_FIELD, fix="leave it out")
     if str(fields.pop("job_type", "training")).lower() not in ("training", "train"):
         raise LocalError("is not a job type that a model graph supports", field="job_type", fix='write "training"')
     if (device := str(fields.get("required_device", "")).lower()) not in _DEVICES:
@@ -51,9 +61,7 @@ def graph_spec(request: Mapping[str, Any]) -> GraphSpec:
         hyperparameters = {
             name: value if name in _TEXT_SETTINGS else _parse_string(value) for name, value in hyperparameters.items()
         }
-    spec = GraphSpec.parse_sections({"": fields, "hyperparameters": hyperparameters})
-    spec.check_complete()
-    return spec
+    return GraphSpec.parse_sections({"": fields, "hyperparameters": hyperparameters})
 
 
 def graph_request_schema() -> Schema:
@@ -62,6 +70,7 @@ def graph_request_schema() -> Schema:
     schema["properties"] |= {
         "job_type": {"type": "string", "enum": ["training", "train"]},
         "hyperparameters": {"type": "object", "description": "Settings, as at the top level."},
+        EDITOR_FIELD: {"type": "object", "description": "The model editor's state, which training ignores."},
         "payment_amount": TERM_SETTINGS["max_cost"].type.schema | {"description": "The same as max_cost."},
         "required_device": schema["properties"]["required_device"] | {"enum": list(_DEVICES)},
     }
@@ -78,7 +87,7 @@ def read_request(path: Path) -> GraphSpec:
         raise LocalError("is not a job", field="job", fix=fix)
     if any(isinstance(fields.get(name), str) for name in ("job", "model")):
         raise LocalError("is a settings file, not a job file", field="job", fix=f"give it as --config {path}")
-    request = graph_spec(_from_tables(fields) if is_toml and FIELD not in fields else fields)
+    request = graph_spec(fields_of_tables(fields) if is_toml and FIELD not in fields else fields)
     graph = str(request.model_definition)
     data = str(request.dataset_uri)
     if not graph.lstrip().startswith("{"):
@@ -96,7 +105,7 @@ def read_request(path: Path) -> GraphSpec:
     return request.updated({FIELD: graph, "dataset_uri": data})
 
 
-def _from_tables(order: dict[str, Any]) -> dict[str, Any]:
+def fields_of_tables(order: dict[str, Any]) -> dict[str, Any]:
     """Convert the TOML layout with [model], [data], [training], [job] and [verification] to a request's fields."""
     if order.pop("kind", None) != "train":
         raise LocalError('is missing, or is not "train"', field="kind", fix='write kind = "train"')
