@@ -53,6 +53,7 @@ from .runs import serving as runs
 from .runs.key_models import KeyModels, StoredAdapters
 from .runs.runner import Runner
 from .runs.stored import KeyRuns
+from .studio.graphs import GRAPH_ROUTES
 from .tuning import serving as tunings
 from .tuning.legacy import migrate_tunings
 
@@ -235,7 +236,7 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     ]
     routes += [
         Route(path, partial(context.call_file_endpoint, handler), methods=[method])
-        for (method, path), handler in FILE_ROUTES.items()
+        for (method, path), handler in (FILE_ROUTES | GRAPH_ROUTES).items()
     ]
     routes += [
         Route(path, partial(handler, runner), methods=[method]) for (method, path), handler in RUN_ROUTES.items()
@@ -318,6 +319,7 @@ async def _describe(_: Request) -> Response:
         MODEL_INFO_ROUTES,
         JOB_ROUTES,
         FILE_ROUTES,
+        GRAPH_ROUTES,
         BATCH_ROUTES,
         RUN_ROUTES,
     )

@@ -31,6 +31,7 @@ from .jobs.deciding import RETRY, retry_job
 from .jobs.looking import cancel_job, fetch_result, watch_job
 from .jobs.submitting import IGNORED_FIELDS, JOB, TRAINING, submit
 from .runs.serving import create_run, rerun, run_schemas
+from .studio.graphs import GRAPH_BODIES
 from .tuning.serving import create_tuning
 from .tuning.translation import METHOD, METHOD_OPTIONS, OBJECTIVES, TUNING
 
@@ -51,6 +52,7 @@ _BODIES: dict[Endpoint, Body[Any]] = {
     create_tuning: TUNING,
     submit: JOB,
     retry_job: RETRY,
+    **GRAPH_BODIES,
 }
 _JSON = "application/json"
 _EVENTS = "text/event-stream"

@@ -48,7 +48,13 @@ _FILES = Body(GraphFileFields, max_bytes=3 * JOB_DOCUMENT_MAX_BYTES)
 async def show_catalogue(_: Files, request: Request) -> Response:
     """Get the operations of a model graph, the templates and the example datasets."""
     examples = [
-        {"name": name, "title": example.title, "description": example.description, "input": example.input, "is_file": example.generate is not None}
+        {
+            "name": name,
+            "title": example.title,
+            "description": example.description,
+            "input": example.input,
+            "is_file": example.generate is not None,
+        }
         for name, example in EXAMPLES.items()
     ]
     limits = {"id_pattern": ID_PATTERN.pattern, "file_max_bytes": JOB_DOCUMENT_MAX_BYTES}
