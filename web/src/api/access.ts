@@ -1,0 +1,66 @@
+// What the server allows this page. The server enforces it; the page only avoids offering what would be refused.
+
+import { api, keyRefusals, online } from "./client";
+import { type ApiError, toApiError } from "./errors";
+import { apiKey, rememberKey } from "./key";
+import { readLocal } from "./storage";
+import { Store, useStore } from "./store";
+
+interface AccessReport {
+  level: "owner" | "key" | "open" | "readonly" | "none" | "unknown";
+  key_name: string;
+  /** Identifies the key's storage on the server, so that unsaved drafts never reach another key or home. */
+  workspace: string;
+}
+
+export interface Access {
+  level: AccessReport["level"];
+  canChange: boolean;
+  isOwner: boolean;
+  seesAll: boolean;
+  keyName: string;
+}
+
+const RETRY_MS = 2000;
+const isGateway = document.documentElement.hasAttribute("data-gateway") || import.meta.env.DEV;
+
+export const access = new Store<AccessReport>({ level: isGateway ? "unknown" : "readonly", key_name: "", workspace: "" });
+export const accessError = new Store<ApiError | null>(null);
+
+export function useAccess(): Access {
+  const { level, key_name: keyName } = useStore(access);
+  const canChange = level === "owner" || level === "key" || level === "open";
+  return { level, keyName, canChange, isOwner: level === "owner", seesAll: level !== "key" };
+}
+
+let retryTimer: ReturnType<typeof setTimeout> | undefined;
+
+export async function checkAccess(): Promise<void> {
+  const key = apiKey.get();
+  try {
+    const report = await api.get<AccessReport>("/v1/studio/access");
+    if (key !== apiKey.get()) return;
+    if (report.key_name) rememberKey();
+    accessError.set(null);
+    access.set(report);
+  } catch (error) {
+    accessError.set(toApiError(error));
+    clearTimeout(retryTimer);
+    retryTimer = setTimeout(() => void checkAccess(), RETRY_MS);
+  }
+}
+
+/** Check the access now, and again whenever the key changes or is refused, or the server comes back. */
+export function watchAccess(): void {
+  if (!isGateway) return;
+  const check = () => void checkAccess();
+  apiKey.subscribe(check);
+  keyRefusals.subscribe(check);
+  online.subscribe(() => {
+    if (online.get()) check();
+  });
+  addEventListener("storage", (event) => {
+    if (event.key === "cyxnode.key") apiKey.set(readLocal("key") ?? ""); // Another tab has signed in or out.
+  });
+  check();
+}

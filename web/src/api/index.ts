@@ -1,0 +1,10 @@
+export { type Access, useAccess } from "./access";
+export { type Action, useAction } from "./action";
+export { api, request, useOnline } from "./client";
+export { deleteDraft, useDraft } from "./drafts";
+export type { DraftState } from "./draftSync";
+export { ApiError, toApiError } from "./errors";
+export { readEvents, type ServerEvent } from "./events";
+export { type Resource, useResource } from "./resource";
+export { showMoreJobs, useCanShowMoreJobs, useStatus } from "./status";
+export { download, saveText, upload } from "./transfers";

@@ -1,0 +1,41 @@
+// Tells apart a server that does not answer from one that reports an outage of the network or the chain.
+
+import { useAccess, useOnline, useStatus } from "../api";
+import { draftRefusal } from "../api/drafts";
+import { useStore } from "../api/store";
+import { Badge, Button, ErrorNotice, formatTime, LinkButton, Notice } from "../ui";
+import { useRoute } from "./router";
+
+export function ConnectionBadge() {
+  const { data, error } = useStatus();
+  if (!useOnline()) return <Badge dot tone="bad">Offline</Badge>;
+  if (error) return <Badge dot tone="warn">Not up to date</Badge>;
+  if (data?.outages.length) return <Badge dot tone="warn">Outage</Badge>;
+  return <Badge dot tone={data?.live ? "good" : "neutral"}>{data?.live ? "Live" : "Checking…"}</Badge>;
+}
+
+export function Banners() {
+  const { data, error, updatedAt, reload } = useStatus();
+  const { canChange, seesAll } = useAccess();
+  const refusal = useStore(draftRefusal);
+  const { screen } = useRoute();
+  if (!useOnline()) {
+    return (
+      <Notice tone="bad" title={canChange ? "The studio does not answer" : "cyxnode does not answer"} actions={<Button size="small" onClick={reload}>Reconnect</Button>}>
+        {updatedAt !== null && `What you see is as of ${formatTime(updatedAt)}. `}
+        {canChange && "Drafts are kept in this browser. "}
+        Start it again, and this page reconnects.
+      </Notice>
+    );
+  }
+  const outages = error ? [] : (data?.outages ?? []);
+  return (
+    <>
+      {error && !error.offline && <ErrorNotice error={error} title="The network's state is unknown" />}
+      {outages.length > 0 && (
+        <Notice tone="warn" title={outages.join(" · ")} actions={seesAll && screen !== "group" && <LinkButton size="small" href="#/group">See why</LinkButton>} />
+      )}
+      <ErrorNotice error={refusal} title="A draft is not saved in the studio" />
+    </>
+  );
+}

@@ -1,0 +1,86 @@
+import { LogOut, Moon, Sun } from "lucide-react";
+import { useEffect, useRef, useState } from "react";
+
+import { useAccess } from "../api";
+import { signOut } from "../api/key";
+import { StatusContext, type StatusSummary, useStatusPoll } from "../api/status";
+import { useStore } from "../api/store";
+import { Button, ConfirmDialog, formatCount, formatCyx, IconButton, useTheme } from "../ui";
+import { toggleTheme } from "../ui/theme";
+import { toastText } from "../ui/toast";
+import { Brand } from "./Brand";
+import { Banners, ConnectionBadge } from "./Connection";
+import { useRoute } from "./router";
+import { findScreen, SCREENS } from "./screens";
+import { ScreenView } from "./ScreenView";
+
+/** The navigation, connection state and banners around the current screen. */
+export function Frame() {
+  const { canChange } = useAccess();
+  const route = useRoute();
+  const status = useStatusPoll();
+  const mainRef = useRef<HTMLElement>(null);
+  const screen = findScreen(route.screen, !canChange);
+  const report = status.error ? undefined : status.data;
+  const activeCount = new Set(report?.jobs.filter((job) => job.active).map((job) => job.job_id)).size;
+  const title = [screen?.label, earnedToday(report), activeCount && `${formatCount(activeCount)} running`, "cyxnode"].filter(Boolean).join(" · ");
+  useEffect(() => { document.title = title; }, [title]);
+
+  // A new page starts at its top, and the keyboard continues there.
+  const path = [screen?.name, ...route.parts].join("/");
+  const previousPath = useRef(path);
+  useEffect(() => {
+    const main = mainRef.current;
+    if (!main || previousPath.current === path) return;
+    previousPath.current = path;
+    main.scrollTo(0, 0);
+    if (!main.contains(document.activeElement)) main.focus();
+  }, [path]);
+
+  return (
+    <StatusContext value={status}>
+      <div className="app">
+        <Button className="app-skip" onClick={() => mainRef.current?.focus()}>Skip to content</Button>
+        <Brand />
+        <nav className="app-nav" aria-label="Screens">
+          {SCREENS.filter(({ needsGateway }) => canChange || !needsGateway).map(({ name, label, icon: Icon }) => (
+            <a key={name} href={`#/${name}`} aria-current={name === screen?.name ? "page" : undefined}>
+              <Icon size={18} aria-hidden />
+              {label}
+              {name === "runs" && activeCount > 0 && <span className="app-count" aria-hidden>{activeCount}</span>}
+            </a>
+          ))}
+        </nav>
+        <Session />
+        <div className="app-content">
+          <Banners />
+          <main ref={mainRef} tabIndex={-1}><ScreenView key={screen?.name} screen={screen} /></main>
+        </div>
+        <div className="app-toast" aria-live="polite">{useStore(toastText)}</div>
+      </div>
+    </StatusContext>
+  );
+}
+
+function earnedToday(report: StatusSummary | undefined): string {
+  if (!report?.identities.some((identity) => identity.is_node && identity.earnings)) return "";
+  return `${formatCyx(report.earnings.today.earned_micro_cyx)} today`;
+}
+
+function Session() {
+  const { isOwner, canChange, keyName } = useAccess();
+  const isDark = useTheme() === "dark";
+  const [isSigningOut, setIsSigningOut] = useState(false);
+  const keylessLabel = canChange ? "No key" : "Read-only";
+  return (
+    <footer className="app-session">
+      <div className="app-connection" role="status" aria-label="Connection"><ConnectionBadge /></div>
+      <span className="app-access muted small truncate">{isOwner ? "Owner" : keyName || keylessLabel}</span>
+      <IconButton icon={isDark ? Sun : Moon} label={isDark ? "Use the light theme" : "Use the dark theme"} onClick={toggleTheme} />
+      {keyName && <IconButton icon={LogOut} label="Sign out" onClick={() => { setIsSigningOut(true); }} />}
+      <ConfirmDialog open={isSigningOut} title="Sign out?" confirmLabel="Sign out" onConfirm={signOut} onClose={() => { setIsSigningOut(false); }}>
+        This browser forgets the key. Runs continue, and drafts are kept.
+      </ConfirmDialog>
+    </footer>
+  );
+}

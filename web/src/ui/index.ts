@@ -1,0 +1,12 @@
+export { Button, IconButton, LinkButton } from "./buttons";
+export { Segmented, Tabs } from "./choices";
+export { classNames } from "./classNames";
+export { CodeBlock, CopyButton } from "./copy";
+export { Badge, type Column, Facts, Progress, Prose, Stat, Table, type Tone } from "./data";
+export { ConfirmDialog, Dialog } from "./dialogs";
+export { Checkbox, Field, Input, Select, Switch, TextArea } from "./fields";
+export * from "./format";
+export { Card, Disclosure, Grid, Page, Row, Split, Stack } from "./layout";
+export { DraftStatus, EmptyState, ErrorNotice, Loaded, Loading, Notice, OfflineState } from "./states";
+export { cssColor, useTheme } from "./theme";
+export { toast } from "./toast";
