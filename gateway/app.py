@@ -29,6 +29,7 @@ from .auth.budgets import Budgets
 from .auth.gate import AuthMiddleware
 from .auth.keys import Key, Keys
 from .auth.orders import Orders
+from .auth.owner import OwnerMiddleware
 from .batches import serving as batches
 from .batches.runner import BatchRunner
 from .description import Endpoint, build_openapi
@@ -54,6 +55,7 @@ from .runs.key_models import KeyModels, StoredAdapters
 from .runs.runner import Runner
 from .runs.stored import KeyRuns
 from .studio.graphs import GRAPH_ROUTES
+from .studio.workspace import ACCESS_PATH, WORKSPACE_ROUTES, Workspaces
 from .tuning import serving as tunings
 from .tuning.legacy import migrate_tunings
 
@@ -134,7 +136,7 @@ RUN_ROUTES: dict[tuple[str, str], RunEndpoint] = {
     ("GET", "/v1/fine_tuning/jobs/{name}/checkpoints"): tunings.list_checkpoints,
 }
 # these reveal nothing and cost nothing, so they need no key
-PUBLIC_PATHS = frozenset({"/", "/api/version", "/openapi.json"})
+PUBLIC_PATHS = frozenset({"/", "/api/version", "/openapi.json", ACCESS_PATH})
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,6 +248,11 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     routes.append(Route("/openapi.json", _describe))
     routes.append(Route("/", greet))
     routes += ASSET_ROUTES
+    workspaces = Workspaces(context.keys, no_key)
+    routes += [
+        Route(path, partial(handler, workspaces), methods=[method])
+        for (method, path), handler in WORKSPACE_ROUTES.items()
+    ]
     service = context.session.service
     folder = context.session.folder
     if isinstance(context.session, OfflineSession):
@@ -256,6 +263,7 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     routes.append(Route(STATUS_PATH, partial(context.call_job_endpoint, partial(status, home))))
     handlers = {CyxError: _handle_error, 404: _handle_unknown_route, 405: _handle_unknown_route}
     app = Starlette(routes=routes, exception_handlers=handlers)
+    app.add_middleware(OwnerMiddleware, error_response)
     batch_runner = BatchRunner(app, context.keys, context.session.nursery)
     app.routes.extend(
         Route(path, partial(handler, batch_runner), methods=[method])
@@ -268,7 +276,9 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
         batch_runner.resume()
         runner.resume()
         orders.resume()
-    auth = AuthMiddleware(app, context.keys, error_response, PUBLIC_PATHS, local=local, open=no_key)
+    auth = AuthMiddleware(
+        app, context.keys, error_response, PUBLIC_PATHS, local=local, open=no_key, tickets=workspaces.tickets
+    )
     caches: dict[str, Cache[Any, Any]]
     caches = {
         "job": context.session.statuses,
@@ -320,6 +330,7 @@ async def _describe(_: Request) -> Response:
         JOB_ROUTES,
         FILE_ROUTES,
         GRAPH_ROUTES,
+        WORKSPACE_ROUTES,
         BATCH_ROUTES,
         RUN_ROUTES,
     )

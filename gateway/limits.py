@@ -63,6 +63,11 @@ BATCH_CONCURRENCY = 16  # concurrent requests per batch
 assert BATCH_CONCURRENCY < CONNECTIONS_MAX, "one batch would block all other requests"
 BATCH_RETRY_DELAYS_S = (1.0, 10.0, 60.0)  # backoff for a batch request that failed temporarily
 BATCH_WINDOW_S = 86_400  # after this time a batch expires with its partial results
+DRAFT_MAX_BYTES = 2 * 1024 * 1024  # a form, graph or chat of the studio
+DRAFTS_MAX = 200  # per key
+DRAFTS_MAX_BYTES = 64 * 1024 * 1024  # per key
+TICKET_TTL_S = 60.0  # how long a download link is valid
+KEY_TICKETS_MAX = 32  # unused download links per key
 KEYS_MAX = 256
 KEY_CACHE_TTL_S = 3_600.0  # how long an API key's record is cached
 KEY_JOBS_MAX = 10_000  # recent jobs that stay visible to a key

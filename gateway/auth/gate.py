@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
+from urllib.parse import unquote
 
 import trio
 from starlette.datastructures import Headers
@@ -15,9 +16,16 @@ from ...protocol.callers import refusal_reason
 from ..limits import GATEWAY_REQUESTS_MAX, KEY_CACHE_TTL_S, KEYS_MAX
 from ..refusals import Refused
 from .keys import Key, Keys, digest_of
+from .tickets import TICKETS_PATH, Tickets
 
 ANONYMOUS_KEY = Key(name="", digest="", sees_all=True)  # stands in for the key where none is required
 ErrorResponder = Callable[[str, Refused], ASGIApp]  # builds the error response for a path
+
+
+def presented_key(scope: Scope) -> Key | None:
+    """Return the valid API key in the request's headers, even if the path requires none."""
+    key: Key | None = scope.get("presented_key")
+    return key
 
 
 @dataclass(slots=True)
@@ -34,6 +42,7 @@ class AuthMiddleware:
     public_paths: Collection[str] = ()
     local: bool = True
     open: bool = False
+    tickets: Tickets = field(default_factory=Tickets)
     sessions: Cache[str, Key] = field(default_factory=lambda: Cache(KEYS_MAX, KEY_CACHE_TTL_S))  # by digest
     _buckets: dict[str, tuple[float, float]] = field(default_factory=dict)
     """Token buckets by key digest: the number of requests still allowed, and when that was computed."""
@@ -46,22 +55,26 @@ class AuthMiddleware:
         self._active_requests += 1
         try:
             try:
-                scope["key"] = self._authenticate(scope["path"], Headers(scope=scope))
+                scope["key"] = self._authenticate(scope)
             except Refused as error:
                 app = self.error_response(scope["path"], error)
             await app(scope, receive, send)
         finally:
             self._active_requests -= 1
 
-    def _authenticate(self, path: str, headers: Headers) -> Key:
+    def _authenticate(self, scope: Scope) -> Key:
+        path = scope["path"]
+        headers = Headers(scope=scope)
         if self.local and (reason := refusal_reason(headers.get("host", ""), headers.get("origin", ""))):
             raise Refused(403, reason)
         if self._active_requests > GATEWAY_REQUESTS_MAX:
             raise Refused(503, f"{GATEWAY_REQUESTS_MAX} requests are already in progress", fix="try again later")
+        secret = headers.get("authorization", "").removeprefix("Bearer ").strip() or headers.get("x-api-key", "")
+        key = scope["presented_key"] = self._look_up(secret) if secret else None
+        if path.startswith(f"{TICKETS_PATH}/") and scope["method"] == "GET":
+            key = self._redeem_ticket(scope)
         if self.open or path in self.public_paths or is_page_file(path):
             return ANONYMOUS_KEY
-        secret = headers.get("authorization", "").removeprefix("Bearer ").strip() or headers.get("x-api-key", "")
-        key = self._look_up(secret) if secret else None
         if key is None:
             message = "is not valid for this gateway" if secret else "is missing"
             raise Refused(401, message, field="api_key", fix="make one with `cyxnode gateway keys add NAME`")
@@ -73,6 +86,13 @@ class AuthMiddleware:
                 fix="retry later",
             )
         return key
+
+    def _redeem_ticket(self, scope: Scope) -> Key | None:
+        """Turn the request for a download link into the request that it stands for, and return that one's key."""
+        ticket = self.tickets.redeem(scope["path"])
+        path, _, query = ticket.target.partition("?")
+        scope.update(path=unquote(path), raw_path=path.encode(), query_string=query.encode())
+        return ticket.key if self.keys.has(ticket.key) else None
 
     def _look_up(self, secret: str) -> Key | None:
         """Return the key for `secret`, or None. Keys never change, so a cached key is only checked for removal."""

@@ -10,7 +10,7 @@ from ...dashboard.bought import bought_row
 from ...dashboard.earnings import now_ms
 from ...dashboard.home import HomeReader
 from ...dashboard.status import Status
-from ...dashboard.web import index, jobs_limit, json_response
+from ...dashboard.web import HEADERS, index, jobs_limit, json_response
 from ..jobs.looking import VisibleJobs
 
 
@@ -18,7 +18,10 @@ async def greet(request: Request) -> Response:
     """Serve the dashboard to a browser, and to other clients the health check text that Ollama's clients expect."""
     if "text/html" not in request.headers.get("accept", ""):
         return PlainTextResponse("Ollama is running")
-    return await index(request)
+    page = await index(request)
+    # The attribute tells the app that this port has the gateway's routes. Without it, the app is read-only.
+    body = bytes(page.body).replace(b"<html", b"<html data-gateway", 1)
+    return Response(body, page.status_code, HEADERS, page.media_type)
 
 
 async def status(reader: HomeReader, visible_jobs: VisibleJobs, request: Request) -> Response:

@@ -24,7 +24,11 @@ export interface Access {
 const RETRY_MS = 2000;
 const isGateway = document.documentElement.hasAttribute("data-gateway") || import.meta.env.DEV;
 
-export const access = new Store<AccessReport>({ level: isGateway ? "unknown" : "readonly", key_name: "", workspace: "" });
+export const access = new Store<AccessReport>({
+  level: isGateway ? "unknown" : "readonly",
+  key_name: "",
+  workspace: "",
+});
 export const accessError = new Store<ApiError | null>(null);
 
 export function useAccess(): Access {

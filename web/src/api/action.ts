@@ -14,7 +14,9 @@ export function useAction<Args extends unknown[]>(perform: (...args: Args) => un
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<ApiError | null>(null);
   const isRunning = useRef(false);
-  const reset = useCallback(() => { setError(null); }, []);
+  const reset = useCallback(() => {
+    setError(null);
+  }, []);
 
   async function run(args: Args) {
     if (isRunning.current) return;

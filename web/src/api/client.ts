@@ -44,7 +44,12 @@ export async function request(path: string, { body, signal, ...options }: Reques
   const url = new URL(path, location.origin);
   if (url.origin !== location.origin) throw new ApiError("The studio calls only its own server.");
   const headers = authorization();
-  const init: RequestInit = { method: body === undefined ? "GET" : "POST", headers, signal: signal ?? null, ...options };
+  const init: RequestInit = {
+    method: body === undefined ? "GET" : "POST",
+    headers,
+    signal: signal ?? null,
+    ...options,
+  };
   if (body instanceof Blob || body instanceof FormData) {
     init.body = body;
   } else if (body !== undefined) {

@@ -19,7 +19,9 @@ function draftNamed(name: string): DraftSync {
     draft = new DraftSync(workspace, name);
     drafts.set(id, draft);
     draft.state.subscribe(updateRefusal);
-    void draft.loading.then(() => { loadedDraftCount.set(loadedDraftCount.get() + 1); });
+    void draft.loading.then(() => {
+      loadedDraftCount.set(loadedDraftCount.get() + 1);
+    });
   }
   return draft;
 }
@@ -48,7 +50,9 @@ export function useDraft<T>(name: string, initial: T | (() => T)): [T, Dispatch<
     const refresh = () => void draft.refresh();
     refresh();
     addEventListener("focus", refresh);
-    return () => { removeEventListener("focus", refresh); };
+    return () => {
+      removeEventListener("focus", refresh);
+    };
   }, [draft]);
   if (!draft.isLoaded) use(draft.loading);
   return [version.edited_at_ms ? (version.value as T) : initialValue, setValue, state];

@@ -37,7 +37,9 @@ export function useResource<T>(path: string | null, options: ResourceOptions = {
   const id = `${path ?? ""} ${bodyText}`;
   const [outcome, setOutcome] = useState<Outcome<T>>(NO_OUTCOME);
   const [reloads, setReloads] = useState(0);
-  const reload = useCallback(() => { setReloads((count) => count + 1); }, []);
+  const reload = useCallback(() => {
+    setReloads((count) => count + 1);
+  }, []);
 
   useEffect(() => {
     if (path === null) return;

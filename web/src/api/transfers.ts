@@ -40,7 +40,9 @@ export async function download(path: string, filename: string): Promise<void> {
 export function saveText(filename: string, text: string): void {
   const url = URL.createObjectURL(new Blob([text], { type: "application/octet-stream" }));
   saveUrl(url, filename);
-  setTimeout(() => { URL.revokeObjectURL(url); }, OBJECT_URL_LIFETIME_MS);
+  setTimeout(() => {
+    URL.revokeObjectURL(url);
+  }, OBJECT_URL_LIFETIME_MS);
 }
 
 function saveUrl(url: string, filename: string): void {

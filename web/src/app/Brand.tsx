@@ -7,7 +7,9 @@ export function Brand() {
         <circle cx="8.5" cy="14" r="2.8" />
         <circle cx="18.5" cy="19.5" r="2.8" />
       </svg>
-      <span><strong>cyxnode</strong> <span className="muted">studio</span></span>
+      <span>
+        <strong>cyxnode</strong> <span className="muted">studio</span>
+      </span>
     </header>
   );
 }

@@ -8,10 +8,29 @@ import { useRoute } from "./router";
 
 export function ConnectionBadge() {
   const { data, error } = useStatus();
-  if (!useOnline()) return <Badge dot tone="bad">Offline</Badge>;
-  if (error) return <Badge dot tone="warn">Not up to date</Badge>;
-  if (data?.outages.length) return <Badge dot tone="warn">Outage</Badge>;
-  return <Badge dot tone={data?.live ? "good" : "neutral"}>{data?.live ? "Live" : "Checking…"}</Badge>;
+  if (!useOnline())
+    return (
+      <Badge dot tone="bad">
+        Offline
+      </Badge>
+    );
+  if (error)
+    return (
+      <Badge dot tone="warn">
+        Not up to date
+      </Badge>
+    );
+  if (data?.outages.length)
+    return (
+      <Badge dot tone="warn">
+        Outage
+      </Badge>
+    );
+  return (
+    <Badge dot tone={data?.live ? "good" : "neutral"}>
+      {data?.live ? "Live" : "Checking…"}
+    </Badge>
+  );
 }
 
 export function Banners() {
@@ -21,7 +40,15 @@ export function Banners() {
   const { screen } = useRoute();
   if (!useOnline()) {
     return (
-      <Notice tone="bad" title={canChange ? "The studio does not answer" : "cyxnode does not answer"} actions={<Button size="small" onClick={reload}>Reconnect</Button>}>
+      <Notice
+        tone="bad"
+        title={canChange ? "The studio does not answer" : "cyxnode does not answer"}
+        actions={
+          <Button size="small" onClick={reload}>
+            Reconnect
+          </Button>
+        }
+      >
         {updatedAt !== null && `What you see is as of ${formatTime(updatedAt)}. `}
         {canChange && "Drafts are kept in this browser. "}
         Start it again, and this page reconnects.
@@ -33,7 +60,18 @@ export function Banners() {
     <>
       {error && !error.offline && <ErrorNotice error={error} title="The network's state is unknown" />}
       {outages.length > 0 && (
-        <Notice tone="warn" title={outages.join(" · ")} actions={seesAll && screen !== "group" && <LinkButton size="small" href="#/group">See why</LinkButton>} />
+        <Notice
+          tone="warn"
+          title={outages.join(" · ")}
+          actions={
+            seesAll &&
+            screen !== "group" && (
+              <LinkButton size="small" href="#/group">
+                See why
+              </LinkButton>
+            )
+          }
+        />
       )}
       <ErrorNotice error={refusal} title="A draft is not saved in the studio" />
     </>

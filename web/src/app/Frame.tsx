@@ -23,8 +23,12 @@ export function Frame() {
   const screen = findScreen(route.screen, !canChange);
   const report = status.error ? undefined : status.data;
   const activeCount = new Set(report?.jobs.filter((job) => job.active).map((job) => job.job_id)).size;
-  const title = [screen?.label, earnedToday(report), activeCount && `${formatCount(activeCount)} running`, "cyxnode"].filter(Boolean).join(" · ");
-  useEffect(() => { document.title = title; }, [title]);
+  const title = [screen?.label, earnedToday(report), activeCount && `${formatCount(activeCount)} running`, "cyxnode"]
+    .filter(Boolean)
+    .join(" · ");
+  useEffect(() => {
+    document.title = title;
+  }, [title]);
 
   // A new page starts at its top, and the keyboard continues there.
   const path = [screen?.name, ...route.parts].join("/");
@@ -40,23 +44,33 @@ export function Frame() {
   return (
     <StatusContext value={status}>
       <div className="app">
-        <Button className="app-skip" onClick={() => mainRef.current?.focus()}>Skip to content</Button>
+        <Button className="app-skip" onClick={() => mainRef.current?.focus()}>
+          Skip to content
+        </Button>
         <Brand />
         <nav className="app-nav" aria-label="Screens">
           {SCREENS.filter(({ needsGateway }) => canChange || !needsGateway).map(({ name, label, icon: Icon }) => (
             <a key={name} href={`#/${name}`} aria-current={name === screen?.name ? "page" : undefined}>
               <Icon size={18} aria-hidden />
               {label}
-              {name === "runs" && activeCount > 0 && <span className="app-count" aria-hidden>{activeCount}</span>}
+              {name === "runs" && activeCount > 0 && (
+                <span className="app-count" aria-hidden>
+                  {activeCount}
+                </span>
+              )}
             </a>
           ))}
         </nav>
         <Session />
         <div className="app-content">
           <Banners />
-          <main ref={mainRef} tabIndex={-1}><ScreenView key={screen?.name} screen={screen} /></main>
+          <main ref={mainRef} tabIndex={-1}>
+            <ScreenView key={screen?.name} screen={screen} />
+          </main>
         </div>
-        <div className="app-toast" aria-live="polite">{useStore(toastText)}</div>
+        <div className="app-toast" aria-live="polite">
+          {useStore(toastText)}
+        </div>
       </div>
     </StatusContext>
   );
@@ -74,11 +88,36 @@ function Session() {
   const keylessLabel = canChange ? "No key" : "Read-only";
   return (
     <footer className="app-session">
-      <div className="app-connection" role="status" aria-label="Connection"><ConnectionBadge /></div>
+      <div className="app-connection" role="status" aria-label="Connection">
+        <ConnectionBadge />
+      </div>
+      <a className="app-licenses muted small" href="/licenses.txt" target="_blank">
+        Licences
+      </a>
       <span className="app-access muted small truncate">{isOwner ? "Owner" : keyName || keylessLabel}</span>
-      <IconButton icon={isDark ? Sun : Moon} label={isDark ? "Use the light theme" : "Use the dark theme"} onClick={toggleTheme} />
-      {keyName && <IconButton icon={LogOut} label="Sign out" onClick={() => { setIsSigningOut(true); }} />}
-      <ConfirmDialog open={isSigningOut} title="Sign out?" confirmLabel="Sign out" onConfirm={signOut} onClose={() => { setIsSigningOut(false); }}>
+      <IconButton
+        icon={isDark ? Sun : Moon}
+        label={isDark ? "Use the light theme" : "Use the dark theme"}
+        onClick={toggleTheme}
+      />
+      {keyName && (
+        <IconButton
+          icon={LogOut}
+          label="Sign out"
+          onClick={() => {
+            setIsSigningOut(true);
+          }}
+        />
+      )}
+      <ConfirmDialog
+        open={isSigningOut}
+        title="Sign out?"
+        confirmLabel="Sign out"
+        onConfirm={signOut}
+        onClose={() => {
+          setIsSigningOut(false);
+        }}
+      >
         This browser forgets the key. Runs continue, and drafts are kept.
       </ConfirmDialog>
     </footer>

@@ -18,14 +18,20 @@ export const ScreenView = memo(function ScreenView({ screen }: { screen: Screen 
   if (!screen) {
     return (
       <Page title="Not found">
-        <EmptyState icon={Compass} title="There is no screen at this address" actions={<LinkButton href="#/">Go to the first screen</LinkButton>} />
+        <EmptyState
+          icon={Compass}
+          title="There is no screen at this address"
+          actions={<LinkButton href="#/">Go to the first screen</LinkButton>}
+        />
       </Page>
     );
   }
   if (screen.needsGateway && !canChange) {
     return (
       <Page title={screen.label}>
-        <EmptyState icon={Eye} title="This port is read-only">Run <code>cyxnode studio</code> to fine-tune, chat and edit models.</EmptyState>
+        <EmptyState icon={Eye} title="This port is read-only">
+          Run <code>cyxnode studio</code> to fine-tune, chat and edit models.
+        </EmptyState>
       </Page>
     );
   }
@@ -41,22 +47,50 @@ function LazyScreen({ screen }: { screen: Screen }) {
     if (isOnline) void loadScreen(screen);
   }, [screen, isOnline]);
   // A browser remembers a failed import until the page is loaded again.
-  useEffect(() => online.subscribe(() => {
-    if (Content === "failed" && online.get()) reloadPage();
-  }), [Content]);
+  useEffect(
+    () =>
+      online.subscribe(() => {
+        if (Content === "failed" && online.get()) reloadPage();
+      }),
+    [Content],
+  );
 
-  const fallback = isOnline ? <Loading /> : <Page title={screen.label}><OfflineState /></Page>;
+  const fallback = isOnline ? (
+    <Loading />
+  ) : (
+    <Page title={screen.label}>
+      <OfflineState />
+    </Page>
+  );
   if (!Content) return fallback;
   if (Content === "failed") {
-    return isOnline ? <Failure screen={screen} reason="Its code did not load. cyxnode may have been updated." /> : fallback;
+    return isOnline ? (
+      <Failure screen={screen} reason="Its code did not load. cyxnode may have been updated." />
+    ) : (
+      fallback
+    );
   }
-  return (<ErrorBoundary screen={screen}><Suspense fallback={fallback}><Content /></Suspense></ErrorBoundary>);
+  return (
+    <ErrorBoundary screen={screen}>
+      <Suspense fallback={fallback}>
+        <Content />
+      </Suspense>
+    </ErrorBoundary>
+  );
 }
 
 function Failure({ screen, reason }: { screen: Screen; reason: string }) {
   return (
     <Page title={screen.label}>
-      <EmptyState icon={TriangleAlert} title="This screen cannot be shown" actions={<Button variant="primary" onClick={reloadPage}>Reload</Button>}>
+      <EmptyState
+        icon={TriangleAlert}
+        title="This screen cannot be shown"
+        actions={
+          <Button variant="primary" onClick={reloadPage}>
+            Reload
+          </Button>
+        }
+      >
         <p role="alert">{reason}</p>
         <p>Your runs are not affected.</p>
       </EmptyState>
@@ -74,7 +108,9 @@ class ErrorBoundary extends Component<{ screen: Screen; children: ReactNode }, {
   }
 
   override componentDidMount() {
-    this.#unsubscribe = route.subscribe(() => { this.setState({ error: null }); });
+    this.#unsubscribe = route.subscribe(() => {
+      this.setState({ error: null });
+    });
   }
 
   override componentWillUnmount() {

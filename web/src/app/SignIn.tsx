@@ -24,14 +24,33 @@ export function SignIn() {
   const error = signIn.error?.message ?? (isRefused && "This key is not valid. It may have been removed or replaced.");
   return (
     <Card>
-      <form onSubmit={(event) => { event.preventDefault(); signIn.run(); }}>
+      <form
+        onSubmit={(event) => {
+          event.preventDefault();
+          signIn.run();
+        }}
+      >
         <Stack>
           <h1>Sign in</h1>
-          <p className="muted">Open the link that <code>cyxnode studio</code> or <code>cyxnode gateway</code> printed, or paste a key.</p>
+          <p className="muted">
+            Open the link that <code>cyxnode studio</code> or <code>cyxnode gateway</code> printed, or paste a key.
+          </p>
           <Field label="API key" error={error} help="This browser keeps the key until you sign out.">
-            <Input ref={focusOnMount} type="password" placeholder="cyx-…" autoComplete="off" required value={text} onChange={(event) => { setText(event.target.value); }} />
+            <Input
+              ref={focusOnMount}
+              type="password"
+              placeholder="cyx-…"
+              autoComplete="off"
+              required
+              value={text}
+              onChange={(event) => {
+                setText(event.target.value);
+              }}
+            />
           </Field>
-          <Button type="submit" variant="primary" busy={signIn.busy}>Sign in</Button>
+          <Button type="submit" variant="primary" busy={signIn.busy}>
+            Sign in
+          </Button>
         </Stack>
       </form>
     </Card>

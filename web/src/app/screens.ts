@@ -18,18 +18,12 @@ export const SCREENS: readonly Screen[] = [
   { name: "group", label: "Group", icon: Users, needsGateway: false },
 ];
 
-/** The screens that show the sections of release 0.4.0's dashboard, for bookmarks such as `#earnings`. */
-const FORMER_SECTIONS = new Map([
-  ["jobs", "runs"],
-  ...["members", "nodes", "earnings", "balances", "gateway"].map((section) => [section, "group"] as const),
-]);
-
 const importers = import.meta.glob<ComponentType>("../screens/*/index.tsx", { import: "default" });
 
 export const screenComponents = new Store<Record<string, ComponentType | "failed" | undefined>>({});
 
 export function findScreen(name: string, isReadOnly: boolean): Screen | undefined {
-  const screenName = name ? (FORMER_SECTIONS.get(name) ?? name) : isReadOnly ? "group" : "finetune";
+  const screenName = name || (isReadOnly ? "group" : "finetune");
   return SCREENS.find((screen) => screen.name === screenName);
 }
 

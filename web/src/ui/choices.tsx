@@ -20,15 +20,34 @@ function moveChoice(event: KeyboardEvent<HTMLButtonElement>): void {
   button?.click();
 }
 
-function Options<T extends string | number>({ options, value, onChange, panelId }: ChoiceProps<T> & { panelId?: string }) {
+function Options<T extends string | number>({
+  options,
+  value,
+  onChange,
+  panelId,
+}: ChoiceProps<T> & { panelId?: string }) {
   const chosenIndex = options.findIndex((option) => option.value === value);
   return options.map((option, index) => {
     const isChosen = index === chosenIndex;
     const attributes = panelId
-      ? { role: "tab", "aria-selected": isChosen, "aria-controls": panelId, id: isChosen ? `${panelId}-tab` : undefined }
+      ? {
+          role: "tab",
+          "aria-selected": isChosen,
+          "aria-controls": panelId,
+          id: isChosen ? `${panelId}-tab` : undefined,
+        }
       : { role: "radio", "aria-checked": isChosen };
     return (
-      <button key={option.value} type="button" tabIndex={index === Math.max(0, chosenIndex) ? 0 : -1} onKeyDown={moveChoice} onClick={() => { onChange(option.value); }} {...attributes}>
+      <button
+        key={option.value}
+        type="button"
+        tabIndex={index === Math.max(0, chosenIndex) ? 0 : -1}
+        onKeyDown={moveChoice}
+        onClick={() => {
+          onChange(option.value);
+        }}
+        {...attributes}
+      >
         {option.label}
       </button>
     );
@@ -36,15 +55,23 @@ function Options<T extends string | number>({ options, value, onChange, panelId 
 }
 
 export function Segmented<T extends string | number>(props: ChoiceProps<T>) {
-  return (<div className="ui-segmented" role="radiogroup" aria-label={props.label}><Options {...props} /></div>);
+  return (
+    <div className="ui-segmented" role="radiogroup" aria-label={props.label}>
+      <Options {...props} />
+    </div>
+  );
 }
 
 export function Tabs<T extends string>({ children, ...props }: ChoiceProps<T> & { children?: ReactNode }) {
   const panelId = useId();
   return (
     <div className="ui-tabs">
-      <div role="tablist" aria-label={props.label}><Options {...props} panelId={panelId} /></div>
-      <div role="tabpanel" id={panelId} aria-labelledby={`${panelId}-tab`}>{children}</div>
+      <div role="tablist" aria-label={props.label}>
+        <Options {...props} panelId={panelId} />
+      </div>
+      <div role="tabpanel" id={panelId} aria-labelledby={`${panelId}-tab`}>
+        {children}
+      </div>
     </div>
   );
 }

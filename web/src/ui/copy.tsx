@@ -6,7 +6,11 @@ import { toast } from "./toast";
 
 const CONFIRMATION_MS = 1500;
 
-export function CopyButton({ text, label = "Copy", ...look }: ButtonLook & { text: string; label?: string; disabled?: boolean }) {
+export function CopyButton({
+  text,
+  label = "Copy",
+  ...look
+}: ButtonLook & { text: string; label?: string; disabled?: boolean }) {
   const [isCopied, setIsCopied] = useState(false);
 
   async function copy() {
@@ -19,10 +23,16 @@ export function CopyButton({ text, label = "Copy", ...look }: ButtonLook & { tex
     }
     toast("Copied");
     setIsCopied(true);
-    setTimeout(() => { setIsCopied(false); }, CONFIRMATION_MS);
+    setTimeout(() => {
+      setIsCopied(false);
+    }, CONFIRMATION_MS);
   }
 
-  return <Button size="small" icon={isCopied ? Check : Copy} onClick={() => void copy()} {...look}>{label}</Button>;
+  return (
+    <Button size="small" icon={isCopied ? Check : Copy} onClick={() => void copy()} {...look}>
+      {label}
+    </Button>
+  );
 }
 
 export function CodeBlock({ text, label }: { text: string; label?: string | undefined }) {

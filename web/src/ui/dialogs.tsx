@@ -35,15 +35,23 @@ function OpenDialog({ title, onClose, actions, wide, children }: DialogProps) {
     return () => dialog?.close();
   }, []);
   return (
-    <dialog ref={dialogRef} className={classNames("ui-dialog", wide && "ui-dialog-wide")} aria-labelledby={titleId}
+    <dialog
+      ref={dialogRef}
+      className={classNames("ui-dialog", wide && "ui-dialog-wide")}
+      aria-labelledby={titleId}
       onCancel={(event) => {
         if (event.target !== event.currentTarget) return; // A file picker or an inner dialog was cancelled.
         event.preventDefault();
         onClose();
-      }}>
+      }}
+    >
       <h2 id={titleId}>{title}</h2>
       <Stack className="ui-dialog-body">{children}</Stack>
-      {actions && <Row justify="end" className="ui-dialog-actions">{actions}</Row>}
+      {actions && (
+        <Row justify="end" className="ui-dialog-actions">
+          {actions}
+        </Row>
+      )}
       <IconButton icon={X} label="Close" className="ui-dialog-close" onClick={onClose} />
     </dialog>
   );
@@ -62,7 +70,9 @@ function OpenConfirmDialog({ title, confirmLabel, danger, onConfirm, onClose, ch
   const actions = (
     <>
       <Button onClick={onClose}>Go back</Button>
-      <Button variant={danger ? "danger" : "primary"} busy={action.busy} onClick={action.run}>{confirmLabel}</Button>
+      <Button variant={danger ? "danger" : "primary"} busy={action.busy} onClick={action.run}>
+        {confirmLabel}
+      </Button>
     </>
   );
   return (

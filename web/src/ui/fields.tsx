@@ -21,8 +21,16 @@ export function Field({ label, help, error, className, children }: FieldProps) {
     <div className={classNames("ui-field", className)}>
       <label htmlFor={id}>{label}</label>
       <ControlAttributes value={attributes}>{children}</ControlAttributes>
-      {error && <div id={`${id}-error`} className="ui-field-error small" role="alert">{error}</div>}
-      {help && <div id={`${id}-help`} className="muted small">{help}</div>}
+      {error && (
+        <div id={`${id}-error`} className="ui-field-error small" role="alert">
+          {error}
+        </div>
+      )}
+      {help && (
+        <div id={`${id}-help`} className="muted small">
+          {help}
+        </div>
+      )}
     </div>
   );
 }
@@ -40,7 +48,12 @@ export function TextArea({ className, ...props }: ComponentProps<"textarea">) {
 }
 
 export function Checkbox({ label, ...props }: ComponentProps<"input"> & { label: ReactNode }) {
-  return (<label className="ui-checkbox"><input type="checkbox" {...props} />{label}</label>);
+  return (
+    <label className="ui-checkbox">
+      <input type="checkbox" {...props} />
+      {label}
+    </label>
+  );
 }
 
 interface SwitchProps {
@@ -51,5 +64,14 @@ interface SwitchProps {
 }
 
 export function Switch({ onChange, ...props }: SwitchProps) {
-  return <Checkbox role="switch" className="ui-switch" onChange={(event) => { onChange(event.target.checked); }} {...props} />;
+  return (
+    <Checkbox
+      role="switch"
+      className="ui-switch"
+      onChange={(event) => {
+        onChange(event.target.checked);
+      }}
+      {...props}
+    />
+  );
 }

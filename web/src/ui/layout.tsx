@@ -16,12 +16,25 @@ type BoxProps = ComponentProps<"div"> & { gap?: 1 | 2 | 3 | 4 | 5 | 6 };
 const space = (step: number) => `var(--space-${String(step)})`;
 
 /** A screen's heading and content. With `fill`, it is a flex column of the window's full width and height. */
-export function Page({ title, description, actions, back, fill, className, children }: SectionProps & { back?: { href: string; label: string }; fill?: boolean }) {
+export function Page({
+  title,
+  description,
+  actions,
+  back,
+  fill,
+  className,
+  children,
+}: SectionProps & { back?: { href: string; label: string }; fill?: boolean }) {
   return (
     <div className={classNames("ui-page", fill && "ui-page-fill", className)}>
       <header className="ui-heading">
         <div>
-          {back && (<a className="ui-back" href={back.href}><ArrowLeft aria-hidden />{back.label}</a>)}
+          {back && (
+            <a className="ui-back" href={back.href}>
+              <ArrowLeft aria-hidden />
+              {back.label}
+            </a>
+          )}
           <h1>{title}</h1>
           {description && <div className="muted">{description}</div>}
         </div>
@@ -32,10 +45,22 @@ export function Page({ title, description, actions, back, fill, className, child
   );
 }
 
-export function Card({ title, description, actions, flush, className, children, id }: SectionProps & { flush?: boolean; id?: string }) {
+export function Card({
+  title,
+  description,
+  actions,
+  flush,
+  className,
+  children,
+  id,
+}: SectionProps & { flush?: boolean; id?: string }) {
   const titleId = useId();
   return (
-    <section id={id} className={classNames("ui-card", flush && "ui-card-flush", className)} aria-labelledby={title ? titleId : undefined}>
+    <section
+      id={id}
+      className={classNames("ui-card", flush && "ui-card-flush", className)}
+      aria-labelledby={title ? titleId : undefined}
+    >
       {(title ?? actions) && (
         <header className="ui-heading">
           <div>
@@ -55,13 +80,17 @@ export function Stack({ gap = 4, className, ...props }: BoxProps) {
 }
 
 export function Row({ gap = 2, justify, className, ...props }: BoxProps & { justify?: "between" | "end" }) {
-  return <div className={classNames("ui-row", className)} data-justify={justify} style={{ gap: space(gap) }} {...props} />;
+  return (
+    <div className={classNames("ui-row", className)} data-justify={justify} style={{ gap: space(gap) }} {...props} />
+  );
 }
 
 /** Lays out as many equal columns of at least `min` pixels as fit. */
 export function Grid({ gap = 4, min = 240, className, ...props }: BoxProps & { min?: number }) {
   const gridTemplateColumns = `repeat(auto-fit, minmax(min(${String(min)}px, 100%), 1fr))`;
-  return <div className={classNames("ui-grid", className)} style={{ gap: space(gap), gridTemplateColumns }} {...props} />;
+  return (
+    <div className={classNames("ui-grid", className)} style={{ gap: space(gap), gridTemplateColumns }} {...props} />
+  );
 }
 
 /** Shows `aside` in a sticky side column, or below the content in a narrow window. */
@@ -77,7 +106,10 @@ export function Split({ aside, children }: { aside: ReactNode; children: ReactNo
 export function Disclosure({ summary, children, ...props }: ComponentProps<"details"> & { summary: ReactNode }) {
   return (
     <details className="ui-disclosure" {...props}>
-      <summary><ChevronRight aria-hidden />{summary}</summary>
+      <summary>
+        <ChevronRight aria-hidden />
+        {summary}
+      </summary>
       <div>{children}</div>
     </details>
   );

@@ -1,6 +1,15 @@
 // What a screen shows besides its data: notices, and the empty, loading, error and offline states.
 
-import { Check, CircleAlert, CircleCheck, Info, LoaderCircle, type LucideIcon, TriangleAlert, Unplug } from "lucide-react";
+import {
+  Check,
+  CircleAlert,
+  CircleCheck,
+  Info,
+  LoaderCircle,
+  type LucideIcon,
+  TriangleAlert,
+  Unplug,
+} from "lucide-react";
 import type { ReactNode } from "react";
 
 import { type DraftState, type Resource, toApiError } from "../api";
@@ -36,9 +45,28 @@ export function ErrorNotice({ error, title, onRetry }: { error: unknown; title?:
   if (!error) return null;
   const { field, message, fix, offline } = toApiError(error);
   return (
-    <Notice tone={offline ? "warn" : "bad"} title={title} actions={onRetry && <Button size="small" onClick={() => { onRetry(); }}>Try again</Button>}>
+    <Notice
+      tone={offline ? "warn" : "bad"}
+      title={title}
+      actions={
+        onRetry && (
+          <Button
+            size="small"
+            onClick={() => {
+              onRetry();
+            }}
+          >
+            Try again
+          </Button>
+        )
+      }
+    >
       <Prose text={field ? `\`${field}\`: ${message}` : message} />
-      {fix && <p className="muted">Fix: <Prose text={fix} /></p>}
+      {fix && (
+        <p className="muted">
+          Fix: <Prose text={fix} />
+        </p>
+      )}
     </Notice>
   );
 }
@@ -46,7 +74,9 @@ export function ErrorNotice({ error, title, onRetry }: { error: unknown; title?:
 export function EmptyState({ icon: Icon, title, actions, children }: MessageProps & { icon: LucideIcon }) {
   return (
     <div className="ui-empty">
-      <span className="ui-empty-icon"><Icon aria-hidden /></span>
+      <span className="ui-empty-icon">
+        <Icon aria-hidden />
+      </span>
       <h2>{title}</h2>
       {children && <div className="muted">{children}</div>}
       {actions && <Row>{actions}</Row>}
@@ -55,11 +85,20 @@ export function EmptyState({ icon: Icon, title, actions, children }: MessageProp
 }
 
 export function OfflineState() {
-  return <EmptyState icon={Unplug} title="Not available offline">This loads by itself when the studio answers again.</EmptyState>;
+  return (
+    <EmptyState icon={Unplug} title="Not available offline">
+      This loads by itself when the studio answers again.
+    </EmptyState>
+  );
 }
 
 export function Loading({ label = "Loading…" }: { label?: string }) {
-  return (<div className="ui-loading" role="status"><LoaderCircle className="ui-spin" aria-hidden />{label}</div>);
+  return (
+    <div className="ui-loading" role="status">
+      <LoaderCircle className="ui-spin" aria-hidden />
+      {label}
+    </div>
+  );
 }
 
 /** Shows a resource's data, or why there is none. While the server is unreachable, the frame dates all stale data. */
@@ -71,7 +110,9 @@ export function Loaded<T>({ resource, children }: { resource: Resource<T>; child
   }
   return (
     <>
-      {error && !error.offline && <ErrorNotice error={error} title={`Not up to date: as of ${formatTime(updatedAt)}`} onRetry={reload} />}
+      {error && !error.offline && (
+        <ErrorNotice error={error} title={`Not up to date: as of ${formatTime(updatedAt)}`} onRetry={reload} />
+      )}
       {children(data)}
     </>
   );

@@ -9,5 +9,7 @@ export const toastText = new Store("");
 export function toast(text: string): void {
   toastText.set(text);
   clearTimeout(timer);
-  timer = setTimeout(() => { toastText.set(""); }, TOAST_MS);
+  timer = setTimeout(() => {
+    toastText.set("");
+  }, TOAST_MS);
 }
