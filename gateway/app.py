@@ -55,6 +55,7 @@ from .runs.key_models import KeyModels, StoredAdapters
 from .runs.runner import Runner
 from .runs.stored import KeyRuns
 from .studio.graphs import GRAPH_ROUTES
+from .studio.group import GROUP_ROUTES, GroupContext
 from .studio.workspace import ACCESS_PATH, WORKSPACE_ROUTES, Workspaces
 from .tuning import serving as tunings
 from .tuning.legacy import migrate_tunings
@@ -261,6 +262,10 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
         watcher = NetworkWatcher(folder.parent, presence=service.presence, ledger=service.party.ledger)
     home = HomeReader(folder.parent, context.session.nursery, network=watcher)
     routes.append(Route(STATUS_PATH, partial(context.call_job_endpoint, partial(status, home))))
+    group = GroupContext(folder, context.session.nursery)
+    routes += [
+        Route(path, partial(handler, group), methods=[method]) for (method, path), handler in GROUP_ROUTES.items()
+    ]
     handlers = {CyxError: _handle_error, 404: _handle_unknown_route, 405: _handle_unknown_route}
     app = Starlette(routes=routes, exception_handlers=handlers)
     app.add_middleware(OwnerMiddleware, error_response)
@@ -331,6 +336,7 @@ async def _describe(_: Request) -> Response:
         FILE_ROUTES,
         GRAPH_ROUTES,
         WORKSPACE_ROUTES,
+        GROUP_ROUTES,
         BATCH_ROUTES,
         RUN_ROUTES,
     )

@@ -32,6 +32,7 @@ from .jobs.looking import cancel_job, fetch_result, watch_job
 from .jobs.submitting import IGNORED_FIELDS, JOB, TRAINING, submit
 from .runs.serving import create_run, rerun, run_schemas
 from .studio.graphs import GRAPH_BODIES
+from .studio.group import GROUP_BODIES
 from .studio.workspace import WORKSPACE_BODIES
 from .tuning.serving import create_tuning
 from .tuning.translation import METHOD, METHOD_OPTIONS, OBJECTIVES, TUNING
@@ -49,6 +50,7 @@ _BODIES: dict[Endpoint, Body[Any]] = {
     ollama.embed: EMBED,
     ollama.embed_one: EMBED_ONE,
     ollama.show: SHOW,
+    **GROUP_BODIES,
     create_batch: BATCH,
     **WORKSPACE_BODIES,
     create_tuning: TUNING,

@@ -87,6 +87,10 @@ class NodeProcess:
         """Return the status of the running node, or None if none is running."""
         return self._read() if self._lock.held_by_another() else None
 
+    def has_run(self) -> bool:
+        """Return whether a node was ever started with this identity."""
+        return os.path.exists(self._lock.path)
+
     def request_stop(self, drain_s: float) -> None:
         """Ask the node to stop. If it is already stopping, do nothing, since a second signal would abort it."""
         record = self.find()

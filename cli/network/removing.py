@@ -52,12 +52,8 @@ def close(home: Path, new_invite: bool, as_json: bool) -> None:
 
 def _report(result: ChangeResult, lines: list[str], as_json: bool, *, new_invite: bool, **fields: str) -> None:
     names = [home.name for home in result.members.homes]
-    if not result.is_running:
-        text = "the network is stopped, so members have not heard of this and no new invite is written"
-        click.echo(f"warning: {text} (fix: run `cyxnode network run`)", err=True)
-    elif result.invite is None:
-        text = "the old invite is revoked, but no new one could be written"
-        click.echo(f"warning: {text} (fix: start the network once with the authority's key)", err=True)
+    if result.warning:
+        click.echo(f"warning: {result.warning}", err=True)
     elif new_invite:
         lines = [*lines, f"The old invite is revoked. Give newcomers the new one: {result.invite}"]
     if as_json:

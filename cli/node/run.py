@@ -15,6 +15,7 @@ import trio
 
 from ...common.options import options_from
 from ...node.expected_gpu import start_with_gpu
+from ...node.owner.chosen_hours import forget_chosen_hours, hours_in_force
 from ...node.process import NodeProcess
 from ...node.reachability import reachability_line
 from ...p2p.limits.transport import STOP_TIMEOUT_S
@@ -28,7 +29,8 @@ from .wsl import check_when_idle
 
 if TYPE_CHECKING:
     from ...node.provider import AdjustSettings, Provider
-    from ...scheduler.node import Duties, Node
+    from ...protocol.ports.compute import Compute
+    from ...scheduler.node import Duties, Node, NodeSettings
 
 log = structlog.get_logger()
 
@@ -40,7 +42,15 @@ def run(options: NodeConfig) -> None:
     ctx = click.get_current_context()
     check_when_idle(options, is_new=ctx.get_parameter_source("when_idle") is click.core.ParameterSource.COMMANDLINE)
     is_fixed = ctx.get_parameter_source("stake") is not click.core.ParameterSource.DEFAULT
-    run_node(options, options.profile.identity()[1], partial(serve, options, fixed_stake=is_fixed))
+    folder = options.profile.identity()[1]
+    has_new_hours = ctx.get_parameter_source("hours") is click.core.ParameterSource.COMMANDLINE
+
+    async def adjust(settings: NodeSettings, _: Compute) -> NodeSettings:
+        if has_new_hours:  # This comes late, so that a start that fails keeps the hours from the studio.
+            forget_chosen_hours(folder)
+        return settings
+
+    run_node(options, folder, partial(serve, options, adjust=adjust, fixed_stake=is_fixed))
 
 
 def run_node(options: NodeConfig, folder: Path, main: Callable[[trio.Event], Awaitable[None]]) -> None:
@@ -133,11 +143,14 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
     addresses = ports.transport.addresses()
     reach = reachability_line(as_measured_transport(ports.transport).reach_report, options.listen[1])
     rate = node.settings.rate_micro_per_s
+    folder = options.profile.home / options.profile.name
+    hours = hours_in_force(folder, options.owner.hours)
     lines = [
         f"node {node_id} {'started' if cannot_sell or node.offers.paused else 'ready'}",
         *([cannot_sell] if cannot_sell else []),
         f"computes on {description['device']}, sandbox {description['sandbox']}, for {format_cyx(rate)} CYX/s",
         *slot_lines(node.compute.slots, description),
+        *([f"works {hours or 'all day'}, as set in the studio"] if hours != options.owner.hours else []),
         *(f"paused: {reason}" for reason in dict.fromkeys(node.offers.paused.values())),
         *(
             [f"no sandbox: {NO_SANDBOX}; `cyxnode doctor` explains how to get one"]
@@ -167,10 +180,11 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
         upnp=str(provider.forwarding),
         models=registry_json(registry) if registry else [],
         rate_micro_per_s=rate,
+        hours=None if options.owner.hours is None else str(options.owner.hours),
         cannot_sell=cannot_sell,
         sleep_warning=provider.sleep_warning,
     )
-    NodeProcess(options.profile.home / options.profile.name).enter("ready", fields)
+    NodeProcess(folder).enter("ready", fields)
     print_ready(options.as_json, "\n  ".join(lines), **fields)
 
 

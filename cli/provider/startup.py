@@ -24,6 +24,7 @@ from ...node.network.ports import reserved_port
 from ...node.network.price import propose_price
 from ...node.network.provider_service import UserService
 from ...node.network.starting import start_service
+from ...node.owner.chosen_hours import forget_chosen_hours
 from ...node.process import NodeProcess
 from ...node.provider import check_simulated, cpu_settings_of
 from ...node.saved_choices import SavedChoices
@@ -96,6 +97,11 @@ class Startup:
         if source is ParameterSource.DEFAULT_MAP:
             return name in self._from_files and self._from_files[name].layer.table != ("proposed",)
         return source is not ParameterSource.DEFAULT
+
+    def _replace_chosen_hours(self) -> None:
+        """Drop the hours that were set in the studio, if this command has --hours or --reset."""
+        if self.options.reset or self._ctx.get_parameter_source("hours") is ParameterSource.COMMANDLINE:
+            forget_chosen_hours(self._folder)
 
     def _require_link(self) -> None:
         """In a service, wait for the address of --listen and for the chain. A user gets an error at once instead."""
@@ -245,6 +251,7 @@ class Startup:
             settings = await self._choose_price(settings, compute, peers)
             await trio.lowlevel.checkpoint()
             self.saved.save()  # Save only now, so that options which the hardware rejects are not remembered.
+            self._replace_chosen_hours()
             self._priced = True
             return settings
 
@@ -299,6 +306,7 @@ class Startup:
         self._reservation.close()  # The service reserves the port again itself.
         with self.saved.save_with_rollback():
             record = start_service(service, process)
+        self._replace_chosen_hours()
         self.notify(f"installed and started {service.path}")
         lines = [*summary(record, "runs as a service"), f"logs: journalctl --user -u {service.unit} -f"]
         print_ready(options.as_json, "\n  ".join(lines), **record.facts, service=service.unit)

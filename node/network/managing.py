@@ -5,12 +5,14 @@ The list has one writer. If the network runs, its bootstrap node is asked to mak
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
+
+import trio
 
 from ...client.network.address_record import signer_of
 from ...client.network.enrolment import ENROL_TIMEOUT_S, FOUNDER_KEY_FILE
-from ...client.network.invite import Invite, read_invite
+from ...client.network.invite import Invite, parse_invite, read_invite
 from ...client.network.member_file import read_list
 from ...client.network.roster import load_roster
 from ...client.profile import load_key
@@ -22,7 +24,7 @@ from ...protocol.members.member_list import Home, MemberList
 from ...protocol.units import parse_id
 from .addresses import peer_address
 from .home_names import find_home
-from .registry import LIST_FILE, MemberRegistry, share_with_own_home
+from .registry import LIST_FILE, MemberRegistry, is_revoked, share_with_own_home
 from .state import CURRENT_INVITE, NetworkFolder, NetworkIsRunning, local_host
 
 
@@ -33,6 +35,39 @@ class ChangeResult:
     members: MemberList
     is_running: bool
     invite: Path | None
+
+    @property
+    def warning(self) -> str:
+        """What keeps the change from taking full effect, with its fix, or an empty string."""
+        if not self.is_running:
+            text = "the network is stopped, so members have not heard of this and no new invite is written"
+            return f"{text} (fix: run `cyxnode network run`)"
+        if self.invite is None:
+            text = "the old invite is revoked, but no new one could be written"
+            return f"{text} (fix: start the network once with the authority's key)"
+        return ""
+
+
+@dataclass(frozen=True, slots=True)
+class InviteFile:
+    """The file that a founder gives to newcomers. Its text contains the access token."""
+
+    name: str
+    text: str = field(repr=False)
+    invite: Invite
+
+
+def valid_invite(home: Path) -> InviteFile:
+    """Return the invite of the network that was created in `home`. Raises LocalError if it would enrol nobody."""
+    folder = NetworkFolder.of(home)
+    members = list_members(home)
+    path = folder.path / CURRENT_INVITE
+    raw = path.read_bytes()
+    invite = parse_invite(raw, str(path))
+    if is_revoked(folder, members, invite):
+        fix = f"start the network with `cyxnode network run`, with the authority's key in {folder.path}"
+        raise LocalError("the last invite is revoked, and no new one has been written", field="invite", fix=fix)
+    return InviteFile(folder.invite_path(folder.require()).name, raw.decode(), invite)
 
 
 def list_members(home: Path) -> MemberList:
@@ -66,18 +101,23 @@ async def _change(home: Path, change: ListChange) -> ChangeResult:
     folder = NetworkFolder.of(home)
     state = folder.require()
     previous_token = _current_invite(folder).token
-    is_running = False
-    try:
-        with folder.locked():
-            registry = MemberRegistry(folder, state)
-            registry.apply(change)
-            share_with_own_home(folder, registry.signed)
-    except NetworkIsRunning:
-        is_running = True
+    is_running = not await trio.to_thread.run_sync(_apply_if_stopped, folder, change)
     if is_running:
         await _ask_running_network(folder, change)
     is_outdated = change.new_invite and _current_invite(folder).token == previous_token
     return ChangeResult(list_members(home), is_running, None if is_outdated else folder.invite_path(state))
+
+
+def _apply_if_stopped(folder: NetworkFolder, change: ListChange) -> bool:
+    """Change the stored list, or return False if a running network is its writer."""
+    try:
+        with folder.locked():
+            registry = MemberRegistry(folder, folder.require())
+            registry.apply(change)
+            share_with_own_home(folder, registry.signed)
+    except NetworkIsRunning:
+        return False
+    return True
 
 
 async def _ask_running_network(folder: NetworkFolder, change: ListChange) -> None:

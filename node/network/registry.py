@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from ...client.network.enrolment import FOUNDER_KEY_FILE, Enrolment, home_key, preferred_name
+from ...client.network.enrolment import FOUNDER_KEY_FILE, Enrolment, home_key, invite_token, preferred_name
 from ...client.network.invite import Invite, parse_invite, read_invite
 from ...client.network.member_file import read_list, store_list
 from ...client.network.membership import joined_invite
@@ -22,6 +22,7 @@ from ...client.profile import identity, load_key, save_key
 from ...ledger.client.routes import with_token
 from ...ledger.private.access import INVITEE, OPERATOR, UNENROLLED
 from ...protocol.envelope import codec
+from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError, Refusal, RemoteError
 from ...protocol.limits.members import HOMES_MAX
 from ...protocol.members.enrolment import INVITE_REVOKED, EnrolResponse, ListChange, decode_change, decode_request
@@ -170,7 +171,7 @@ class MemberRegistry:
         return self._token(b"shared", salt) if salt else self._state.token
 
     def _token(self, purpose: bytes, subject: bytes) -> str:
-        return hmac.digest(self._key.seed, b"cyx/token/" + purpose + b"/" + subject, "sha256")[:16].hex()
+        return _derive_token(self._key, purpose, subject)
 
     def _revoke_invite(self, members: MemberList) -> None:
         self._commit(replace(members, invite_salt=secrets.token_bytes(_SALT_BYTES)))
@@ -192,6 +193,17 @@ class MemberRegistry:
             self._store(self.signed)
         except LocalError as error:
             self._warn(f"the member list was not stored: {error}")
+
+
+def _derive_token(key: KeyPair, purpose: bytes, subject: bytes) -> str:
+    return hmac.digest(key.seed, b"cyx/token/" + purpose + b"/" + subject, "sha256")[:16].hex()
+
+
+def is_revoked(folder: NetworkFolder, members: MemberList, invite: Invite) -> bool:
+    """Return whether one of the network's own invites no longer enrols. A list without a salt has revoked none."""
+    key, _ = identity(folder.path, "bootstrap", None)
+    tokens = [_derive_token(key, purpose, members.invite_salt) for purpose in (b"invite", b"shared")]
+    return bool(members.invite_salt) and invite_token(invite) not in tokens
 
 
 def share_with_own_home(folder: NetworkFolder, signed: SignedList) -> None:

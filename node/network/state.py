@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -11,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 from ...client.profile import load_key, make_key
+from ...client.programs import LOCK_RETRY_S, LOCK_TRIES
 from ...common.files import write_atomically
 from ...ledger.client.endpoint import PRIVATE_CHAIN_PATH
 from ...ledger.client.routes import private_chain_url, with_token
@@ -21,6 +23,7 @@ from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.stored import refuse_newer
 
 FORMAT_VERSION = 3  # Version 2 added TLS and allows an empty `host`. Version 3 added the member list.
+_LOCK_FILE = "network.lock"
 CURRENT_INVITE = "signed-invite.toml"  # The newest invite. Members get a copy of this file.
 
 
@@ -133,6 +136,9 @@ class NetworkFolder:
             raise LocalError(f"{file} is missing", field="home", fix="put it back, or restore it from a backup")
         return make_key(file)
 
+    def is_running(self) -> bool:
+        return FileLock(self.path / _LOCK_FILE).held_by_another()
+
     @contextmanager
     def locked(self) -> Iterator[None]:
         """Create the folder, and keep a second process from running the same network."""
@@ -140,8 +146,12 @@ class NetworkFolder:
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
         except OSError as error:
             raise LocalError(f"{self.path}: {error.strerror}", field="home", fix="choose a writable --home") from None
-        lock = FileLock(self.path / "network.lock")
-        if not lock.acquire():
+        lock = FileLock(self.path / _LOCK_FILE)
+        for _ in range(LOCK_TRIES):
+            if lock.acquire():
+                break
+            time.sleep(LOCK_RETRY_S)  # `is_running` holds the lock for an instant.
+        else:
             fix = "stop it first (a service: `cyxnode network stop`), or give another --home for a second network"
             raise NetworkIsRunning(f"the network in {self.path} is already running", field="home", fix=fix)
         try:

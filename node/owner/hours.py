@@ -39,7 +39,7 @@ class Hours:
         minutes = range(first, first + 2 * _DAY_MINUTES)
         return next((max(0.0, 60 * minute - unix_s) for minute in minutes if not self.contains(60 * minute)), math.inf)
 
-    @lru_cache(maxsize=1_024)  # noqa: B019 (a node has one instance)
+    @lru_cache(maxsize=1_024)  # noqa: B019 (the instances are few and small)
     def period(self, unix_minute: int) -> tuple[int, float]:
         """Return the Unix times in seconds of the first working minute from this one on, and of that range's end."""
         begin_s = next(60 * minute for minute in count(unix_minute) if self.contains(60 * minute))

@@ -6,8 +6,9 @@ from pathlib import Path
 from typing import Literal
 
 from ...protocol.errors import LocalError
-from .rules import AFTER_JOB_FILE, PAUSE_FILE
 
+PAUSE_FILE = "paused"  # in the identity's folder
+AFTER_JOB_FILE = "paused-after-job"
 PauseState = Literal["none", "now", "after_job"]
 
 

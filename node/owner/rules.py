@@ -17,11 +17,11 @@ from ...executor.device.usage import ForeignUsage, Usage, family_memory_bytes
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.slots import DeviceSlot
+from .chosen_hours import hours_in_force
 from .config import OwnerConfig
 from .hours import Hours
+from .pausing import AFTER_JOB_FILE, PAUSE_FILE
 
-PAUSE_FILE = "paused"  # in the identity's folder
-AFTER_JOB_FILE = "paused-after-job"
 POLL_INTERVAL_S = 0.5
 COOLING_CELSIUS = 5.0  # Work resumes this far below the temperature limit.
 RESUME_SHARE = 0.9  # Work resumes below this fraction of the power or memory limit.
@@ -75,25 +75,34 @@ class PauseRule(Rule):
 
 @dataclass
 class HoursRule(Rule):
-    """Stops work outside the working hours."""
+    """Stops work outside the working hours, which the owner can change in the identity's `folder` at any time."""
 
-    hours: Hours
+    configured_hours: Hours | None
     unix_s: Callable[[], float] = time.time
+    folder: Path | None = None
+    hours: Hours | None = field(init=False)  # None means all day.
+
+    def __post_init__(self) -> None:
+        self.hours = self.configured_hours
 
     def check(self, now_s: float) -> list[StopReason]:
+        if self.folder is not None:
+            self.hours = hours_in_force(self.folder, self.configured_hours)
         unix_s = self.unix_s()
-        if self.hours.contains(unix_s):
+        if self.hours is None or self.hours.contains(unix_s):
             return []
         begin_s, _ = self.hours.period(int(unix_s // 60))
         return [StopReason(f"outside its working hours, {self.hours}", until_ms=1_000 * begin_s)]
 
     def working_period(self, at_ms: int) -> tuple[float, float]:
         """Return the Unix times in ms between which the node works next, from `at_ms` on."""
+        if self.hours is None:
+            return 0, math.inf
         begin_s, end_s = self.hours.period(int(at_ms // 60_000))
         return 1_000 * begin_s, 1_000 * end_s
 
     def seconds_left(self) -> float:
-        return self.hours.seconds_left(self.unix_s())
+        return math.inf if self.hours is None else self.hours.seconds_left(self.unix_s())
 
 
 @dataclass
@@ -199,10 +208,8 @@ def rules_for(
     used_servers: Callable[[], Collection[str]] = tuple,
 ) -> list[Rule]:
     """Build the rules for a node with these slots. Raises LocalError if a rule's sensor is unreadable."""
-    rules: list[Rule] = [PauseRule(folder)]
+    rules: list[Rule] = [PauseRule(folder), HoursRule(config.hours, folder=folder)]
     local = [slot for slot in slots if not slot.host and not slot.failure]
-    if config.hours is not None:
-        rules.append(HoursRule(config.hours))
     if not config.allow_battery and sensors.has_battery():
         rules.append(BatteryRule(sensors))
     if config.max_temperature is not None:

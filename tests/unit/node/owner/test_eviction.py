@@ -10,7 +10,8 @@ from commands import assert_one_line, in_process
 from cyxnode.node.owner import eviction
 from cyxnode.node.owner.enforcer import RuleEnforcer
 from cyxnode.node.owner.eviction import EvictionAnswer, evict_by_prefix
-from cyxnode.node.owner.rules import AFTER_JOB_FILE, PauseRule
+from cyxnode.node.owner.pausing import AFTER_JOB_FILE
+from cyxnode.node.owner.rules import PauseRule
 from cyxnode.node.process import NodeProcess, ProcessRecord
 from cyxnode.protocol.limits.deal import EVICTED_S
 from cyxnode.protocol.order import continued, encode_order

@@ -1,0 +1,178 @@
+"""The routes that manage the home's group and its own nodes. `OwnerMiddleware` admits only owner keys to them."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import trio
+from starlette.requests import Request
+from starlette.responses import Response
+
+from ...common.platforms import is_linux, needs_linux
+from ...node.checks.background import BackgroundChecks
+from ...node.network.managing import ChangeResult, close_network, remove_member, valid_invite
+from ...node.network.overview import group_overview, is_founder, node_controls, node_names
+from ...node.owner.chosen_hours import choose_hours
+from ...node.owner.hours import parse_hours
+from ...node.owner.pausing import pause_node, resume_node
+from ...protocol.errors import LocalError
+from ..dialects.fields import Body, read_object
+from ..dialects.reply import json_response
+from ..refusals import Refused
+
+CHECKS_FILE = "checks.json"  # in the folder of the gateway's identity
+DEFAULT_NODE = "node"
+BODY_MAX_BYTES = 4_096
+
+
+class PauseFields(msgspec.Struct, kw_only=True):
+    """With `after_job`, the node first finishes the jobs that have begun."""
+
+    after_job: bool = False
+
+
+class HoursFields(msgspec.Struct, kw_only=True):
+    """`hours` is a range of the node's local time, such as 22-7, or null for all day. It must be given."""
+
+    hours: str | None = None
+
+
+class CheckFields(msgspec.Struct, kw_only=True):
+    """`node` names the identity to check. The default is the home's first node."""
+
+    node: str | None = None
+
+
+PAUSE = Body(PauseFields, max_bytes=BODY_MAX_BYTES)
+HOURS = Body(HoursFields, max_bytes=BODY_MAX_BYTES)
+CHECK = Body(CheckFields, max_bytes=BODY_MAX_BYTES)
+
+
+class GroupContext:
+    """The state that the group's routes share. `folder` is that of the gateway's identity."""
+
+    def __init__(self, folder: Path, nursery: trio.Nursery) -> None:
+        self.home = folder.absolute().parent
+        self.checks = BackgroundChecks(self.home, folder / CHECKS_FILE, nursery)
+        self.change_lock = trio.Lock()  # All changes dial the network with the same key, so they must not overlap.
+
+    def require_founder(self) -> None:
+        if not is_founder(self.home):
+            fix = "ask the network's founder, or create a network with `cyxnode network create`"
+            raise Refused(409, "only the home that created the network invites and removes", field="home", fix=fix)
+
+    def node_folder(self, name: str) -> Path:
+        """Return the folder of one of the home's nodes. Raises LocalError for any other name."""
+        if not is_linux():
+            raise needs_linux("a node")
+        names = node_names(self.home)
+        if name not in names:
+            fix = f"name one of {', '.join(names)}" if names else "start one with `cyxnode up`"
+            raise Refused(404, f"this home has no node named {name[:64]!r}", field="node", fix=fix)
+        return self.home / name
+
+
+async def show_group(group: GroupContext, _: Request) -> Response:
+    """Return the member list, what this home may do, and the pause and hours of its nodes."""
+    return json_response(await trio.to_thread.run_sync(group_overview, group.home))
+
+
+async def show_invite(group: GroupContext, _: Request) -> Response:
+    """Return the invite file, with which anybody can join the network."""
+    group.require_founder()
+    file = await trio.to_thread.run_sync(valid_invite, group.home)
+    fields = {
+        "file_name": file.name,
+        "text": file.text,
+        "fingerprint": file.invite.fingerprint,
+        "issued_at_s": file.invite.issued_at_s,
+        "sell_command": f"cyxnode up {shlex.quote(file.name)}",
+        "buy_command": f"cyxnode network join {shlex.quote(file.name)}",
+    }
+    return json_response(fields, headers={"cache-control": "no-store"})
+
+
+async def replace_invite(group: GroupContext, _: Request) -> Response:
+    """Revoke the invite and write a new one. Enrolled homes stay members, and an open network is closed."""
+    group.require_founder()
+    async with group.change_lock:
+        return _change_response(await close_network(group.home, new_invite=True), None)
+
+
+async def remove_home(group: GroupContext, request: Request) -> Response:
+    """Remove the member with this key or name, and replace the invite."""
+    group.require_founder()
+    async with group.change_lock:
+        member, result = await remove_member(group.home, request.path_params["name"])
+    return _change_response(result, member.name)
+
+
+def _change_response(result: ChangeResult, removed_name: str | None) -> Response:
+    names = [home.name for home in result.members.homes]
+    warnings = [result.warning] if result.warning else []
+    return json_response({"removed": removed_name, "homes": names, "running": result.is_running, "warnings": warnings})
+
+
+async def pause(group: GroupContext, request: Request) -> Response:
+    """Stop a node's work until it is resumed, also across restarts."""
+    fields = await PAUSE.read(request)
+    return await _control(group, request, lambda folder: pause_node(folder, after_job=fields.after_job))
+
+
+async def resume(group: GroupContext, request: Request) -> Response:
+    """End a node's pause. Its other rules, such as its hours, still apply."""
+    return await _control(group, request, resume_node)
+
+
+async def set_hours(group: GroupContext, request: Request) -> Response:
+    """Set the hours in which a node works. A running node follows without a restart."""
+    fields = await read_object(request, HOURS.max_bytes)
+    text = HOURS.parse(fields).hours
+    if "hours" not in fields:
+        raise LocalError("is missing", field="hours", fix='give a range such as "22-7", or null for all day')
+    hours = None if text is None else parse_hours(text)
+    return await _control(group, request, lambda folder: choose_hours(folder, hours))
+
+
+async def _control(group: GroupContext, request: Request, change: Callable[[Path], object]) -> Response:
+    """Apply a change to the folder of the request's node, and respond with the node's new state."""
+    folder = group.node_folder(request.path_params["name"])
+    await trio.to_thread.run_sync(change, folder)
+    return json_response(await trio.to_thread.run_sync(node_controls, folder))
+
+
+async def start_checks(group: GroupContext, request: Request) -> Response:
+    """Start the checks of `cyxnode doctor`, unless they are running."""
+    name = (await CHECK.read(request)).node
+    if not is_linux():
+        raise needs_linux("`cyxnode doctor`")
+    if name is None:
+        return json_response(group.checks.start(next(iter(node_names(group.home)), DEFAULT_NODE)))
+    run = group.checks.start(group.node_folder(name).name)
+    if run.node != name:
+        raise Refused(409, f"{run.node} is being checked", field="node", fix="wait until those checks have ended")
+    return json_response(run)
+
+
+async def show_checks(group: GroupContext, _: Request) -> Response:
+    """Return the state and the findings of the latest checks."""
+    return json_response(group.checks.latest)
+
+
+GroupEndpoint = Callable[[GroupContext, Request], Awaitable[Response]]
+GROUP_ROUTES: dict[tuple[str, str], GroupEndpoint] = {
+    ("GET", "/v1/group"): show_group,
+    ("GET", "/v1/group/invite"): show_invite,
+    ("POST", "/v1/group/invite/replace"): replace_invite,
+    ("DELETE", "/v1/group/members/{name}"): remove_home,
+    ("POST", "/v1/group/nodes/{name}/pause"): pause,
+    ("POST", "/v1/group/nodes/{name}/resume"): resume,
+    ("PUT", "/v1/group/nodes/{name}/hours"): set_hours,
+    ("POST", "/v1/group/checks"): start_checks,
+    ("GET", "/v1/group/checks"): show_checks,
+}
+GROUP_BODIES: dict[Callable[..., Any], Body[Any]] = {pause: PAUSE, set_hours: HOURS, start_checks: CHECK}
