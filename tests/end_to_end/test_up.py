@@ -5,6 +5,9 @@ import json
 import pytest
 
 from commands import in_process, job_file, processes, ready_line
+from cyxnode.node.network.overview import node_controls
+from cyxnode.node.owner.chosen_hours import choose_hours
+from cyxnode.node.owner.hours import parse_hours
 from patience import HANG_S
 
 pytestmark = pytest.mark.long
@@ -24,7 +27,10 @@ def test_a_provider_from_up_to_down_and_back(tmp_path):
         return facts
 
     with processes(home) as start:
-        first = ready_line(process := start("first", "up", "--local", "--region", "attic"))
+        (home / "node").mkdir()
+        choose_hours(home / "node", parse_hours("3-4"))
+        first = ready_line(process := start("first", "up", "--local", "--region", "attic", "--hours", "0-24"))
+        assert node_controls(home / "node").hours == "00:00-24:00", "the flag replaces the studio's hours"
         assert first["slots"] and first["dashboard"].startswith("http://127.0.0.1:")
         assert "GFLOP/s on slot" in (home / "first.log").read_text()
         assert answer("up", "--local") == {**first, "already_running": True}
@@ -33,7 +39,10 @@ def test_a_provider_from_up_to_down_and_back(tmp_path):
         stop(process)
         assert not (home / "network.toml").exists() and not answer("down")["stopped"]
 
+        choose_hours(home / "node", parse_hours("3-4"))
         second = ready_line(process := start("second", "up"))
+        assert node_controls(home / "node").hours == "03:00-04:00"
+        assert "not applied: --hours" in in_process(home, "up", "--hours", "0-24").stderr
         assert (second["node"], second["rate_micro_per_s"]) == (first["node"], first["rate_micro_per_s"])
         assert answer("config", "show")["region"]["value"] == "attic"
         kept = answer("wallet", "balance", "--name", "node")["purse"]

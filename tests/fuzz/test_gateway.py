@@ -73,6 +73,7 @@ async def ordered(here: Gateway) -> dict[str, str]:
     """What gateway.toml wants to know: the key, and something of each kind that it has ordered."""
     line = {"custom_id": "1", "method": "POST", "url": "/v1/completions", "body": {"model": "sim", "prompt": "Well"}}
     async with httpx.AsyncClient(base_url=here.url, headers={"x-api-key": here.key}, timeout=3_600) as client:
+        assert (await client.get("/v1/group")).status_code == 403, "the fuzzer must not start real checks"
         file = await client.post("/v1/files", data={"purpose": "batch"}, files={"file": json.dumps(line)})
         batch = {"input_file_id": file.json()["id"], "endpoint": "/v1/completions"}
         job = await client.post("/v1/jobs", json={"model": "sim", "prompt": "Well", "max_tokens": 9})
