@@ -1,0 +1,79 @@
+import { Card, Row, formatCount, formatCyx, formatDuration, shortId } from "../../ui";
+import { Findings } from "./Findings";
+import { joinFacts } from "./format";
+import type { Controls } from "./group";
+import { NodeControls } from "./NodeControls";
+import { Slot } from "./Slot";
+import { StateBadge } from "./StateBadge";
+import type { Identity, Status } from "./status";
+import { Unavailable } from "./Unavailable";
+
+interface Props {
+  status: Status;
+  controls: Controls | null;
+}
+
+/** Shows the home's own nodes: their state, why they have no work, their slots and their controls. */
+export function Nodes({ status, controls }: Props) {
+  const nodes = status.identities.filter((identity) => identity.is_node);
+  const reason =
+    controls?.group.can.control === false
+      ? "Nodes run only on Linux and in WSL2, so there is nothing to pause here."
+      : "This home has no node, so there is nothing to pause and no hours to set. `cyxnode up` starts one.";
+  return (
+    <Card title="This machine" flush>
+      <ul className="group-list">
+        {nodes.map((node) => (
+          <OwnNode key={node.name} node={node} status={status} controls={controls} />
+        ))}
+        {nodes.length === 0 && (
+          <li>
+            <Unavailable reason={reason} />
+          </li>
+        )}
+      </ul>
+    </Card>
+  );
+}
+
+function OwnNode({ node, status, controls }: Props & { node: Identity }) {
+  const report = node.running;
+  const rules = controls?.group.nodes.find(({ name }) => name === node.name);
+  const jobs = status.jobs.filter((job) => job.identity === node.name);
+  return (
+    <li className="group-node" aria-label={node.name}>
+      <div className="group-node-summary">
+        <Row gap={2}>
+          <h3>{node.name}</h3>
+          <span className="muted small mono" title={node.address}>
+            {shortId(node.address)}
+          </span>
+          <StateBadge state={report?.state ?? "offline"} />
+        </Row>
+        <p className="muted small">{describe(node, status.at_ms)}</p>
+        {rules && controls?.group.can.control && <NodeControls rules={rules} controls={controls} />}
+        <Findings findings={node.findings} tone="warn" />
+      </div>
+      {report && report.slots.length > 0 && (
+        <div className="group-slots">
+          {report.slots.map((slot) => (
+            <Slot key={slot.id} slot={slot} report={report} jobs={jobs} />
+          ))}
+        </div>
+      )}
+    </li>
+  );
+}
+
+function describe({ earnings, running: report }: Identity, nowMs: number): string {
+  const income = earnings && `${formatCyx(earnings.today.earned_micro_cyx)} today`;
+  if (!report) return income ?? "";
+  const { bid = 0, won = 0 } = report.bids;
+  return joinFacts(
+    income,
+    `asks ${formatCyx(report.rate_micro_cyx_per_s)}/s`,
+    bid > 0 && `won ${won} of ${formatCount(bid, "bid")}`,
+    formatCount(report.peers, "peer"),
+    `up ${formatDuration((nowMs - report.started_at_ms) / 1000)}`,
+  );
+}
