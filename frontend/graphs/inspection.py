@@ -115,6 +115,8 @@ def _inspect_node(node: JsonGraphNode, reports: dict[str, NodeReport], dtype: st
         if len(checked_node.args) < len(operation.args):
             continue
         report.parameters = operation.parameters(checked_node.args)
+        with _recording(report):
+            reader.check_trainable_id(checked_node)
         if input_shapes:
             with _recording(report, prefix=f"{node.id} ({node.op}): "):
                 shape = reader.output_shape(checked_node, input_shapes)

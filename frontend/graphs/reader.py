@@ -15,6 +15,7 @@ from typing import Any, Literal, NoReturn
 from ...protocol.errors import LocalError
 from ..limits import GRAPH_ACTIVATIONS_MAX_BYTES, GRAPH_MAX_BYTES, GRAPH_NODES_MAX, GRAPH_PARAMETERS_MAX, GRAPH_RANK_MAX
 from .documents import parse_json
+from .names import is_trainable_id
 from .operations import OPS, Args, ArgValue, OperationError, Shape
 
 FIELD = "model_definition"
@@ -205,12 +206,18 @@ def check_argument(node: JsonGraphNode, name: str) -> ArgValue:
 
 
 def check_input_type(node: JsonGraphNode, dtype: str) -> None:
-    """Raise LocalError if a node gets indices in place of numbers, or the reverse. `dtype` is the graph's input type."""
+    """Raise LocalError if a node gets indices in place of numbers, or the reverse. `dtype` is the graph input's."""
     takes_indices = OPS[node.op].takes_indices
     if takes_indices != (dtype == "int64" and INPUT in node.inputs):
         expected_type = "indices (int64)" if takes_indices else "numbers (float32)"
         fix = "change input.dtype, or put an Embedding first"
         _refuse(f"nodes[{node.position}].in", f"{node.op} takes {expected_type}", fix)
+
+
+def check_trainable_id(node: JsonGraphNode) -> None:
+    """Raise LocalError if PyTorch cannot train a node under its id. The node's arguments must be valid."""
+    if not is_trainable_id(node.id, OPS[node.op].parameters(node.args) > 0):
+        _refuse(f"nodes[{node.position}].id", f"the name {node.id} is reserved by PyTorch", "rename the node")
 
 
 def output_shape(node: JsonGraphNode, input_shapes: tuple[Shape, ...]) -> Shape:

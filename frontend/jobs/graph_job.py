@@ -12,7 +12,7 @@ from torch.nn import functional
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import TERMS
 from ..graphs.modules import build_model
-from ..graphs.reader import JsonGraph, check_batch, parse_graph
+from ..graphs.reader import JsonGraph, check_batch, check_trainable_id, parse_graph
 from ..spec import GraphSpec
 from .definition import Job
 from .settings import job_and_rest
@@ -25,6 +25,8 @@ def graph_job(spec: GraphSpec) -> tuple[Job, dict[str, Any]]:
     """
     spec.check_complete()
     graph = parse_graph(spec.value("model_definition"))
+    for node in graph.nodes:
+        check_trainable_id(node)
     try:
         job, terms = job_and_rest({**spec.keywords(), "model": None, "data": spec.dataset_uri}, TERMS)
         check_batch(graph, spec.value("batch_size"), "batch_size")

@@ -17,7 +17,6 @@ from ..limits import JOB_DOCUMENT_MAX_BYTES
 from .graph_request import EDITOR_FIELD, fields_of_tables, partial_graph_spec
 
 _Coordinate = Annotated[int, msgspec.Meta(ge=-(10**7), le=10**7)]
-_BROWSER_INTEGER_MAX = 2**53
 
 
 class EditorState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -65,9 +64,6 @@ def read_draft(files: Mapping[str, bytes]) -> tuple[GraphDraft, str]:
     for other_name in documents:
         raise LocalError(f"does not belong to {name}", field=other_name, fix="open one model at a time")
     settings = partial_graph_spec(fields).given()
-    for setting, value in settings.items():
-        if isinstance(value, int) and value > _BROWSER_INTEGER_MAX:
-            raise LocalError("would be rounded by a browser", field=setting, fix=f"at most {_BROWSER_INTEGER_MAX}")
     try:
         state = msgspec.convert(fields.get(EDITOR_FIELD) or {}, EditorState)
     except msgspec.ValidationError as error:
