@@ -23,7 +23,7 @@ PROGRAMS = ("sh", "git", "git-upload-pack", "bwrap", "uname")
 
 
 class BareMachine:
-    """A virtual environment, a PATH without compilers, and no cache of wheels that were built earlier."""
+    """A virtual environment, a PATH without compilers or Node, and no cache of wheels that were built earlier."""
 
     def __init__(self, folder):
         self.folder, self.venv = folder, folder / "venv"
@@ -64,6 +64,7 @@ class BareMachine:
         self.run(sys.executable, installer, source, "--venv", self.venv, "--torch-index", no_index)
         assert not (self.packages / "fastecdsa").exists()
         assert (self.packages / "cyxnode" / "ledger" / "program" / "contracts.so").is_file()
+        assert (self.packages / "cyxnode" / "dashboard" / "static" / "index.html").is_file()
 
     def demo(self):
         return json.loads(self.run(self.venv / "bin" / "cyxnode", "demo", "--nodes", "2", "--json").stdout)

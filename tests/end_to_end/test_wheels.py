@@ -45,6 +45,7 @@ def test_an_installation_needs_no_compiler(platform, python, uv_settings, tmp_pa
     extras = project["optional-dependencies"]
     names = ["data", "finetune", *(TEST_EXTRAS if platform == "x86_64-manylinux_2_28" else ())]
     requirements = project["dependencies"] + [requirement for name in names for requirement in extras[name]]
+    requirements.append("deno")  # the build hook requires it on these platforms
     (tmp_path / "wanted.txt").write_text("\n".join(requirements))
     command = [sys.executable, "-m", "uv", "pip", "compile", "wanted.txt"]
     command += ["--override", ROOT / "packaging" / "uv-overrides.txt"]

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import zipfile
 from pathlib import Path
 
 import pytest
 from hatchling.builders.wheel import WheelBuilder
 
+pytestmark = pytest.mark.slow
 ROOT = Path(__file__).resolve().parents[3]
 NEEDED = (
     "py.typed",
@@ -20,6 +22,7 @@ NEEDED = (
     "examples/tiny_lm.txt",
     "executor/program/operations.tsv",
     "dashboard/static/index.html",
+    "dashboard/static/licenses.txt",
     "dashboard/grafana.json",
     "executor/kernels/kernels.cu",
     "constraints.txt",
@@ -29,10 +32,11 @@ NEEDED = (
 
 
 @pytest.fixture(scope="module")
-def wheel() -> set[str]:
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
     """Paths inside the wheel, below `cyxnode/`."""
-    files = WheelBuilder(str(ROOT)).recurse_included_files()
-    paths = {Path(file.distribution_path).as_posix() for file in files}
+    (file,) = WheelBuilder(str(ROOT)).build(directory=str(tmp_path_factory.mktemp("wheel")), versions=["standard"])
+    with zipfile.ZipFile(file) as archive:
+        paths = {name for name in archive.namelist() if ".dist-info/" not in name}
     assert all(path.startswith("cyxnode/") for path in paths), "something is installed beside the package"
     return {path.removeprefix("cyxnode/") for path in paths}
 
@@ -50,7 +54,7 @@ def test_the_wheel_holds_every_file_of_the_package(wheel: set[str]) -> None:
 
 
 def test_the_wheel_holds_no_tests_and_no_tools(wheel: set[str]) -> None:
-    for folder in ("tests", "benchmarks", "scripts", "docs", "src", ".ci"):
+    for folder in ("tests", "benchmarks", "scripts", "docs", "src", ".ci", "web"):
         assert not [path for path in wheel if path.startswith(f"{folder}/")]
 
 
