@@ -24,6 +24,7 @@ from ..dashboard.home import HomeReader
 from ..dashboard.network import NetworkWatcher
 from ..dashboard.web import ASSET_ROUTES, STATUS_PATH
 from ..protocol.errors import CyxError
+from ..protocol.units import MicroCyx
 from ..scheduler.buyer.auction.busy import NodesBusy
 from .auth.budgets import Budgets
 from .auth.gate import AuthMiddleware
@@ -54,6 +55,8 @@ from .runs import serving as runs
 from .runs.key_models import KeyModels, StoredAdapters
 from .runs.runner import Runner
 from .runs.stored import KeyRuns
+from .studio.chat.chats import Chats
+from .studio.chat.routes import CHAT_ROUTES
 from .studio.graphs import GRAPH_ROUTES
 from .studio.group import GROUP_ROUTES, GroupContext
 from .studio.workspace import ACCESS_PATH, WORKSPACE_ROUTES, Workspaces
@@ -173,10 +176,14 @@ class GatewayContext:
                 first_text_at.append(trio.current_time())
             forward_text(text)
 
+        def charge(forward_cost: Callable[[MicroCyx], None], cost: MicroCyx) -> None:
+            self.budgets.spend(key, cost)
+            forward_cost(cost)
+
         stream.on_text = partial(on_text, stream.on_text)
         stream.on_reasoning = partial(on_text, stream.on_reasoning)
         stream.reserve = partial(self.budgets.reserve, key)
-        stream.charge = partial(self.budgets.spend, key)
+        stream.charge = partial(charge, stream.charge)
         salted_task = structs.replace(request.task, salt=key.digest)
         response = await self.router.answer(replace(request, task=salted_task), stream, self.market_of(key))
         ended_at = trio.current_time()
@@ -245,6 +252,10 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
         Route(path, partial(handler, runner), methods=[method]) for (method, path), handler in RUN_ROUTES.items()
     ]
     routes.append(Route("/v1/answers", context.answers.show))
+    chats = Chats(context.keys, context.session, context.market, context.answer)
+    routes += [
+        Route(path, partial(handler, chats), methods=[method]) for (method, path), handler in CHAT_ROUTES.items()
+    ]
     routes.append(Route("/v1/network", partial(network, context.market, own_nodes, context.budgets)))
     routes.append(Route("/openapi.json", _describe))
     routes.append(Route("/", greet))
@@ -333,6 +344,7 @@ async def _describe(_: Request) -> Response:
     tables: tuple[dict[tuple[str, str], Endpoint], ...] = (
         MODEL_INFO_ROUTES,
         JOB_ROUTES,
+        CHAT_ROUTES,
         FILE_ROUTES,
         GRAPH_ROUTES,
         WORKSPACE_ROUTES,

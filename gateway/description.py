@@ -31,6 +31,7 @@ from .jobs.deciding import RETRY, retry_job
 from .jobs.looking import cancel_job, fetch_result, watch_job
 from .jobs.submitting import IGNORED_FIELDS, JOB, TRAINING, submit
 from .runs.serving import create_run, rerun, run_schemas
+from .studio.chat.routes import PROMPT, send_prompt, watch_chat
 from .studio.graphs import GRAPH_BODIES
 from .studio.group import GROUP_BODIES
 from .studio.workspace import WORKSPACE_BODIES
@@ -51,6 +52,7 @@ _BODIES: dict[Endpoint, Body[Any]] = {
     ollama.embed_one: EMBED_ONE,
     ollama.show: SHOW,
     **GROUP_BODIES,
+    send_prompt: PROMPT,
     create_batch: BATCH,
     **WORKSPACE_BODIES,
     create_tuning: TUNING,
@@ -68,6 +70,7 @@ _MEDIA_TYPES: dict[Endpoint, tuple[str, ...]] = {
     anthropic.message: (_JSON, _EVENTS),
     ollama.chat: (_JSON, _LINES),
     ollama.generate: (_JSON, _LINES),
+    watch_chat: (_EVENTS,),
     watch_job: (_EVENTS,),
     read_file: ("application/octet-stream",),
     fetch_result: ("application/octet-stream",),

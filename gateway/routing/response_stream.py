@@ -14,6 +14,7 @@ from typing import Any, Literal
 import msgspec
 import trio
 
+from ...client.chat.hosts import OnProgress
 from ...protocol.inference import CallDelta, InferTask, TokenLogprobs, merge_calls
 from ...protocol.tool_text import call_text
 from ...protocol.units import JobId, MicroCyx, NodeId
@@ -93,6 +94,7 @@ class ResponseStream:
     charge: Callable[[MicroCyx], None] = lambda cost: None  # called with the cost of each contributing worker
     on_reasoning: Callable[[str], None] = lambda text: None
     on_call_progress: Callable[[], None] = lambda: None
+    on_load_progress: OnProgress = lambda progress: None  # called while a node prepares a hosted model
     reasoning: str = ""
     reasoning_tokens: int = 0
     calls: tuple[ResponseToolCall, ...] = ()  # set by `finish`

@@ -83,9 +83,9 @@ class Router:
             pass
         async with plain_nursery() as nursery:
             nursery.start_soon(_raise_on_stop, stream.stop_requested)
-            await self.market.hosts.prepare(providers.hosted, providers.sellers)
+            await self.market.hosts.prepare(providers.hosted, providers.sellers, stream.on_load_progress)
             nursery.cancel_scope.cancel()
-        return await self.market.hosts.use(providers.hosted, providers.sellers, answer_from)
+        return await self.market.hosts.use(providers.hosted, providers.sellers, answer_from, stream.on_load_progress)
 
     async def _answer_from(
         self, request: InferenceRequest, stream: ResponseStream, sellers: Sellers, providers: ModelProviders

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import trio
 
@@ -87,6 +87,8 @@ class KeyModels:
     async def _of_job(self, name: AdapterName) -> HostedModel | None:
         if (job_log := find_job(self.session.job_index, name.source)) is None:
             return None
+        if name.is_base and not job_log.ended:  # A checkpoint names the base too, so it need not wait for the result.
+            name = replace(name, step=min(self.session.checkpoints(job_log.name), default=None))
         key = f"{job_log.name}:{name.step}:{name.is_base}"
         if (adapter := self.stored.cache.get(key)) is None:
             with trio.move_on_after(JOB_FETCH_WAIT_S):

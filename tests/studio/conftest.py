@@ -2,6 +2,8 @@
 
 import pytest
 
+from browsers import open_browser, strict_page
+from cyxnode.dashboard.web import require_page
 from studio_world import local_studio
 
 
@@ -11,3 +13,11 @@ def studio(tmp_path_factory):
     pytest.importorskip("peft")
     with local_studio(tmp_path_factory.mktemp("studio")) as running_studio:
         yield running_studio
+
+
+@pytest.fixture
+def page():
+    """A page that fails the test on console errors, policy violations and foreign requests."""
+    require_page()
+    with open_browser() as browser, strict_page(browser) as browser_page:
+        yield browser_page

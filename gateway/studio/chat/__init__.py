@@ -1,0 +1,1 @@
+"""The conversations of the Chat screen, and the models that it offers."""

@@ -1,0 +1,68 @@
+// Renders a model's Markdown. HTML in it stays text, an image becomes a link, and nothing is loaded.
+
+import { isValidElement, PureComponent, type ReactNode } from "react";
+import ReactMarkdown, { type Components } from "react-markdown";
+import remarkGfm from "remark-gfm";
+
+import { CodeBlock } from "../../ui";
+
+const PLUGINS = [remarkGfm];
+/** Parsing can take quadratic time, so a longer text is shown as it is. */
+const MARKDOWN_MAX_CHARS = 50_000;
+
+/** A link that shows where it leads. Any address but that of another website leaves only the text. */
+function SafeLink({ href = "", children }: { href?: string | undefined; children?: ReactNode }) {
+  const url = URL.canParse(href) ? new URL(href) : null;
+  if (!url || !["http:", "https:"].includes(url.protocol) || url.origin === location.origin) return children;
+  return (
+    <>
+      <a href={url.href} title={url.href} target="_blank" rel="noopener noreferrer nofollow">
+        {children}
+      </a>
+      {(children !== href || url.username) && <span className="muted small"> ({url.host})</span>}
+    </>
+  );
+}
+
+const COMPONENTS: Components = {
+  a: SafeLink,
+  img: ({ src, alt }) => <SafeLink href={src}>[image{alt && `: ${alt}`}]</SafeLink>,
+  pre: ({ children }) => {
+    const code = isValidElement<{ children?: string }>(children) ? (children.props.children ?? "") : "";
+    return <CodeBlock text={code.replace(/\n$/, "")} label="Code" />;
+  },
+  table: ({ children }) => (
+    <div className="chat-table" tabIndex={0}>
+      <table>{children}</table>
+    </div>
+  ),
+  h1: "h3",
+  h2: "h3",
+};
+
+/** Falls back to plain text, since deeply nested Markdown overflows the parser's stack. */
+class TolerantMarkdown extends PureComponent<{ text: string }, { hasFailed: boolean }> {
+  override state = { hasFailed: false };
+
+  static getDerivedStateFromError() {
+    return { hasFailed: true };
+  }
+
+  override render() {
+    const { text } = this.props;
+    if (this.state.hasFailed || text.length > MARKDOWN_MAX_CHARS) return <p>{text}</p>;
+    return (
+      <ReactMarkdown remarkPlugins={PLUGINS} components={COMPONENTS}>
+        {text}
+      </ReactMarkdown>
+    );
+  }
+}
+
+export function Markdown({ text }: { text: string }) {
+  return (
+    <div className="chat-markdown" dir="auto">
+      <TolerantMarkdown text={text} />
+    </div>
+  );
+}
