@@ -81,12 +81,12 @@ def lora_job(
         starting_adapter.check_revision(base)
     start = None if starting_adapter is None else starting_adapter.saved
     tokenizer = base.tokenizer() if start is None else start.load_tokenizer(base)
-    length = _max_length(settings.max_length or None, base.context)
+    length = length_limit(settings.max_length or None, base.context)
     if settings.chat_template:
         tokenizer.chat_template = settings.chat_template
     begin_phase("reading and tokenising the data")
     choice = ObjectiveChoice(settings)
-    train = _tokenize(data, tokenizer, length, choice)
+    train = tokenize_source(data, tokenizer, length, choice)
     objective = choice.settle()
     job = _for_objective(job, objective, options)
     _check_form(train, objective)
@@ -97,7 +97,7 @@ def lora_job(
     if validation is None:
         validation = train.held_out / train.rows
     elif not isinstance(validation, int | float):
-        validation = _tokenize(validation, tokenizer, length, choice)
+        validation = tokenize_source(validation, tokenizer, length, choice)
         _check_form(validation, objective)
         warn_of_joined_splits(validation.source, validation.held_out)
     job = replace(job, data=train, validation=validation, tokenizer=tokenizer)
@@ -144,7 +144,8 @@ def _check_form(examples: TokenExamples | Columns, objective: Objective) -> None
         raise examples.refusal(f"has no {objective.noun}", "give records of text, not tokens")
 
 
-def _max_length(max_length: int | None, context: int | None) -> int:
+def length_limit(max_length: int | None, context: int | None) -> int:
+    """Return the most tokens of one example. Raises LocalError if `max_length` exceeds the model's context."""
     if max_length is not None and context is not None and max_length > context:
         raise LocalError(
             f"{max_length} exceeds the model's context length", field="max_length", fix=f"at most {context}"
@@ -152,7 +153,8 @@ def _max_length(max_length: int | None, context: int | None) -> int:
     return max_length or min(context or SEQUENCE_MAX, SEQUENCE_MAX)
 
 
-def _tokenize(source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice) -> TokenExamples | Columns:
+def tokenize_source(source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice) -> TokenExamples | Columns:
+    """Read a whole source of records or of tokens. Raises LocalError."""
     source, notes = model_columns(source_of(default_home(), source), "input_ids", ("input_ids", "labels"), tokenizer)
     warn("data", notes)
     columns = load_tokens(source, tokenizer, length, choice)

@@ -35,11 +35,11 @@ def preview_of(train: Columns, tokenizer: Any, objective: str = "", names: Seque
     rows = {name: {key: array[index] for key, array in first.items()} for index, name in enumerate(names)} or {
         "": first
     }
-    sequences = {name: _runs(row, tokenizer) for name, row in rows.items()}
+    sequences = {name: decoded_runs(row, tokenizer) for name, row in rows.items()}
     return Preview(sequences, objective) if all(sequences.values()) else None
 
 
-def _runs(row: dict[str, Array], tokenizer: Any) -> Runs:
+def decoded_runs(row: dict[str, Array], tokenizer: Any) -> Runs:
     """Decode a row's first conversation, up to its last label, into runs of trained and untrained text."""
     tokens = row["input_ids"]
     has_label = row["labels"] != IGNORED

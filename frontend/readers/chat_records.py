@@ -13,24 +13,24 @@ from .arrow_records import arrow_records, ipc_records, parquet_records, with_cla
 from .json_records import json_records
 from .parts import SPLIT_FIX, part_of, splits_of
 from .record import ChatRecord as ChatRecord
-from .record import numbered
+from .record import OnBadLine, numbered, refuse_line
 from .sources import ARROW_SUFFIXES, CSV_SUFFIXES, JSON_SUFFIXES, format_suffix, is_instance
 from .text_records import csv_rows, text_sections
 
 _DATASET_BATCH_ROWS = 256
-_FILE_READERS: dict[str, Callable[[Path], Iterator[ChatRecord]]] = {
+_FILE_READERS: dict[str, Callable[[Path, OnBadLine], Iterator[ChatRecord]]] = {
     **dict.fromkeys(JSON_SUFFIXES, json_records),
     **dict.fromkeys(CSV_SUFFIXES, csv_rows),
-    **dict.fromkeys(ARROW_SUFFIXES, ipc_records),
-    ".parquet": parquet_records,
-    ".txt": text_sections,
+    **dict.fromkeys(ARROW_SUFFIXES, lambda path, _: ipc_records(path)),
+    ".parquet": lambda path, _: parquet_records(path),
+    ".txt": lambda path, _: text_sections(path),
 }
 
 
-def read_records(source: Any) -> Iterator[ChatRecord]:
+def read_records(source: Any, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
     """Yield the records of a source as it stores them. Raises LocalError if it cannot be read."""
     if isinstance(source, str | Path):
-        return _file_records(Path(source))
+        return _file_records(Path(source), on_bad_line)
     if has_splits(source):
         return _split_records(source)
     if is_instance(source, "datasets", "Dataset"):
@@ -104,8 +104,8 @@ def _split_records(splits: Mapping[str, Any]) -> Iterator[ChatRecord]:
         yield replace(record, validation=True)
 
 
-def _file_records(path: Path) -> Iterator[ChatRecord]:
+def _file_records(path: Path, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
     if read := _FILE_READERS.get(format_suffix(path)):
-        return read(path)
+        return read(path, on_bad_line)
     fix = f"give a file that ends with {', '.join(_FILE_READERS)}"
     raise LocalError("is not a file of conversations" if path.exists() else "does not exist", field=str(path), fix=fix)

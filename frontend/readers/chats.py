@@ -26,15 +26,60 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import SEQUENCE_MAX
 from ..datasets.token_examples import TokenExamples
 from .audit import RecordAudit
-from .chat_examples import SKIPPED, Changes, RecordFormat, supervised_examples
+from .chat_examples import SKIPPED, Changes, Examples, RecordFormat, supervised_examples
 from .chat_forms import ConversationError
 from .chat_forms import Message as Message
 from .chat_masks import PREFERENCE_FIX
-from .chat_records import read_records
+from .chat_records import ChatRecord, read_records
 from .chat_template import ChatEncoder, Example
 from .chat_template import ChatTokenizer as ChatTokenizer
 from .record_decoding import decoded_record
 from .sources import format_suffix
+
+
+class RecordEncoder:
+    """Decodes, tokenizes and audits the records of the source `name`, and collects what it had to change."""
+
+    def __init__(self, name: str, tokenizer: ChatTokenizer, length: int | None, record_format: RecordFormat) -> None:
+        self._name = name
+        self._format = record_format
+        self._encoder = ChatEncoder(tokenizer)
+        self._changes = Changes(length)
+        self._audit = RecordAudit(tokenizer, record_format, self._changes)
+        self._source_notes = dict[str, None]()
+
+    def encode(self, stored: ChatRecord) -> Examples:
+        """Return the examples of the next record. Raises LocalError with its line or row."""
+        try:
+            record = decoded_record(stored)
+            examples = self._format(record, self._encoder, self._changes)
+            self._audit.check(record, examples)
+        except ConversationError as error:
+            raise LocalError(stored.place + error.problem, field=self._name, fix=error.fix) from None
+        except RecursionError:
+            raise LocalError(f"{stored.place} is nested too deeply", field=self._name, fix="flatten it") from None
+        self._source_notes |= dict.fromkeys(record.source_notes)
+        return examples
+
+    def notes(self) -> tuple[str, ...]:
+        """Return a sentence for each kind of change so far."""
+        return (*self._changes.notes(), *self._source_notes)
+
+    def check_learnable(self, examples: int) -> None:
+        """Raise LocalError if the whole source, which gave this many examples, cannot be trained on."""
+        changes = self._changes
+        name = self._name
+        if place := changes.labels.first_bad_answer:
+            fix = f"{PREFERENCE_FIX}; if the column label means something else, remove it"
+            raise LocalError(f"{place} is preference data: its label marks a bad answer", field=name, fix=fix)
+        if examples:
+            return
+        if changes.shortest_prompt is not None:
+            message = f"no answer begins within the first {changes.length} tokens ({changes.places(SKIPPED)})"
+            raise LocalError(message, field=name, fix=f"raise the maximum length above {changes.shortest_prompt}")
+        if changes.notes():
+            raise LocalError(f"has nothing to learn: {changes.notes()[0]}", field=name, fix="check these records")
+        raise LocalError("has no examples", field=name, fix="provide at least one")
 
 
 def chat_pieces(
@@ -68,27 +113,13 @@ def chat_tokens(
         raise LocalError("needs the model's tokenizer", field=name, fix=fix)
     if length is not None and (type(length) is not int or not 2 <= length <= SEQUENCE_MAX):
         raise LocalError(f"{length!r} is not allowed", field="length", fix=f"a whole number from 2 to {SEQUENCE_MAX}")
-    tokenizer = tokenizer_of(tokenizer)
-    encoder = ChatEncoder(tokenizer)
-    changes = Changes(length)
-    record_format = record_format or supervised_examples
-    audit = RecordAudit(tokenizer, record_format, changes)
-    source_notes = dict[str, None]()
+    encoder = RecordEncoder(name, tokenizer_of(tokenizer), length, record_format or supervised_examples)
     lengths = array("q")
     places = array("q")
     validation_rows = 0
     with tempfile.TemporaryFile(dir=folder(), buffering=0) as file:
-        for stored in read_records(source):
-            try:
-                record = decoded_record(stored)
-                examples = record_format(record, encoder, changes)
-                audit.check(record, examples)
-            except ConversationError as error:
-                raise LocalError(stored.place + error.problem, field=name, fix=error.fix) from None
-            except RecursionError:
-                raise LocalError(f"{stored.place} is nested too deeply", field=name, fix="flatten it") from None
-            source_notes |= dict.fromkeys(record.source_notes)
-            for example in examples:
+        for record in read_records(source):
+            for example in encoder.encode(record):
                 for sequence in example:
                     _append(file, sequence)
                     lengths.append(len(sequence.tokens))
@@ -99,7 +130,7 @@ def chat_tokens(
             if file.tell() > DATASET_MAX_BYTES:
                 raise LocalError(f"has over {DATASET_MAX_BYTES >> 30} GiB of tokens", field=name, fix="split it")
             advance_phase(f"{len(places):,} examples")
-        _check_learnable(changes, len(places), name)
+        encoder.check_learnable(len(places))
         try:
             tokens = np.asarray(np.memmap(file, np.int32, "r"))
         except OSError as error:
@@ -113,7 +144,7 @@ def chat_tokens(
         places=np.arange(1, len(places) + 1) if is_document else np.array(places),
         in_lines=record.in_lines and not is_document,
         held_out=validation_rows,
-        notes=(*changes.notes(), *source_notes),
+        notes=encoder.notes(),
     )
 
 
@@ -124,20 +155,6 @@ def _append(file: IO[bytes], sequence: Example) -> None:
             data = data[file.write(data) :]
     except OSError as error:
         raise no_space_error(error, 2 * file.tell()) from None
-
-
-def _check_learnable(changes: Changes, examples: int, name: str) -> None:
-    if place := changes.labels.first_bad_answer:
-        fix = f"{PREFERENCE_FIX}; if the column label means something else, remove it"
-        raise LocalError(f"{place} is preference data: its label marks a bad answer", field=name, fix=fix)
-    if examples:
-        return
-    if changes.shortest_prompt is not None:
-        message = f"no answer begins within the first {changes.length} tokens ({changes.places(SKIPPED)})"
-        raise LocalError(message, field=name, fix=f"raise the maximum length above {changes.shortest_prompt}")
-    if changes.notes():
-        raise LocalError(f"has nothing to learn: {changes.notes()[0]}", field=name, fix="check these records")
-    raise LocalError("has no examples", field=name, fix="provide at least one")
 
 
 def tokenizer_of(tokenizer: ChatTokenizer | str | Path) -> ChatTokenizer:

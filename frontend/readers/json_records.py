@@ -14,7 +14,7 @@ from typing import Any
 from ...executor.limits import CHAT_RECORD_MAX_CHARS, LOADED_MAX_BYTES
 from ...protocol.errors import LocalError
 from .chat_forms import RECORD_COLUMNS
-from .record import ChatRecord, numbered
+from .record import ChatRecord, OnBadLine, numbered, refuse_line
 from .text import open_text
 
 _SPACE = re.compile(r"\s*")
@@ -43,9 +43,9 @@ class _Decoder(json.JSONDecoder):
         return record
 
 
-def json_records(path: Path) -> Iterator[ChatRecord]:
+def json_records(path: Path, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
     """Yield the records of a JSON or JSON Lines file. Raises LocalError."""
-    records = _top_level_values(path)
+    records = _top_level_values(path, on_bad_line)
     head = list(islice(records, 1))
     rows = _frame_rows(head[0].value, path) if head and isinstance(head[0].value, dict) else None
     if rows is not None:
@@ -82,7 +82,7 @@ def _frame_rows(document: dict[str, Any], path: Path) -> Iterable[Any] | None:
     return document.values() if is_by_row and not has_known_columns else None
 
 
-def _top_level_values(path: Path) -> Iterator[ChatRecord]:
+def _top_level_values(path: Path, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
     """Read JSON Lines. If the file starts with an array or an indented object, read it as one JSON document."""
     decoder = _Decoder()
     with open_text(path) as file:
@@ -105,7 +105,7 @@ def _top_level_values(path: Path) -> Iterator[ChatRecord]:
             try:
                 yield decoder.record(decoder.decode(line), number, in_lines=True)
             except (ValueError, RecursionError) as error:
-                raise _not_json(path, number, error) from None
+                on_bad_line(_not_json(path, number, error))
 
 
 def _document_records(text: str, path: Path) -> Iterator[ChatRecord]:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
+from ...protocol.errors import LocalError
+
+OnBadLine = Callable[[LocalError], None]
+"""Gets the error of a line that cannot be parsed. If it returns, the reader continues with the next line."""
 Storage = Literal["objects", "arrow", "csv"]
 """How a source stores values: as Python or JSON objects, in typed Arrow columns, or as cells of text."""
 
@@ -30,6 +34,11 @@ class ChatRecord:
 
 class Struct(dict[str, Any]):
     """An object that Arrow has stored, and therefore has given the keys of all other objects in its column."""
+
+
+def refuse_line(error: LocalError) -> None:
+    """Stop reading at the first bad line. This is the default `OnBadLine`."""
+    raise error from None
 
 
 def numbered(values: Iterable[Any], storage: Storage = "objects") -> Iterator[ChatRecord]:

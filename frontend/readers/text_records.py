@@ -8,7 +8,7 @@ from pathlib import Path
 
 from ...executor.limits import CHAT_RECORD_MAX_CHARS
 from ...protocol.errors import LocalError
-from .record import ChatRecord
+from .record import ChatRecord, OnBadLine, refuse_line
 from .sources import format_suffix
 from .text import open_text
 
@@ -28,7 +28,7 @@ def text_sections(path: Path) -> Iterator[ChatRecord]:
             line += text.count("\n")
 
 
-def csv_rows(path: Path) -> Iterator[ChatRecord]:
+def csv_rows(path: Path, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
     """Read CSV records. Spaces after a delimiter are kept, unless the header has such spaces too."""
     previous_limit = csv.field_size_limit(CHAT_RECORD_MAX_CHARS)
     line = 1
@@ -56,8 +56,9 @@ def csv_rows(path: Path) -> Iterator[ChatRecord]:
                     if any(extra) or any(names[len(cells) :]):
                         message = f"line {line} has {len(cells)} cells, which do not match the header in line"
                         fix = f"begin with the names of the columns, and quote cells that contain {delimiter!r}"
-                        raise LocalError(f"{message} {first_line - 1}", field=str(path), fix=fix)
-                    yield ChatRecord(row, line, in_lines=True, storage="csv")
+                        on_bad_line(LocalError(f"{message} {first_line - 1}", field=str(path), fix=fix))
+                    else:
+                        yield ChatRecord(row, line, in_lines=True, storage="csv")
                 line = first_line + rows.line_num
     except csv.Error as error:
         raise LocalError(f"line {line} is not CSV: {error}", field=str(path), fix="check its quotes") from None

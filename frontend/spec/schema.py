@@ -8,6 +8,17 @@ from .base import Spec
 from .setting import Setting
 from .value_types import Schema
 
+_TITLES = {  # Any other setting is labelled by its name.
+    "accumulation": "Gradient accumulation",
+    "best": "Keep the best checkpoint",
+    "clip": "Gradient clipping",
+    "eps": "Epsilon",
+    "gpus": "GPUs",
+    "lr_scheduler_kwargs": "LR scheduler arguments",
+    "lr_scheduler_type": "LR scheduler type",
+    "memory_mb": "Memory (MB)",
+}
+
 
 def json_schema(kind: type[Spec], *, remote: bool = False) -> Schema:
     """Return the schema (draft 2020-12) of the flat documents that `Spec.given` writes.
@@ -28,7 +39,8 @@ def json_schema(kind: type[Spec], *, remote: bool = False) -> Schema:
 
 
 def _property(name: str, setting: Setting, defaults: Schema) -> Schema:
-    schema = {**setting.type.schema, "description": setting.help, "x-group": setting.group.value}
+    title = _TITLES.get(name, name.replace("_", " ").capitalize())
+    schema = {**setting.type.schema, "title": title, "description": setting.help, "x-group": setting.group.value}
     # Forms submit each `default`, so one that depends on other settings is only a placeholder.
     if name in defaults and setting.default_applies is None:
         schema["default"] = defaults[name]

@@ -12,13 +12,15 @@ import threading
 import time
 import warnings
 from collections.abc import Mapping
+from dataclasses import asdict
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import psutil
 
 from ...client.record.describing import spec_settings
 from ...client.requester.adapter import AdapterPlan
+from ...common.phases import begin_phase, reporting_phases
 from ...common.platforms import is_linux
 from ...frontend.ipfs.uri import is_ipfs
 from ...frontend.spec import FinetuneSpec, GraphSpec, JobSpec
@@ -27,6 +29,10 @@ from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.terms import terms_of
 from ..limits import FILE_MAX_BYTES
 from .messages import CapturedRun, CaptureTask, Reply, read_message, write_message
+from .progress import ProgressWriter
+
+if TYPE_CHECKING:
+    from ...frontend.finetuning.inspection import Inspector
 
 GRAPH_JOB_MEMORY_BYTES = 8 * 1024**3
 GRAPH_JOB_FILE_MAX_BYTES = 2 * 1024**3  # per written file, since an upload may unpack to far more than its size
@@ -34,9 +40,34 @@ MEMORY_POLL_S = 0.05
 
 
 class ModelService:
-    """Does all the work of one run that needs its model. `capture` is called first."""
+    """Does all the work of one run that needs its model. Only `preview` may be called before `capture`."""
+
+    def __init__(self, progress: ProgressWriter | None = None) -> None:
+        self._progress = progress
+        self._inspector: Inspector | None = None
+
+    def preview(self, task: CaptureTask) -> dict[str, Any]:
+        """Load the tokenizer unless the last call has, and check the data if there is any. Returns a `DataReport`."""
+        begin_phase("loading the tokenizer")
+        from ...frontend.finetuning.inspection import Inspector
+        from .hub_access import check_hub_access
+
+        spec = task.spec
+        assert isinstance(spec, FinetuneSpec) and self._progress is not None
+        if not task.is_owner:
+            check_hub_access(spec)
+        if self._inspector is None or not self._inspector.suits(spec):
+            self._inspector = Inspector(spec)
+        begin_phase("reading the data")
+        _download_from_ipfs(spec)
+        for report in map(asdict, self._inspector.reports(spec)):
+            self._progress.publish(report)
+            if self._progress.is_interrupted:
+                break
+        return report
 
     def capture(self, task: CaptureTask) -> CapturedRun:
+        begin_phase("loading PyTorch")
         from ...client.training.training import Training
         from ...frontend.jobs.graph_job import graph_job
         from ...frontend.jobs.job import prepare
@@ -89,7 +120,7 @@ class ModelService:
         """Call one of the other methods, and collect its warnings for the user."""
         value = None
         failure: CyxError | None = None
-        with warnings.catch_warnings(record=True) as caught_warnings:
+        with warnings.catch_warnings(record=True) as caught_warnings, reporting_phases(self._progress):
             warnings.filterwarnings("always", module=r"cyxnode\Z")
             try:
                 value = getattr(self, method)(*arguments)
@@ -142,7 +173,7 @@ def _watch_memory() -> None:
 def _main(folder: Path) -> None:
     signals = os.dup(1)
     os.dup2(2, 1)  # What a library prints must not be taken for a reply.
-    service = ModelService()
+    service = ModelService(ProgressWriter(folder))
     while sys.stdin.buffer.readline():
         method, *arguments = read_message(folder)
         if method == "capture" and isinstance(arguments[0].spec, GraphSpec):

@@ -18,8 +18,9 @@ from ...frontend.spec import GraphSpec
 from ...protocol.causes import cause_of, cause_of_exit
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...scheduler.buyer.request import JobRequest
-from ..limits import FINETUNING_CAPTURE_TIMEOUT_S, GRAPH_CAPTURE_TIMEOUT_S
+from ..limits import FINETUNING_CAPTURE_TIMEOUT_S, GRAPH_CAPTURE_TIMEOUT_S, PREVIEW_STOP_TIMEOUT_S
 from .messages import CapturedRun, CaptureTask, Reply, read_message, write_message
+from .progress import INTERRUPT_FILE, PROGRESS_FILE, read_progress
 
 _LOG_FILE = "stderr"
 
@@ -49,6 +50,37 @@ class CaptureProcess:
             fix = "make model or data smaller, or pack the job with `cyxnode submit train JOB --pack FILE`"
             raise LocalError(f"could not be prepared: {cause}", field="model_definition", fix=fix)
         raise LocalError(f"could not be prepared: {cause}", field="model", fix="check model and data, and try again")
+
+    async def preview(self, task: CaptureTask) -> dict[str, Any]:
+        """Check a fine-tuning's data in a process that stays for the next preview. Raises LocalError.
+
+        If this is cancelled, the process gets a moment to stop, because a new one must import PyTorch again.
+        """
+        try:
+            if self._process is None or self._process.returncode is not None:
+                await self.close()
+                await self._start(is_graph=False)
+            return cast(dict[str, Any], await self.call("preview", task))
+        except trio.Cancelled:
+            await self._interrupt()
+            raise
+        except (ExecutionFailed, OSError) as error:
+            await self.close()
+            raise LocalError(f"the preview failed: {error}", fix="check model and data, and try again") from None
+        finally:
+            for name in (PROGRESS_FILE, INTERRUPT_FILE):
+                (self._folder / name).unlink(missing_ok=True)
+
+    def progress(self) -> dict[str, Any]:
+        """Return the `phase` of the current call, and the `report` so far of a preview."""
+        return read_progress(self._folder)
+
+    async def _interrupt(self) -> None:
+        with trio.move_on_after(PREVIEW_STOP_TIMEOUT_S, shield=True), suppress(OSError):
+            (self._folder / INTERRUPT_FILE).touch()
+            if self._process and self._process.stdout and await self._process.stdout.receive_some():
+                return
+        await self.close()
 
     async def call(self, method: str, *arguments: object) -> Any:
         """Call a method of the service. Raises its error, or ExecutionFailed if the process dies."""

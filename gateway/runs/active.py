@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import shutil
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -31,7 +31,7 @@ from ...scheduler.buyer.job_run import JobPaused
 from ...scheduler.buyer.log.delays import RUNNING
 from ...scheduler.buyer.request import JobRequest, Measured, Stage
 from ..auth.orders import Orders
-from ..refusals import Refused, status_of
+from ..capture.messages import CapturedRun
 from ..routing.market import Market
 from .adapters import model_name
 from .planning import ModelSlots, Planner
@@ -62,6 +62,12 @@ class ActiveRun:
         self._driver = Driver(self._host, self._observe, self._record)
         self._job_count = 1
 
+    def reuse(self, captured: CapturedRun, notes: Sequence[str]) -> None:
+        """Order the job that a quote has captured, with that capture's warnings. Call this before `execute` begins."""
+        self._planner.reuse(captured)
+        for note in notes:
+            self._warn(note)
+
     async def execute(self) -> None:
         """Start or resume the run, and lead it to its end. Cancelling the task leaves it to the next gateway."""
         try:
@@ -83,9 +89,7 @@ class ActiveRun:
     def fail(self, error: CyxError) -> None:
         """End the run with an error, which names the key's files by their ids."""
         if isinstance(error, LocalError):
-            message, field, fix = map(self._runs.without_paths, (error.message, error.field, error.fix))
-            field = next((name for name, value in self.run.spec.items() if value == field != ""), field)
-            error = Refused(status_of(error), message, field=field, fix=fix)
+            error = self._runs.public_error(error, self.run.spec)
         self.error = error
         if self.run.status != "cancelled":
             self._write_record(lambda record: record.add_note(str(self.error), "error"))
@@ -152,7 +156,8 @@ class ActiveRun:
         return plan
 
     async def _place(self, request: JobRequest) -> str:
-        request = dataclasses.replace(request, terms=request.terms.restricted_to(self._market.only))
+        terms = request.terms.updated(self.run.quoted_terms).restricted_to(self._market.only)
+        request = dataclasses.replace(request, terms=terms)
         if self._job_count > 1 and not self.run.jobs:
             await self._orders.check_affordable(self._runs.key, request, self._job_count)
         return await self._orders.place(self._runs.key, request, job_count=self._job_count)

@@ -15,7 +15,7 @@ from ...client.runs.plan import RunPlan
 from ...frontend.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError
 from ...scheduler.buyer.capacity import NoNodeFits
-from ..capture.messages import CaptureTask
+from ..capture.messages import CapturedRun, CaptureTask
 from ..capture.process import CaptureProcess, ForwardedRounds
 from ..limits import MULTI_NODE_RUNS_MAX
 from ..routing.market import Market
@@ -47,16 +47,31 @@ class Planner:
         self._on_note = on_note
         self._process = CaptureProcess(runs.work_folder(run_id) / "capture", on_note)
         self._has_multi_node_slot = False
+        self._quoted: CapturedRun | None = None
+
+    def reuse(self, captured: CapturedRun) -> None:
+        """Make the next plan from a quote's capture. A run on several nodes needs its model, and captures again."""
+        self._quoted = None if captured.rounds else captured
+
+    def progress(self) -> dict[str, Any]:
+        return self._process.progress()
+
+    async def capture(self, spec: JobSpec) -> CapturedRun:
+        """Capture a job. Raises LocalError."""
+        async with self._slots.capturing[spec.kind]:
+            try:
+                return await self._process.capture(await self._task(spec))
+            finally:
+                if not self._has_multi_node_slot:
+                    await self._process.close()
 
     async def plan(self, spec: JobSpec) -> tuple[RunPlan, RunSettings]:
         """Capture a job, and return its plan and its resolved settings. Raises LocalError."""
         if spec.terms().nodes and not self._has_multi_node_slot:
             await self._slots.multi_node.acquire_on_behalf_of(self)
             self._has_multi_node_slot = True
-        async with self._slots.capturing[spec.kind]:
-            captured = await self._process.capture(await self._task(spec))
-            if not captured.rounds:
-                await self._process.close()
+        captured = self._quoted or await self.capture(spec)
+        self._quoted = None
         plan = RunPlan(
             captured.request,
             rounds=ForwardedRounds(self._process, captured) if captured.rounds else None,

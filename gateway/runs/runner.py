@@ -31,7 +31,7 @@ class Runner:
     market: Market
     orders: Orders
     _active: dict[str, ActiveRun] = field(default_factory=dict)
-    _slots: ModelSlots = field(default_factory=ModelSlots)
+    slots: ModelSlots = field(default_factory=ModelSlots)
 
     def runs_of(self, key: Key) -> KeyRuns:
         return KeyRuns(self.orders.budgets.keys, key)
@@ -94,7 +94,7 @@ class Runner:
     def _begin(self, runs: KeyRuns, run: StoredRun) -> ActiveRun:
         if self.record_of(run) is None:
             run = runs.update(run.id, record=RunRecord.create(self.orders.session.folder).id)
-        active_run = ActiveRun(run, runs, self.market, self.orders, self._slots)
+        active_run = ActiveRun(run, runs, self.market, self.orders, self.slots)
         self._active[run.id] = active_run
         self.orders.session.nursery.start_soon(self._execute, active_run)
         return active_run

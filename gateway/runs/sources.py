@@ -10,6 +10,7 @@ import json
 import os
 import re
 from pathlib import Path
+from threading import Lock
 
 from ...common.files import link_or_copy
 from ...frontend.graphs.reader import parse_graph
@@ -29,12 +30,18 @@ _FILE_ID = re.compile(r"file-[0-9a-f]+")
 _REVISION = re.compile(r"\w[\w.+-]*(/\w[\w.+-]*)*")
 _JSON_START = re.compile(r'(\s*(```|#|//).*\n)*\s*(\[\s*)?\{\s*"')  # Comments do not make records a plain text.
 _SNIFFED_BYTES = 4_096
+_LINK_LOCK = Lock()  # A preview and a capture may link the same upload concurrently.
 
 
 def check_spec(spec: JobSpec, runs: KeyRuns) -> dict[str, File]:
     """Raise LocalError unless the key may order `spec`. Returns the key's files that it names, by setting."""
     spec.check_complete()
-    if isinstance(spec, GraphSpec):
+    return check_sources(spec, runs)
+
+
+def check_sources(spec: JobSpec, runs: KeyRuns) -> dict[str, File]:
+    """Check a spec as `check_spec` does, but allow required settings to be missing."""
+    if isinstance(spec, GraphSpec) and spec.model_definition:
         parse_graph(spec.value("model_definition"))
     files = {}
     for name, value in spec.given().items():
@@ -56,7 +63,7 @@ def check_spec(spec: JobSpec, runs: KeyRuns) -> dict[str, File]:
 def with_local_paths(spec: JobSpec, runs: KeyRuns) -> JobSpec:
     """Check a spec, and return it with paths in place of the key's files. This blocks, and raises LocalError."""
     settings = spec.given()
-    for name, file in check_spec(spec, runs).items():
+    for name, file in check_sources(spec, runs).items():
         if name in MODEL_SETTINGS:
             settings[name] = unpack_adapter(file, runs.files, name)
         else:
@@ -94,18 +101,23 @@ def _check_data(name: str, value: str, runs: KeyRuns) -> File | None:
     raise LocalError("is not a dataset source that the gateway supports", field=name, fix=fix)
 
 
-def _link_data(file: File, files: Files, spec: JobSpec) -> Path:
-    """Return a path of an upload whose suffix tells the readers its format."""
+def upload_suffix(file: File, files: Files, spec: JobSpec) -> str:
+    """Return the suffix that tells the readers an upload's format."""
     suffix = data_suffix(file.filename)
     if isinstance(spec, GraphSpec):
         suffix = suffix or "".join(re.findall(r"\.[A-Za-z]{1,10}\Z", file.filename))
     elif not suffix or (suffix not in JSON_SUFFIXES and _begins_with_json(files.path(file))):
         suffix = ".jsonl"  # OpenAI's API takes JSON lines under any name.
-    link = files.readable_path(file, suffix)
-    if not link.exists():
-        link.parent.mkdir(exist_ok=True)
-        link.unlink(missing_ok=True)  # A symbolic link breaks when the home is moved.
-        link_or_copy(files.path(file), link)
+    return suffix
+
+
+def _link_data(file: File, files: Files, spec: JobSpec) -> Path:
+    link = files.readable_path(file, upload_suffix(file, files, spec))
+    with _LINK_LOCK:
+        if not link.exists():
+            link.parent.mkdir(exist_ok=True)
+            link.unlink(missing_ok=True)  # A symbolic link breaks when the home is moved.
+            link_or_copy(files.path(file), link)
     return link
 
 

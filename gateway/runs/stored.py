@@ -10,12 +10,14 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
+from ...protocol.errors import LocalError
 from ...protocol.evidence.verification import Verification
 from ...scheduler.contract.start_comparison import StartComparison
 from ..auth.keys import Key, Keys
 from ..files.files import Files
 from ..files.record_store import RecordStore
 from ..limits import RECORDS_MAX
+from ..refusals import Refused, status_of
 
 Status = Literal["preparing", "queued", "running", "succeeded", "failed", "cancelled"]
 
@@ -47,6 +49,9 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     route: Literal["runs", "jobs", "fine_tuning"] = "runs"  # the API that ordered it
     record: str = ""  # the id of its `RunRecord`
     rerun_of: str | None = None
+    quote: str | None = None  # the id of the quote from which it was started
+    quoted_terms: dict[str, Any] = {}
+    """The terms that hold each of its jobs to that quote. They are no settings, so a rerun does not inherit them."""
     metadata: dict[str, str] | None = None
     suffix: str | None = None
     written_terms: dict[str, Any] = {}  # OpenAI's job object repeats the terms exactly as they were sent.
@@ -120,6 +125,12 @@ class KeyRuns:
         """Replace the path of each of the key's files in `text` with the file's id."""
         path_pattern = re.escape(str(self.folder / "files")) + r"[/\\](file-[0-9a-f]+)[/\\]\1(\.\w+)*"
         return re.sub(path_pattern, r"\1", text)
+
+    def public_error(self, error: LocalError, settings: dict[str, Any]) -> Refused:
+        """Return an error without this machine's paths. If it is about a file, its field is that file's setting."""
+        message, field, fix = map(self.without_paths, (error.message, error.field, error.fix))
+        field = next((name for name, value in settings.items() if value == field != ""), field)
+        return Refused(status_of(error), message, field=field, fix=fix)
 
     def public_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
         """Return settings in which the key's files are named by their ids."""

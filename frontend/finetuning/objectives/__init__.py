@@ -41,12 +41,17 @@ class ObjectiveChoice:
         self.prompting = encoder.prompting
         return examples
 
+    @property
+    def objective(self) -> Objective:
+        """The objective of the records so far."""
+        return self._objective or SFT
+
     def settle(self) -> Objective:
         """Return the objective, after the training data has been read.
 
         Pre-tokenized data defaults to SFT. Raises LocalError if a setting belongs to another objective.
         """
-        objective = self._objective or SFT
+        objective = self.objective
         self._objective = objective
         self._chosen_by = "the training data"
         for other in OBJECTIVES.values():

@@ -1,0 +1,225 @@
+"""Shows what a fine-tuning would learn from its data. It uses training's readers, but continues after a bad record."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+
+from ...executor.data.columns import IGNORED, Columns
+from ...executor.limits import EXAMPLES_MAX
+from ...protocol.errors import LocalError
+from ..jobs.preview import Runs, decoded_runs
+from ..readers.chat_records import read_records
+from ..readers.chat_template import Example
+from ..readers.chats import RecordEncoder
+from ..readers.detection import is_chats
+from ..readers.opening import opened
+from ..spec import FinetuneSpec
+from .base_model import BaseModel
+from .lora import length_limit, tokenize_source
+from .objectives import ObjectiveChoice
+from .starting_adapter import starting_point
+
+SAMPLES_MAX = 20
+PROBLEMS_LISTED_MAX = 100
+HISTOGRAM_BINS_MAX = 32
+REPORT_INTERVAL_S = 0.25
+_TOKENIZER_SETTINGS = ("model", "revision", "adapter", "chat_template")
+_PLACE = re.compile(r"((?:validation )?(?:line|row) \d+)[:,]? (.*)", re.DOTALL)
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """One decoded example. A preference pair has two named sequences, and any other example has one named ""."""
+
+    place: str
+    tokens: int
+    trained_tokens: int
+    sequences: dict[str, Runs]
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """An error for which training would refuse the data. `place` is empty if it concerns the whole source."""
+
+    place: str
+    message: str
+    fix: str
+
+
+@dataclass(frozen=True, slots=True)
+class Lengths:
+    """The distribution of tokens per sequence. The histogram's first bin begins at `shortest`."""
+
+    shortest: int
+    median: int
+    longest: int
+    bin_width: int
+    histogram: list[int]
+
+    @staticmethod
+    def of(counts: Counter[int]) -> Lengths:
+        lengths, weights = np.array(sorted(counts.items())).T
+        shortest = int(lengths[0])
+        longest = int(lengths[-1])
+        median = int(lengths[np.searchsorted(weights.cumsum(), weights.sum() / 2)])
+        width = (longest - shortest) // HISTOGRAM_BINS_MAX + 1
+        histogram = np.bincount((lengths - shortest) // width, weights)
+        return Lengths(shortest, median, longest, width, [int(count) for count in histogram])
+
+
+@dataclass(slots=True)
+class DataReport:
+    """What has been found in the data so far. `samples` are the first examples."""
+
+    architecture: str
+    context: int | None
+    has_chat_template: bool
+    objective: str = ""
+    examples: int = 0
+    tokens: int = 0
+    trained_tokens: int = 0
+    lengths: Lengths | None = None
+    samples: list[Sample] = field(default_factory=list)
+    longest_sample: Sample | None = None
+    problem_count: int = 0
+    problems: list[Problem] = field(default_factory=list)
+    is_aborted: bool = False  # Whether an error made the rest of the source unreadable.
+    notes: list[str] = field(default_factory=list)
+
+    def add_problem(self, error: LocalError) -> None:
+        self.problem_count += 1
+        if len(self.problems) < PROBLEMS_LISTED_MAX:
+            match = _PLACE.fullmatch(error.message)
+            place, message = match.groups() if match else ("", error.message)
+            self.problems.append(Problem(place, _valid_unicode(message), _valid_unicode(error.fix)))
+
+
+class Inspector:
+    """Holds the tokenizer of a fine-tuning, to inspect any number of sources. The constructor raises LocalError."""
+
+    def __init__(self, spec: FinetuneSpec) -> None:
+        self._spec = spec
+        name, settings, adapter = starting_point(spec.value("model"), spec)
+        self._base = BaseModel(name, settings.revision or None)
+        self._tokenizer = self._base.tokenizer() if adapter is None else adapter.saved.load_tokenizer(self._base)
+        if settings.chat_template:
+            self._tokenizer.chat_template = settings.chat_template
+
+    def suits(self, spec: FinetuneSpec) -> bool:
+        """Return whether `spec` uses the same tokenizer."""
+        return all(getattr(spec, name) == getattr(self._spec, name) for name in _TOKENIZER_SETTINGS)
+
+    def reports(self, spec: FinetuneSpec) -> Iterator[DataReport]:
+        """Yield the growing report several times a second, and finally the complete one. Raises LocalError."""
+        length = length_limit(spec.max_length or None, self._base.context)
+        report = DataReport(self._base.config.model_type, self._base.context, bool(self._tokenizer.chat_template))
+        if not spec.data:
+            yield report
+            return
+        scan = _Scan(spec, self._tokenizer, length, report)
+        reported_s = time.monotonic()
+        try:
+            for _ in scan.steps():
+                if time.monotonic() - reported_s >= REPORT_INTERVAL_S:
+                    yield scan.summary()
+                    reported_s = time.monotonic()
+        except LocalError as error:
+            report.add_problem(error)
+        yield scan.summary()
+
+
+class _Scan:
+    """One pass over a source, which fills a report."""
+
+    def __init__(self, spec: FinetuneSpec, tokenizer: Any, length: int, report: DataReport) -> None:
+        self._source = spec.value("data")
+        self._tokenizer = tokenizer
+        self._length = length
+        self._report = report
+        self._choice = ObjectiveChoice(spec)
+        self._encoder = RecordEncoder(self._source, tokenizer, length, self._choice)
+        self._length_counts = Counter[int]()
+
+    def steps(self) -> Iterator[None]:
+        """Check one record per step. Raises LocalError for an error of the whole source."""
+        try:
+            with opened(self._source) as content:
+                yield from self._records(content) if self._has_records(content) else self._token_rows(content)
+        except LocalError:
+            self._report.is_aborted = True
+            raise
+        if not self._report.problem_count:
+            self._encoder.check_learnable(self._report.examples)
+
+    def summary(self) -> DataReport:
+        self._report.objective = self._choice.objective.title
+        self._report.lengths = Lengths.of(self._length_counts) if self._length_counts else None
+        self._report.notes = list(map(_valid_unicode, self._encoder.notes()))
+        return self._report
+
+    def _has_records(self, content: Any) -> bool:
+        try:
+            return is_chats(content, self._tokenizer)
+        except LocalError:  # The first record is bad. Reading it again lists this error with the others.
+            return True
+
+    def _records(self, content: Any) -> Iterator[None]:
+        for record in read_records(content, self._report.add_problem):
+            try:
+                examples = self._encoder.encode(record)
+            except LocalError as error:
+                self._report.add_problem(error)
+            else:
+                for example in examples:
+                    self._add(record.place, example)
+            yield
+
+    def _token_rows(self, content: Any) -> Iterator[None]:
+        """Read data that is already tokenized. Whatever follows a row's last label counts as padding."""
+        columns = tokenize_source(content, self._tokenizer, self._length, self._choice)
+        assert isinstance(columns, Columns)
+        for row in range(columns.rows):
+            sequences = []
+            tokens = np.atleast_2d(columns["input_ids"][row])
+            labels = np.atleast_2d(columns["labels"][row])
+            if tokens.shape != labels.shape or tokens.dtype.kind not in "iu" or tokens.min() < 0:
+                raise columns.refusal("does not have token ids with one label each", "tokenize it again")
+            for ids, targets in zip(tokens, labels, strict=True):
+                end = np.flatnonzero(targets != IGNORED).max(initial=0) + 1
+                sequences.append(Example(ids[:end].tolist(), targets[:end].tolist()))
+            self._add(columns.place(row), sequences)
+            yield
+
+    def _add(self, place: str, sequences: Sequence[Example]) -> None:
+        report = self._report
+        if report.examples == EXAMPLES_MAX:
+            raise LocalError(f"has over {EXAMPLES_MAX} examples", fix="split it")
+        lengths = [len(sequence.tokens) for sequence in sequences]
+        tokens = sum(lengths)
+        # Nothing predicts the first token of a sequence.
+        trained_tokens = tokens - sum(1 + sequence.labels[1:].count(IGNORED) for sequence in sequences)
+        self._length_counts.update(lengths)
+        report.examples += 1
+        report.tokens += tokens
+        report.trained_tokens += trained_tokens
+        if len(report.samples) < SAMPLES_MAX:
+            report.samples.append(Sample(place, tokens, trained_tokens, self._decode(sequences)))
+        if report.longest_sample is None or tokens > report.longest_sample.tokens:
+            report.longest_sample = Sample(place, tokens, trained_tokens, self._decode(sequences))
+
+    def _decode(self, sequences: Sequence[Example]) -> dict[str, Runs]:
+        rows = ({"input_ids": np.array(sequence.tokens), "labels": np.array(sequence.labels)} for sequence in sequences)
+        names = self._choice.objective.sequences or ("",)
+        return {name: decoded_runs(row, self._tokenizer) for name, row in zip(names, rows, strict=False)}
+
+
+def _valid_unicode(text: str) -> str:
+    """Replace unpaired surrogates, which a message may quote from the data."""
+    return text.encode(errors="replace").decode()

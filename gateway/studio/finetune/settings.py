@@ -1,0 +1,57 @@
+"""Checks the settings of a form, and writes them as a command that names the user's files instead of uploads."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from ....frontend.readers.sources import data_suffix
+from ....frontend.spec import JobSpec
+from ....frontend.spec.command import command_of
+from ....protocol.errors import LocalError
+from ...runs.serving import spec_of_run
+from ...runs.sources import MODEL_SETTINGS, check_sources, check_spec, upload_suffix
+from ...runs.stored import KeyRuns
+
+_ERRORS_MAX = 64
+
+
+def error_json(error: LocalError) -> dict[str, str]:
+    return {"field": error.field, "message": error.message, "fix": error.fix}
+
+
+def setting_errors(body: Mapping[str, Any], runs: KeyRuns) -> list[LocalError]:
+    """Return the error of each setting in a form, which may be incomplete. No model or data is read."""
+    settings = dict(body)
+    errors = list[LocalError]()
+    while len(errors) < _ERRORS_MAX:
+        try:
+            spec = spec_of_run(settings)
+            spec.terms()
+            check_sources(spec, runs)
+        except LocalError as error:
+            errors.append(error)
+            if settings.pop(error.field, None) is not None:
+                continue
+        break
+    return errors
+
+
+def command_json(spec: JobSpec, runs: KeyRuns) -> dict[str, Any]:
+    """Return the command for a spec, the texts that it reads, and the key's files that it needs. Raises LocalError."""
+    settings = spec.given()
+    downloads = dict[str, dict[str, Any]]()
+    for name, file in check_spec(spec, runs).items():
+        is_adapter = name in MODEL_SETTINGS
+        path = re.sub(r"[\x00-\x1f/\\:]|^[-~]", "_", file.filename)
+        if is_adapter:
+            path = path.removesuffix(".zip")
+        elif (suffix := upload_suffix(file, runs.files, spec)) != data_suffix(path) and not path.endswith(suffix):
+            path += suffix
+        if path in command_of(spec).files or path.lower() in map(str.lower, downloads):
+            path = f"{name}-{path}"
+        settings[name] = f"./{path}" if is_adapter else path
+        downloads[path] = {"id": file.id, "path": path, "is_archive": is_adapter}
+    command = command_of(type(spec)(**settings))
+    return {"line": command.line, "files": command.files, "downloads": list(downloads.values())}
