@@ -57,6 +57,7 @@ from .runs.runner import Runner
 from .runs.stored import KeyRuns
 from .studio.chat.chats import Chats
 from .studio.chat.routes import CHAT_ROUTES
+from .studio.finetune.routes import FORM_ROUTES, RunForms
 from .studio.graphs import GRAPH_ROUTES
 from .studio.group import GROUP_ROUTES, GroupContext
 from .studio.workspace import ACCESS_PATH, WORKSPACE_ROUTES, Workspaces
@@ -251,6 +252,10 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     routes += [
         Route(path, partial(handler, runner), methods=[method]) for (method, path), handler in RUN_ROUTES.items()
     ]
+    forms = RunForms(runner)
+    routes += [
+        Route(path, partial(handler, forms), methods=[method]) for (method, path), handler in FORM_ROUTES.items()
+    ]
     routes.append(Route("/v1/answers", context.answers.show))
     chats = Chats(context.keys, context.session, context.market, context.answer)
     routes += [
@@ -346,6 +351,7 @@ async def _describe(_: Request) -> Response:
         JOB_ROUTES,
         CHAT_ROUTES,
         FILE_ROUTES,
+        FORM_ROUTES,
         GRAPH_ROUTES,
         WORKSPACE_ROUTES,
         GROUP_ROUTES,

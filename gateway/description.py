@@ -32,6 +32,7 @@ from .jobs.looking import cancel_job, fetch_result, watch_job
 from .jobs.submitting import IGNORED_FIELDS, JOB, TRAINING, submit
 from .runs.serving import create_run, rerun, run_schemas
 from .studio.chat.routes import PROMPT, send_prompt, watch_chat
+from .studio.finetune.routes import check_settings, poll_preview, poll_quote, show_command
 from .studio.graphs import GRAPH_BODIES
 from .studio.group import GROUP_BODIES
 from .studio.workspace import WORKSPACE_BODIES
@@ -102,6 +103,9 @@ def build_openapi(endpoints: Iterable[tuple[str, str, Endpoint]], public_paths: 
     bodies = dict(zip(_BODIES, references, strict=False))
     bodies[submit] = {"anyOf": [bodies[submit], _reference("TrainingFields"), _reference("GraphJobRequest")]}
     bodies[create_run] = {"anyOf": [_reference("FinetuneSpec"), _reference("GraphSpec")]}
+    bodies[poll_quote] = bodies[show_command] = bodies[create_run]
+    bodies[poll_preview] = schemas["FinetuneSpec"] | {"required": ["model"]}
+    bodies[check_settings] = {"type": "object"}
     bodies[rerun] = _reference("RunChanges")
     paths = dict[str, dict[str, Any]]()
     for method, path, endpoint in endpoints:

@@ -46,6 +46,8 @@ def _property(name: str, setting: Setting, defaults: Schema) -> Schema:
         schema["default"] = defaults[name]
     elif placeholder := default_text(setting):
         schema["x-placeholder"] = placeholder
+    if name == "chat_template":  # A form needs several lines for it.
+        schema["contentMediaType"] = "text/x-jinja"
     if setting.aliases:
         schema["x-aliases"] = setting.aliases
     return schema

@@ -56,7 +56,7 @@ async def add_example(forms: RunForms, request: Request) -> Response:
 async def check_settings(forms: RunForms, request: Request) -> Response:
     """List the errors in a run's settings, which may be incomplete."""
     errors = await trio.to_thread.run_sync(setting_errors, await read_object(request), forms.runs_of(request))
-    return json_response({"errors": list(map(error_json, errors))})
+    return json_response({"status": "ready", "errors": list(map(error_json, errors))})
 
 
 async def show_command(forms: RunForms, request: Request) -> Response:
@@ -97,4 +97,3 @@ FORM_ROUTES: dict[tuple[str, str], Callable[[RunForms, Request], Awaitable[Respo
     ("POST", "/v1/studio/quotes"): poll_quote,
     ("POST", "/v1/studio/quotes/{name}/start"): start_quote,
 }
-SETTINGS_ENDPOINTS = (check_settings, show_command, poll_preview, poll_quote)

@@ -1,0 +1,122 @@
+/** The figures of a quote: cost, start, duration, verification, and the fit of each provider. */
+
+import { CircleCheck, CircleMinus, ShieldAlert, ShieldCheck } from "lucide-react";
+
+import {
+  Disclosure,
+  formatBytes,
+  formatCount,
+  formatCyx,
+  formatCyxAmount,
+  formatDuration,
+  Notice,
+  shortId,
+} from "../ui";
+import { capitalized, problemText } from "./schema";
+import type { Provider, ReadyQuote } from "./useQuote";
+
+function rangeText(bounds: number[], format: (value: number) => string): string {
+  return [...new Set(bounds.map((bound) => format(bound)))].join(" – ");
+}
+
+function startText(seconds: number | null): string {
+  if (seconds === null) return "after a pause";
+  return seconds ? `in ${formatDuration(seconds)}` : "now";
+}
+
+export function QuoteDetails({ quote }: { quote: ReadyQuote }) {
+  const { estimate, refusal, notes } = quote;
+  const facts = [
+    ...(estimate.reason
+      ? []
+      : [
+          ["Starts", startText(estimate.starts_in_s)],
+          ["Takes about", rangeText([estimate.duration_low_s, estimate.duration_high_s], formatDuration)],
+        ]),
+    ["Steps", formatCount(quote.steps)],
+    ["Needs", `${formatBytes(quote.memory_mb * 1e6)}, ${quote.precision}`],
+  ];
+  return (
+    <>
+      {refusal && (
+        <Notice tone="warn" title="This run cannot start now">
+          {refusal.field === "budget" || refusal.field === "max_cost" ? `${refusal.field}: ` : ""}
+          {problemText(refusal)} {quote.is_advising && "Looking for settings that fit…"}
+        </Notice>
+      )}
+      {!refusal && estimate.reason && (
+        <Notice tone="warn" title="The run will wait for a provider">
+          {capitalized(estimate.reason)}. Its price and verification are decided when it starts.
+        </Notice>
+      )}
+      {!estimate.reason && (
+        <p className="forms-price">
+          <strong>{rangeText([estimate.cost_low_micro_cyx, estimate.cost_high_micro_cyx], formatCyxAmount)}</strong> CYX
+        </p>
+      )}
+      <dl className="forms-facts">
+        {facts.map(([label, text]) => (
+          <div key={label}>
+            <dt>{label}</dt>
+            <dd>{text}</dd>
+          </div>
+        ))}
+      </dl>
+      {!estimate.reason && (
+        <div className="forms-line forms-verdict" data-tone={estimate.not_verified ? "warn" : "good"}>
+          {estimate.not_verified ? <ShieldAlert aria-hidden /> : <ShieldCheck aria-hidden />}
+          <div>
+            <strong>{estimate.not_verified ? "Not verified" : "Verified"}</strong>
+            <span className="small">
+              {estimate.not_verified
+                ? `${capitalized(estimate.not_verified)}, so nobody checks the work.`
+                : `Other nodes (jurors) recompute random steps. The price includes up to ${formatCyx(estimate.fees_micro_cyx)} for them.`}
+            </span>
+          </div>
+        </div>
+      )}
+      {quote.providers.length > 0 && (
+        <ul className="forms-providers" aria-label="Providers">
+          {quote.providers.map((provider) => (
+            <ProviderLine key={provider.id} provider={provider} />
+          ))}
+        </ul>
+      )}
+      {notes.length > 0 && (
+        <Disclosure summary={formatCount(notes.length, "note")}>
+          <ul className="forms-notes small">
+            {notes.map((note) => (
+              <li key={note}>{capitalized(note)}</li>
+            ))}
+          </ul>
+        </Disclosure>
+      )}
+    </>
+  );
+}
+
+function prospectText(provider: Provider): string {
+  if (provider.obstacle) return capitalized(provider.obstacle);
+  if (!provider.is_online) return "Fits, but is offline";
+  const duration = rangeText(provider.duration_s ?? [], formatDuration);
+  return `Fits · starts ${startText(provider.starts_in_s)} · ${duration} · ${formatCyx(provider.cost_micro_cyx)}`;
+}
+
+function ProviderLine({ provider }: { provider: Provider }) {
+  const isAvailable = provider.is_online && !provider.obstacle;
+  const name = [...new Set([provider.member, provider.name])].filter(Boolean).join("/") || shortId(provider.id);
+  return (
+    <li className="forms-line" data-tone={isAvailable ? "good" : "neutral"}>
+      {isAvailable ? <CircleCheck aria-hidden /> : <CircleMinus aria-hidden />}
+      <div>
+        <span>
+          <strong title={provider.id}>{name}</strong>{" "}
+          <span className="muted small">
+            {provider.hardware}, {formatBytes(provider.memory_mb * 1e6)}
+          </span>
+        </span>
+        <span className="muted small">{prospectText(provider)}</span>
+      </div>
+    </li>
+  );
+}

@@ -1,0 +1,97 @@
+/** Chooses the training data and an optional validation file, and previews both. */
+
+import { Sparkles } from "lucide-react";
+
+import { api, useAccess, useAction } from "../../api";
+import { FileDrop, type StoredFile } from "../../forms/FileDrop";
+import { type Settings, textOf, useFormDescription } from "../../forms/schema";
+import { Button, Card, CodeBlock, Disclosure, ErrorNotice, Stack } from "../../ui";
+import { DataPreview } from "./DataPreview";
+import { NameField } from "./NameField";
+import { type Preview, usePreview } from "./preview";
+
+const FORMATS = "Chats, texts or preference pairs, as JSONL, JSON, CSV, TSV, Parquet, Arrow or plain text.";
+const LAYOUTS = `{"messages": [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello!"}]}
+{"prompt": "Hi", "completion": "Hello!"}
+{"prompt": "Hi", "chosen": "Hello!", "rejected": "Go away."}
+{"text": "A document to learn from."}`;
+
+interface Props {
+  settings: Settings;
+  validationFile: string | undefined;
+  preview: Preview;
+  errors: Record<string, string>;
+  onChange: (changes: Settings) => void;
+}
+
+export function DataCard({ settings, validationFile, preview, errors, onChange }: Props) {
+  const { seesAll } = useAccess();
+  const smallestModel = useFormDescription().data?.models[0]?.id;
+  const data = textOf(settings.data) || undefined;
+  const validationPreview = usePreview(validationFile ? { ...settings, data: validationFile } : null);
+  const example = useAction(async () => {
+    if (!settings.model) onChange({ model: smallestModel });
+    onChange({ data: (await api.post<StoredFile>("/v1/studio/example")).id });
+  });
+  const previewOf = (task: Preview) =>
+    settings.model ? (
+      <DataPreview preview={task} />
+    ) : (
+      <p className="muted">Choose a model to see how it reads this file.</p>
+    );
+  return (
+    <Card title="Data">
+      <Stack gap={3}>
+        <FileDrop
+          label="Training data"
+          hint={FORMATS}
+          purpose="fine-tune"
+          value={data}
+          error={errors.data}
+          onChange={(id) => onChange({ data: id })}
+          actions={
+            <Button icon={Sparkles} busy={example.busy} onClick={() => example.run()}>
+              Try the example
+            </Button>
+          }
+        />
+        <ErrorNotice error={example.error} />
+        {data ? (
+          previewOf(preview)
+        ) : (
+          <Disclosure summary="Layouts and other sources">
+            <Stack gap={3}>
+              <p className="muted">
+                Use one of these layouts for all records. Alpaca and ShareGPT records work too, and text files may be
+                compressed.
+              </p>
+              <CodeBlock text={LAYOUTS} />
+              <NameField
+                label="Dataset address"
+                help="Press Enter to load it instead of a file."
+                placeholder={seesAll ? "hf://datasets/owner/name or ipfs://CID" : "ipfs://CID"}
+                value=""
+                onChange={(address) => onChange({ data: address })}
+              />
+            </Stack>
+          </Disclosure>
+        )}
+        {(data ?? validationFile) && (
+          <Disclosure summary="Separate validation file" open={validationFile !== undefined}>
+            <Stack gap={3}>
+              <FileDrop
+                label="Validation file"
+                hint="It is evaluated during the run, and never trained on."
+                purpose="fine-tune"
+                value={validationFile}
+                error={validationFile && errors.validation}
+                onChange={(id) => onChange({ validation: id })}
+              />
+              {validationFile && previewOf(validationPreview)}
+            </Stack>
+          </Disclosure>
+        )}
+      </Stack>
+    </Card>
+  );
+}

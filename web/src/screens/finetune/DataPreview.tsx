@@ -1,0 +1,129 @@
+/** Shows what training would make of a file: totals, lengths, errors by line, changes and examples. */
+
+import { capitalized, problemText } from "../../forms/schema";
+import { Badge, Button, formatCount, formatPercent, Loading, Notice, Row, Stack } from "../../ui";
+import type { Lengths, Preview, Report } from "./preview";
+import { Samples } from "./Samples";
+
+export function DataPreview({ preview }: { preview: Preview }) {
+  const { problem, data } = preview;
+  if (preview.isOffline) return <p className="muted">The preview returns when the studio can be reached.</p>;
+  if (problem?.field)
+    return <p className="muted">There is no preview until the {problem.field.replaceAll("_", " ")} is corrected.</p>;
+  if (problem) {
+    return (
+      <Notice
+        tone="bad"
+        actions={
+          <Button size="small" onClick={preview.retry}>
+            Try again
+          </Button>
+        }
+      >
+        {problemText(problem)}
+      </Notice>
+    );
+  }
+  if (!data?.report) return <Loading label={capitalized(data?.phase ?? "reading the data")} />;
+  const { report } = data;
+  return (
+    <Stack gap={4}>
+      <div role="status">
+        <Row gap={2}>
+          {data.status === "working" ? (
+            <Badge tone="accent" dot>
+              Checking the rest…
+            </Badge>
+          ) : report.is_aborted ? (
+            <Badge tone="bad" dot>
+              Not readable to the end
+            </Badge>
+          ) : (
+            <Badge tone={report.problem_count ? "bad" : "good"} dot>
+              {report.problem_count ? "All checked" : "All checked, no errors"}
+            </Badge>
+          )}
+          {report.examples > 0 && <Badge>{capitalized(report.objective)}</Badge>}
+        </Row>
+      </div>
+      {report.problem_count > 0 && <Problems report={report} />}
+      {report.lengths && <Totals report={report} lengths={report.lengths} />}
+      {report.notes.length > 0 && (
+        <Notice tone="warn">
+          <ul className="forms-notes">
+            {report.notes.map((note) => (
+              <li key={note}>{capitalized(note)}.</li>
+            ))}
+          </ul>
+        </Notice>
+      )}
+      <Samples report={report} />
+    </Stack>
+  );
+}
+
+function Problems({ report: { problems, problem_count } }: { report: Report }) {
+  const limit = problems.length < problem_count ? ` (the first ${problems.length} are listed)` : "";
+  return (
+    <Notice tone="bad" title={`${formatCount(problem_count, "error")} to correct before training${limit}`}>
+      <ul className="finetune-problems" tabIndex={0} aria-label="Errors">
+        {problems.map(({ place, message, fix }, index) => (
+          <li key={index}>
+            <strong>{capitalized(place || "file")}</strong>
+            <span>{problemText({ message, fix })}</span>
+          </li>
+        ))}
+      </ul>
+    </Notice>
+  );
+}
+
+function Totals({ report, lengths }: { report: Report; lengths: Lengths }) {
+  const { shortest, longest, histogram, bin_width } = lengths;
+  const highest = Math.max(...histogram);
+  const facts = [
+    ["Examples", formatCount(report.examples)],
+    ["Tokens", formatCount(report.tokens)],
+    ["Median length", formatCount(lengths.median, "token")],
+    [
+      "Trained tokens",
+      `${formatCount(report.trained_tokens)} (${formatPercent(report.trained_tokens / report.tokens)})`,
+    ],
+  ];
+  return (
+    <div className="finetune-totals">
+      <dl className="forms-facts">
+        {facts.map(([label, text]) => (
+          <div key={label}>
+            <dt>{label}</dt>
+            <dd>{text}</dd>
+          </div>
+        ))}
+      </dl>
+      <figure className="finetune-histogram">
+        <svg
+          viewBox={`0 0 ${histogram.length} 1`}
+          preserveAspectRatio="none"
+          role="img"
+          aria-label={`Lengths from ${shortest} to ${longest} tokens`}
+        >
+          {histogram.map((count, bin) => {
+            const height = count && Math.max(0.04, count / highest); // A single outlier stays visible.
+            const start = shortest + bin * bin_width;
+            const range = bin_width > 1 ? `${start} to ${start + bin_width - 1}` : start;
+            return (
+              <rect key={bin} x={bin + 0.08} y={1 - height} width={0.84} height={height}>
+                <title>{`${range} tokens: ${formatCount(count)}`}</title>
+              </rect>
+            );
+          })}
+        </svg>
+        <figcaption className="muted small">
+          <span>{formatCount(shortest)}</span>
+          <span>Length in tokens</span>
+          <span>{formatCount(longest)}</span>
+        </figcaption>
+      </figure>
+    </div>
+  );
+}
