@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from io import BytesIO
@@ -37,7 +38,7 @@ class GraphFields(msgspec.Struct, kw_only=True):
 class GraphFileFields(msgspec.Struct, kw_only=True):
     """The content of each file in Base64, by its name: a graph, a job file, or both."""
 
-    files: Annotated[dict[str, bytes], msgspec.Meta(min_length=1)]
+    files: Annotated[dict[str, str], msgspec.Meta(min_length=1)]
 
 
 _GRAPH = Body(GraphFields, max_bytes=JOB_DOCUMENT_MAX_BYTES)
@@ -87,7 +88,11 @@ async def save_graph(files: Files, request: Request) -> Response:
 async def open_graph(files: Files, request: Request) -> Response:
     """Convert a graph or a job file to a draft for the editor."""
     body = await _FILES.read(request)
-    draft, upload_id = await trio.to_thread.run_sync(read_draft, body.files)
+    try:
+        contents = {name: b64decode(text, validate=True) for name, text in body.files.items()}
+    except ValueError:
+        raise LocalError("has content that is not Base64", field="files", fix="encode each file's bytes") from None
+    draft, upload_id = await trio.to_thread.run_sync(read_draft, contents)
     upload = _find_upload(files, upload_id)
     if upload and _file_name(upload) == draft.settings.get("dataset_uri"):
         draft = replace(draft, settings=draft.settings | {"dataset_uri": upload.id})

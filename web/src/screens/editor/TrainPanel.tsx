@@ -1,0 +1,102 @@
+import { useAction, useResource } from "../../api";
+import { FileDrop } from "../../forms/FileDrop";
+import { QuotePanel } from "../../forms/QuotePanel";
+import { SchemaForm } from "../../forms/SchemaForm";
+import { useQuote } from "../../forms/useQuote";
+import { Button, ErrorNotice, Field, Notice, Select, Stack } from "../../ui";
+import { exampleSettings } from "./documents";
+import { setData, updateGraph } from "./edits";
+import type { Catalogue, Edit, Graph, Model } from "./types";
+import { formatShape, formatValue, without } from "./values";
+
+const FIRST_SETTINGS = ["epochs", "learning_rate"];
+const HIDDEN_SETTINGS = ["model_definition", "dataset_uri"];
+
+interface Props {
+  catalogue: Catalogue;
+  model: Model;
+  /** The graph to train, once the server has found the current drawing valid. */
+  validGraph: Graph | undefined;
+  edit: Edit;
+}
+
+/** Chooses data and settings, shows the quote, and starts the run. */
+export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
+  const source = formatValue(model.settings.dataset_uri);
+  const fileId = /^file-[0-9a-f]+$/.test(source) ? source : undefined;
+  const files = useResource<{ filename: string }>(fileId ? `/v1/files/${fileId}` : null);
+  const example = catalogue.examples.find(({ name, is_file }) => name === (is_file ? files.data?.filename : source));
+  const isOtherSource = source !== "" && !fileId && !example;
+  const needsUpload = isOtherSource && !source.includes("://");
+  const hasOtherInput = example && describeInput(example.input) !== describeInput(model.graph.input);
+  const isReady = Boolean(validGraph && source && !needsUpload);
+  const quote = useQuote("graph", { ...model.settings, model_definition: validGraph }, isReady);
+  const chooseExample = useAction(async (name: string) => {
+    const settings = name ? await exampleSettings(name) : {};
+    edit((current) => setData(current, settings));
+  });
+
+  function chooseFile(id: string | undefined) {
+    edit((current) => ({
+      ...current,
+      settings: { ...without(current.settings, "dataset_uri"), ...(id && { dataset_uri: id }) },
+    }));
+  }
+
+  return (
+    <Stack gap={4}>
+      <Field label="Data" help={example?.description}>
+        <Select value={example?.name ?? ""} onChange={(event) => chooseExample.run(event.target.value)}>
+          <option value="">Your own file</option>
+          {catalogue.examples.map(({ name, title }) => (
+            <option key={name} value={name}>{`${title} (example)`}</option>
+          ))}
+        </Select>
+      </Field>
+      <ErrorNotice error={chooseExample.error} />
+      {hasOtherInput && (
+        <Notice
+          tone="warn"
+          actions={
+            <Button size="small" onClick={() => edit((current) => updateGraph(current, { input: example.input }))}>
+              Change the input
+            </Button>
+          }
+        >
+          This data needs an input of {describeInput(example.input)}.
+        </Notice>
+      )}
+      {isOtherSource && (
+        <Notice tone={needsUpload ? "warn" : "neutral"}>
+          This job trains on {source}. {needsUpload && "Upload that file here."}
+        </Notice>
+      )}
+      {!example && (
+        <FileDrop
+          label="Training data"
+          hint="A table (CSV, Parquet), arrays x and y (NPZ), or plain text"
+          purpose="training"
+          value={fileId}
+          onChange={chooseFile}
+          error={quote.errors.dataset_uri}
+        />
+      )}
+      <SchemaForm
+        kind="graph"
+        values={model.settings}
+        onChange={(settings) => edit((current) => ({ ...current, settings }), "settings")}
+        first={source && !example ? ["target", ...FIRST_SETTINGS] : FIRST_SETTINGS}
+        hidden={HIDDEN_SETTINGS}
+        errors={quote.errors}
+      />
+      <QuotePanel
+        quote={quote}
+        missing={validGraph ? "Choose data to see the price." : "Complete the graph to see the price."}
+      />
+    </Stack>
+  );
+}
+
+function describeInput({ shape, dtype }: Graph["input"]): string {
+  return `shape ${formatShape(shape)} (${formatValue(dtype)})`;
+}

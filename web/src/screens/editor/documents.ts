@@ -1,0 +1,44 @@
+/** Loads a model from files, a template or a run, and saves it as a job file. The server reads and writes the format. */
+
+import { api, saveText } from "../../api";
+import { formatBytes } from "../../ui";
+import { type Model, ROUTES, type Template, type Values } from "./types";
+
+export const JOB_FILE = "model.json";
+
+export async function openFiles(files: File[], maxBytes: number): Promise<Model> {
+  const contents = new Map<string, string>();
+  for (const file of files) {
+    if (file.size > maxBytes)
+      throw new Error(
+        `${file.name} is larger than a job file may be (${formatBytes(maxBytes)}). Training data goes under Train.`,
+      );
+    const bytes = new Uint8Array(await file.arrayBuffer());
+    contents.set(file.name, btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join("")));
+  }
+  return api.post<Model>(`${ROUTES}/open`, { files: Object.fromEntries(contents) });
+}
+
+export async function openRun(id: string, maxBytes: number): Promise<Model & { notes: string[] }> {
+  const run = await api.post<{ kind: string; settings: Values; notes: string[] }>(
+    `/v1/studio/runs/${encodeURIComponent(id)}/draft`,
+    {},
+  );
+  if (run.kind !== "graph") throw new Error("This run did not train a model graph, so the editor cannot open it.");
+  return { ...(await openFiles([new File([JSON.stringify(run.settings)], JOB_FILE)], maxBytes)), notes: run.notes };
+}
+
+export function exampleSettings(name: string): Promise<Values> {
+  return api.post<Values>(`${ROUTES}/examples/${encodeURIComponent(name)}`);
+}
+
+export async function openTemplate({ graph, settings, example }: Template): Promise<Model> {
+  return { graph, settings: { ...settings, ...(await exampleSettings(example)) }, positions: {} };
+}
+
+/** Downloads the job file, and returns the name of the data file that it expects beside it, if any. */
+export async function saveModel(model: Model): Promise<string | null> {
+  const file = await api.post<{ text: string; data_file: string | null }>(`${ROUTES}/save`, model);
+  saveText(JOB_FILE, file.text);
+  return file.data_file;
+}

@@ -1,0 +1,71 @@
+import { useEffect, useEffectEvent, useState } from "react";
+import { download, useAction } from "../../api";
+import { navigate, useRoute } from "../../app/router";
+import { toast } from "../../ui";
+import { JOB_FILE, openFiles, openRun, openTemplate, saveModel } from "./documents";
+import { EMPTY_MODEL } from "./edits";
+import { withPositions } from "./layout";
+import type { Catalogue, Model, Template } from "./types";
+import { formatValue } from "./values";
+
+interface Note {
+  text: string;
+  downloadData?: () => void;
+}
+
+/** Offers the actions that replace or save the whole model, with their outcome, and follows `?from=RUN`. */
+export function useDocuments(catalogue: Catalogue, model: Model, onReplace: (model: Model) => void) {
+  const [note, setNote] = useState<Note>();
+  const action = useAction(async (task: () => Promise<void>) => {
+    setNote(undefined);
+    await task();
+  });
+
+  function replace(newModel: Model) {
+    onReplace(withPositions(newModel));
+    if (model.graph.nodes.length) toast("Undo brings back the previous model.");
+  }
+
+  async function save() {
+    const dataFile = await saveModel(model);
+    const source = formatValue(model.settings.dataset_uri);
+    const command = `\`cyxnode submit train ${JOB_FILE}\``;
+    if (!source) setNote({ text: `Saved without data. For ${command}, choose data under Train and save again.` });
+    else if (!dataFile) setNote({ text: `Saved. To train it from a terminal, run ${command}.` });
+    else {
+      setNote({
+        text: `Saved. To train it from a terminal, put ${dataFile} beside it and run ${command}.`,
+        downloadData: () => action.run(() => download(`/v1/files/${source}/content`, dataFile)),
+      });
+    }
+  }
+
+  const runId = useRoute().query.get("from");
+  const reopen = useEffectEvent((id: string) => {
+    // Without the query, a reload keeps later edits.
+    navigate("/editor", { replace: true });
+    action.run(async () => {
+      const { notes, ...runModel } = await openRun(id, catalogue.file_max_bytes);
+      replace(runModel);
+      if (notes.length) setNote({ text: notes.join(" ") });
+    });
+  });
+  useEffect(() => {
+    if (runId) reopen(runId);
+  }, [runId]);
+
+  return {
+    note,
+    error: action.error,
+    dismiss: () => {
+      setNote(undefined);
+      action.reset();
+    },
+    save: () => action.run(save),
+    open: (files: File[]) => {
+      if (files.length) action.run(async () => replace(await openFiles(files, catalogue.file_max_bytes)));
+    },
+    start: (template?: Template) =>
+      action.run(async () => replace(template ? await openTemplate(template) : EMPTY_MODEL)),
+  };
+}
