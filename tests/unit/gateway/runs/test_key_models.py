@@ -127,3 +127,26 @@ async def test_a_busy_node_gives_503_with_retry_after(autojump_clock, tmp_path):
             response = await http.post(path, json={"model": NAME, "stream": True, **body})
             assert (response.status_code, response.headers["retry-after"]) == (503, "1500")
             assert "busy until about" in response.text and "a training is using the GPU" in response.text
+
+
+async def test_the_studio_offers_the_run_and_shows_how_its_node_loads_or_is_busy(autojump_clock, tmp_path):
+    async with finetuned(tmp_path) as (http, setup):
+
+        async def events(model):
+            chat = (await http.post("/v1/studio/chats", json={"prompt": "Hi", "models": [model]})).json()
+            return (await http.get(f"/v1/studio/chats/{chat['id']}/events")).text
+
+        groups = (await http.get("/v1/studio/chat_models")).json()["groups"]
+        labels = {choice["name"]: choice["label"] for group in groups for choice in group["models"]}
+        assert labels == {
+            NAME: "first",
+            f"{NAME}:ckpt-step-2": "first, step 2",
+            f"{NAME}:base": "me/Tiny",
+            "sim": "sim",
+        }
+        setup.hosts[0].steps = iter([HostStatus(state="downloading", done_bytes=1_000, total_bytes=4_000)])
+        loading = await events(NAME)
+        assert "downloads me/Tiny" in loading and '"fraction":0.25' in loading
+        setup.hosts[0].steps = iter([HostStatus(state="failed", reason=with_wait("another job is running", 600_000))])
+        refusal = await events(f"{NAME}:base")
+        assert '"state":"busy"' in refusal and "busy until about" in refusal
