@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import httpx
+from trio.testing import MockClock
 
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.text.model import ModelManifest
@@ -51,3 +53,15 @@ async def opened(
         url = await nursery.start(partial(serve_app, gateway(office), "127.0.0.1", 0))
         yield Gateway(url, keys.add("test"), office, world)
         nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def opened_with_stopped_clock(folder: Path, clock: MockClock) -> AsyncIterator[Gateway]:
+    """Open a gateway for routes that use threads and no node. Virtual time would race ahead while a thread works."""
+    async with opened(folder, nodes=1, min_jurors=0) as world:
+        threshold = clock.autojump_threshold
+        clock.autojump_threshold = math.inf
+        try:
+            yield world
+        finally:
+            clock.autojump_threshold = threshold

@@ -41,7 +41,7 @@ export class DraftSync {
   readonly #backupName: string;
   #savedAtMs = 0;
   #isSmall = true;
-  #timer: ReturnType<typeof setTimeout> | undefined;
+  #isSaveScheduled = false;
   #saving = Promise.resolve();
 
   /** Without a `workspace` the port is read-only, and the draft stays in the browser. */
@@ -115,9 +115,11 @@ export class DraftSync {
   #scheduleSave(delayMs: number): void {
     if (!this.#isDirty || !this.#workspace) return;
     if (this.state.get() === SAVED) this.state.set(SAVING);
-    this.#timer ??= setTimeout(() => {
+    if (this.#isSaveScheduled) return;
+    this.#isSaveScheduled = true;
+    setTimeout(() => {
       this.#saving = this.#saving.then(() => {
-        this.#timer = undefined;
+        this.#isSaveScheduled = false;
         return this.#save(false);
       });
     }, delayMs);
