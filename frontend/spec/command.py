@@ -1,7 +1,7 @@
 """Writes a spec as the command that orders the same job.
 
 POSIX shells, PowerShell and cmd.exe quote differently, and the command may be pasted into any of them. So a value is
-written on the command line only if none of them interprets it. Every other value goes into a settings file.
+written on the command line only if none of them interprets it. Otherwise the settings go into a file.
 """
 
 from __future__ import annotations
@@ -46,11 +46,10 @@ def command_of(spec: JobSpec) -> Command:
             break
         words.append(word)
         del settings[name]
-    for name, value in list(settings.items()):
-        if flag_words := _flag_words(name, value):
-            words += flag_words
-            del settings[name]
-    if settings:
+    flags = [_flag_words(name, value) for name, value in settings.items()]
+    if all(flags):
+        words += [word for flag in flags for word in flag]
+    else:  # A file is checked on its own, so it gets all settings: one may need another.
         files[_CONFIG_FILE] = to_toml(FinetuneSpec(**settings))
         words += ["--config", _CONFIG_FILE]
     return Command(" ".join(words), files)

@@ -50,7 +50,7 @@ export function QuoteDetails({ quote }: { quote: ReadyQuote }) {
         </Notice>
       )}
       {!estimate.reason && (
-        <p className="forms-price">
+        <p className="forms-price">About{" "}
           <strong>{rangeText([estimate.cost_low_micro_cyx, estimate.cost_high_micro_cyx], formatCyxAmount)}</strong> CYX
         </p>
       )}
