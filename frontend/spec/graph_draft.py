@@ -40,7 +40,7 @@ def write_draft(draft: GraphDraft, upload: str = "") -> str:
         "job_type": "training",
         **partial_graph_spec(draft.settings).given(),
         FIELD: inspect_graph(draft.graph).model_definition,
-        EDITOR_FIELD: msgspec.to_builtins(EditorState(positions=draft.positions, upload=upload)),
+        EDITOR_FIELD: msgspec.to_builtins(EditorState(positions=draft.positions, upload=upload), order="deterministic"),
     }
     return _format(document) + "\n"
 

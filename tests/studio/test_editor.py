@@ -100,7 +100,7 @@ def test_edits_by_mouse_survive_undo_a_reload_and_a_file(page, tmp_path):
     start_from(page, "Two branches")
     expect_shape(page, "join", 12, 8, 8)
     canvas = page.get_by_role("region", name="Canvas")
-    page.get_by_role("option", name="Tanh").drag_to(canvas, target_position={"x": 110, "y": 30})
+    page.get_by_role("option", name="Tanh").drag_to(canvas, target_position={"x": 70, "y": 30})
     expect(node(page, "tanh_1")).to_contain_text("Has no input")
     for source, target in (("input", node(page, "tanh_1")), ("tanh_1", node(page, "join").get_by_text("+"))):
         node(page, source).locator(".source").drag_to(target, steps=4)

@@ -2,7 +2,6 @@ import {
   Background,
   Controls,
   type Dimensions,
-  type Edge,
   type OnEdgesChange,
   type OnNodesChange,
   ReactFlow,
@@ -19,9 +18,10 @@ import {
   useState,
 } from "react";
 import { useTheme } from "../../ui";
+import { type CanvasEdge, ConnectionEdge } from "./ConnectionEdge";
 import { canConnect, connect, findLayer, inputsOf, move } from "./edits";
 import { type CanvasNode, LayerNode } from "./LayerNode";
-import { connectionsOf, NODE_HEIGHT, NODE_WIDTH, nodeIds, positionOf } from "./layout";
+import { connectionsOf, detourOf, NODE_HEIGHT, NODE_WIDTH, nodeIds, positionOf } from "./layout";
 import { DRAG_TYPE } from "./Palette";
 import {
   type Catalogue,
@@ -38,6 +38,7 @@ import { type CameraTarget, useCamera } from "./useCamera";
 import { findOperation, formatProblem, formatShape, formatValue, groupColor, lookUp, nodeReport } from "./values";
 
 const NODE_TYPES = { layer: LayerNode };
+const EDGE_TYPES = { connection: ConnectionEdge };
 
 interface Props {
   ref: RefObject<HTMLElement | null>;
@@ -107,15 +108,16 @@ export function Canvas({
     const point = lookUp(dragPositions, node.id);
     return point ? { ...node, position: { x: point[0], y: point[1] } } : node;
   });
-  const edges = useMemo(
-    () =>
-      connectionsOf(graph).map(({ index, ...edge }): Edge => ({
-        ...edge,
-        targetHandle: String(index),
-        selected: selection.includes(edge.id),
-      })),
-    [graph, selection],
-  );
+  const edges = useMemo(() => {
+    const points = Object.values(model.positions);
+    return connectionsOf(model.graph).map(({ index, ...edge }): CanvasEdge => ({
+      ...edge,
+      type: "connection",
+      targetHandle: String(index),
+      selected: selection.includes(edge.id),
+      data: { detourX: detourOf(points, positionOf(model, edge.source), positionOf(model, edge.target)) },
+    }));
+  }, [model, selection]);
 
   function select(id: string, isSelected: boolean) {
     setSelection((ids) => [...ids.filter((other) => other !== id), ...(isSelected ? [id] : [])]);
@@ -139,7 +141,7 @@ export function Canvas({
     if (!isDragging) edit((current) => move(current, positions), `move ${Object.keys(positions).join()}`);
   };
 
-  const onEdgesChange: OnEdgesChange = (changes) => {
+  const onEdgesChange: OnEdgesChange<CanvasEdge> = (changes) => {
     for (const change of edges.flatMap((edge) => changes.getForEdge(edge.id))) {
       if (change.type === "select") select(change.id, change.selected);
     }
@@ -184,6 +186,7 @@ export function Canvas({
         nodes={nodes}
         edges={edges}
         nodeTypes={NODE_TYPES}
+        edgeTypes={EDGE_TYPES}
         onNodesChange={onNodesChange}
         onEdgesChange={onEdgesChange}
         onNodeClick={onInspect}

@@ -63,7 +63,7 @@ export function Editor({ catalogue }: { catalogue: Catalogue }) {
   const hasSelection = selectedNodes.length > 0 || connectionsOf(graph).some(({ id }) => selection.includes(id));
   const anchor = selectedId && selectedId !== OUTPUT ? selectedId : graph.output || (graph.nodes.at(-1)?.id ?? INPUT);
 
-  const documents = useDocuments(catalogue, model, (newModel) => {
+  const documents = useDocuments(catalogue, model, report?.is_valid === false, (newModel) => {
     edit(() => newModel);
     setSelection([]);
     setCameraTarget({});

@@ -6,7 +6,7 @@ import { lookUp } from "./values";
 
 export const NODE_WIDTH = 256;
 export const NODE_HEIGHT = 56;
-export const ROW_HEIGHT = 104;
+export const ROW_HEIGHT = 96;
 export const COLUMN_WIDTH = NODE_WIDTH + 32;
 /** Dagre recurses along the graph and is slow on large ones, so these are placed in the order of their file. */
 const LAYERED_NODES_MAX = 400;
@@ -32,6 +32,15 @@ export function connectionsOf(graph: Graph): Connection[] {
 
 export function positionOf(model: Model, id: string): Point {
   return lookUp(model.positions, id) ?? [0, 0];
+}
+
+/** Returns where a connection can pass to the right of the nodes on its straight line, if there are any. */
+export function detourOf(points: Point[], [sourceX, sourceY]: Point, [targetX, targetY]: Point): number | undefined {
+  const slope = (targetX - sourceX) / (targetY - sourceY);
+  const pointsBetween = points.filter((point) => point[1] > sourceY + NODE_HEIGHT && point[1] < targetY - NODE_HEIGHT);
+  if (!pointsBetween.some(([x, y]) => Math.abs(sourceX + slope * (y - sourceY) - x) < NODE_WIDTH / 2)) return undefined;
+  const margin = 12 + 6 * Math.min(pointsBetween.length, 10); // A longer connection passes outside a shorter one.
+  return Math.max(sourceX, targetX, ...pointsBetween.map(([x]) => x)) + NODE_WIDTH + margin;
 }
 
 export function arrange(model: Model): Model {

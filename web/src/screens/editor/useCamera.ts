@@ -3,7 +3,7 @@ import { useEffect, useEffectEvent } from "react";
 import { NODE_HEIGHT, NODE_WIDTH, positionOf, ROW_HEIGHT } from "./layout";
 import { INPUT, type Model } from "./types";
 
-const READABLE_ZOOM = 0.6;
+const READABLE_ZOOM = 0.7;
 const MARGIN = 24;
 
 /** A request to show one node, or the whole graph. Each new object moves the view once. */

@@ -14,7 +14,12 @@ interface Note {
 }
 
 /** Offers the actions that replace or save the whole model, with their outcome, and follows `?from=RUN`. */
-export function useDocuments(catalogue: Catalogue, model: Model, onReplace: (model: Model) => void) {
+export function useDocuments(
+  catalogue: Catalogue,
+  model: Model,
+  isUnfinished: boolean,
+  onReplace: (model: Model) => void,
+) {
   const [note, setNote] = useState<Note>();
   const action = useAction(async (task: () => Promise<void>) => {
     setNote(undefined);
@@ -30,7 +35,8 @@ export function useDocuments(catalogue: Catalogue, model: Model, onReplace: (mod
     const dataFile = await saveModel(model);
     const source = formatValue(model.settings.dataset_uri);
     const command = `\`cyxnode submit train ${JOB_FILE}\``;
-    if (!source) setNote({ text: `Saved without data. For ${command}, choose data under Train and save again.` });
+    if (isUnfinished) setNote({ text: "Saved. The editor can open this file, but its graph cannot be trained yet." });
+    else if (!source) setNote({ text: `Saved without data. For ${command}, choose data under Train and save again.` });
     else if (!dataFile) setNote({ text: `Saved. To train it from a terminal, run ${command}.` });
     else {
       setNote({
