@@ -1,11 +1,11 @@
 import { Compass, Eye, TriangleAlert } from "lucide-react";
-import { Component, memo, type ReactNode, Suspense, useEffect } from "react";
+import { Component, memo, type ReactNode, Suspense, useEffect, useState } from "react";
 
-import { toApiError, useAccess, useOnline } from "../api";
+import { deleteDraft, toApiError, useAccess, useOnline } from "../api";
 import { online } from "../api/client";
 import { loadedDraftCount } from "../api/drafts";
 import { useStore } from "../api/store";
-import { Button, EmptyState, LinkButton, Loading, OfflineState, Page } from "../ui";
+import { Button, ConfirmDialog, EmptyState, LinkButton, Loading, OfflineState, Page } from "../ui";
 import { route } from "./router";
 import { loadScreen, type Screen, screenComponents } from "./screens";
 
@@ -79,22 +79,42 @@ function LazyScreen({ screen }: { screen: Screen }) {
   );
 }
 
-function Failure({ screen, reason }: { screen: Screen; reason: string }) {
+function Failure({ screen, reason, children }: { screen: Screen; reason: string; children?: ReactNode }) {
+  const actions = (
+    <>
+      <Button variant="primary" onClick={reloadPage}>
+        Reload
+      </Button>
+      {children}
+    </>
+  );
   return (
     <Page title={screen.label}>
-      <EmptyState
-        icon={TriangleAlert}
-        title="This screen cannot be shown"
-        actions={
-          <Button variant="primary" onClick={reloadPage}>
-            Reload
-          </Button>
-        }
-      >
+      <EmptyState icon={TriangleAlert} title="This screen cannot be shown" actions={actions}>
         <p role="alert">{reason}</p>
         <p>Your runs are not affected.</p>
       </EmptyState>
     </Page>
+  );
+}
+
+/** A draft that breaks its screen would do so again after every reload. A screen's draft has the screen's name. */
+function DiscardDraft({ screen }: { screen: Screen }) {
+  const [isAsking, setIsAsking] = useState(false);
+  return (
+    <>
+      <Button onClick={() => setIsAsking(true)}>Discard the draft</Button>
+      <ConfirmDialog
+        danger
+        open={isAsking}
+        title="Discard the draft?"
+        confirmLabel="Discard"
+        onConfirm={() => deleteDraft(screen.name).then(reloadPage)}
+        onClose={() => setIsAsking(false)}
+      >
+        What you entered on this screen is deleted. Try this if reloading does not help.
+      </ConfirmDialog>
+    </>
   );
 }
 
@@ -119,6 +139,12 @@ class ErrorBoundary extends Component<{ screen: Screen; children: ReactNode }, {
 
   override render() {
     const { error } = this.state;
-    return error ? <Failure screen={this.props.screen} reason={error.message} /> : this.props.children;
+    const { screen, children } = this.props;
+    if (!error) return children;
+    return (
+      <Failure screen={screen} reason={error.message}>
+        <DiscardDraft screen={screen} />
+      </Failure>
+    );
   }
 }
