@@ -131,7 +131,7 @@ class BoughtJobs:
                 day = date.fromtimestamp(job_log.ended_at_ms / 1_000) if job_log.ended else None
                 costs[number] = _Cost(day, summary.cost_micro_cyx, summary.locked_micro_cyx, _is_final(job_log))
                 if len(rows) < limit or running or (job_log.bound is not None and not job_log.ended):
-                    row = _with_history(bought_row(summary, self.folder.name), job_log, running=running)
+                    row = with_history(bought_row(summary, self.folder.name), job_log, running=running)
                     curve = self._recorded_curve(job_log)
                     curves[number] = job_log.last_ms, curve
                     rows.append(replace(row, curve=curve or row.curve))
@@ -150,7 +150,8 @@ class BoughtJobs:
         return () if record is None else recorded_curve(record)
 
 
-def _with_history(row: JobRow, job_log: JobLog, *, running: bool) -> JobRow:
+def with_history(row: JobRow, job_log: JobLog, *, running: bool) -> JobRow:
+    """Add the events and the thinned curves of the job's log."""
     row = replace(row, events=_events(job_log), waits_for=waits_for(job_log, running=running))
     if job_log.worked is None:
         return row

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
+from ..client.record.curve_reader import CurveReader
 from ..client.record.entries import Curve
 from ..client.record.store import RunRecord
 from ..client.record.views import outline
@@ -15,7 +16,7 @@ from ..protocol.loss_curve import LOSS_MAX, LOSS_POINTS_MAX, LossCurve
 def recorded_curve(record: RunRecord) -> LossCurve:
     """Return an outline of the training and validation loss. It is empty if the record has none or is unreadable."""
     try:
-        curves = record.curves()
+        curves = CurveReader(record).losses()
     except LocalError:
         return ()
     if (training := curves.get("loss")) is None:

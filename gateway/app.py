@@ -60,6 +60,7 @@ from .studio.chat.routes import CHAT_ROUTES
 from .studio.finetune.routes import FORM_ROUTES, RunForms
 from .studio.graphs import GRAPH_ROUTES
 from .studio.group import GROUP_ROUTES, GroupContext
+from .studio.runs.routes import TRAINING_ROUTES, RunsScreen
 from .studio.workspace import ACCESS_PATH, WORKSPACE_ROUTES, Workspaces
 from .tuning import serving as tunings
 from .tuning.legacy import migrate_tunings
@@ -256,6 +257,11 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     routes += [
         Route(path, partial(handler, forms), methods=[method]) for (method, path), handler in FORM_ROUTES.items()
     ]
+    runs_screen = RunsScreen(runner)
+    routes += [
+        Route(path, partial(handler, runs_screen), methods=[method])
+        for (method, path), handler in TRAINING_ROUTES.items()
+    ]
     routes.append(Route("/v1/answers", context.answers.show))
     chats = Chats(context.keys, context.session, context.market, context.answer)
     routes += [
@@ -357,6 +363,7 @@ async def _describe(_: Request) -> Response:
         GROUP_ROUTES,
         BATCH_ROUTES,
         RUN_ROUTES,
+        TRAINING_ROUTES,
     )
     endpoints: list[tuple[str, str, Endpoint]] = [
         ("POST", path, endpoint) for path, endpoint in GENERATION_ROUTES.items()

@@ -35,6 +35,7 @@ from .studio.chat.routes import PROMPT, send_prompt, watch_chat
 from .studio.finetune.routes import check_settings, poll_preview, poll_quote, show_command
 from .studio.graphs import GRAPH_BODIES
 from .studio.group import GROUP_BODIES
+from .studio.runs.routes import TRAINING_BODIES, TRAINING_MEDIA_TYPES
 from .studio.workspace import WORKSPACE_BODIES
 from .tuning.serving import create_tuning
 from .tuning.translation import METHOD, METHOD_OPTIONS, OBJECTIVES, TUNING
@@ -60,6 +61,7 @@ _BODIES: dict[Endpoint, Body[Any]] = {
     submit: JOB,
     retry_job: RETRY,
     **GRAPH_BODIES,
+    **TRAINING_BODIES,
 }
 _JSON = "application/json"
 _EVENTS = "text/event-stream"
@@ -77,6 +79,7 @@ _MEDIA_TYPES: dict[Endpoint, tuple[str, ...]] = {
     fetch_result: ("application/octet-stream",),
     cancel_job: (),
     retry_job: (),
+    **TRAINING_MEDIA_TYPES,
 }
 """The response media types of the endpoints that do not always return JSON."""
 _SCHEMAS = "#/components/schemas/{name}"

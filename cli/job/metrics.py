@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import json
 import sys
 from collections.abc import Mapping
@@ -13,12 +12,10 @@ import click
 
 from ...common.text import plain
 from ...protocol.errors import LocalError
-from ...protocol.limits.shared import MICRO
 from .look import job_options
 
 if TYPE_CHECKING:
     from ...client.record.entries import Curve
-    from ...scheduler.buyer.log.job_log import JobLog
 
 RANGES_SHOWN = 20
 
@@ -29,7 +26,7 @@ RANGES_SHOWN = 20
 @click.option("--csv", "as_csv", is_flag=True, help="Print one row per step, with a column per metric.")
 def metrics(job_id: str, home: Path, name: str, as_json: bool, as_csv: bool) -> None:
     """Show the loss and the other metrics of JOB_ID over all its steps, also while it runs."""
-    from ...client.record.views import NOT_RECORDED
+    from ...client.record.views import NOT_RECORDED, journal_curves, write_csv
     from ...client.requester.job_index import open_job_index
 
     if as_json and as_csv:
@@ -37,7 +34,7 @@ def metrics(job_id: str, home: Path, name: str, as_json: bool, as_csv: bool) -> 
     with open_job_index(home, name) as job_index:
         job_log = job_index.find(job_id)
     record = job_index.record(job_log)
-    curves = _journal_curves(job_log) if record is None else record.curves()
+    curves = journal_curves(job_log) if record is None else record.curves()
     if record is None:
         click.echo(f"note: {NOT_RECORDED} for this job, and its curves may be thinned", err=True)
     if not job_log.ended and not job_index.running(job_log):
@@ -46,38 +43,9 @@ def metrics(job_id: str, home: Path, name: str, as_json: bool, as_csv: bool) -> 
         points = {metric: curve._asdict() for metric, curve in curves.items()}
         click.echo(json.dumps({"job_id": job_log.name, "recorded": record is not None, "curves": points}))
     elif as_csv:
-        _write_csv(curves)
+        write_csv(curves, sys.stdout)
     else:
         click.echo("\n".join(_summary_lines(curves)) if curves else "this job has no metrics")
-
-
-def _journal_curves(job_log: JobLog) -> dict[str, Curve]:
-    """Return the thinned curves that the journal has for a job without a record."""
-    from ...client.record.entries import VALIDATION_PREFIX, Curve
-    from ...scheduler.contract.training_metrics import LEARNING_RATE, STEP_TIME
-
-    if job_log.worked is None:
-        return {}
-    stored = job_log.worked[1].metrics
-    losses = tuple((step, batch / MICRO, validation and validation / MICRO) for step, batch, validation in stored.curve)
-    curves: dict[str, Curve] = {}
-    for label, points in ({"loss": losses} | stored.charts()).items():
-        metric = {LEARNING_RATE: "learning_rate", STEP_TIME: "batch_time_ms"}.get(label, label)
-        for step, batch, validation in points:
-            for name, value in (metric, batch), (VALIDATION_PREFIX + metric, validation):
-                if value is not None:
-                    curve = curves.setdefault(name, Curve([], []))
-                    curve.steps.append(step)
-                    curve.values.append(value)
-    return curves
-
-
-def _write_csv(curves: Mapping[str, Curve]) -> None:
-    columns = [dict(zip(curve.steps, curve.values, strict=True)) for curve in curves.values()]
-    writer = csv.writer(sys.stdout, lineterminator="\n")
-    writer.writerow(["step", *curves])
-    for step in sorted({step for column in columns for step in column}):
-        writer.writerow([step, *(column.get(step) for column in columns)])
 
 
 def _summary_lines(curves: Mapping[str, Curve]) -> list[str]:

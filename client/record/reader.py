@@ -13,7 +13,7 @@ from .database import RecordDatabase
 from .entries import Curve, RunEvent, RunSettings
 
 DATABASE_FILE = "record.sqlite3"
-_NO_CURVES = ("step", "batch_loss", "batch_accuracy")  # The last two repeat loss and accuracy.
+NO_CURVES = ("step", "batch_loss", "batch_accuracy")  # The last two repeat loss and accuracy.
 decode_event = msgspec.msgpack.Decoder(RunEvent).decode
 
 
@@ -65,7 +65,7 @@ class RecordedRun:
             points["loss"].update(connection.execute("SELECT step, loss FROM losses WHERE node = ?", (node,)))
         curves = {}
         for name, values in points.items():
-            if values and name not in _NO_CURVES:
+            if values and name not in NO_CURVES:
                 steps = sorted(values)
                 curves[name] = Curve(steps, [values[step] for step in steps])
         return curves

@@ -110,8 +110,8 @@ async def remove_run(runner: Runner, request: Request) -> Response:
 async def list_run_events(runner: Runner, request: Request) -> Response:
     """List a run's stages, notes and metrics, oldest first. `after` is the number of the last event already seen."""
     record = runner.record_of(_find_run(runner, request))
-    after = _query_number(request, "after")
-    node = _query_number(request, "node")
+    after = query_number(request, "after")
+    node = query_number(request, "node")
     events = [] if record is None else await trio.to_thread.run_sync(partial(record.events, after, node=node))
     return json_response({"object": "list", "data": events[:PAGE_MAX], "has_more": len(events) > PAGE_MAX})
 
@@ -123,7 +123,7 @@ async def show_run_curves(runner: Runner, request: Request) -> Response:
 
 async def curves_response(record: RunRecord | None, request: Request) -> Response:
     """Respond with the steps and values of each metric, for the node that the query names."""
-    node = _query_number(request, "node")
+    node = query_number(request, "node")
     curves = {} if record is None else await trio.to_thread.run_sync(partial(record.curves, node=node))
     return json_response({name: curve._asdict() for name, curve in curves.items()})
 
@@ -132,7 +132,7 @@ def _find_run(runner: Runner, request: Request) -> StoredRun:
     return runner.runs_of(request.scope["key"]).records.get(request.path_params["name"])
 
 
-def _query_number(request: Request, name: str) -> int:
+def query_number(request: Request, name: str) -> int:
     text = request.query_params.get(name, "0")
     if not text.isdecimal() or len(text) > 15:
         raise LocalError(f"is {text[:32]!r}", field=name, fix="give a whole number from 0")

@@ -42,6 +42,7 @@ from ...legacy.stage_flags import STORED_COMPLETE, with_stage_flags
 from .accepted import forget_accepted, read_accepted
 from .account import JobAccount, Limits
 from .archived import ARCHIVED, ArchivedJob
+from .checks import forget_checks
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
 from .delays import Delay, read_delay, write_delay
 from .phases import FINAL, JobPhase, phase_after
@@ -331,6 +332,7 @@ def begin_job_log(journal: Journal) -> JobLog:
         for event in expired_log.jobs:
             journal.note(BY_ID + event.job, b"")
             forget_accepted(journal, event.job)
+            forget_checks(journal, event.job)
             write_delay(journal, event.job, None)
         for key, _ in list(journal.items(_prefix(expired_log.number))):
             journal.note(key, b"")

@@ -37,6 +37,7 @@ from ..log.delays import Delay
 from ..log.waits import REFUSED, WAIT_OVER, Wait
 from .awake import AwakeClock
 from .checkpoints import PaidWork, ResultLost, ResultUnavailable, Save, fetch_paid_work, holders
+from .claim_checks import record_draw, record_payments
 from .monitor import WorkerMonitor
 from .queue_watch import QueueWatch
 from .saved_states import KeepCheckpoint, prefetch_saved
@@ -207,7 +208,7 @@ class Purchase:
                 async with plain_nursery() as nursery:
                     nursery.start_soon(self.monitor.awake.run)
                     nursery.start_soon(self._end_if_undone)
-                    await self.followed.refresh()
+                    record_draw(self._records, await self.followed.refresh())
                     nursery.start_soon(self._supervise)
                     await self._conclude(await self._fetch_checkpoints())
                     with trio.move_on_after(CLOSING_TIMEOUT_S):
@@ -250,6 +251,7 @@ class Purchase:
             chain.reached(job, "claimed", units_text(self._kind, new.paid_units + claim.units, new.terms))
         if claim is not None and claim.jury and claim != old.claim:
             self._jury = claim.jury
+            record_draw(self._records, new)
             chain.reached(job, "seated", ", ".join(base58(juror)[:8] for juror in claim.jury))
         if new.notice_slot and not old.notice_slot:
             chain.reached(job, "notice", self._notice_cause)
@@ -380,6 +382,7 @@ class Purchase:
                 return self.work
             if (work := await self._fetch(contract.result)) is not None:
                 self.work = work
+                record_payments(self._records, work)
                 self._chain.emit(self.job, Reached("fetched", work.claim.result, paid=work.payments))
                 if work.is_last:
                     return work

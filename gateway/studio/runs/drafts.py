@@ -1,0 +1,108 @@
+"""Turns a training into the settings of a new run, which duplicates it or continues from its adapter."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+from io import BufferedIOBase, BytesIO
+from pathlib import Path
+from typing import IO, Any, cast
+
+from ....client.record.entries import DataSource
+from ....client.record.sources import hashed_source
+from ....client.record.views import NOT_RECORDED
+from ....client.requester.adapter import CONFIG
+from ....frontend.spec import FinetuneSpec
+from ....protocol.errors import LocalError
+from ...files.files import Files, Purpose
+from ...limits import FILE_MAX_BYTES
+from ...refusals import Refused
+from ...runs.adapters import PREFIX
+from ...runs.serving import KINDS
+from .catalogue import Training
+from .outputs import Output
+from .views import file_stem, is_owner
+
+_DATA_SETTINGS = ("data", "validation", "dataset_uri")
+_DECIDED_BY_ADAPTER = ("rank", "alpha", "dropout", "target_modules")
+_NAME_STEM_MAX_CHARS = 56
+
+
+def draft_of(training: Training, adapter: Output | None, used_names: set[str]) -> dict[str, Any]:
+    """Return the settings that the user gave, for `POST /v1/runs`. This blocks, and raises LocalError.
+
+    The gateway reads no local data, so the files of a job from the command line are copied to the key's files.
+    """
+    earlier = training.settings
+    if earlier is None or earlier.kind not in KINDS:
+        message = NOT_RECORDED if earlier is None else "is neither a fine-tuning nor a model graph"
+        raise LocalError(message, field="run_id", fix="submit it again as you did the first time")
+    if training.stored is None and not is_owner(training.runs.key):
+        raise Refused(403, "may not read this job's files", field="api_key", fix="use the owner's key")
+    notes = [f"{name} was a Python object, which is not copied." for name in earlier.objects]
+    settings = {}
+    for name, setting in KINDS[earlier.kind].settings().items():
+        if training.stored is None and (setting.is_path or setting.is_required) and name in earlier.spec:
+            settings[name] = earlier.spec[name]  # The given path may be relative.
+        elif name in earlier.given:
+            settings[name] = earlier.given[name]
+        if setting.is_local:
+            settings.pop(name, None)
+    for name in _DATA_SETTINGS:
+        if isinstance(source := settings.get(name), str):
+            try:
+                settings[name] = _data_source(training, source, earlier.data.get(name), notes)
+            except (OSError, LocalError) as error:
+                del settings[name]
+                notes.append(f"Choose {name} again: {error}")
+    if adapter is not None:
+        settings = _continued(training, settings, adapter)
+        notes.append("Training continues from the adapter's weights, with a new optimizer state and schedule.")
+    if training.name:
+        settings["run_name"] = _unused_name(training.name, used_names)
+    return {"kind": earlier.kind, "name": training.name or training.id, "settings": settings, "notes": notes}
+
+
+def _data_source(training: Training, source: str, recorded: DataSource | None, notes: list[str]) -> str:
+    files = training.runs.files
+    if source.startswith("file-"):
+        return files.records.get(source).id
+    path = Path(source)
+    if training.stored is not None or not path.is_absolute():
+        return source
+    if not path.is_file() or path.stat().st_size > FILE_MAX_BYTES:
+        raise LocalError(f"{path} is gone, a folder, or too large for an upload")
+    if recorded is not None and recorded.hash.startswith("sha256:") and hashed_source(source).hash != recorded.hash:
+        notes.append(f"{path} has changed since that run. Its present content is used.")
+    with path.open("rb") as content:
+        return _add_once(files, path.name, "fine-tune" if training.kind == FinetuneSpec.kind else "training", content)
+
+
+def _continued(training: Training, settings: dict[str, Any], adapter: Output) -> dict[str, Any]:
+    source = adapter.chat_model
+    if not adapter.file_id:
+        content = BytesIO(adapter.adapter_zip())
+        source = _add_once(training.runs.files, f"{file_stem(training)}.zip", "fine-tune-results", content)
+    model = settings.get("model", "")
+    is_model_an_adapter = model.startswith((PREFIX, "file-")) or os.path.isfile(Path(model, CONFIG))
+    kept_settings = {name: value for name, value in settings.items() if name not in _DECIDED_BY_ADAPTER}
+    return kept_settings | {"model" if is_model_an_adapter else "adapter": source}
+
+
+def _add_once(files: Files, name: str, purpose: Purpose, content: IO[bytes]) -> str:
+    """Return the id of the key's file with this name and content, after adding it if there is none."""
+    digest = hashlib.file_digest(cast(BufferedIOBase, content), "sha256").digest()
+    for file in files.records.all():
+        if (file.filename, file.purpose) == (name, purpose):
+            with files.path(file).open("rb") as stored_content:
+                if hashlib.file_digest(stored_content, "sha256").digest() == digest:
+                    return file.id
+    return files.add(name, purpose, content).id
+
+
+def _unused_name(name: str, used_names: set[str]) -> str:
+    """Number a run's name, since a name that two runs share finds neither."""
+    stem = re.sub(r"-v\d+\Z", "", name)[:_NAME_STEM_MAX_CHARS]
+    candidates = (f"{stem}-v{number}" for number in range(2, len(used_names) + 3))
+    return next(candidate for candidate in candidates if candidate not in used_names)

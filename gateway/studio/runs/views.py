@@ -1,0 +1,232 @@
+"""Presents a training as a row of the list, and in detail with the actions that its state allows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import PurePath
+from typing import Any
+
+from msgspec.structs import asdict
+
+from ....client.local.models import name_of
+from ....client.record.entries import RunEvent
+from ....client.record.views import journal_curves
+from ....client.requester.summary import JobSummary
+from ....dashboard.bought import bought_row, with_history
+from ....frontend.spec import FinetuneSpec
+from ....protocol.errors import LocalError
+from ....protocol.evidence.verification import Verification, combined_verification
+from ....scheduler.buyer.log.phases import stage_label
+from ....scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED
+from ...auth.keys import Key
+from ...refusals import Refused
+from ...runs.serving import KINDS
+from ...runs.verdicts import with_verdict
+from .catalogue import Training, link_of
+from .claims import NodeNames, claim_rows
+from .outputs import Output, outputs_of
+
+EVENTS_SHOWN_MAX = 200
+_DECISIONS = {NO_JURORS: ["accept"], REFUSED: ["accept", "retry"], STOPPED: ["retry"], NO_JURY_TO_SELL: []}
+
+
+def is_owner(key: Key) -> bool:
+    """Return whether a request has the owner's key. Under `--no-key`, a request without any key also sees all jobs."""
+    return key.sees_all and bool(key.digest)
+
+
+async def summaries_of(training: Training) -> list[JobSummary]:
+    summaries = [await training.session.summary(job_log.name) for job_log in training.job_logs]
+    return [summary for summary in summaries if summary is not None]
+
+
+def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -> dict[str, Any]:
+    """Return what the list shows of a training."""
+    run = training.stored
+    settings = {} if training.settings is None else training.settings.spec
+    current = _current(summaries)
+    costs = [summary.cost_micro_cyx for summary in summaries]
+    is_cost_known = None not in costs and (run is None or len(summaries) >= len(set(run.jobs)))
+    curves = journal_curves(training.job_logs[-1]) if training.job_logs and not training.has_rounds else {}
+    validation = curves.get("validation_loss")
+    trend = validation if validation and len(validation.steps) > 2 else curves.get("loss")
+    ended_at_ms = max((job_log.ended_at_ms for job_log in training.job_logs), default=0)
+    if run is not None and run.finished_at and not ended_at_ms:
+        ended_at_ms = 1_000 * run.finished_at
+    return {
+        "id": training.id,
+        "name": training.name,
+        "kind": training.kind,
+        "what": "" if current is None else current.what,
+        "model": _source_name(training, settings.get("model") or settings.get("job")),
+        "data": _source_name(training, settings.get("data") or settings.get("dataset_uri")),
+        "state": _state(training, current),
+        "is_active": training.is_active,
+        "activity": current.activity if current is not None and current.completed_at_ms is None else None,
+        "created_at_ms": training.created_at_ms,
+        "ended_at_ms": None if training.is_active else ended_at_ms or None,
+        "cost_micro_cyx": sum(cost or 0 for cost in costs) if is_cost_known else None,
+        "locked_micro_cyx": sum(summary.locked_micro_cyx for summary in summaries),
+        "verification": _verification(training),
+        "workers": names.of(job_log.bound.worker for job_log in training.job_logs if job_log.bound is not None),
+        "trend": [] if trend is None else list(zip(*trend, strict=True)),
+        "chat_model": _result_model(training),
+    }
+
+
+def run_detail(training: Training, summaries: list[JobSummary], events: list[RunEvent]) -> dict[str, Any]:
+    """Return all that a training's page shows, except for its curves and exports."""
+    run = training.stored
+    settings = training.settings
+    names = NodeNames(training.session)
+    outputs = outputs_of(training)
+    current = _current(summaries)
+    links = [link_of(job_log) for job_log in training.job_logs]
+    best_step = None if current is None else current.training_metrics.get("best_step")
+    steps = None if training.has_rounds or not links else links[-1].steps or None
+    hashes = {} if settings is None else {name: source.hash for name, source in settings.data.items()}
+    return run_row(training, summaries, names) | {
+        "settings": None if settings is None else _shown_settings(training, settings.spec | settings.objects),
+        "given": [] if settings is None else list(settings.given),
+        "data_hashes": hashes if run is None else run.data_hashes,
+        "steps": steps if run is None else run.steps,
+        "best_step": best_step if run is None else run.best_step,
+        "nodes": 1 + max((link.node for link in links), default=0),
+        "error": run.error["message"] if run is not None and run.error else "",
+        "warnings": _warnings(training, current, events),
+        "actions": list(_actions(training, summaries, outputs)),
+        "decisions": list(_decisions(training, summaries)),
+        "result": _output_json(training, None, outputs[None]) if None in outputs else None,
+        "checkpoints": [_output_json(training, step, outputs[step]) for step in sorted(filter(None, outputs))],
+        "claims": [row for job_log in training.job_logs for row in claim_rows(job_log, names)],
+        "approvers": names.of(juror for job_log in training.job_logs for juror in job_log.opinions),
+        "jobs": [_job_json(training, summary) for summary in summaries],
+        "events": [(event.at_ms, _event_text(training, event)) for event in events[-EVENTS_SHOWN_MAX:]],
+    }
+
+
+def file_stem(training: Training, step: int | None = None) -> str:
+    """Return a name for a training's files that is safe in paths, headers and commands."""
+    has_letters = any(char.isascii() and char.isalnum() for char in training.name)
+    stem = name_of(training.name.replace("/", "-"))[:60] if has_letters else training.id[:14]
+    return stem if step is None else f"{stem}-step-{step}"
+
+
+def _current(summaries: list[JobSummary]) -> JobSummary | None:
+    """Return the newest open job, or else the newest one."""
+    return max(summaries, key=lambda summary: (summary.completed_at_ms is None, summary.number), default=None)
+
+
+def _state(training: Training, current: JobSummary | None) -> str:
+    run = training.stored
+    if run is not None:
+        if run.status == "cancelled" and run.is_active:
+            return "cancelling"
+        if not run.is_active or current is None:
+            return "completed" if run.status == "succeeded" else run.status
+        if current.completed_at_ms is not None:
+            return "saving"
+    if current is None:
+        return "unknown"
+    status = bought_row(current, "").status
+    state = current.activity.state
+    return status if state in ("ended", "unknown") or (state, status) == ("running", "verifying") else state
+
+
+def _verification(training: Training) -> Verification | None:
+    if training.stored is not None:
+        return with_verdict(training.stored, training.session.job_index).verification if training.stored.jobs else None
+    if not training.has_rounds:
+        return training.job_logs[-1].verification
+    return combined_verification([job_log.verification for job_log in training.job_logs], ended=not training.is_active)
+
+
+def _result_model(training: Training) -> str | None:
+    """Return a name under which the result is served, without looking for its file."""
+    if (run := training.stored) is not None:
+        return run.id if run.kind == FinetuneSpec.kind and run.result_files else None
+    with suppress(LocalError):  # The training's own page shows why its record is unreadable.
+        if (result := outputs_of(training).get(None)) is not None:
+            return result.chat_model
+    return None
+
+
+def _source_name(training: Training, source: object) -> str:
+    """Return a short name for a model or a dataset: that of its upload, file or repository."""
+    if not isinstance(source, str):
+        return ""
+    with suppress(Refused):
+        return training.runs.files.records.get(source).filename
+    return PurePath(source).name if PurePath(source).is_absolute() else source
+
+
+def _shown_settings(training: Training, settings: dict[str, Any]) -> dict[str, Any]:
+    return {
+        name: _source_name(training, value) if isinstance(value, str) and value.startswith("file-") else value
+        for name, value in training.runs.public_settings(settings).items()
+    }
+
+
+def _warnings(training: Training, current: JobSummary | None, events: list[RunEvent]) -> list[str]:
+    texts = [event.detail for event in events if event.level == "warn"]
+    if current is not None:
+        if not (current.left or current.waiting) and (training.stored is None or training.is_active):
+            texts.append(current.reason)
+        if current.start_comparison is not None and not training.has_rounds:
+            texts.append(current.start_comparison.warning)
+        texts += current.notes
+    return list(dict.fromkeys(map(training.runs.without_paths, filter(None, texts))))
+
+
+def _actions(training: Training, summaries: list[JobSummary], outputs: dict[int | None, Output]) -> Iterator[str]:
+    run = training.stored
+    if run is not None:
+        if run.is_active and run.status != "cancelled":
+            yield "cancel"
+        if not run.is_active and not run.jobs:
+            yield "remove"
+    elif training.job_logs[-1].job is not None and not training.has_rounds:
+        if training.is_active:
+            yield "cancel"
+        if any(summary.left or (summary.result and None not in outputs) for summary in summaries[-1:]):
+            yield "follow"
+    has_adapter = any(output.chat_model for output in outputs.values())
+    if training.kind in KINDS and (run is not None or is_owner(training.runs.key)):
+        yield "duplicate"
+        if has_adapter:
+            yield "continue"
+    if has_adapter and is_owner(training.runs.key):
+        yield "export"
+
+
+def _decisions(training: Training, summaries: list[JobSummary]) -> Iterator[dict[str, Any]]:
+    """Yield each job that waits for its buyer. The terms of a retry can change only while no process follows it."""
+    job_logs = {job_log.number: job_log for job_log in training.job_logs}
+    for summary in summaries:
+        if (wait := job_logs[summary.number].wait) is not None:
+            cause = wait.cause
+            choices = ["retry"] if wait.stage == NO_JURY_TO_SELL and summary.left else _DECISIONS[wait.stage]
+        elif summary.activity.state == "waiting for a juror":  # Only its worker knows this of a detached job.
+            cause = summary.activity.detail
+            choices = _DECISIONS[NO_JURORS]
+        else:
+            continue
+        yield {"job_id": summary.job_id, "cause": cause, "choices": choices, "can_change_terms": summary.left}
+
+
+def _output_json(training: Training, step: int | None, output: Output) -> dict[str, Any]:
+    filename = file_stem(training, step) + (".zip" if output.chat_model else ".safetensors")
+    return {"step": step, "chat_model": output.chat_model, "filename": filename}
+
+
+def _job_json(training: Training, summary: JobSummary) -> dict[str, Any]:
+    job_log = next(job_log for job_log in training.job_logs if job_log.number == summary.number)
+    row = with_history(bought_row(summary, training.session.folder.name), job_log, running=not summary.left)
+    has_receipt = "receipt" in training.session.job_index.results(job_log)
+    return asdict(row) | {"curve": [], "charts": {}, "money": summary.money, "has_receipt": has_receipt}
+
+
+def _event_text(training: Training, event: RunEvent) -> str:
+    label = stage_label(event.name, unverified=event.unverified)
+    return training.runs.without_paths(": ".join(filter(None, [label, event.detail])))

@@ -1,0 +1,43 @@
+"""Curves that are read in parts equal those that are read whole."""
+
+from io import StringIO
+
+import pytest
+
+from cyxnode.client.record.curve_reader import CurveReader
+from cyxnode.client.record.entries import Curve
+from cyxnode.client.record.store import RunRecord
+from cyxnode.client.record.views import write_csv
+
+
+@pytest.mark.parametrize("stored_steps", [[], range(1, 8), range(5, 20), [1, 2, 9]])
+def test_the_parts_equal_the_whole(tmp_path, stored_steps):
+    record = RunRecord.create(tmp_path)
+    record.add_losses({step: 1 / step for step in stored_steps})
+    record.add_losses({4: 9.0}, node=1)
+    record.add_rows({"step": step, "loss": 2.0, "batch_loss": 2.0, "learning_rate": 0.1} for step in (3, 6, 9, 12))
+    for step in (6, 0):
+        record.add_validation(step, {"loss": 3.0, "accuracy": 0.5})
+    reader = CurveReader(record)
+    assert reader.losses() | reader.others() == record.curves()
+    assert reader.losses(6)["validation_loss"].steps == [6]
+
+
+def test_a_cursor_skips_old_steps_until_one_of_them_changes(tmp_path):
+    record = RunRecord.create(tmp_path)
+    reader = CurveReader(record)
+    record.add_losses({1: 3.0, 2: 2.0, 3: 1.0})
+    cursor = reader.cursor()
+    record.add_losses({4: 0.5})
+    assert reader.losses(reader.first_unread_step(cursor)) == {"loss": Curve([3, 4], [1.0, 0.5])}
+    record.add_losses({2: 2.5})
+    assert reader.first_unread_step(cursor) == 0
+    cursor = reader.cursor()
+    record.add_validation(1, {"loss": 1.0})
+    assert reader.first_unread_step(cursor) == reader.first_unread_step("9" * 99) == reader.first_unread_step("x") == 0
+
+
+def test_a_metric_name_is_no_spreadsheet_formula():
+    text = StringIO()
+    write_csv({"loss": Curve([1], [-2.0]), "=1+1": Curve([2], [3.0])}, text)
+    assert text.getvalue() == "step,loss,'=1+1\n1,-2.0,\n2,,3.0\n"
