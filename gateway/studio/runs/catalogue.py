@@ -26,6 +26,7 @@ class Training:
 
     session: JobSession
     runs: KeyRuns
+    for_owner: bool  # whether the request carries the home's own key
     stored: StoredRun | None
     job_logs: list[JobLog]
 
@@ -96,6 +97,7 @@ class Catalogue:
 
     session: JobSession
     runs: KeyRuns
+    for_owner: bool
 
     def newest(self, limit: int) -> tuple[list[Training], bool]:
         """Return the newest trainings and any older active run of the key, and whether there are more."""
@@ -141,4 +143,6 @@ class Catalogue:
 
     def _of_jobs(self, numbers: list[int], run: StoredRun | None = None) -> Training:
         job_logs = (read_job_log(self.session.service.party.journal, number) for number in sorted(set(numbers)))
-        return Training(self.session, self.runs, run, [job_log for job_log in job_logs if job_log is not None])
+        return Training(
+            self.session, self.runs, self.for_owner, run, [job_log for job_log in job_logs if job_log is not None]
+        )

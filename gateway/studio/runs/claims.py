@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Any
 
 from ....client.network.roster import load_roster
 from ....client.requester.job_state import stored_contract
+from ....client.requester.offline import Offline
 from ....client.requester.session import JobSession
 from ....common.text import plain_name
+from ....protocol.ports.members import PUBLIC
 from ....protocol.units import NodeId, base58
 from ....scheduler.buyer.log.checks import read_checks
 from ....scheduler.buyer.log.job_log import JobLog
@@ -19,7 +22,9 @@ class NodeNames:
     """Describes nodes by their id, their owner on the member list, and the name that they give themselves."""
 
     def __init__(self, session: JobSession) -> None:
-        self._members = session.service.party.wire.members
+        self._members = PUBLIC
+        with suppress(Offline):
+            self._members = session.service.party.wire.members
         self._names = {member.node: member.name for member in load_roster(session.folder.parent).members}
 
     def of(self, nodes: Iterable[bytes]) -> list[dict[str, str]]:

@@ -22,7 +22,7 @@ from ...runs.adapters import PREFIX
 from ...runs.serving import KINDS
 from .catalogue import Training
 from .outputs import Output
-from .views import file_stem, is_owner
+from .views import file_stem
 
 _DATA_SETTINGS = ("data", "validation", "dataset_uri")
 _DECIDED_BY_ADAPTER = ("rank", "alpha", "dropout", "target_modules")
@@ -38,7 +38,7 @@ def draft_of(training: Training, adapter: Output | None, used_names: set[str]) -
     if earlier is None or earlier.kind not in KINDS:
         message = NOT_RECORDED if earlier is None else "is neither a fine-tuning nor a model graph"
         raise LocalError(message, field="run_id", fix="submit it again as you did the first time")
-    if training.stored is None and not is_owner(training.runs.key):
+    if training.stored is None and not training.for_owner:
         raise Refused(403, "may not read this job's files", field="api_key", fix="use the owner's key")
     notes = [f"{name} was a Python object, which is not copied." for name in earlier.objects]
     settings = {}

@@ -21,6 +21,7 @@ from ....protocol.errors import CyxError, LocalError
 from ....protocol.units import JobId
 from ....scheduler.buyer.log.job_log import read_submissions
 from ....scheduler.wire.supervision import supervised
+from ...auth.owner import is_owner
 from ...dialects.fields import Body
 from ...dialects.reply import json_response
 from ...refusals import Refused
@@ -31,7 +32,7 @@ from .claims import NodeNames
 from .drafts import draft_of
 from .exports import WEIGHT_TYPES, Exporter, ExportFields, tar_chunks
 from .outputs import find_output
-from .views import file_stem, is_owner, run_detail, run_row, summaries_of
+from .views import file_stem, run_detail, run_row, summaries_of
 
 RUNS_SHOWN = 50
 _BINARY = "application/octet-stream"
@@ -62,13 +63,13 @@ class RunsScreen:
         self._exporter.resume()
 
     def catalogue(self, request: Request) -> Catalogue:
-        return Catalogue(self.session, self.runner.runs_of(request.scope["key"]))
+        return Catalogue(self.session, self.runner.runs_of(request.scope["key"]), is_owner(request.scope))
 
     def find(self, request: Request) -> Training:
         return self.catalogue(request).find(request.path_params["name"])
 
     def exporter(self, request: Request) -> Exporter:
-        if not is_owner(request.scope["key"]):
+        if not is_owner(request.scope):
             message = "may not export, because that uses the owner's disk and Hugging Face token"
             raise Refused(403, message, field="api_key", fix="download the adapter, and run cyxnode export on it")
         return self._exporter

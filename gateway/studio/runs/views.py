@@ -19,7 +19,6 @@ from ....protocol.errors import LocalError
 from ....protocol.evidence.verification import Verification, combined_verification
 from ....scheduler.buyer.log.phases import stage_label
 from ....scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED
-from ...auth.keys import Key
 from ...refusals import Refused
 from ...runs.serving import KINDS
 from ...runs.verdicts import with_verdict
@@ -29,11 +28,6 @@ from .outputs import Output, outputs_of
 
 EVENTS_SHOWN_MAX = 200
 _DECISIONS = {NO_JURORS: ["accept"], REFUSED: ["accept", "retry"], STOPPED: ["retry"], NO_JURY_TO_SELL: []}
-
-
-def is_owner(key: Key) -> bool:
-    """Return whether a request has the owner's key. Under `--no-key`, a request without any key also sees all jobs."""
-    return key.sees_all and bool(key.digest)
 
 
 async def summaries_of(training: Training) -> list[JobSummary]:
@@ -192,11 +186,11 @@ def _actions(training: Training, summaries: list[JobSummary], outputs: dict[int 
         if any(summary.left or (summary.result and None not in outputs) for summary in summaries[-1:]):
             yield "follow"
     has_adapter = any(output.chat_model for output in outputs.values())
-    if training.kind in KINDS and (run is not None or is_owner(training.runs.key)):
+    if training.kind in KINDS and (run is not None or training.for_owner):
         yield "duplicate"
         if has_adapter:
             yield "continue"
-    if has_adapter and is_owner(training.runs.key):
+    if has_adapter and training.for_owner:
         yield "export"
 
 

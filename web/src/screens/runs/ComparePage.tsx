@@ -1,0 +1,187 @@
+import { type ReactNode, useEffect, useMemo, useState } from "react";
+
+import { type Resource, showMoreJobs, useAccess, useResource, useStatus } from "../../api";
+import { Swatch } from "../../charts/LineChart";
+import { Card, ErrorNotice, formatCount, formatNumber, Notice, Page, shortId, Switch, Table } from "../../ui";
+import { CurvesCard } from "./CurvesCard";
+import { chartsOfComparison, jobCurves } from "./metrics";
+import { dotted, findJob, isJobKey, jobLink, jobState, jobTitle, runPath, runTitle, shortRunId } from "./names";
+import { costText, signedAmount, State } from "./parts";
+import { settingsOf, SettingValue } from "./Settings";
+import type { Job, Run, Status } from "./types";
+import { type Curves, useCurves } from "./useCurves";
+
+/** A run, or a job of the status report, as one column of the comparison. */
+interface Subject {
+  color: number;
+  label: string;
+  subtitle: string;
+  href: string;
+  state: string;
+  amount: string;
+  settings: Record<string, unknown> | null;
+  curves: Curves;
+}
+
+interface ComparedRow {
+  name: string;
+  cell: (subject: Subject) => ReactNode;
+}
+
+function subjectOfRun(run: Run, curves: Curves, color: number): Subject {
+  return {
+    color,
+    curves,
+    label: runTitle(run),
+    subtitle: shortRunId(run.id),
+    href: `#/runs/${run.id}`,
+    state: run.state,
+    amount: (run.cost_micro_cyx ? "−" : "") + costText(run),
+    settings: settingsOf(run),
+  };
+}
+
+function subjectOfJob(job: Job, status: Status, color: number): Subject {
+  return {
+    color,
+    curves: jobCurves(job),
+    label: jobTitle(job),
+    subtitle: dotted(job.role, shortId(job.job_id)),
+    href: jobLink(job, status),
+    state: jobState(job),
+    amount: signedAmount(job),
+    settings: null,
+  };
+}
+
+function ComparedTable({
+  label,
+  subjects,
+  rows,
+  empty,
+}: {
+  label: string;
+  subjects: Subject[];
+  rows: ComparedRow[];
+  empty?: string;
+}) {
+  const columns = subjects.map((subject) => ({
+    header: (
+      <>
+        <a className="runs-subject" href={subject.href} title={subject.label}>
+          <Swatch color={subject.color} />
+          <bdi className="truncate">{subject.label}</bdi>
+        </a>
+        {subject.subtitle}
+      </>
+    ),
+    cell: (row: ComparedRow) => row.cell(subject),
+  }));
+  return (
+    <Table
+      label={label}
+      rows={rows}
+      rowKey={(row) => row.name}
+      columns={[{ header: label, cell: (row) => row.name }, ...columns]}
+      empty={empty}
+    />
+  );
+}
+
+function SettingsTable({ subjects }: { subjects: Subject[] }) {
+  const [showsAll, setShowsAll] = useState(false);
+  const known = subjects.map((subject) => subject.settings).filter((settings) => settings !== null);
+  const differs = (name: string) =>
+    name !== "run_name" && new Set(known.map((settings) => JSON.stringify(settings[name]))).size > 1;
+  const rows = [...new Set(known.flatMap(Object.keys))]
+    .filter((name) => showsAll || differs(name))
+    .map((name): ComparedRow => ({
+      name,
+      cell: ({ settings }) =>
+        settings ? <SettingValue value={settings[name]} /> : <span className="muted">not known</span>,
+    }));
+  const empty =
+    known.length > 1
+      ? `The ${known.length} runs with recorded settings have the same ones.`
+      : "Fewer than two of these runs have recorded settings.";
+  return (
+    <Card
+      flush
+      title={showsAll ? "All settings" : "Settings that differ"}
+      className="runs-compared"
+      actions={<Switch label="Show all" checked={showsAll} onChange={setShowsAll} />}
+    >
+      <ComparedTable label="Setting" subjects={subjects} rows={rows} empty={empty} />
+    </Card>
+  );
+}
+
+/** Polls one run for the page, which cannot call a hook for each of a varying number of runs. */
+function RunLoader({
+  id,
+  onLoad,
+}: {
+  id: string;
+  onLoad: (update: (runs: Record<string, Run>) => Record<string, Run>) => void;
+}) {
+  const { data, error }: Resource<Run> = useResource(runPath(id), { pollMs: 10_000 });
+  useEffect(() => {
+    if (data) onLoad((runs) => ({ ...runs, [id]: data }));
+  }, [id, data, onLoad]);
+  return !error?.offline && <ErrorNotice error={error} />;
+}
+
+export function ComparePage({ ids }: { ids: string[] }) {
+  const { canChange } = useAccess();
+  const runIds = canChange ? ids.filter((id) => !isJobKey(id)) : [];
+  const jobKeys = ids.filter((id) => !runIds.includes(id));
+  const report = useStatus<Status>().data;
+  const status = jobKeys.length ? report : undefined; // Each new report would redraw long curves.
+  const [runs, setRuns] = useState<Record<string, Run>>({});
+  const source = useCurves(runIds);
+  const subjects = useMemo(
+    () =>
+      ids.flatMap((id, index) => {
+        const job = status && findJob(status.jobs, id);
+        if (status && job) return subjectOfJob(job, status, index + 1);
+        return runs[id] ? subjectOfRun(runs[id], source?.byRun[id] ?? {}, index + 1) : [];
+      }),
+    [ids, status, runs, source],
+  );
+  const charts = useMemo(() => chartsOfComparison(subjects), [subjects]);
+  const missingCount = status ? jobKeys.filter((key) => !findJob(status.jobs, key)).length : 0;
+  useEffect(() => {
+    if (missingCount && status?.more_jobs) showMoreJobs();
+  }, [missingCount, status]);
+
+  const results: ComparedRow[] = [
+    { name: "State", cell: ({ state }) => <State state={state} /> },
+    { name: "Steps", cell: ({ curves }) => formatCount(curves.loss?.steps.at(-1)) },
+    ...charts.map(({ title, lines }): ComparedRow => ({
+      name: title,
+      cell: ({ color }) => formatNumber(lines.find((line) => line.color === color)?.curve.values.at(-1)),
+    })),
+    { name: "CYX", cell: ({ amount }) => amount },
+  ];
+  return (
+    <Page
+      title={`Compare ${formatCount(ids.length, "run")}`}
+      back={{ href: runIds.length ? "#/runs" : "#/runs?tab=jobs", label: "Runs" }}
+      className="runs-page"
+    >
+      {runIds.map((id) => (
+        <RunLoader key={id} id={id} onLoad={setRuns} />
+      ))}
+      {missingCount > 0 && <Notice tone="warn">The list of jobs no longer has {missingCount} of them.</Notice>}
+      {runIds.some((id) => id in runs) && <SettingsTable subjects={subjects} />}
+      <CurvesCard
+        charts={charts}
+        source={source && { ...source, isThinned: source.isThinned || jobKeys.length > 0 }}
+        isActive={Object.values(runs).some((run) => run.is_active)}
+      />
+      <Card flush title="Last values" className="runs-compared">
+        <ComparedTable label="Value" subjects={subjects} rows={results} />
+      </Card>
+    </Page>
+  );
+}

@@ -1,0 +1,71 @@
+import { useAccess, useResource, useStatus } from "../../api";
+import { Card, ErrorNotice, formatCount, Grid, Notice, Progress, Row, Stack } from "../../ui";
+import { dotted, jobLink, jobTitle, nodeLabel } from "./names";
+import { State } from "./parts";
+import type { Provider, QueuedJob, Status } from "./types";
+
+const KINDS: Record<string, string> = { train: "Training", predict: "Predictions", infer: "Inference" };
+
+function QueueEntry({ job, status }: { job: QueuedJob; status: Status | undefined }) {
+  const ownJob = status?.jobs.find((other) => other.role === "bought" && other.job_id === job.job_id);
+  const { state, detail, progress } = job.activity;
+  return (
+    <li>
+      <Row justify="between">
+        {status && ownJob ? (
+          <a href={jobLink(ownJob, status)}>
+            <bdi>{jobTitle(ownJob)}</bdi>
+          </a>
+        ) : (
+          <bdi>{job.name || (KINDS[job.kind] ?? "Job")}</bdi>
+        )}
+        <State state={state} />
+      </Row>
+      {state === "running" && <Progress label="Progress" value={progress} />}
+      <span className="muted small">
+        {dotted(ownJob || job.own ? "yours" : job.member && `from ${job.member}`, job.slots.join(", "), detail)}
+      </span>
+    </li>
+  );
+}
+
+/** Shows whose job runs where, and who is next. A network without a member list has no queue. */
+export function Queue() {
+  const { canChange } = useAccess();
+  const status = useStatus<Status>().data;
+  const queue = useResource<{ providers: Provider[]; problems: string[] }>(canChange ? "/v1/queue" : null, {
+    pollMs: 4000,
+  });
+  const providers = queue.data?.providers ?? status?.network?.queues ?? [];
+  if (!providers.length) return null;
+  const count = providers.flatMap((provider) => provider.jobs).length;
+  const description = `${count ? formatCount(count, "job") : "No jobs"} at the providers that answer.`;
+  return (
+    <Card title="Queue" description={description}>
+      <Stack gap={3}>
+        {!queue.error?.offline && <ErrorNotice error={queue.error} />}
+        {queue.data?.problems.map((problem) => (
+          <Notice key={problem} tone="warn">
+            {problem}
+          </Notice>
+        ))}
+        <Grid min={280} gap={3}>
+          {providers.map((provider) => (
+            <div key={provider.node} className="runs-provider">
+              <Row justify="between">
+                <strong title={provider.node}>{nodeLabel({ ...provider, id: provider.node })}</strong>
+                <State state={provider.state} />
+              </Row>
+              <div className="muted small">{dotted(provider.hardware, provider.detail)}</div>
+              <ol>
+                {provider.jobs.map((job, index) => (
+                  <QueueEntry key={job.job_id || index} job={job} status={status} />
+                ))}
+              </ol>
+            </div>
+          ))}
+        </Grid>
+      </Stack>
+    </Card>
+  );
+}

@@ -1,0 +1,113 @@
+import { Copy, Download, MessageSquare, Package, StepForward, Trash2 } from "lucide-react";
+import { useState } from "react";
+
+import { api } from "../../api";
+import { navigate } from "../../app/router";
+import { Button, ConfirmDialog, Dialog, LinkButton, shortId } from "../../ui";
+import { CancelButton } from "./Decisions";
+import { chatLink, outputPath, runPath } from "./names";
+import { DownloadButton } from "./parts";
+import type { Output, Run } from "./types";
+
+interface RunActionsProps {
+  run: Run;
+  node: number;
+  onChange: () => void;
+  onExport: (output: Output) => void;
+}
+
+function Downloads({ run: { id, result, jobs, nodes }, node }: { run: Run; node: number }) {
+  return (
+    <ul className="runs-downloads">
+      {result && (
+        <li>
+          <DownloadButton path={outputPath(id, result)} filename={result.filename}>
+            {result.chat_model ? "Adapter" : "Weights"}
+          </DownloadButton>
+          {result.chat_model ? "The LoRA adapter for PEFT, as a ZIP file." : "The trained weights, as safetensors."}
+        </li>
+      )}
+      <li>
+        <DownloadButton path={`${runPath(id)}/metrics?node=${node}`} filename={`${id}-metrics.csv`}>
+          Metrics
+        </DownloadButton>
+        All recorded steps{nodes > 1 && ` of node ${node + 1}`}, as CSV.
+      </li>
+      {jobs
+        .filter((job) => job.has_receipt)
+        .map(({ job_id: job }) => (
+          <li key={job}>
+            <DownloadButton path={`/v1/jobs/${job}/receipt`} filename={`${job}.receipt.json`}>
+              Receipt
+            </DownloadButton>
+            The signed evidence of job {shortId(job)}.
+            {(jobs.length > 1 || result?.chat_model) && (
+              <>
+                <DownloadButton path={`/v1/jobs/${job}/result`} filename={`${job}.safetensors`}>
+                  Job's weights
+                </DownloadButton>
+                The weights that belong to that receipt.
+              </>
+            )}
+          </li>
+        ))}
+    </ul>
+  );
+}
+
+export function RunActions({ run, node, onChange, onExport }: RunActionsProps) {
+  const [dialog, setDialog] = useState("");
+  const { id, actions, result } = run;
+  const close = () => setDialog("");
+  const remove = () => api.delete(`/v1/runs/${id}`).then(() => navigate("/runs"));
+  return (
+    <>
+      {actions.includes("cancel") && (
+        <CancelButton noun="run" onConfirm={() => api.post(`${runPath(id)}/cancel`).then(onChange)} />
+      )}
+      {actions.includes("remove") && (
+        <Button icon={Trash2} onClick={() => setDialog("remove")}>
+          Remove
+        </Button>
+      )}
+      {actions.includes("duplicate") && (
+        <LinkButton icon={Copy} href={`#/${run.kind === "graph" ? "editor" : "finetune"}?from=${id}`}>
+          Duplicate
+        </LinkButton>
+      )}
+      {result && actions.includes("continue") && (
+        <LinkButton icon={StepForward} href={`#/finetune?continue=${id}`}>
+          Continue
+        </LinkButton>
+      )}
+      {(result || run.jobs.length > 0) && (
+        <Button icon={Download} onClick={() => setDialog("download")}>
+          Download
+        </Button>
+      )}
+      {result && actions.includes("export") && (
+        <Button icon={Package} onClick={() => onExport(result)}>
+          Export
+        </Button>
+      )}
+      {result?.chat_model && (
+        <LinkButton variant="primary" icon={MessageSquare} href={chatLink(result.chat_model)}>
+          Chat
+        </LinkButton>
+      )}
+      <Dialog open={dialog === "download"} title="Download" onClose={close}>
+        <Downloads run={run} node={node} />
+      </Dialog>
+      <ConfirmDialog
+        danger
+        open={dialog === "remove"}
+        title="Remove this run?"
+        confirmLabel="Remove the run"
+        onConfirm={remove}
+        onClose={close}
+      >
+        It ordered no job. Its settings are deleted, and its uploaded files stay.
+      </ConfirmDialog>
+    </>
+  );
+}

@@ -1,0 +1,49 @@
+// The titles and addresses of runs, jobs and nodes.
+
+import { shortId } from "../../ui";
+import type { Job, NamedNode, Output, RunRow, Status } from "./types";
+
+const KINDS: Record<string, string> = { finetune: "Fine-tuning", graph: "Model graph" };
+
+export const runPath = (id: string) => `/v1/studio/runs/${encodeURIComponent(id)}`;
+export const runTitle = (run: RunRow) => run.name || run.model || KINDS[run.kind] || run.what;
+export const shortRunId = (id: string) => (/^(ftjob|run)-/.test(id) ? id.slice(-8) : shortId(id));
+export const dotted = (...parts: (string | false)[]) => parts.filter(Boolean).join(" · ");
+export const chatLink = (model: string) => `#/chat?model=${encodeURIComponent(model)}`;
+export const outputPath = (id: string, { step }: Output) => `${runPath(id)}/output${step ? `?step=${step}` : ""}`;
+
+export function runSubtitle(run: RunRow): string {
+  const parts = [run.model, run.name && run.model ? "" : (KINDS[run.kind] ?? run.what), run.data, shortRunId(run.id)];
+  return dotted(...parts.filter((part) => part !== runTitle(run)));
+}
+
+/** A node chooses its own name, so the name never stands without its owner or its id. */
+export function nodeLabel({ id, member, name }: NamedNode): string {
+  const detail = name && name !== member ? name : shortId(id);
+  if (member) return `${member} (${detail})`;
+  return name ? `${name} (${shortId(id)})` : shortId(id);
+}
+
+export const jobTitle = (job: Job) => job.name || job.what || "Job";
+export const jobKey = (job: Job) => [job.identity, job.role, job.job_id, job.started_at_ms].join("/");
+export const isJobKey = (key: string) => key.includes("/");
+export const isGatewayJob = (job: Job, status: Status) => job.role === "bought" && job.identity === status.gateway;
+
+/** A bought job gets a new id when another worker takes over, and is then found by the time of its submission. */
+export function findJob(jobs: Job[], key: string): Job | undefined {
+  const [identity, role, id, startedAtMs] = key.split("/");
+  const candidates = jobs.filter((job) => job.identity === identity && job.role === role);
+  return (
+    candidates.find((job) => job.job_id === id) ??
+    candidates.find((job) => role === "bought" && String(job.started_at_ms) === startedAtMs)
+  );
+}
+
+export function jobLink(job: Job, status: Status): string {
+  return `#/runs/${isGatewayJob(job, status) && job.kind === "train" ? job.job_id : encodeURIComponent(jobKey(job))}`;
+}
+
+/** Return a job's activity, unless its status says more, as "verifying" does for a running job. */
+export function jobState({ activity, status }: Job): string {
+  return !activity || (activity.state === "running" && status !== "detached") ? status : activity.state;
+}
