@@ -12,7 +12,7 @@ export interface StatusSummary {
   jobs: { job_id: string; active: boolean }[];
   identities: { is_node: boolean; earnings: object | null }[];
   earnings: { today: { earned_micro_cyx: number } };
-  network: { name: string } | null;
+  network: { problems: { fix: string }[] } | null;
 }
 
 const POLL_MS = 2000;

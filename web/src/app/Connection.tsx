@@ -3,7 +3,7 @@
 import { useAccess, useOnline, useStatus } from "../api";
 import { draftRefusal } from "../api/drafts";
 import { useStore } from "../api/store";
-import { Badge, Button, ErrorNotice, formatTime, LinkButton, Notice } from "../ui";
+import { Badge, Button, ErrorNotice, formatTime, LinkButton, Notice, Prose } from "../ui";
 import { useRoute } from "./router";
 
 export function ConnectionBadge() {
@@ -56,6 +56,7 @@ export function Banners() {
     );
   }
   const outages = error ? [] : (data?.outages ?? []);
+  const fix = data?.network?.problems[0]?.fix;
   return (
     <>
       {error && !error.offline && <ErrorNotice error={error} title="The network's state is unknown" />}
@@ -71,7 +72,9 @@ export function Banners() {
               </LinkButton>
             )
           }
-        />
+        >
+          {fix && screen !== "group" && <Prose text={fix} />}
+        </Notice>
       )}
       <ErrorNotice error={refusal} title="A draft is not saved in the studio" />
     </>

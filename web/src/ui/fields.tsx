@@ -1,6 +1,7 @@
 import { type AriaAttributes, type ComponentProps, createContext, type ReactNode, use, useId } from "react";
 
 import { classNames } from "./classNames";
+import { Prose } from "./data";
 
 const ControlAttributes = createContext<AriaAttributes & { id?: string }>({});
 
@@ -11,6 +12,8 @@ interface FieldProps {
   className?: string;
   children: ReactNode;
 }
+
+const asProse = (content: ReactNode) => (typeof content === "string" ? <Prose text={content} /> : content);
 
 /** Labels and describes the one Input, Select or TextArea inside it. */
 export function Field({ label, help, error, className, children }: FieldProps) {
@@ -23,12 +26,12 @@ export function Field({ label, help, error, className, children }: FieldProps) {
       <ControlAttributes value={attributes}>{children}</ControlAttributes>
       {error && (
         <div id={`${id}-error`} className="ui-field-error small" role="alert">
-          {error}
+          {asProse(error)}
         </div>
       )}
       {help && (
         <div id={`${id}-help`} className="muted small">
-          {help}
+          {asProse(help)}
         </div>
       )}
     </div>
