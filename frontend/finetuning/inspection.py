@@ -126,8 +126,8 @@ class Inspector:
         scan = _Scan(spec, self._tokenizer, length, report)
         reported_s = time.monotonic()
         try:
-            for _ in scan.steps():
-                if time.monotonic() - reported_s >= REPORT_INTERVAL_S:
+            for number, _ in enumerate(scan.steps(), 1):
+                if number == SAMPLES_MAX or time.monotonic() - reported_s >= REPORT_INTERVAL_S:
                     yield scan.summary()
                     reported_s = time.monotonic()
         except LocalError as error:

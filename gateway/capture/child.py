@@ -29,7 +29,7 @@ from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.terms import terms_of
 from ..limits import FILE_MAX_BYTES
 from .messages import CapturedRun, CaptureTask, Reply, read_message, write_message
-from .progress import ProgressWriter
+from .progress import IMPORTING, LOADING_TOKENIZER, ProgressWriter
 
 if TYPE_CHECKING:
     from ...frontend.finetuning.inspection import Inspector
@@ -48,12 +48,13 @@ class ModelService:
 
     def preview(self, task: CaptureTask) -> dict[str, Any]:
         """Load the tokenizer unless the last call has, and check the data if there is any. Returns a `DataReport`."""
-        begin_phase("loading the tokenizer")
+        begin_phase(IMPORTING)
         from ...frontend.finetuning.inspection import Inspector
         from .hub_access import check_hub_access
 
         spec = task.spec
         assert isinstance(spec, FinetuneSpec) and self._progress is not None
+        begin_phase(LOADING_TOKENIZER)
         if not task.is_owner:
             check_hub_access(spec)
         if self._inspector is None or not self._inspector.suits(spec):
@@ -67,7 +68,7 @@ class ModelService:
         return report
 
     def capture(self, task: CaptureTask) -> CapturedRun:
-        begin_phase("loading PyTorch")
+        begin_phase(IMPORTING)
         from ...client.training.training import Training
         from ...frontend.jobs.graph_job import graph_job
         from ...frontend.jobs.job import prepare

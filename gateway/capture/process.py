@@ -20,7 +20,7 @@ from ...protocol.errors import ExecutionFailed, LocalError
 from ...scheduler.buyer.request import JobRequest
 from ..limits import FINETUNING_CAPTURE_TIMEOUT_S, GRAPH_CAPTURE_TIMEOUT_S, PREVIEW_STOP_TIMEOUT_S
 from .messages import CapturedRun, CaptureTask, Reply, read_message, write_message
-from .progress import INTERRUPT_FILE, PROGRESS_FILE, read_progress
+from .progress import IMPORTING, INTERRUPT_FILE, LOADING_TOKENIZER, PROGRESS_FILE, read_progress
 
 _LOG_FILE = "stderr"
 
@@ -32,6 +32,8 @@ class CaptureProcess:
         self._folder = folder.absolute()
         self._on_note = on_note
         self._process: trio.Process | None = None
+        self._owes_reply = False
+        self._previewed_model = ""
 
     async def capture(self, task: CaptureTask) -> CapturedRun:
         """Capture a job in a new process, which holds the model until `close`. Raises LocalError."""
@@ -54,33 +56,40 @@ class CaptureProcess:
     async def preview(self, task: CaptureTask) -> dict[str, Any]:
         """Check a fine-tuning's data in a process that stays for the next preview. Raises LocalError.
 
-        If this is cancelled, the process gets a moment to stop, because a new one must import PyTorch again.
+        Cancelling this only asks the process to stop, because a new one would have to import PyTorch again.
         """
         try:
+            await self._finish_abandoned_call(task)
             if self._process is None or self._process.returncode is not None:
                 await self.close()
                 await self._start(is_graph=False)
+            for name in (PROGRESS_FILE, INTERRUPT_FILE):
+                (self._folder / name).unlink(missing_ok=True)
+            self._previewed_model = task.spec.value("model")
             return cast(dict[str, Any], await self.call("preview", task))
         except trio.Cancelled:
-            await self._interrupt()
+            with suppress(OSError):
+                (self._folder / INTERRUPT_FILE).touch()
             raise
         except (ExecutionFailed, OSError) as error:
             await self.close()
             raise LocalError(f"the preview failed: {error}", fix="check model and data, and try again") from None
-        finally:
-            for name in (PROGRESS_FILE, INTERRUPT_FILE):
-                (self._folder / name).unlink(missing_ok=True)
 
     def progress(self) -> dict[str, Any]:
         """Return the `phase` of the current call, and the `report` so far of a preview."""
-        return read_progress(self._folder)
+        return {} if (self._folder / INTERRUPT_FILE).exists() else read_progress(self._folder)
 
-    async def _interrupt(self) -> None:
-        with trio.move_on_after(PREVIEW_STOP_TIMEOUT_S, shield=True), suppress(OSError):
-            (self._folder / INTERRUPT_FILE).touch()
-            if self._process and self._process.stdout and await self._process.stdout.receive_some():
-                return
-        await self.close()
+    async def _finish_abandoned_call(self, task: CaptureTask) -> None:
+        """Discard the reply to a cancelled preview. A slow process is killed, unless `task` needs what it loads."""
+        has_same_model = task.spec.value("model") == self._previewed_model
+        useful_phases = (IMPORTING, LOADING_TOKENIZER) if has_same_model else (IMPORTING,)
+        while self._owes_reply:
+            assert self._process is not None and self._process.stdout is not None
+            phase = read_progress(self._folder).get("phase", IMPORTING)
+            with trio.move_on_after(PREVIEW_STOP_TIMEOUT_S) as timeout:
+                self._owes_reply = not await self._process.stdout.receive_some()
+            if self._owes_reply and not (timeout.cancelled_caught and phase in useful_phases):
+                await self.close()
 
     async def call(self, method: str, *arguments: object) -> Any:
         """Call a method of the service. Raises its error, or ExecutionFailed if the process dies."""
@@ -98,6 +107,7 @@ class CaptureProcess:
         """End the process, and delete its files."""
         if (process := self._process) is not None:
             self._process = None
+            self._owes_reply = False
             process.kill()
             with trio.CancelScope(shield=True):
                 await process.wait()
@@ -126,9 +136,11 @@ class CaptureProcess:
         await trio.to_thread.run_sync(write_message, call, self._folder)
         with suppress(trio.BrokenResourceError):  # The exit is reported below.
             await process.stdio.send_all(b"\n")
+        self._owes_reply = True
         if not await process.stdio.receive_some():
             status = await process.wait()
             raise ExecutionFailed(cause_of_exit(status, await trio.Path(self._folder / _LOG_FILE).read_bytes()))
+        self._owes_reply = False
         return cast(Reply, await trio.to_thread.run_sync(read_message, self._folder))
 
 

@@ -10,6 +10,8 @@ from typing import Any
 
 PROGRESS_FILE = "progress.json"
 INTERRUPT_FILE = "interrupt"
+IMPORTING = "loading PyTorch"
+LOADING_TOKENIZER = "loading the tokenizer"
 _DETAIL_INTERVAL_S = 0.5
 
 

@@ -5,6 +5,8 @@ import json
 import pytest
 
 from browsers import FAINT_TEXTS, FITS_WIDTH
+from commands import until
+from tiny_model import conversations
 
 pytestmark = pytest.mark.long
 MARKUP = "<img src=x>"
@@ -49,6 +51,40 @@ def test_errors_are_shown_at_their_lines_and_fields_and_a_reload_loses_nothing(s
     page.reload()
     page.get_by_label("Betas").fill("0.8, 0.9")
     drop(page, line)
+    page.get_by_text("All checked, no errors").wait_for()
     page.get_by_role("button", name="Copy as command").click()
     command = f'cyxnode finetune {studio.model} "my chats.jsonl" --learning-rate 0.0001 --betas "0.8,0.9"'
     assert page.get_by_role("dialog").locator("pre").inner_text() == command
+
+
+def test_a_duplicated_run_replaces_the_form_until_that_is_undone(studio, page):
+    data = studio.http.post("/v1/studio/example").json()["id"]
+    settings = {"model": "me/missing", "data": data, "run_name": "original", "seed": 5}
+    run = studio.http.post("/v1/runs", json=settings).json()["id"]
+    studio.http.post(f"/v1/runs/{run}/cancel")
+    page.goto(studio.link("/finetune"))
+    page.get_by_label("Epochs").fill("7")
+    page.evaluate("hash => location.hash = hash", f"/finetune?from={run}")
+    page.get_by_text("Copied from original").wait_for()
+    assert [page.get_by_label(name).input_value() for name in ("Base model", "Seed", "Epochs")] == [
+        "me/missing",
+        "5",
+        "",
+    ]
+    page.get_by_role("button", name="Undo").click()
+    page.get_by_text("Drop a file here").wait_for()
+    assert page.get_by_label("Epochs").input_value() == "7"
+
+
+def test_a_preview_that_replaces_an_unfinished_one_shows_only_its_own_file(studio):
+    def report_of(file_id):
+        state = studio.http.post("/v1/studio/previews", json={"model": studio.model, "data": file_id}).json()
+        assert state["status"] != "failed", state
+        return state.get("report")
+
+    large, small = (
+        studio.http.post("/v1/files", data={"purpose": "fine-tune"}, files={"file": conversations(count)}).json()["id"]
+        for count in (20_000, 3)
+    )
+    until(lambda: report_of(large), "the first examples are shown")
+    assert until(lambda: report_of(small), "the other file is shown")["examples"] <= 3

@@ -30,7 +30,6 @@ class Previews:
         self._tasks = Tasks[Report](nursery)
         self._limiter = trio.CapacityLimiter(PREVIEW_PROCESSES_MAX)
         self._idle = dict[CaptureProcess, trio.CancelScope]()
-        self._busy = dict[CaptureProcess, tuple[Task[Report], trio.Event]]()
 
     def poll(self, runs: KeyRuns, form: str, spec: FinetuneSpec) -> dict[str, Any]:
         """Return the state of a preview. Without data, it only loads the tokenizer. Raises LocalError."""
@@ -49,13 +48,9 @@ class Previews:
 
     async def _preview(self, runs: KeyRuns, spec: FinetuneSpec, task: Task[Report]) -> Report:
         local_spec = await trio.to_thread.run_sync(with_local_paths, spec, runs)
-        for other, released in list(self._busy.values()):
-            if other.scope.cancel_called:  # Its process is about to be free, and has a tokenizer.
-                await released.wait()
         async with self._limiter:
             process, lifetime = self._idle.popitem() if self._idle else self._new_process()
             lifetime.deadline = float("inf")
-            self._busy[process] = (task, trio.Event())
             task.progress = process.progress
             try:
                 return await process.preview(CaptureTask(local_spec, is_owner=runs.key.sees_all))
@@ -63,7 +58,6 @@ class Previews:
                 task.progress = dict
                 lifetime.deadline = trio.current_time() + FORM_IDLE_S
                 self._idle[process] = lifetime
-                self._busy.pop(process)[1].set()
 
     def _new_process(self) -> tuple[CaptureProcess, trio.CancelScope]:
         """Return a process that ends with the returned scope, or with the gateway."""
@@ -76,9 +70,6 @@ class Previews:
                 try:
                     await trio.sleep_forever()
                 finally:
-                    if process in self._busy:
-                        with trio.CancelScope(shield=True):
-                            await self._busy[process][1].wait()
                     self._idle.pop(process, None)
                     await process.close()
 

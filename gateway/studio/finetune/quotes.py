@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import secrets
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -24,6 +24,7 @@ from ....scheduler.buyer.quote import Quote
 from ....scheduler.buyer.request import JobRequest
 from ...auth.orders import FAILOVER_SHARE
 from ...capture.messages import CapturedRun
+from ...files.files import File
 from ...limits import QUOTE_TOLERANCE_PERCENT
 from ...refusals import Refused
 from ...runs.planning import Planner
@@ -87,7 +88,7 @@ class Quotes:
 
     async def poll(self, runs: KeyRuns, form: str, spec: JobSpec) -> dict[str, Any]:
         """Return the state of a quote at current prices. It has an `id` if it can be started. Raises LocalError."""
-        check_spec(spec, runs)
+        files = check_spec(spec, runs)
         spec.terms().restricted_to(self._runner.market.only)
         job_spec = spec.updated(dict.fromkeys(_market_terms(spec)))
         inputs = job_spec.given()
@@ -103,7 +104,7 @@ class Quotes:
             "steps": request.units * (capture.run.rounds or 1),
             "memory_mb": request.size.memory_mb,
             "precision": request.order.precision,
-            "notes": [runs.without_paths(note) for note in capture.notes],
+            "notes": [_with_file_names(runs.without_paths(note), files.values()) for note in capture.notes],
             "estimate": estimate,
             "providers": await provider_fits(self._session.service, request),
         }
@@ -200,6 +201,12 @@ class Quotes:
 def _market_terms(spec: JobSpec) -> dict[str, Any]:
     """Return the given terms that can change without a new capture. A run on several nodes divides them in it."""
     return {} if spec.terms().nodes else {name: value for name, value in spec.given().items() if name in _MARKET_TERMS}
+
+
+def _with_file_names(text: str, files: Iterable[File]) -> str:
+    for file in files:
+        text = text.replace(file.id, file.filename)
+    return text
 
 
 def _run_of(runs: KeyRuns, quote_id: str) -> StoredRun | None:

@@ -8,10 +8,10 @@ from pathlib import Path
 from ...files.files import File, Files
 
 SUGGESTED_MODELS = (
-    {"id": "HuggingFaceTB/SmolLM2-135M-Instruct", "title": "SmolLM2 135M", "note": "A first try, even on a CPU"},
-    {"id": "HuggingFaceTB/SmolLM2-360M-Instruct", "title": "SmolLM2 360M", "note": "For a small GPU"},
-    {"id": "meta-llama/Llama-3.2-1B-Instruct", "title": "Llama 3.2 1B", "note": "8 GB GPU; gated"},
-    {"id": "Qwen/Qwen3-4B", "title": "Qwen3 4B", "note": "12 GB GPU, or 8 with NF4"},
+    {"id": "HuggingFaceTB/SmolLM2-135M-Instruct", "title": "SmolLM2 135M", "note": "Runs on a CPU"},
+    {"id": "HuggingFaceTB/SmolLM2-360M-Instruct", "title": "SmolLM2 360M", "note": "Small GPU"},
+    {"id": "meta-llama/Llama-3.2-1B-Instruct", "title": "Llama 3.2 1B", "note": "8 GB GPU, gated"},
+    {"id": "Qwen/Qwen3-4B", "title": "Qwen3 4B", "note": "12 GB GPU"},
 )
 _EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "chats.jsonl"
 

@@ -60,6 +60,17 @@ export function FileDrop({ label, hint, purpose, value, onChange, error, actions
     latestOnChange.current = onChange;
   });
 
+  useEffect(() => {
+    // The browser would leave the studio to open a file that is dropped beside the zone.
+    const ignoreFile = (event: globalThis.DragEvent) => {
+      if (event.dataTransfer?.types.includes("Files")) event.preventDefault();
+    };
+    const controller = new AbortController();
+    for (const type of ["dragover", "drop"] as const)
+      window.addEventListener(type, ignoreFile, { signal: controller.signal });
+    return () => controller.abort();
+  }, []);
+
   const sending = useAction(async (file: File) => {
     const form = new FormData();
     form.set("purpose", purpose);

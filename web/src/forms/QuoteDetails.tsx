@@ -10,6 +10,7 @@ import {
   formatCyxAmount,
   formatDuration,
   Notice,
+  Prose,
   shortId,
 } from "../ui";
 import { capitalized, problemText } from "./schema";
@@ -41,7 +42,7 @@ export function QuoteDetails({ quote }: { quote: ReadyQuote }) {
       {refusal && (
         <Notice tone="warn" title="This run cannot start now">
           {refusal.field === "budget" || refusal.field === "max_cost" ? `${refusal.field}: ` : ""}
-          {problemText(refusal)} {quote.is_advising && "Looking for settings that fit…"}
+          <Prose text={problemText(refusal)} /> {quote.is_advising && "Looking for settings that fit…"}
         </Notice>
       )}
       {!refusal && estimate.reason && (
@@ -50,7 +51,8 @@ export function QuoteDetails({ quote }: { quote: ReadyQuote }) {
         </Notice>
       )}
       {!estimate.reason && (
-        <p className="forms-price">About{" "}
+        <p className="forms-price">
+          About{" "}
           <strong>{rangeText([estimate.cost_low_micro_cyx, estimate.cost_high_micro_cyx], formatCyxAmount)}</strong> CYX
         </p>
       )}
@@ -71,12 +73,13 @@ export function QuoteDetails({ quote }: { quote: ReadyQuote }) {
               {estimate.not_verified
                 ? `${capitalized(estimate.not_verified)}, so nobody checks the work.`
                 : `Other nodes (jurors) recompute random steps. The price includes up to ${formatCyx(estimate.fees_micro_cyx)} for them.`}
+              {!estimate.not_verified && quote.precision === "bf16" && " The check is weaker in bf16 than in float32."}
             </span>
           </div>
         </div>
       )}
       {quote.providers.length > 0 && (
-        <ul className="forms-providers" aria-label="Providers">
+        <ul className="forms-providers" aria-label="Providers" tabIndex={0}>
           {quote.providers.map((provider) => (
             <ProviderLine key={provider.id} provider={provider} />
           ))}

@@ -5,7 +5,7 @@ import { useRef } from "react";
 
 import { api, ApiError, useAction, useOnline } from "../api";
 import { navigate } from "../app/router";
-import { Button, Card, ErrorNotice, formatCyx, Notice, Progress } from "../ui";
+import { Button, Card, ErrorNotice, formatCyx, Notice, Progress, Prose } from "../ui";
 import { CommandButton } from "./CommandButton";
 import { QuoteDetails } from "./QuoteDetails";
 import { capitalized, problemText } from "./schema";
@@ -75,7 +75,9 @@ function QuoteStatus({ quote: { task, check, isReady }, missing }: Props) {
   if (problem) {
     return (
       <Notice tone="bad" title={problem.field ? `Check ${problem.field.replaceAll("_", " ")}` : "No quote"}>
-        <p>{problemText(problem)}</p>
+        <p>
+          <Prose text={problemText(problem)} />
+        </p>
         {task.problem && (
           <Button size="small" onClick={task.retry}>
             Try again

@@ -32,7 +32,7 @@ export function SettingField({ name, property, value, error, onChange }: Props) 
           value={labelOf(value)}
           onChange={(event) => onChange(choices.find((choice) => labelOf(choice) === event.target.value))}
         >
-          <option value="">{placeholder ? `Default (${placeholder})` : "Default"}</option>
+          <option value="">{placeholder ? `Default (${placeholder})` : "Not set"}</option>
           {choices.map(labelOf).map((label) => (
             <option key={label}>{label}</option>
           ))}

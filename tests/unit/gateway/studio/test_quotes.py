@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from cyxnode.gateway.auth.orders import Orders
 from cyxnode.gateway.limits import FORM_IDLE_S, FORM_TASKS_MAX
 from cyxnode.scheduler.buyer.request import JobRequest
 from runs_world import POLLS_MAX, run_with, runs_world, upload
@@ -72,6 +73,28 @@ async def test_a_quote_that_became_dearer_or_unverified_buys_nothing(tmp_path, m
         await trio.sleep(FORM_IDLE_S)
         assert "has expired" in (await start(http, quote)).text
         assert (await http.get("/runs")).json()["data"] == []
+
+
+async def test_a_restart_before_the_order_keeps_the_quoted_data_limit_and_jury(tmp_path, monkeypatch, autojump_clock):
+    async with runs_world(tmp_path, monkeypatch, nodes=2) as world:
+        with monkeypatch.context() as patch:
+            patch.setattr(Orders, "place", lambda *_, **__: trio.sleep_forever())
+            async with world.gateway() as http:
+                quotes = [await quote_of(http, {"model": "me/Tiny", "data": await upload(http)}) for _ in range(2)]
+                same, changed = [(await start(http, quote)).json()["id"] for quote in quotes]
+        await trio.Path(world.captured[1].spec.data).write_text('{"text": "b"}')
+        place = Orders.place
+        ordered_terms = []
+
+        async def observe(orders, key, request, **options):
+            ordered_terms.append((request.terms.max_cost, request.terms.min_jurors))
+            return await place(orders, key, request, **options)
+
+        monkeypatch.setattr(Orders, "place", observe)
+        async with world.gateway() as http:
+            assert (await run_with(http, same))["status"] == "succeeded"
+            assert (await run_with(http, changed))["error"]["param"] == "data"
+        assert ordered_terms == [(quotes[0]["limit_micro_cyx"], 1)]
 
 
 async def test_a_run_that_cannot_be_bought_has_a_reason_and_no_id(tmp_path, monkeypatch, autojump_clock):

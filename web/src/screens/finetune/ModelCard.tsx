@@ -30,7 +30,6 @@ export function ModelCard({ model, preview, error, onChange }: Props) {
         </div>
         <NameField
           label="Base model"
-          help={`A language model on Hugging Face${seesAll ? ", or a folder on the studio's machine" : ""}.`}
           placeholder="owner/name"
           value={model}
           error={error}
@@ -53,7 +52,11 @@ export function ModelCard({ model, preview, error, onChange }: Props) {
               </Button>
             )
           ) : (
-            model && !preview.isOffline && <span className="muted small">Loading the tokenizer…</span>
+            <span className="muted small">
+              {model && !preview.isOffline
+                ? "Loading the tokenizer…"
+                : `A language model on Hugging Face${seesAll ? ", or a local folder" : ""}.`}
+            </span>
           )}
         </div>
       </Stack>

@@ -6,7 +6,7 @@ import { Field, Input } from "../../ui";
 
 interface Props {
   label: string;
-  help: string;
+  help?: string;
   placeholder: string;
   value: string;
   error?: string;

@@ -43,14 +43,17 @@ export default function Finetune() {
       title="Fine-tune"
       description="Teach a language model with your own examples, on your group's GPUs."
       actions={
-        Object.keys(settings).length > 0 && (
-          <>
-            <DraftStatus draft={draft} />
-            <Button variant="ghost" icon={RotateCcw} onClick={() => replace({}, "The form was cleared")}>
-              Clear
-            </Button>
-          </>
-        )
+        <>
+          <DraftStatus draft={draft} />
+          <Button
+            variant="ghost"
+            icon={RotateCcw}
+            disabled={Object.keys(settings).length === 0}
+            onClick={() => replace({}, "The form was cleared")}
+          >
+            Clear
+          </Button>
+        </>
       }
     >
       {run ? (
