@@ -30,7 +30,7 @@ BODY_MAX_BYTES = 4_096
 
 
 class PauseFields(msgspec.Struct, kw_only=True):
-    """With `after_job`, the node first finishes the jobs that have begun."""
+    """`after_job` lets the node first finish the jobs that have begun."""
 
     after_job: bool = False
 
@@ -90,6 +90,7 @@ async def show_invite(group: GroupContext, _: Request) -> Response:
         "text": file.text,
         "fingerprint": file.invite.fingerprint,
         "issued_at_s": file.invite.issued_at_s,
+        "warnings": file.warnings,
         "sell_command": f"cyxnode up {shlex.quote(file.name)}",
         "buy_command": f"cyxnode network join {shlex.quote(file.name)}",
     }

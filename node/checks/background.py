@@ -6,6 +6,7 @@ The checks run in a child process, because they load GPU drivers, open journals 
 from __future__ import annotations
 
 import sys
+from functools import cached_property
 from pathlib import Path
 from typing import Literal
 
@@ -53,10 +54,14 @@ class BackgroundChecks:
         self._home = home
         self._result_path = result_path
         self._nursery = nursery
+
+    @cached_property
+    def latest(self) -> CheckRun:
+        """The run in progress or the last one, which is read from the file on first use."""
         try:
-            self.latest = msgspec.json.decode(result_path.read_bytes(), type=CheckRun)
+            return msgspec.json.decode(self._result_path.read_bytes(), type=CheckRun)
         except (OSError, msgspec.DecodeError, UnicodeError):
-            self.latest = CheckRun()
+            return CheckRun()
 
     def start(self, name: str) -> CheckRun:
         """Start checking an identity unless a run is in progress, and return the run in progress."""

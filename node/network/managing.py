@@ -16,7 +16,9 @@ from ...client.network.invite import Invite, parse_invite, read_invite
 from ...client.network.member_file import read_list
 from ...client.network.roster import load_roster
 from ...client.profile import load_key
+from ...p2p.addresses import parse_address
 from ...p2p.transport import Libp2pTransport
+from ...protocol.callers import is_loopback
 from ...protocol.envelope import codec
 from ...protocol.errors import LocalError, PeerUnreachable
 from ...protocol.members.enrolment import MANAGE_PROTOCOL, ListChange
@@ -55,6 +57,7 @@ class InviteFile:
     name: str
     text: str = field(repr=False)
     invite: Invite
+    warnings: tuple[str, ...]  # why a newcomer may be unable to join with it
 
 
 def valid_invite(home: Path) -> InviteFile:
@@ -67,7 +70,13 @@ def valid_invite(home: Path) -> InviteFile:
     if is_revoked(folder, members, invite):
         fix = f"start the network with `cyxnode network run`, with the authority's key in {folder.path}"
         raise LocalError("the last invite is revoked, and no new one has been written", field="invite", fix=fix)
-    return InviteFile(folder.invite_path(folder.require()).name, raw.decode(), invite)
+    warnings = []
+    if all(is_loopback(parse_address(address).host) for address in invite.bootstrap):
+        fix = "create a network for friends with `cyxnode network create`, or run this one with --host ADDRESS"
+        warnings.append(f"this invite has only a loopback address, so no other machine can join with it (fix: {fix})")
+    if not folder.is_running():
+        warnings.append("the network is stopped, so nobody can join now (fix: run `cyxnode network run`)")
+    return InviteFile(folder.invite_path(folder.require()).name, raw.decode(), invite, tuple(warnings))
 
 
 def list_members(home: Path) -> MemberList:

@@ -125,6 +125,7 @@ async def test_a_stopped_network_removes_a_member_and_withholds_the_revoked_invi
     invite = (await client.get("/v1/group/invite")).json()
     assert invite["text"] == (network.path / CURRENT_INVITE).read_text()
     assert invite["sell_command"] == "cyxnode up 'my lab.invite'"
+    assert "no other machine" in invite["warnings"][0] and "is stopped" in invite["warnings"][1]
     result = (await client.delete(f"/v1/group/members/{base58(key(1).node_id)}")).json()
     assert result["removed"] == "ada" and "the network is stopped" in result["warnings"][0]
     assert [member.name for member in list_members(home).removed] == ["ada"]
