@@ -67,7 +67,7 @@ class AnnounceState:
     accepts_queue: bool = False  # Whether the buyer has confirmed a QueueBid.
     next_queue_repetition: int = 0  # When to try again with a buyer that has not.
     queue_decline: Reason | None = None  # The latest reason that it has received in a QueueBid.
-    model_prices: dict[bytes, MicroCyx] = field(default_factory=dict)  # The first price quoted, by pool.
+    model_prices: dict[bytes, int] = field(default_factory=dict)  # The first price quoted, by pool.
 
 
 def _response_rank(response: Bid | NoBid) -> int:
