@@ -19,7 +19,7 @@ from typing import Any
 import httpx2
 import pytest
 
-from browsers import CONTRAST, open_browser
+from browsers import CONTRAST, FITS_WIDTH, open_browser
 from commands import (
     EXAMPLES,
     LOGGED,
@@ -199,6 +199,10 @@ def assert_all_views_agree(network: Network, end: dict[str, Any]) -> None:
     assert [job["role"] for job in rows if not job["curve"]] == ["judged"] * 3
 
 
+def assert_readable(page: Any) -> None:
+    assert page.evaluate(FITS_WIDTH) and page.evaluate(CONTRAST) >= 4.5 and not page.locator("img").count()
+
+
 def test_status_wallet_metrics_and_the_page_agree_with_the_chain(network: Network, tmp_path: Path) -> None:
     name = MARKUP
     network.run("chain", "airdrop", "--name", "erin", "--cyx", "50")
@@ -214,21 +218,28 @@ def test_status_wallet_metrics_and_the_page_agree_with_the_chain(network: Networ
             page.set_default_timeout(HANG_S * 1_000)
             page.on("console", lambda said: wrong.append(said.text))
             page.on("pageerror", lambda error: wrong.append(str(error)))
-            page.goto(served_by)
-            page.click("#roles >> text=Bought")
-            page.get_by_text(name).click()
-            page.wait_for_selector("details[open] .pairs")
-            page.click("#roles >> text=All")
+            page.goto(f"{served_by}/#/runs")
+            page.get_by_role("radio", name="Bought").click()
+            page.get_by_role("link", name=name).click()
+            page.get_by_role("region", name="Details").get_by_text(end["job_id"]).wait_for()
+            assert_readable(page)
+            page.go_back()
             for role in ("bought", "worked"):
-                page.locator(".job", has_text=end["job_id"][:8]).filter(has_text=f"{role} ").locator("input").check()
-            assert page.locator("#compare-rows bdi").first.inner_text() == name
-            for metric in ("loss", "learning rate"):
-                assert page.locator(f'#compare svg[aria-label^="{metric}:"] polyline').count() == 2
-            page.wait_for_selector(f".member >> text={name}")
-            assert page.locator(".node .slot").count() >= NODES and not page.locator("img").count()
-            assert page.evaluate("document.documentElement.scrollWidth") <= width and page.evaluate(CONTRAST) >= 4.5
-            page.click("#compare-clear")
-            assert page.is_hidden("#compare") and not page.locator(".job > input:checked").count()
+                page.locator("tr", has_text=end["job_id"][:8]).filter(has_text=f"{role} ").locator("input").check()
+            assert_readable(page)
+            page.get_by_role("link", name="Compare 2").click()
+            assert page.locator(".runs-subject").first.inner_text() == name
+            for metric in ("Loss", "Learning rate"):
+                assert page.get_by_role("figure", name=metric, exact=True).get_by_role("listitem").count() == 2
+            assert_readable(page)
+            page.go_back()
+            page.get_by_role("button", name="Clear").click()
+            page.get_by_text("to compare them").wait_for()
+            assert not page.locator("tr input:checked").count()
+            page.goto(f"{served_by}/#/group")
+            page.wait_for_selector(f".group-member >> text={name}")
+            assert page.locator(".group-node .group-slot").count() >= NODES
+            assert_readable(page)
         assert not wrong
 
 

@@ -68,8 +68,9 @@ class RunsScreen:
     def find(self, request: Request) -> Training:
         return self.catalogue(request).find(request.path_params["name"])
 
-    def exporter(self, request: Request) -> Exporter:
-        if not is_owner(request.scope):
+    def exporter(self, request: Request, *, is_download: bool = False) -> Exporter:
+        """Return the exporter to the owner. A download link presents no key, but needs an export's random id."""
+        if not (request.scope["key"].sees_all if is_download else is_owner(request.scope)):
             message = "may not export, because that uses the owner's disk and Hugging Face token"
             raise Refused(403, message, field="api_key", fix="download the adapter, and run cyxnode export on it")
         return self._exporter
@@ -211,7 +212,7 @@ async def list_exports(screen: RunsScreen, request: Request) -> Response:
 
 async def download_export(screen: RunsScreen, request: Request) -> Response:
     """Download the files of an export as a tar archive."""
-    exporter = screen.exporter(request)
+    exporter = screen.exporter(request, is_download=True)
     export = exporter.records.get(request.path_params["name"])
     if export.status != "completed" or not (files := exporter.files(export)):
         raise Refused(409, "has no files", field="export_id", fix="wait until it is completed, or export again")
