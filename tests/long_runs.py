@@ -11,8 +11,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from cyxnode.cli.gateway.keys import FOLDER
 from cyxnode.client.record.store import RunRecord
-from cyxnode.gateway.auth.keys import FOLDER, Keys
+from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
 from studio_world import Studio
 

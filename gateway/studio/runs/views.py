@@ -11,12 +11,12 @@ from msgspec.structs import asdict
 
 from ....client.local.models import name_of
 from ....client.record.entries import RunEvent
-from ....client.record.views import journal_curves
 from ....client.requester.summary import JobSummary
 from ....dashboard.bought import bought_row, with_history
 from ....frontend.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ....protocol.evidence.verification import Verification, combined_verification
+from ....protocol.limits.shared import MICRO
 from ....scheduler.buyer.log.phases import stage_label
 from ....scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED
 from ...refusals import Refused
@@ -42,9 +42,6 @@ def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -
     current = _current(summaries)
     costs = [summary.cost_micro_cyx for summary in summaries]
     is_cost_known = None not in costs and (run is None or len(summaries) >= len(set(run.jobs)))
-    curves = journal_curves(training.job_logs[-1]) if training.job_logs and not training.has_rounds else {}
-    validation = curves.get("validation_loss")
-    trend = validation if validation and len(validation.steps) > 2 else curves.get("loss")
     ended_at_ms = max((job_log.ended_at_ms for job_log in training.job_logs), default=0)
     if run is not None and run.finished_at and not ended_at_ms:
         ended_at_ms = 1_000 * run.finished_at
@@ -64,7 +61,7 @@ def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -
         "locked_micro_cyx": sum(summary.locked_micro_cyx for summary in summaries),
         "verification": _verification(training),
         "workers": names.of(job_log.bound.worker for job_log in training.job_logs if job_log.bound is not None),
-        "trend": [] if trend is None else list(zip(*trend, strict=True)),
+        "trend": _trend(training),
         "chat_model": _result_model(training),
     }
 
@@ -80,6 +77,8 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
     best_step = None if current is None else current.training_metrics.get("best_step")
     steps = None if training.has_rounds or not links else links[-1].steps or None
     hashes = {} if settings is None else {name: source.hash for name, source in settings.data.items()}
+    warnings = _warnings(training, current)
+    notes = dict.fromkeys(_event_text(training, event) for event in events if event.level == "warn")
     return run_row(training, summaries, names) | {
         "settings": None if settings is None else _shown_settings(training, settings.spec | settings.objects),
         "given": [] if settings is None else list(settings.given),
@@ -88,7 +87,8 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
         "best_step": best_step if run is None else run.best_step,
         "nodes": 1 + max((link.node for link in links), default=0),
         "error": run.error["message"] if run is not None and run.error else "",
-        "warnings": _warnings(training, current, events),
+        "warnings": warnings,
+        "notes": [note for note in notes if note not in warnings],
         "actions": list(_actions(training, summaries, outputs)),
         "decisions": list(_decisions(training, summaries)),
         "result": _output_json(training, None, outputs[None]) if None in outputs else None,
@@ -112,6 +112,16 @@ def _current(summaries: list[JobSummary]) -> JobSummary | None:
     return max(summaries, key=lambda summary: (summary.completed_at_ms is None, summary.number), default=None)
 
 
+def _trend(training: Training) -> list[tuple[int, float]]:
+    """Return a few points of the loss. The validation loss is preferred if it has enough, since batches are noisy."""
+    if not training.job_logs or training.has_rounds or (progress := training.job_logs[-1].worked) is None:
+        return []
+    metrics = progress[1].metrics
+    evaluations = [(0, metrics.initial_validation_micro), *((step, loss) for step, _, loss in metrics.curve)]
+    validation = [(step, loss / MICRO) for step, loss in evaluations if loss is not None]
+    return validation if len(validation) > 2 else [(step, loss / MICRO) for step, loss, _ in metrics.curve]
+
+
 def _state(training: Training, current: JobSummary | None) -> str:
     run = training.stored
     if run is not None:
@@ -121,6 +131,8 @@ def _state(training: Training, current: JobSummary | None) -> str:
             return "completed" if run.status == "succeeded" else run.status
         if current.completed_at_ms is not None:
             return "saving"
+        if current.activity.state == "unknown":  # The gateway is offline, and will resume the run by itself.
+            return "unknown"
     if current is None:
         return "unknown"
     status = bought_row(current, "").status
@@ -162,12 +174,14 @@ def _shown_settings(training: Training, settings: dict[str, Any]) -> dict[str, A
     }
 
 
-def _warnings(training: Training, current: JobSummary | None, events: list[RunEvent]) -> list[str]:
-    texts = [event.detail for event in events if event.level == "warn"]
+def _warnings(training: Training, current: JobSummary | None) -> list[str]:
+    """Return why a training is held up or has ended early, and whether it has done harm."""
+    run = training.stored
+    texts = [] if run is None or run.start_comparison is None else [run.start_comparison.warning]
     if current is not None:
-        if not (current.left or current.waiting) and (training.stored is None or training.is_active):
+        if not (current.left or current.waiting or (run is not None and run.error)):
             texts.append(current.reason)
-        if current.start_comparison is not None and not training.has_rounds:
+        if run is None and current.start_comparison is not None and not training.has_rounds:
             texts.append(current.start_comparison.warning)
         texts += current.notes
     return list(dict.fromkeys(map(training.runs.without_paths, filter(None, texts))))

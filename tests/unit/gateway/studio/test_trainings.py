@@ -147,7 +147,7 @@ async def test_the_owner_sees_detached_and_older_jobs_of_other_programs(tmp_path
             assert "has changed" in (await http.post(f"{path}/draft")).json()["notes"][0]
 
             (record.folder / "record.sqlite3").unlink()
-            assert "record.sqlite3" in (await detail_of(http, job))["warnings"][0]
+            assert "record.sqlite3" in (await detail_of(http, job))["notes"][0]
             shutil.rmtree(record.folder)
             assert (await detail_of(http, job))["settings"] is None
             curves = (await http.get(f"{path}/curves")).json()

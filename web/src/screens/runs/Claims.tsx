@@ -88,7 +88,7 @@ export function Claims({ run, node }: { run: Run; node: number }) {
     <Card
       title={run.nodes > 1 ? `Verification of node ${node + 1}` : "Verification"}
       description={`${detail.charAt(0).toUpperCase()}${detail.slice(1)}.`}
-      className="runs-long-table runs-claims"
+      className="runs-long-table"
     >
       {claims.length > 0 ? (
         <Stack gap={3}>

@@ -58,7 +58,7 @@ function JobView({ job, isOwn }: { job: Job; isOwn: boolean }) {
     </>
   );
   const description = (
-    <Row>
+    <Row className="runs-subtitle">
       <State state={jobState(job)} progress={job.activity?.progress ?? job.progress} />
       {dotted(`${job.role} by ${job.identity}`, job.name && job.what)}
     </Row>

@@ -39,7 +39,8 @@ export function Queue() {
   const providers = queue.data?.providers ?? status?.network?.queues ?? [];
   if (!providers.length) return null;
   const count = providers.flatMap((provider) => provider.jobs).length;
-  const description = `${count ? formatCount(count, "job") : "No jobs"} at the providers that answer.`;
+  const isPartial = providers.some(({ state }) => state === "offline" || state === "unknown");
+  const description = `${count ? formatCount(count, "job") : "No jobs"} running or waiting${isPartial ? " at the providers that answer" : ""}.`;
   return (
     <Card title="Queue" description={description}>
       <Stack gap={3}>

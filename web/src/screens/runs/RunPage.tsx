@@ -124,6 +124,22 @@ function Notices({ run, onChange }: { run: Run; onChange: () => void }) {
   );
 }
 
+function Notes({ notes }: { notes: string[] }) {
+  return (
+    notes.length > 0 && (
+      <Card title="Notes">
+        <ul className="runs-notes small">
+          {notes.map((note) => (
+            <li key={note}>
+              <Prose text={note} />
+            </li>
+          ))}
+        </ul>
+      </Card>
+    )
+  );
+}
+
 function History({ run }: { run: Run }) {
   return (
     <Card title="Details">
@@ -161,7 +177,7 @@ export function RunPage({ id }: { id: string }) {
 
   const nodes = Array.from({ length: run.nodes }, (_, value) => ({ value, label: `Node ${value + 1}` }));
   const description = (
-    <Row>
+    <Row className="runs-subtitle">
       <State state={run.state} />
       {run.verification && <Verdict verification={run.verification} />}
       <span>{runSubtitle(run)}</span>
@@ -182,7 +198,14 @@ export function RunPage({ id }: { id: string }) {
     >
       <Loaded resource={resource}>{() => <Notices run={run} onChange={reload} />}</Loaded>
       {hasWork && <Summary run={run} curves={curves} nowMs={updatedAt ?? 0} />}
-      <Split aside={<Settings run={run} />}>
+      <Split
+        aside={
+          <>
+            <Settings run={run} />
+            <Notes notes={run.notes} />
+          </>
+        }
+      >
         <Exports entries={exports.data?.data ?? []} onChange={exports.reload} />
         {hasWork && (
           <>

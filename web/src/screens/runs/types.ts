@@ -144,6 +144,7 @@ export interface Run extends RunRow {
   nodes: number;
   error: string;
   warnings: string[];
+  notes: string[];
   actions: ("cancel" | "remove" | "follow" | "duplicate" | "continue" | "export")[];
   decisions: Decision[];
   result: Output | null;
