@@ -9,15 +9,13 @@ from __future__ import annotations
 from contextlib import suppress
 
 import msgspec
-import structlog
 
 from ....protocol import stored
-from ....protocol.errors import DamagedRecord, LocalError
+from ....protocol.errors import DamagedRecord
 from ....protocol.evidence.verification import Basis
 from ....protocol.ports.machine import Journal
 
 PREFIX = b"checks/"
-log = structlog.get_logger()
 
 
 class ClaimCheck(msgspec.Struct, frozen=True, kw_only=True):
@@ -36,10 +34,8 @@ class ClaimCheck(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def write_check(journal: Journal, job: bytes, digest: bytes, check: ClaimCheck) -> None:
-    try:
-        journal.note(PREFIX + job + digest, stored.encode(check))
-    except LocalError as error:
-        log.warning("a claim's jurors are not recorded", cause=str(error))
+    """Store a claim's record. Raises LocalError if the disk is full."""
+    journal.note(PREFIX + job + digest, stored.encode(check))
 
 
 def read_checks(journal: Journal, job: bytes) -> dict[bytes, ClaimCheck]:

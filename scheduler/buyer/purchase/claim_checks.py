@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import structlog
 from msgspec.structs import replace
 
 from ....protocol.contract.accounts import Contract
 from ....protocol.contract.draw import drawn_units
+from ....protocol.errors import LocalError
 from ....protocol.order import TrainOrder, decode_order
 from ...contract import instalments
 from ...contract.records import ContractStore
 from ..log.checks import ClaimCheck, read_checks, write_check
 from .checkpoints import PaidWork
+
+log = structlog.get_logger()
 
 
 def record_draw(records: ContractStore, contract: Contract) -> None:
@@ -27,7 +31,7 @@ def record_draw(records: ContractStore, contract: Contract) -> None:
             seed=claim.seed,
             jury=claim.jury,
         )
-        write_check(records.chain.party.journal, contract.job, claim.digest, check)
+        _store(records, contract, claim.digest, check)
 
 
 def record_payments(records: ContractStore, work: PaidWork) -> None:
@@ -36,8 +40,7 @@ def record_payments(records: ContractStore, work: PaidWork) -> None:
     if not isinstance(order, TrainOrder):
         return
     contract = work.contract
-    journal = records.chain.party.journal
-    checks = read_checks(journal, contract.job)
+    checks = read_checks(records.chain.party.journal, contract.job)
     payments = work.payments
     last_step = order.before
     for claim in work.claims:
@@ -57,4 +60,11 @@ def record_payments(records: ContractStore, work: PaidWork) -> None:
         elif basis == "jurors":
             approvals = instalments.valid_approvals(records.chain.network, contract, claim)
             check = replace(check, approvers=tuple(approval.juror for approval in approvals))
-        write_check(journal, contract.job, digest, replace(check, basis=basis))
+        _store(records, contract, digest, replace(check, basis=basis))
+
+
+def _store(records: ContractStore, contract: Contract, digest: bytes, check: ClaimCheck) -> None:
+    try:
+        write_check(records.chain.party.journal, contract.job, digest, check)
+    except LocalError as error:  # A full disk must not end a job that is being paid for.
+        log.warning("a claim's jurors are not recorded", cause=str(error))

@@ -66,6 +66,7 @@ export function plotOptions({ width, height, isLog, strokes, onSelect, onHover }
   return {
     width,
     height,
+    pxAlign: 0, // Whole pixels would make steps of a gentle slope.
     padding: [8, 26, 0, 0],
     legend: { show: false },
     cursor: { y: false, points: { show: false }, drag: { setScale: false }, bind: { dblclick: () => null } },

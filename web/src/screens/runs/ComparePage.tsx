@@ -108,7 +108,7 @@ function SettingsTable({ subjects }: { subjects: Subject[] }) {
     <Card
       flush
       title={showsAll ? "All settings" : "Settings that differ"}
-      className="runs-compared"
+      className="runs-compared runs-long-table"
       actions={<Switch label="Show all" checked={showsAll} onChange={setShowsAll} />}
     >
       <ComparedTable label="Setting" subjects={subjects} rows={rows} empty={empty} />
