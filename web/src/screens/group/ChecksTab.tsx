@@ -28,7 +28,8 @@ const TONES = { failure: "bad", warning: "warn", ok: "good" } as const;
 export function ChecksTab({ group }: { group: Group | undefined }) {
   const checks = useResource<Checks>(group?.can.check ? CHECKS_PATH : null, { pollMs: POLL_MS });
   const [choice, choose] = useState<string>();
-  const node = choice ?? group?.nodes[0]?.name;
+  const node =
+    choice ?? (group?.nodes.find(({ name }) => name === (checks.data?.node ?? "node")) ?? group?.nodes[0])?.name;
   const start = useAction(async () => {
     await api.post(CHECKS_PATH, { node });
     checks.reload();
@@ -43,7 +44,7 @@ export function ChecksTab({ group }: { group: Group | undefined }) {
           <ErrorNotice error={start.error} />
           {data.state === "failed" && (
             <Notice tone="bad" title="The checks did not finish">
-              <Prose text={data.error} />
+              <Prose text={data.error ?? ""} />
             </Notice>
           )}
           <Card
@@ -121,8 +122,8 @@ function FindingList({ findings }: { findings: Finding[] }) {
 }
 
 function summarize({ state, node, ended_at_ms, findings }: Checks): string {
-  if (state === "running") return `Checking ${node}…`;
+  if (state === "running") return `Checking ${node ?? ""}…`;
   if (state !== "done") return "There is no result yet.";
   const count = (level: string) => formatCount(findings.filter((finding) => finding.level === level).length, level);
-  return `Checked ${node} at ${formatTime(ended_at_ms)}: ${count("failure")}, ${count("warning")}.`;
+  return `Checked ${node ?? ""} at ${formatTime(ended_at_ms)}: ${count("failure")}, ${count("warning")}.`;
 }

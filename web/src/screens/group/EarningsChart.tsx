@@ -1,6 +1,5 @@
 import { useState } from "react";
 import { formatCyx, formatCyxAmount } from "../../ui";
-import { alignedCyx } from "./format";
 import type { EarningsDay } from "./status";
 
 export const SOURCES = [
@@ -59,7 +58,7 @@ export function EarningsChart({ days }: { days: EarningsDay[] }) {
         <strong>{describeDay(selection)}</strong>
         {SOURCES.map(({ field, label, color }) => (
           <span key={field}>
-            <i style={{ background: color }} /> {label} {alignedCyx(selection.amounts[field])}
+            <i style={{ background: color }} /> {label} {formatCyxAmount(selection.amounts[field])}
           </span>
         ))}
       </p>
@@ -74,7 +73,7 @@ function axisTop(maximum: number): number {
 }
 
 function formatDay({ day }: EarningsDay): string {
-  return new Date(`${day}T12:00`).toLocaleDateString(undefined, { month: "short", day: "numeric" });
+  return new Date(`${day}T12:00`).toLocaleDateString("en-GB", { month: "short", day: "numeric" });
 }
 
 function describeDay(day: EarningsDay): string {

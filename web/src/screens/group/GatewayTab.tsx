@@ -122,9 +122,9 @@ function Models({ market }: { market: Market }) {
         rows={rows}
         rowKey={(row) => `${row.model.name}:${row.node}`}
         empty={
-          <>
+          <p className="ui-table-empty">
             No node offers a model yet. Register one on your own node with <code>cyxnode models add</code>.
-          </>
+          </p>
         }
         columns={[
           { header: "Model", cell: (row) => <bdi title={`${row.model.name}:${row.node}`}>{row.model.name}</bdi> },

@@ -63,7 +63,7 @@ export function InviteButton({ controls: { group, reload } }: { controls: Contro
               The network is not running. Nobody can join until you start it with <code>cyxnode network run</code>.
             </Notice>
           )}
-          {warnings.map((warning) => (
+          {[...warnings, ...(invite.data?.warnings ?? [])].map((warning) => (
             <Notice key={warning} tone="warn">
               <Prose text={warning} />
             </Notice>

@@ -150,7 +150,8 @@ function HomeProviders({ providers }: { providers: Provider[] }) {
 function countStates(providers: Provider[]): string {
   const counts = new Map<string, number>();
   for (const { state } of providers) counts.set(state, (counts.get(state) ?? 0) + 1);
-  return [...counts].map(([state, count]) => `${formatCount(count, "provider")} ${state}`).join(", ");
+  const states = [...counts].map(([state, count]) => `${count} ${state}`).join(", ");
+  return states && `${formatCount(providers.length, "provider")}: ${states}`;
 }
 
 function whyNoProviders(network: NetworkStatus): string {

@@ -2,17 +2,16 @@ import { Clock, Hourglass, Pause, Play } from "lucide-react";
 import { useState } from "react";
 import { api, useAction } from "../../api";
 import { Button, ErrorNotice, Prose, Row } from "../../ui";
-import type { Controls, NodeRules, RulesChange } from "./group";
+import type { Controls, NodeRules } from "./group";
 import { HoursDialog } from "./HoursDialog";
 
 /** Pauses and resumes one of the home's nodes, and sets its hours. */
 export function NodeControls({ rules, controls }: { rules: NodeRules; controls: Controls }) {
   const [isEditingHours, setEditingHours] = useState(false);
-  const [notes, setNotes] = useState<string[]>([]);
   const path = `/v1/group/nodes/${encodeURIComponent(rules.name)}`;
 
-  async function apply(change: Promise<RulesChange>) {
-    setNotes((await change).notes);
+  async function apply(change: Promise<unknown>) {
+    await change;
     controls.reload();
   }
 
@@ -56,8 +55,7 @@ export function NodeControls({ rules, controls }: { rules: NodeRules; controls: 
         </Button>
       </Row>
       <div className="group-notes muted small" role="status">
-        {isDraining && <p>Running jobs finish, and no other job starts until you resume.</p>}
-        {notes.map((note) => (
+        {rules.notes.map((note) => (
           <p key={note}>
             <Prose text={note} />
           </p>

@@ -69,11 +69,12 @@ function describe({ earnings, running: report }: Identity, nowMs: number): strin
   const income = earnings && `${formatCyx(earnings.today.earned_micro_cyx)} today`;
   if (!report) return income ?? "";
   const { bid = 0, won = 0 } = report.bids;
+  const uptimeMinutes = Math.floor((nowMs - report.started_at_ms) / 60_000);
   return joinFacts(
     income,
     `asks ${formatCyx(report.rate_micro_cyx_per_s)}/s`,
     bid > 0 && `won ${won} of ${formatCount(bid, "bid")}`,
     formatCount(report.peers, "peer"),
-    `up ${formatDuration((nowMs - report.started_at_ms) / 1000)}`,
+    uptimeMinutes > 0 ? `up ${formatDuration(60 * uptimeMinutes)}` : "just started",
   );
 }

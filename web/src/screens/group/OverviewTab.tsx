@@ -18,8 +18,8 @@ const FIRST_STEPS = [
 
 export function OverviewTab({ status, controls }: { status: Status; controls: Controls | null }) {
   const { network } = status;
-  const isUnused = status.identities.length === 0 && !status.gateway;
-  const isAlone = !network?.checked_at_ms || network.problems[0]?.code === "no_network";
+  const isUnused = status.identities.every(({ name }) => name === status.gateway) && status.jobs.length === 0;
+  const isAlone = network?.checked_at_ms ? network.problems[0]?.code === "no_network" : !status.gateway;
   if (isUnused && isAlone) return <Welcome home={status.home} />;
   return (
     <Stack>

@@ -17,11 +17,16 @@ export function Slot({ slot, report, jobs }: { slot: SlotRow; report: NodeReport
         </span>
       </div>
       <Utilization history={report.utilization_history[slot.id] ?? []} stepSeconds={report.history_step_s} />
-      <p>{joinFacts(work, slot.paused && `Paused: ${slot.paused}`) || "Free"}</p>
+      <p title={slot.paused}>{work || (slot.paused ? "Paused" : "Free")}</p>
       {totalBytes > 0 && <Progress label={`${memoryKind} in use`} value={usedBytes / totalBytes} />}
       <p className="muted small">
+        {totalBytes > 0 && (
+          <>
+            {memoryKind} {formatBytes(usedBytes)} of {formatBytes(totalBytes)}
+            <br />
+          </>
+        )}
         {joinFacts(
-          totalBytes > 0 && `${memoryKind} ${formatBytes(usedBytes)} of ${formatBytes(totalBytes)}`,
           slot.temperature_celsius !== null && `${Math.round(slot.temperature_celsius)} °C`,
           slot.power_watts !== null && `${Math.round(slot.power_watts)} W`,
           formatThroughput(slot.gflops),

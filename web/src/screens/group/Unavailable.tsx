@@ -21,7 +21,7 @@ export function OwnerOnly() {
   const cause = level === "readonly" ? "This port is read-only." : "The controls need the owner key of this home.";
   return (
     <Unavailable
-      reason={`${cause} To invite or remove members, pause a node or check the machine, run \`cyxnode studio\` on it.`}
+      reason={`${cause} To invite or remove members, pause a node or run the checks, its owner uses \`cyxnode studio\`.`}
     />
   );
 }

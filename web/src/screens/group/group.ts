@@ -9,9 +9,9 @@ export interface Home {
 
 export interface NodeRules {
   name: string;
-  running: boolean;
   pause: "none" | "now" | "after_job";
   hours: string | null;
+  notes: string[];
 }
 
 export interface Group {
@@ -29,17 +29,13 @@ export interface Invite {
   file_name: string;
   text: string;
   fingerprint: string;
-  issued_at_s: number;
+  warnings: string[];
   sell_command: string;
   buy_command: string;
 }
 
 export interface MembershipChange {
   warnings: string[];
-}
-
-export interface RulesChange {
-  notes: string[];
 }
 
 export interface Finding {
@@ -51,9 +47,9 @@ export interface Finding {
 
 export interface Checks {
   state: "none" | "running" | "done" | "failed";
-  node: string;
+  node: string | null;
   ended_at_ms: number | null;
-  error: string;
+  error: string | null;
   findings: Finding[];
 }
 

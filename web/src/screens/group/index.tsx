@@ -25,7 +25,7 @@ export default function GroupScreen() {
       description={
         networkName ? (
           <>
-            The members and machines of <bdi>{networkName}</bdi>.
+            The members and machines of the network “<bdi>{networkName}</bdi>”.
           </>
         ) : (
           "The members and machines of your network."
