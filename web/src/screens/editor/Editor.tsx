@@ -1,10 +1,11 @@
-import { Code, Download, FilePlus2, FolderOpen, Play, Trash2, X } from "lucide-react";
+import { Code, Download, FilePlus2, FolderOpen, Play, Trash2 } from "lucide-react";
 import { useRef, useState, useSyncExternalStore } from "react";
 import { flushSync } from "react-dom";
 import { useOnline, useResource } from "../../api";
-import { Button, ErrorNotice, IconButton, Notice, Page, Prose, Stack, Tabs } from "../../ui";
+import { Button, ErrorNotice, Page, Stack, Tabs } from "../../ui";
 import { Canvas, nodeIdOf } from "./Canvas";
 import { CodeDialog, TemplateDialog } from "./dialogs";
+import { DocumentMessage } from "./DocumentMessage";
 import { addAt, insertAfter, newLayer, remove } from "./edits";
 import { Inspector } from "./Inspector";
 import { arrange, connectionsOf, nodeIds } from "./layout";
@@ -150,29 +151,10 @@ export function Editor({ catalogue }: { catalogue: Catalogue }) {
           event.target.value = "";
         }}
       />
-      {(documents.error ?? documents.note) && (
-        <div className="editor-message">
-          <ErrorNotice error={documents.error} />
-          {documents.note && (
-            <Notice
-              tone="accent"
-              actions={
-                documents.note.downloadData && (
-                  <Button size="small" onClick={documents.note.downloadData}>
-                    Download the data
-                  </Button>
-                )
-              }
-            >
-              <Prose text={documents.note.text} />
-            </Notice>
-          )}
-          <IconButton icon={X} label="Dismiss" onClick={documents.dismiss} />
-        </div>
-      )}
+      <DocumentMessage documents={documents} />
       {!check.error?.offline && <ErrorNotice error={check.error} onRetry={check.reload} />}
       <div className="editor">
-        {isWide && paletteView}
+        {isWide && tab !== "train" && paletteView}
         <div
           className="editor-main"
           onDragOver={(event) => event.preventDefault()}
@@ -214,7 +196,7 @@ export function Editor({ catalogue }: { catalogue: Catalogue }) {
             )}
           </Canvas>
         </div>
-        <section ref={panel} className="editor-panel" aria-label="Details">
+        <section ref={panel} className="editor-panel" data-tab={tab} aria-label="Details">
           <Tabs label="Editor panel" options={isWide ? TABS.slice(1) : TABS} value={tab} onChange={setTab}>
             {tab === "add" && paletteView}
             {tab === "inspect" && selectedId && (
