@@ -54,7 +54,7 @@ async def show_catalogue(_: Files, request: Request) -> Response:
             "title": example.title,
             "description": example.description,
             "input": example.input,
-            "is_file": example.generate is not None,
+            "file_bytes": len(example.generate().encode()) if example.generate else None,
         }
         for name, example in EXAMPLES.items()
     ]

@@ -24,8 +24,10 @@ interface Props {
 export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
   const source = formatValue(model.settings.dataset_uri);
   const fileId = /^file-[0-9a-f]+$/.test(source) ? source : undefined;
-  const files = useResource<{ filename: string }>(fileId ? `/v1/files/${fileId}` : null);
-  const example = catalogue.examples.find(({ name, is_file }) => name === (is_file ? files.data?.filename : source));
+  const { data: file } = useResource<{ filename: string; bytes: number }>(fileId ? `/v1/files/${fileId}` : null);
+  const example = catalogue.examples.find(({ name, file_bytes }) =>
+    file_bytes === null ? name === source : name === file?.filename && file_bytes === file.bytes,
+  );
   const isOtherSource = source !== "" && !fileId && !example;
   const needsUpload = isOtherSource && !source.includes("://");
   const hasOtherInput = example && describeInput(example.input) !== describeInput(model.graph.input);

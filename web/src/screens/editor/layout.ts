@@ -67,7 +67,7 @@ function layeredPositions(graph: Graph): [string, Point][] {
   const drawing = new LayoutGraph<GraphLabel, NodeLabel, EdgeLabel>();
   const key = (id: string) => `node ${id}`;
   // The wide gap around an edge moves layers aside for a skip connection.
-  drawing.setGraph({ ranksep: ROW_HEIGHT - NODE_HEIGHT, nodesep: COLUMN_WIDTH - NODE_WIDTH, edgesep: NODE_WIDTH });
+  drawing.setGraph({ ranksep: ROW_HEIGHT - NODE_HEIGHT, nodesep: COLUMN_WIDTH - NODE_WIDTH, edgesep: NODE_WIDTH + 64 });
   for (const id of nodeIds(graph)) drawing.setNode(key(id), { width: NODE_WIDTH, height: NODE_HEIGHT });
   const output = graph.output || (graph.nodes.at(-1)?.id ?? INPUT);
   for (const { source, target } of connectionsOf({ ...graph, output })) drawing.setEdge(key(source), key(target), {});

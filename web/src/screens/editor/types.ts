@@ -52,7 +52,8 @@ export interface Example {
   title: string;
   description: string;
   input: Graph["input"];
-  is_file: boolean;
+  /** The size of its generated file, or null if the server knows the dataset by name. */
+  file_bytes: number | null;
 }
 
 export interface Template {
