@@ -100,7 +100,7 @@ export function Progress({
   const percent = value === null ? undefined : Math.round(100 * Math.min(1, Math.max(0, value)));
   return (
     <div className="ui-progress" data-tone={tone} role="progressbar" aria-label={label} aria-valuenow={percent}>
-      <div style={{ width: `${String(percent ?? 30)}%` }} />
+      <div style={{ width: `${String(percent ?? 100)}%` }} />
     </div>
   );
 }
