@@ -376,6 +376,11 @@ TABLES = {
             derive=derived.rejected_completions(lambda kind: kind == "int8 weights, tokens only"),
         ),
     ],
+    "studio": [
+        Figure("From the page's request to a usable first screen", "studio", "first_screen_s", "{:.2f} s", at_most=1),
+        Figure("Until the preview of 100,000 chats begins", "studio", "preview_s", "{:.2f} s", at_most=2),
+        Figure("Drawing five runs of 100,000 steps", "studio", "curves_s", "{:.2f} s", at_most=1),
+    ],
     "serving": [
         Figure(
             "Prompts that equal those of transformers",
