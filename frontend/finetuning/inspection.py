@@ -189,8 +189,10 @@ class _Scan:
             sequences = []
             tokens = np.atleast_2d(columns["input_ids"][row])
             labels = np.atleast_2d(columns["labels"][row])
-            if tokens.shape != labels.shape or tokens.dtype.kind not in "iu" or tokens.min() < 0:
+            if tokens.shape != labels.shape or tokens.dtype.kind not in "iu":
                 raise columns.refusal("does not have token ids with one label each", "tokenize it again")
+            if tokens.min() < 0 or tokens.max() > np.iinfo(np.int32).max:
+                raise columns.refusal("has numbers that cannot be token ids", "tokenize it again")
             for ids, targets in zip(tokens, labels, strict=True):
                 end = np.flatnonzero(targets != IGNORED).max(initial=0) + 1
                 sequences.append(Example(ids[:end].tolist(), targets[:end].tolist()))

@@ -7,9 +7,11 @@ from dataclasses import dataclass
 import trio
 
 from ....protocol.messages.presence import Capability
+from ....protocol.order import ProgramOrder
 from ....protocol.units import NodeId, base58
 from ....scheduler.buyer.auction.sellers import Sellers
 from ....scheduler.buyer.duration import duration_range_s
+from ....scheduler.buyer.queues import slot_count
 from ....scheduler.buyer.request import JobRequest
 from ....scheduler.buyer.service import BuyerService
 from ...limits import OFFERS_LISTED_MAX
@@ -68,6 +70,11 @@ async def provider_fits(service: BuyerService, request: JobRequest) -> list[Prov
     return [fits[node] for node in nodes]
 
 
+def has_enough_gpus(request: JobRequest, offer: Capability) -> bool:
+    """Return whether a node has the slots for all of a job's GPUs. One that lists no hardware may have them."""
+    return not (isinstance(request.order, ProgramOrder) and offer.hardware) or slot_count(offer) >= request.order.ranks
+
+
 def _rank(fit: ProviderFit) -> tuple[bool, bool, int, int, str]:
     return bool(fit.obstacle), not fit.is_online, fit.cost_micro_cyx or 0, -fit.memory_mb, fit.id
 
@@ -80,6 +87,6 @@ def _obstacle(request: JobRequest, node: NodeId, offer: Capability) -> str:
     if not request.is_placed(offer):
         return "has another device or region"
     if request.fits(offer):
-        return ""
+        return "" if has_enough_gpus(request, offer) else "has too few GPUs"
     shortages = (_SHORTAGES[need.field] for need in request.requirements if not need.is_met(offer))
     return next(shortages, "does not train")

@@ -31,7 +31,7 @@ from ...runs.planning import Planner
 from ...runs.runner import Runner
 from ...runs.sources import check_spec
 from ...runs.stored import KeyRuns, StoredRun
-from .providers import provider_fits
+from .providers import has_enough_gpus, provider_fits
 from .settings import error_json
 from .tasks import Task, Tasks
 
@@ -167,6 +167,8 @@ class Quotes:
         limit = terms.max_cost
         if not estimate.reason:
             _check_limits(spec, estimate)
+            if not any(has_enough_gpus(request, offer) for offer in service.offers(request).values()):
+                raise LocalError("no live provider has enough GPUs", field="gpus", fix="use fewer")
             first_contracts = estimate.jobs * service.quoted(request).cost_limit
             failover_limit = math.inf if remaining == math.inf else remaining // FAILOVER_SHARE
             limit = limit or int(max(first_contracts, min(DEFAULT_BUDGET_PRICES * first_contracts, failover_limit)))
@@ -217,7 +219,7 @@ def _check_limits(spec: JobSpec, estimate: Estimate) -> None:
     for name, cheapest in (("max_cost", estimate.cost_low_micro_cyx), ("budget", estimate.price_low_micro_cyx)):
         if 0 < getattr(spec.terms(), name) < cheapest:
             fix = f"allow at least {format_cyx(cheapest)} CYX, or train fewer steps"
-            raise LocalError("is too low for every live provider", field=name, fix=fix)
+            raise LocalError("the spending limit is too low for every live provider", field=name, fix=fix)
 
 
 def _check_still_holds(offer: Offer, current: Offer) -> None:

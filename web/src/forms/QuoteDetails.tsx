@@ -35,14 +35,15 @@ export function QuoteDetails({ quote }: { quote: ReadyQuote }) {
           ["Takes about", rangeText([estimate.duration_low_s, estimate.duration_high_s], formatDuration)],
         ]),
     ["Steps", formatCount(quote.steps)],
+    ...(estimate.jobs > 1 ? [["Split into", `${estimate.jobs} jobs, each as below`]] : []),
     ["Needs", `${formatBytes(quote.memory_mb * 1e6)}, ${quote.precision}`],
   ];
   return (
     <>
       {refusal && (
         <Notice tone="warn" title="This run cannot start now">
-          {refusal.field === "budget" || refusal.field === "max_cost" ? `${refusal.field}: ` : ""}
           <Prose text={problemText(refusal)} /> {quote.is_advising && "Looking for settings that fit…"}
+          {!refusal.field && "To wait for a provider, set Wait and Max cost under All settings."}
         </Notice>
       )}
       {!refusal && estimate.reason && (

@@ -40,7 +40,13 @@ export function QuotePanel({ quote, missing }: Props) {
     <Card title="Quote">
       <div className="forms-quote">
         {offer ? <QuoteDetails quote={offer} /> : <QuoteStatus quote={quote} missing={missing} />}
-        <ErrorNotice error={starting.error} />
+        {starting.error?.offline ? (
+          <Notice tone="warn" title="The run may have started">
+            The response was lost. Start again with the same settings: it is bought only once.
+          </Notice>
+        ) : (
+          <ErrorNotice error={starting.error} />
+        )}
         <div className="forms-quote-actions">
           <Button
             variant="primary"

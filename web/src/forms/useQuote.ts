@@ -39,6 +39,7 @@ export interface ReadyQuote extends TaskState {
     starts_in_s: number | null;
     duration_low_s: number;
     duration_high_s: number;
+    jobs: number;
     reason: string;
     not_verified: string;
   };

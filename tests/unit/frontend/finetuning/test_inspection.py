@@ -72,6 +72,8 @@ def test_preference_pairs_and_token_ids_are_shown(model, tmp_path):
     path.write_text(json.dumps({"input_ids": [40, 41, 42, 43, 0], "labels": [-100, -100, 42, 43, -100]}))
     report = report_of(model, path)
     assert (report.tokens, report.trained_tokens, report.problems) == (4, 2, [])
+    path.write_text(json.dumps({"input_ids": [1, 2**40], "labels": [1, 2]}))
+    assert "cannot be token ids" in report_of(model, path).problems[0].message
 
 
 @pytest.mark.parametrize(

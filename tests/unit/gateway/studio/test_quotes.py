@@ -5,6 +5,7 @@ import trio
 
 from cyxnode.gateway.auth.orders import Orders
 from cyxnode.gateway.limits import FORM_IDLE_S, FORM_TASKS_MAX
+from cyxnode.protocol.order import TrainOrder
 from cyxnode.scheduler.buyer.request import JobRequest
 from runs_world import POLLS_MAX, run_with, runs_world, upload
 
@@ -103,6 +104,10 @@ async def test_a_run_that_cannot_be_bought_has_a_reason_and_no_id(tmp_path, monk
         for name in ("max_cost", "budget"):
             quote = await quote_of(http, settings | {name: "0.000001"})
             assert (quote.get("id"), quote["refusal"]["field"]) == (None, name)
+        with monkeypatch.context() as patch:
+            patch.setattr(TrainOrder, "ranks", 8)
+            quote = await quote_of(http, settings)
+            assert (quote.get("id"), quote["providers"][0]["obstacle"]) == (None, "has too few GPUs")
         settings["required_device"] = "cuda"
         quote = await quote_of(http, settings)
         assert (quote.get("id"), quote["providers"][0]["obstacle"]) == (None, "has another device or region")

@@ -68,7 +68,7 @@ export default function Finetune() {
         <Stack gap={4}>
           {replacement && (
             <Notice
-              tone={replacement.notes.length ? "warn" : "accent"}
+              tone="accent"
               title={replacement.title}
               actions={
                 <>
