@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import Any
 
 import httpx
 
@@ -61,6 +62,23 @@ class Studio:
     def link(self, route: str = "/") -> str:
         """Return the address of a screen, such as "/runs", that also signs in."""
         return f"{self.url}/#{route}{'&' if '?' in route else '?'}key={self.key}"
+
+
+def start_quoted_run(page: Any) -> str:
+    """Press "Start training", and return the run's id.
+
+    A node measures its speed in each job, so an earlier test can raise the price between a quote and the click. Like a
+    user, this then accepts the new quote. Any other refusal fails.
+    """
+    for _ in range(3):
+        with page.expect_response("**/quotes/*/start") as start:
+            page.get_by_role("button", name="Start training").click()
+        if "the cost has risen" not in start.value.text():
+            break
+        page.get_by_text("the cost has risen").wait_for()
+    assert start.value.ok, start.value.text()
+    page.wait_for_url("**/#/runs/*")
+    return start.value.json()["id"]
 
 
 @contextmanager

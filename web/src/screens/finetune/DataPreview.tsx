@@ -40,7 +40,9 @@ export function DataPreview({ preview }: { preview: Preview }) {
             </Badge>
           ) : (
             <Badge tone={report.problem_count ? "bad" : "good"} dot>
-              {report.problem_count ? "All checked" : "All checked, no errors"}
+              {report.problem_count
+                ? `All checked, ${formatCount(report.problem_count, "error")}`
+                : "All checked, no errors"}
             </Badge>
           )}
           {report.examples > 0 && <Badge>{capitalized(report.objective)}</Badge>}
@@ -80,6 +82,7 @@ function Problems({ report: { problems, problem_count } }: { report: Report }) {
 
 function Totals({ report, lengths }: { report: Report; lengths: Lengths }) {
   const { shortest, longest, histogram, bin_width } = lengths;
+  const barWidth = Math.min(0.84, histogram.length / 12);
   const highest = Math.max(...histogram);
   const facts = [
     ["Examples", formatCount(report.examples)],
@@ -112,7 +115,7 @@ function Totals({ report, lengths }: { report: Report; lengths: Lengths }) {
             const start = shortest + bin * bin_width;
             const range = bin_width > 1 ? `${start} to ${start + bin_width - 1}` : start;
             return (
-              <rect key={bin} x={bin + 0.08} y={1 - height} width={0.84} height={height}>
+              <rect key={bin} x={bin + (1 - barWidth) / 2} y={1 - height} width={barWidth} height={height}>
                 <title>{`${range} tokens: ${formatCount(count)}`}</title>
               </rect>
             );
