@@ -9,7 +9,7 @@ import { Store, useStore } from "./store";
 export interface StatusSummary {
   live: boolean;
   outages: string[];
-  jobs: { job_id: string; active: boolean }[];
+  jobs: { job_id: string; kind: string; active: boolean }[];
   identities: { is_node: boolean; earnings: object | null }[];
   earnings: { today: { earned_micro_cyx: number } };
   network: { problems: { fix: string }[] } | null;

@@ -51,7 +51,7 @@ export function Banners() {
       >
         {updatedAt !== null && `What you see is as of ${formatTime(updatedAt)}. `}
         {canChange && "Drafts are kept in this browser. "}
-        Start it again, and this page reconnects.
+        This page reconnects once cyxnode runs again.
       </Notice>
     );
   }

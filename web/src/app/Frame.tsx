@@ -22,7 +22,9 @@ export function Frame() {
   const mainRef = useRef<HTMLElement>(null);
   const screen = findScreen(route.screen, !canChange);
   const report = status.error ? undefined : status.data;
-  const activeCount = new Set(report?.jobs.filter((job) => job.active).map((job) => job.job_id)).size;
+  // A chat's contract stays open for minutes after its last reply.
+  const activeJobs = report?.jobs.filter((job) => job.active && job.kind !== "converse");
+  const activeCount = new Set(activeJobs?.map((job) => job.job_id)).size;
   const title = [screen?.label, earnedToday(report), activeCount && `${formatCount(activeCount)} running`, "cyxnode"]
     .filter(Boolean)
     .join(" · ");

@@ -30,7 +30,7 @@ export function findScreen(name: string, isReadOnly: boolean): Screen | undefine
 export async function loadScreen({ name }: Screen): Promise<void> {
   if (screenComponents.get()[name]) return;
   const component = await importers[`../screens/${name}/index.tsx`]?.().catch((error: unknown) => {
-    console.error(error);
+    console.warn(error); // The screen reports the failure.
     return undefined;
   });
   screenComponents.set({ ...screenComponents.get(), [name]: component ?? "failed" });
