@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 import structlog
 from msgspec.structs import replace
 
 from ....protocol.contract.accounts import Contract
 from ....protocol.contract.draw import drawn_units
-from ....protocol.errors import LocalError
+from ....protocol.errors import CyxError
+from ....protocol.evidence.verification import Basis
 from ....protocol.order import TrainOrder, decode_order
 from ...contract import instalments
 from ...contract.records import ContractStore
@@ -17,12 +21,22 @@ from .checkpoints import PaidWork
 log = structlog.get_logger()
 
 
+@contextmanager
+def _logging_errors() -> Iterator[None]:
+    """These records are only displayed, so a full disk or a malformed claim must not end the purchase here."""
+    try:
+        yield
+    except CyxError as error:
+        log.warning("a claim's jurors are not recorded", cause=str(error))
+
+
+@_logging_errors()
 def record_draw(records: ContractStore, contract: Contract) -> None:
     """Store the jury and the seed of the open claim, once they are selected."""
     claim = contract.claim
-    if claim is None or not claim.jury:
+    if claim is None or not claim.jury or (record := records.get(contract.job)) is None:
         return
-    order = decode_order(records.of(contract.job).order)
+    order = decode_order(record.order)
     if isinstance(order, TrainOrder):
         steps_before = order.before + contract.paid_units
         check = ClaimCheck(
@@ -31,15 +45,16 @@ def record_draw(records: ContractStore, contract: Contract) -> None:
             seed=claim.seed,
             jury=claim.jury,
         )
-        _store(records, contract, claim.digest, check)
+        write_check(records.chain.party.journal, contract.job, claim.digest, check)
 
 
+@_logging_errors()
 def record_payments(records: ContractStore, work: PaidWork) -> None:
     """Store who approved each newly paid claim. The chain names the signers of the last claim only."""
     order = decode_order(work.order)
-    if not isinstance(order, TrainOrder):
-        return
     contract = work.contract
+    if not isinstance(order, TrainOrder) or len(work.claims) > contract.claims:  # A padded history is not stored.
+        return
     checks = read_checks(records.chain.party.journal, contract.job)
     payments = work.payments
     last_step = order.before
@@ -54,17 +69,10 @@ def record_payments(records: ContractStore, work: PaidWork) -> None:
         if check.seed:
             steps = sorted(first_step + unit - 1 for unit in drawn_units(check.seed, contract.job, units))
             check = replace(check, last_step=last_step, drawn_steps=tuple(steps))
-        basis = next(paid.basis for paid in payments if last_step <= paid.first_unit + paid.units)
+        basis: Basis = next((paid.basis for paid in payments if last_step <= paid.first_unit + paid.units), "unknown")
         if digest == contract.result:
             check = replace(check, approvers=contract.signers, is_confirmed=True)
         elif basis == "jurors":
             approvals = instalments.valid_approvals(records.chain.network, contract, claim)
             check = replace(check, approvers=tuple(approval.juror for approval in approvals))
-        _store(records, contract, digest, replace(check, basis=basis))
-
-
-def _store(records: ContractStore, contract: Contract, digest: bytes, check: ClaimCheck) -> None:
-    try:
-        write_check(records.chain.party.journal, contract.job, digest, check)
-    except LocalError as error:  # A full disk must not end a job that is being paid for.
-        log.warning("a claim's jurors are not recorded", cause=str(error))
+        write_check(records.chain.party.journal, contract.job, digest, replace(check, basis=basis))

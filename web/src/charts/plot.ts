@@ -41,7 +41,7 @@ function seriesOf({ color, isFaint, isMarked }: Stroke): uPlot.Series {
     const count = Array.from(plot.data[index] ?? []).filter((value) => typeof value === "number").length;
     return count <= (isMarked ? MARKED_POINTS_MAX : 1);
   };
-  return { stroke, width: isFaint ? 1 : 1.5, alpha: isFaint ? 0.35 : 1, points: { show, size: 6, fill: stroke } };
+  return { stroke, width: 1.5, alpha: isFaint ? 0.4 : 1, points: { show, size: 6, fill: stroke } };
 }
 
 export function plotOptions({ width, height, isLog, strokes, onSelect, onHover }: PlotSettings): uPlot.Options {

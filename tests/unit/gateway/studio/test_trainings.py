@@ -14,6 +14,7 @@ from cyxnode.client.requester.adapter import WEIGHTS, AdapterPlan
 from cyxnode.executor.inprocess.hash_chain import Misbehavior
 from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.gateway.studio.runs.routes import TRAINING_ROUTES
+from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.juror import verification
 from runs_world import run_with, runs_world, simulated_request, start_run
@@ -56,6 +57,16 @@ async def test_the_shown_steps_are_those_that_the_juror_checked(tmp_path, monkey
         assert (claim["outcome"], [node["id"] for node in claim["approvers"]]) == ("jurors", [base58(juror.node_id)])
         steps_before += length
     assert [claims[index]["is_confirmed"] for index in (0, 2, -1)] == [True, False, True]
+
+
+async def test_a_claim_that_cannot_be_recorded_is_still_delivered(tmp_path, monkeypatch, autojump_clock):
+    def fail(*_):
+        raise LocalError("no space left on device")
+
+    monkeypatch.setattr("cyxnode.scheduler.buyer.purchase.claim_checks.write_check", fail)
+    async with runs_world(tmp_path, monkeypatch, nodes=2) as world, world.gateway() as http:
+        run = await detail_of(http, (await run_with(http, await start_run(http)))["id"])
+        assert (run["state"], run["claims"], len(run["approvers"])) == ("completed", [], 1)
 
 
 async def test_accepted_work_names_no_juror(tmp_path, monkeypatch, autojump_clock):

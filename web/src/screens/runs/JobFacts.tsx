@@ -41,5 +41,5 @@ export function JobFacts({ job, money }: { job: Job; money: Money | undefined })
     ...Object.entries(job.metrics).map(([name, value]) => [metricTitle(name), formatNumber(value)]),
     ["More", isBought && code(`cyxnode job explain ${job.job_id.slice(0, 10)}`)],
   ];
-  return <Facts items={facts.filter(([, value]) => value)} />;
+  return <Facts items={facts.filter(([, value]) => Boolean(value))} />;
 }

@@ -93,7 +93,7 @@ export function RunList() {
       .join(" ")
       .toLowerCase()
       .includes(search.trim().toLowerCase());
-  if (list.data?.data.length === 0 && !list.error) return <NoRuns />;
+  if (list.data?.data.length === 0 && (!list.error || list.error.offline)) return <NoRuns />;
   return (
     <Loaded resource={list}>
       {({ data, has_more: hasMore }) => (

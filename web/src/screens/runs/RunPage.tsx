@@ -215,8 +215,8 @@ export function RunPage({ id }: { id: string }) {
               isActive={run.is_active}
               actions={run.nodes > 1 && <Segmented label="Node" options={nodes} value={node} onChange={setNode} />}
             />
-            <Checkpoints run={run} curves={curves} onExport={setExported} />
             <Claims run={run} node={node} />
+            <Checkpoints run={run} curves={curves} onExport={setExported} />
           </>
         )}
         <History run={run} />

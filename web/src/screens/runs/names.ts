@@ -20,7 +20,7 @@ export function runSubtitle(run: RunRow): string {
 /** A node chooses its own name, so the name never stands without its owner or its id. */
 export function nodeLabel({ id, member, name }: NamedNode): string {
   const detail = name && name !== member ? name : shortId(id);
-  if (member) return `${member} (${detail})`;
+  if (member) return `${member}/${detail}`;
   return name ? `${name} (${shortId(id)})` : shortId(id);
 }
 
