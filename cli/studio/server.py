@@ -109,7 +109,6 @@ class _Server:
                 if (new_settings := load_config(profile.home).network) != settings:
                     settings = new_settings
                     account = _with_joined_network(account)
-        _report("the network answers; connecting")
         return account
 
     async def _start_gateway(self, session: JobSession) -> None:
@@ -117,7 +116,9 @@ class _Server:
         app, _ = await build_app(session, self.options, self.budget, HOST)
         listeners = [trio.SocketListener(listener.socket.dup()) for listener in self._listeners]
         session.nursery.start_soon(serve_asgi, app, listeners, LIMITS)
-        if not self._has_greeted:
+        if self._has_greeted:
+            _report("connected to the network")
+        else:
             self._has_greeted = True
             self.nursery.start_soon(self._greet, url_of(listeners))
 

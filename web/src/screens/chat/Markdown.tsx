@@ -9,6 +9,8 @@ import { CodeBlock } from "../../ui";
 const PLUGINS = [remarkGfm];
 /** Parsing can take quadratic time, so a longer text is shown as it is. */
 const MARKDOWN_MAX_CHARS = 50_000;
+/** Quotes or lists that are nested this deeply would be unreadable, and could crash the tab. */
+const DEEP_NESTING = /^(?:[ \t]*(?:>|(?:[-+*]|\d+[.)])[ \t])){24}/m;
 
 /** A link that shows where it leads. Any address but that of another website leaves only the text. */
 function SafeLink({ href = "", children }: { href?: string | undefined; children?: ReactNode }) {
@@ -50,7 +52,7 @@ class TolerantMarkdown extends PureComponent<{ text: string }, { hasFailed: bool
 
   override render() {
     const { text } = this.props;
-    if (this.state.hasFailed || text.length > MARKDOWN_MAX_CHARS) return <p>{text}</p>;
+    if (this.state.hasFailed || text.length > MARKDOWN_MAX_CHARS || DEEP_NESTING.test(text)) return <p>{text}</p>;
     return (
       <ReactMarkdown remarkPlugins={PLUGINS} components={COMPONENTS}>
         {text}

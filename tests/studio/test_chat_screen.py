@@ -1,0 +1,46 @@
+"""How the Chat screen shows a stored chat whose replies try to be more than text."""
+
+import pytest
+
+from browsers import FAINT_TEXTS, FITS_WIDTH
+from cyxnode.gateway.files.record_store import RecordStore
+from cyxnode.gateway.studio.chat.stored import Chat, ChatSettings, Exchange, Reply
+
+pytestmark = pytest.mark.long
+MARKUP = "<img src=x onerror=alert(1)>"
+TEXT = f"""**Bold** {MARKUP} ![cat](https://images.invalid/cat.png) [docs](https://docs.invalid/)
+[script](javascript:alert(1)) [screen](#/group) [data](data:text/html,x)
+
+| a | b |
+|---|---|
+| 1 | {300 * "w"} |
+
+```python
+print("<b>")
+```
+"""
+
+
+def test_replies_are_markdown_without_html_images_or_unsafe_links(studio, page):
+    replies = [Reply(model=MARKUP, text=TEXT, reasoning="Let me think."), Reply(model="deep", text=5_000 * ">" + "end")]
+    exchange = Exchange(prompt=MARKUP, settings=ChatSettings(), replies=replies)
+    chat = Chat(id=f"chat-{24 * 'a'}", created_at=1, title=MARKUP, exchanges=[exchange])
+    RecordStore(studio.home / "requester/gateway-keys/own/chats", Chat, "chat_id").add(chat)
+    page.goto(studio.link(f"/chat/{chat.id}"))
+    text, deep_text = page.locator(".chat-markdown").first, page.locator(".chat-markdown").last
+    assert MARKUP in text.inner_text() and deep_text.inner_text().endswith(">>>end")
+    assert text.locator("strong, th, pre").all_inner_texts() == ["Bold", "a", "b", 'print("<b>")']
+    links = [link.get_attribute("href") for link in text.locator("a").all()]
+    assert links == ["https://images.invalid/cat.png", "https://docs.invalid/"]
+    assert page.locator("main img").count() == 0
+    assert page.get_by_text("Interrupted").count() == 2
+    page.get_by_text("Reasoning").click()
+    page.get_by_text("Let me think.").wait_for()
+    page.set_viewport_size({"width": 390, "height": 800})
+    assert page.evaluate(FITS_WIDTH) and page.evaluate(FAINT_TEXTS) == []
+
+    page.get_by_role("button", name="History").click()
+    page.get_by_role("button", name=f"Delete the chat {MARKUP}").click()
+    with page.expect_response(lambda response: response.request.method == "DELETE"):
+        page.get_by_role("button", name="Delete", exact=True).click()
+    assert studio.http.get(f"/v1/studio/chats/{chat.id}").status_code == 404

@@ -1,0 +1,126 @@
+"""From a dropped file to a chat with its fine-tune, with a closed tab and a restarted studio on the way."""
+
+import json
+import re
+from contextlib import ExitStack
+
+import pytest
+
+from commands import cyxnode, until
+from other_platforms import LIKE_WINDOWS, running_as
+from studio_world import Studio
+
+pytestmark = pytest.mark.long
+QUESTION = "Greet me"
+ANSWER = "Ahoy"
+EXAMPLE = {"messages": [{"role": "user", "content": QUESTION}, {"role": "assistant", "content": ANSWER}]}
+DRAGGED_FILE = """(text) => {
+  const transfer = new DataTransfer();
+  transfer.items.add(new File([text], "greetings.jsonl"));
+  return transfer;
+}"""
+
+
+def start_training(page, studio):
+    studio.http.delete("/v1/studio/drafts/finetune")
+    page.goto(studio.link("/finetune"))
+    page.get_by_label("Base model", exact=True).and_(page.locator("input")).fill(studio.model)
+    transfer = page.evaluate_handle(DRAGGED_FILE, 16 * f"{json.dumps(EXAMPLE)}\n")
+    page.locator(".forms-drop").first.dispatch_event("drop", {"dataTransfer": transfer})
+    page.get_by_text("greetings.jsonl", exact=True).first.wait_for()
+    page.get_by_role("button", name="All settings").click()
+    settings = {"run_name": "sailor", "max_steps": 120, "save_steps": 60, "batch_size": 2, "lr": 0.005, "seed": 1}
+    for name, value in settings.items():
+        page.locator(f"[name={name}]").fill(str(value))
+    page.get_by_role("button", name="Start training").click()
+    page.wait_for_url(re.compile("#/runs/."))
+    return page.url.rpartition("/")[2]
+
+
+def check_offline_laptop(studio, run_id):
+    """Open the same home while its chain is down, without what Windows lacks."""
+    with running_as(LIKE_WINDOWS), ExitStack() as stack:
+        laptop = Studio(studio.home)
+        laptop.start()
+        stack.callback(laptop.stop)
+        assert run_id in [run["id"] for run in laptop.http.get("/v1/studio/runs").json()["data"]]
+        assert laptop.http.get(f"/v1/studio/runs/{run_id}").json()["name"] == "sailor"
+        refusal = laptop.http.post(f"/v1/runs/{run_id}/cancel")
+        assert refusal.status_code == 503 and "the studio is offline" in refusal.text
+
+
+def reopened(page):
+    """Close a tab, and return a new one at the same address, which has no key."""
+    new_page = page.context.new_page()
+    page.close()
+    new_page.goto(page.url)
+    return new_page
+
+
+def ended_replies(page, count):
+    page.locator(".chat-reply:not([data-state=active])").nth(count - 1).wait_for()
+    replies = page.locator(".chat-reply").all()
+    for reply in replies:
+        assert reply.get_attribute("data-state") in ("complete", "length"), reply.inner_text()
+        assert re.search("[1-9].* CYX", reply.locator(".chat-cost").inner_text())
+    return ["".join(reply.locator(".chat-markdown").all_inner_texts()) for reply in replies]
+
+
+def test_from_a_dropped_file_to_a_chat(studio, page):
+    run_id = start_training(page, studio)
+    page = reopened(page)
+    page.get_by_role("heading", name="sailor").wait_for()
+
+    def run():
+        return studio.http.get(f"/v1/runs/{run_id}").json()
+
+    until(lambda: run()["status"] not in ("preparing", "queued"), "the job has begun")
+    access = (studio.url, studio.key)
+    studio.stop()
+    try:
+        page.locator(".app-connection", has_text="Offline").wait_for()
+        check_offline_laptop(studio, run_id)
+    finally:
+        studio.start()
+    assert (studio.url, studio.key) == access
+    until(lambda: run()["finished_at"], "the run has ended")
+    assert (run()["status"], run()["error"]) == ("succeeded", None)
+    print(run())
+    page.locator(".runs-state", has_text="completed").wait_for()
+
+    page.get_by_role("main").get_by_role("link", name="Chat", exact=True).first.click()
+    page.get_by_role("button", name="Compare with another model").click()
+    page.get_by_label("Model 3", exact=True).select_option(label="sailor, step 60")
+    page.get_by_role("button", name="Settings").click()
+    page.get_by_label("Temperature").fill("0")
+    page.get_by_label("Maximum tokens").fill(str(len(ANSWER)))
+    page.get_by_role("button", name="Done").click()
+    page.get_by_label("Message").fill(QUESTION)
+    page.get_by_role("button", name="Send").click()
+    page.wait_for_url(re.compile("#/chat/."))
+    page = reopened(page)
+    base, adapter, _ = ended_replies(page, 3)
+    assert base != adapter == ANSWER
+    assert page.locator(".chat-reply > header strong").all_inner_texts() == [studio.model, "sailor", "sailor, step 60"]
+    page.get_by_label("Message").fill("Again")
+    page.keyboard.press("Enter")
+    assert ended_replies(page, 6)[:2] == [base, adapter]
+
+
+def test_a_second_command_points_to_the_running_studio_and_no_output_has_the_key(studio):
+    second = cyxnode(studio.user_home, "studio", "--local", "--no-browser")
+    assert second.returncode == 0 and studio.url in second.stdout and "already running" in second.stderr
+    logs = [path.read_text() for path in (studio.log, *studio.home.glob("*.log"))]
+    assert studio.key not in "".join([second.stdout, second.stderr, *logs])
+
+
+def test_a_home_without_a_network_opens_and_connects_once_it_has_joined(studio, tmp_path):
+    with running_as(LIKE_WINDOWS), Studio(tmp_path / "laptop") as laptop:
+        assert "has not joined a network" in laptop.http.post("/v1/runs", json={}).text
+        assert laptop.http.get("/v1/studio/chat_models").json()["groups"] == []
+        invite = studio.home / "network" / "local-studio.invite"
+        assert cyxnode(laptop.home, "network", "join", str(invite)).returncode == 0
+        until(lambda: "connected to the network" in laptop.log.read_text() or laptop.process.poll(), "it has joined")
+        assert laptop.http.get("/v1/network").is_success
+        member = laptop.http.get("/v1/group").json()["own_home"]
+    assert studio.http.delete(f"/v1/group/members/{member}").is_success
