@@ -28,8 +28,9 @@ def start_training(page, studio):
     transfer = page.evaluate_handle(DRAGGED_FILE, 16 * f"{json.dumps(EXAMPLE)}\n")
     page.locator(".forms-drop").first.dispatch_event("drop", {"dataTransfer": transfer})
     page.get_by_text("greetings.jsonl", exact=True).first.wait_for()
-    page.get_by_role("button", name="All settings").click()
-    settings = {"run_name": "sailor", "max_steps": 120, "save_steps": 60, "batch_size": 2, "lr": 0.005, "seed": 1}
+    page.get_by_role("button", name="All settings").press("Enter")  # The preview may move it under a click.
+    settings = {"run_name": "sailor", "max_steps": 120, "save_steps": 60, "batch_size": 2}
+    settings |= {"learning_rate": 0.005, "seed": 1}
     for name, value in settings.items():
         page.locator(f"[name={name}]").fill(str(value))
     page.get_by_role("button", name="Start training").click()
@@ -85,7 +86,7 @@ def test_from_a_dropped_file_to_a_chat(studio, page):
     assert (studio.url, studio.key) == access
     until(lambda: run()["finished_at"], "the run has ended")
     assert (run()["status"], run()["error"]) == ("succeeded", None)
-    print(run())
+    assert run()["verification"]["verdict"] == "approved by jurors"
     page.locator(".runs-state", has_text="completed").wait_for()
 
     page.get_by_role("main").get_by_role("link", name="Chat", exact=True).first.click()

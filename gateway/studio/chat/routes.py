@@ -8,7 +8,7 @@ from typing import Annotated
 
 import msgspec
 import trio
-from msgspec import Meta
+from msgspec import Meta, inspect
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
@@ -54,7 +54,10 @@ async def list_chats(chats: Chats, request: Request) -> Response:
 
 async def send_prompt(chats: Chats, request: Request) -> Response:
     """Send a prompt to several models, in a new chat or the one in the path. They reply in the background."""
-    body = await PROMPT.read(request)
+    try:
+        body = await PROMPT.read(request)
+    except LocalError as error:
+        raise _in_plain_words(error) from None
     if not body.prompt.strip():
         raise LocalError("is empty", field="prompt", fix="write a message")
     exchange = Exchange(prompt=body.prompt, settings=body.settings, replies=[Reply(model=name) for name in body.models])
@@ -81,6 +84,18 @@ async def remove_chat(chats: Chats, request: Request) -> Response:
 async def watch_chat(chats: Chats, request: Request) -> ASGIApp:
     """Stream a chat, and then its last exchange after each change, until all replies have ended."""
     return partial(_stream, chats.get(request.scope["key"], request.path_params["name"]))
+
+
+def _in_plain_words(error: LocalError) -> LocalError:
+    """Replace the parser's message about a numeric setting, which names Python types, with the setting's range."""
+    for setting in msgspec.structs.fields(ChatSettings):
+        if error.field == f"settings.{setting.name}":
+            match inspect.type_info(setting.type):
+                case inspect.UnionType(types=(inspect.IntType() | inspect.FloatType() as number, _)):
+                    kind = "a whole number" if isinstance(number, inspect.IntType) else "a number"
+                    limits = f"from {number.ge:g}" + ("" if number.le is None else f" to {number.le:.16g}")
+                    return LocalError(f"must be {kind} {limits}", field=error.field, fix="correct it, or leave it out")
+    return error
 
 
 async def _stream(chat: Chat, scope: Scope, receive: Receive, send: Send) -> None:

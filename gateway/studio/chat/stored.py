@@ -23,7 +23,7 @@ class ChatSettings(msgspec.Struct, kw_only=True, forbid_unknown_fields=True, omi
     top_k: Annotated[int, Meta(ge=0, le=TOP_K_MAX)] | None = None
     repetition_penalty: Repetition | None = None
     max_tokens: Annotated[int, Meta(ge=1)] | None = None
-    seed: Annotated[int, Meta(ge=0, lt=2**53)] | None = None
+    seed: Annotated[int, Meta(ge=0, le=2**53 - 1)] | None = None
     thinking: bool | None = None
 
 

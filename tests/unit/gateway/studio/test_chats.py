@@ -111,6 +111,7 @@ async def test_bad_input_and_limits_are_refused(autojump_clock, chatting, monkey
             "settings.temperature": {"settings": {"temperature": "0,5"}},
         }.items():
             assert (await http.post(CHATS, json=PROMPT | changes)).json()["error"]["param"] == field
+        assert "a number from 0 to 1" in (await http.post(CHATS, json=PROMPT | {"settings": {"top_p": 2}})).text
         monkeypatch.setattr(chats, "ACTIVE_CHATS_MAX", 1)
         monkeypatch.setattr(chats, "EXCHANGES_MAX", 1)
         monkeypatch.setattr(chats, "STORED_BYTES_MAX", 1)
