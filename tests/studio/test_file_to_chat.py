@@ -8,7 +8,7 @@ import pytest
 
 from commands import cyxnode, until
 from other_platforms import LIKE_WINDOWS, running_as
-from studio_world import Studio
+from studio_world import Studio, start_quoted_run
 
 pytestmark = pytest.mark.long
 QUESTION = "Greet me"
@@ -33,9 +33,7 @@ def start_training(page, studio):
     settings |= {"learning_rate": 0.005, "seed": 1}
     for name, value in settings.items():
         page.locator(f"[name={name}]").fill(str(value))
-    page.get_by_role("button", name="Start training").click()
-    page.wait_for_url(re.compile("#/runs/."))
-    return page.url.rpartition("/")[2]
+    return start_quoted_run(page)
 
 
 def check_offline_laptop(studio, run_id):
