@@ -16,7 +16,7 @@ import httpx
 import psutil
 import pytest
 
-from browsers import CONTRAST, open_browser
+from browsers import CONTRAST, FITS_WIDTH, open_browser
 from commands import cyxnode, descendants, job_file, left_over, ready_line, started, until
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.evidence.receipt import verify_receipt
@@ -26,6 +26,14 @@ from small_model import EMBEDDER, small_gguf
 pytestmark = pytest.mark.long
 PICTURES = Path(__file__).parents[2] / "build" / "dashboard"
 FRANCE = "What is the capital of France?"
+SECTIONS = {
+    "members": ".group-member",
+    "balances": "th:has-text('Escrow')",
+    "network": "th:has-text('CYX per hour')",
+    "jobs": "main :is(.runs-name, .ui-empty)",
+    "ask": ".chat-composer",
+}
+"""Fragments of release 0.4.0's page, each with something that it must show."""
 
 
 def sumprod(one: list[float], other: list[float]) -> float:
@@ -249,25 +257,27 @@ def test_the_dashboard_is_used_by_keyboard(gateway: dict[str, Any], browser: Any
     page.on("console", lambda said: wrong.append(said.text) if said.type == "error" else None)
     page.on("pageerror", lambda error: wrong.append(str(error)))
     page.on("request", lambda asked: asked.url.startswith((gateway["url"], "data:")) or wrong.append(asked.url))
-    page.goto(gateway["url"])
-    page.wait_for_selector("#key:focus")
+    page.goto(f"{gateway['url']}/#/chat?model=smollm2")
+    page.wait_for_selector("input[type=password]:focus")
     page.keyboard.type(gateway["key"])
     page.keyboard.press("Enter")
-    page.wait_for_selector("main:not([hidden])")
-    wrong = [one for one in wrong if "401" not in one]  # the page asks first whether a key is needed
-    page.focus("#prompt")
+    page.wait_for_url("**/#/chat")  # The screen has selected the model.
+    page.get_by_label("Message").focus()
     page.keyboard.type(FRANCE)
     page.keyboard.press("Enter")
-    page.wait_for_selector("#talk small:has-text('CYX')")
-    page.focus("#answer-rows tr:has-text('smollm2') button")
+    page.wait_for_selector(".chat-reply:not([data-state=active]) .chat-cost:has-text('CYX')")
+    page.get_by_role("link", name="Group", exact=True).press("Enter")
+    page.get_by_role("tab", name="Overview").press("ArrowLeft")
+    page.focus("tr:has-text('smollm2') button")
     with page.expect_download() as receipt:
         page.keyboard.press("Enter")
     assert verify_receipt(json.loads(receipt.value.path().read_text()))
     order = {"model": "smollm2", "prompt": FRANCE, "max_tokens": 8}
     httpx.post(f"{gateway['url']}/v1/jobs", json=order, headers={"x-api-key": gateway["key"]}).raise_for_status()
-    page.focus("summary:has-text('1 prompt to')")
+    page.goto(f"{gateway['url']}/#/runs?tab=jobs")
+    page.focus(".runs-name:has-text('1 prompt to')")
     page.keyboard.press("Enter")
-    page.focus("button:has-text('Save the receipt')")
+    page.focus("button:has-text('Receipt')")
     with page.expect_download() as receipt:
         page.keyboard.press("Enter")
     assert json.loads(receipt.value.path().read_text())["paid"]
@@ -278,14 +288,17 @@ def test_the_dashboard_is_used_by_keyboard(gateway: dict[str, Any], browser: Any
 @pytest.mark.parametrize("width", [360, 1_280])
 def test_the_dashboard_can_be_read(gateway: dict[str, Any], browser: Any, scheme: str, width: int) -> None:
     """Also by whoever runs this: each leaves a picture in PICTURES."""
-    page = browser.new_page(color_scheme=scheme, viewport={"width": width, "height": 800})
+    page = browser.new_page(color_scheme=scheme, viewport={"width": width, "height": 800}, reduced_motion="reduce")
     page.set_default_timeout(HANG_S * 1_000)
     page.goto(f"{gateway['url']}/#{gateway['key']}")
-    page.wait_for_selector("#node-rows td")
-    assert page.evaluate("document.documentElement.scrollWidth") <= width
-    assert page.evaluate(CONTRAST) >= 4.5
+    page.get_by_role("link", name="Group", exact=True).wait_for()
     assert gateway["key"] not in page.url
-    page.screenshot(path=PICTURES / f"{scheme}-{width}.png", full_page=True)
+    for fragment, content in SECTIONS.items():
+        page.goto(f"{gateway['url']}/#{fragment}")
+        page.wait_for_selector(content)
+        assert page.evaluate(FITS_WIDTH), fragment
+        assert page.evaluate(CONTRAST) >= 4.5, fragment
+        page.screenshot(path=PICTURES / f"{fragment}-{scheme}-{width}.png")
 
 
 @pytest.mark.parametrize("fate", [signal.SIGSTOP, signal.SIGKILL], ids=["stands still", "dies"])
