@@ -32,6 +32,7 @@ from .jobs.looking import cancel_job, fetch_result, watch_job
 from .jobs.submitting import IGNORED_FIELDS, JOB, TRAINING, submit
 from .runs.serving import create_run, rerun, run_schemas
 from .studio.chat.routes import PROMPT, send_prompt, watch_chat
+from .studio.finetune.previews import PREVIEW_SETTINGS
 from .studio.finetune.routes import check_settings, poll_preview, poll_quote, show_command
 from .studio.graphs import GRAPH_BODIES
 from .studio.group import GROUP_BODIES
@@ -107,7 +108,7 @@ def build_openapi(endpoints: Iterable[tuple[str, str, Endpoint]], public_paths: 
     bodies[submit] = {"anyOf": [bodies[submit], _reference("TrainingFields"), _reference("GraphJobRequest")]}
     bodies[create_run] = {"anyOf": [_reference("FinetuneSpec"), _reference("GraphSpec")]}
     bodies[poll_quote] = bodies[show_command] = bodies[create_run]
-    bodies[poll_preview] = schemas["FinetuneSpec"] | {"required": ["model"]}
+    bodies[poll_preview] = _reference("PreviewRequest")
     bodies[check_settings] = {"type": "object"}
     bodies[rerun] = _reference("RunChanges")
     paths = dict[str, dict[str, Any]]()
@@ -142,6 +143,8 @@ def build_openapi(endpoints: Iterable[tuple[str, str, Endpoint]], public_paths: 
 def _add_settings(schemas: dict[str, Any]) -> None:
     """Add the schemas that follow from the job specification."""
     schemas |= {schema["title"]: schema for schema in run_schemas().values()}
+    preview_settings = {name: schemas["FinetuneSpec"]["properties"][name] for name in PREVIEW_SETTINGS}
+    schemas["PreviewRequest"] = {"type": "object", "properties": preview_settings, "required": ["model"]}
     schemas["GraphJobRequest"] = graph_request_schema()
     description = "The settings to change, from the schema of the run's kind."
     schemas["RunChanges"] = {"type": "object", "description": description, "properties": {}, "required": []}
