@@ -202,6 +202,7 @@ export function Canvas({
         deleteKeyCode={null}
         panActivationKeyCode={null}
         edgesFocusable={false}
+        elevateEdgesOnSelect={false}
         minZoom={0.1}
         maxZoom={1.5}
         forceColorMode={theme}

@@ -80,6 +80,7 @@ export function Editor({ catalogue }: { catalogue: Catalogue }) {
     flushSync(() => setTab(name));
     const container = name === "add" ? palette.current : panel.current?.querySelector("[role=tabpanel]");
     container?.querySelector<HTMLElement>("input, select, button")?.focus();
+    if (name === "train") panel.current?.scrollIntoView({ block: "nearest" });
   }
 
   function inspect(id: string | undefined) {

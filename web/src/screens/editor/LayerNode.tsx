@@ -40,7 +40,9 @@ export function LayerNode({ id, data }: NodeProps<CanvasNode>) {
       ))}
       <div className="editor-node-line">
         <span className="editor-swatch" style={{ background: color }} />
-        <strong className="truncate">{title}</strong>
+        <strong className="truncate" title={title}>
+          {title}
+        </strong>
         <span className="editor-shape">{formatShape(report?.shape)}</span>
       </div>
       <div className="editor-node-line muted">

@@ -19,7 +19,9 @@ export function Toolbar({ history, report, onArrange, onShowProblems }: Props) {
       <IconButton icon={Undo2} label="Undo" disabled={!history.canUndo} onClick={history.undo} />
       <IconButton icon={Redo2} label="Redo" disabled={!history.canRedo} onClick={history.redo} />
       <IconButton icon={Network} label="Arrange the nodes" onClick={onArrange} />
-      <DraftStatus draft={history.draft} />
+      <div className="editor-draft">
+        <DraftStatus draft={history.draft} />
+      </div>
       <div className="editor-verdict" role="status">
         {!report && <Badge>Not checked</Badge>}
         {report?.is_valid && (
