@@ -40,6 +40,7 @@ def start_from(page, template):
 
 
 def expect_shape(page, name, *sizes):
+    node(page, name).wait_for()  # A node is hidden, and takes no keys, until it has been measured.
     expect(node(page, name).locator(".editor-shape")).to_have_text(" \N{MULTIPLICATION SIGN} ".join(map(str, sizes)))
 
 
@@ -58,6 +59,7 @@ def test_from_an_empty_canvas_to_a_trained_model_by_keyboard(studio, page, tmp_p
     page.keyboard.type("flat\ndense\nrelu\nconcat\nlinear\n")
     expect(node(page, "concat_1")).to_contain_text("Has only one input")
     expect_shape(page, "relu_1", 10)
+    expect_shape(page, "concat_1", "?")
     node(page, "flatten_1").press("c")
     node(page, "concat_1").press("Enter")
     expect_shape(page, "concat_1", 74)
