@@ -75,7 +75,7 @@ class _Rebuilder:
             # Set beforehand, so that it also holds if the request is cancelled.
             self._retry_at = time.monotonic() + REBUILD_PAUSE_S
             try:
-                await trio.to_thread.run_sync(BUNDLE.build, abandon_on_cancel=True)
+                await trio.to_thread.run_sync(BUNDLE.build, abandon_on_cancel=True)  # type: ignore[call-arg]
             except BundleError:
                 self._retry_at = time.monotonic() + REBUILD_PAUSE_S
                 return False

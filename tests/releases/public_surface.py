@@ -123,7 +123,7 @@ class Surface(dict):
                 name = f"route {method} " + re.sub(r"\{.*?\}", "{}", route.path)
                 self[name] = {}
                 forms = _request_forms(openapi, route.path_format, method.lower())
-                for field in (field for form in forms for field in form["properties"]):
+                for field in (field for form in forms for field in form.get("properties", ())):
                     self[f"{name} > {field}"] = {"required": all(field in form.get("required", []) for form in forms)}
 
 
