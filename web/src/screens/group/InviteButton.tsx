@@ -58,11 +58,6 @@ export function InviteButton({ controls: { group, reload } }: { controls: Contro
         }
       >
         <Stack>
-          {!group.is_hosting && (
-            <Notice tone="warn">
-              The network is not running. Nobody can join until you start it with <code>cyxnode network run</code>.
-            </Notice>
-          )}
           {[...warnings, ...(invite.data?.warnings ?? [])].map((warning) => (
             <Notice key={warning} tone="warn">
               <Prose text={warning} />

@@ -27,17 +27,15 @@ export function OverviewTab({ status, controls }: { status: Status; controls: Co
       <Findings findings={network?.warnings ?? []} tone="warn" />
       <Figures status={status} />
       {network && (
-        <>
-          <Section name="members">
-            <Members network={network} controls={controls} />
-          </Section>
-          <Queues network={network} />
-          <OpenJobs network={network} />
-        </>
+        <Section name="members">
+          <Members network={network} controls={controls} />
+        </Section>
       )}
       <Section name="nodes">
         <Nodes status={status} controls={controls} />
       </Section>
+      {network && <Queues network={network} />}
+      {network && <OpenJobs network={network} />}
     </Stack>
   );
 }

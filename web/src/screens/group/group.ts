@@ -17,7 +17,6 @@ export interface NodeRules {
 export interface Group {
   network: { name: string; fingerprint: string } | null;
   is_founder: boolean;
-  is_hosting: boolean;
   can: { invite: boolean; remove: boolean; control: boolean; check: boolean };
   own_home: string | null;
   membership: { closed: boolean; homes: Home[]; removed: Home[] } | null;
