@@ -55,6 +55,7 @@ export function NodeControls({ rules, controls }: { rules: NodeRules; controls: 
         </Button>
       </Row>
       <div className="group-notes muted small" role="status">
+        {isDraining && <p>Running jobs finish, and no other job starts until you resume.</p>}
         {rules.notes.map((note) => (
           <p key={note}>
             <Prose text={note} />
