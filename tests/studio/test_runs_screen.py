@@ -65,6 +65,29 @@ def test_a_live_curve_follows_new_and_replaced_steps(studio, page):
             page.get_by_role("img", name=f"Training from {text}").wait_for()
 
 
+def test_a_decision_is_sent_after_its_confirmation_and_a_refusal_is_shown(studio, page):
+    """The wait is added to the response, since the shared juror must stay online. test_trainings.py has real waits."""
+    with recorded_runs(studio) as runs:
+        run_id, _ = runs.add(is_active=True)
+        path = f"/v1/studio/runs/{run_id}"
+        run = studio.http.get(path, headers={"x-api-key": runs.secret}).json()
+        decision = {"job_id": "gone", "cause": "refused", "choices": ["accept", "retry"], "can_change_terms": True}
+        page.route(studio.url + path, lambda route: route.fulfill(json=run | {"decisions": [decision]}))
+        page.goto(runs.link(f"/runs/{run_id}"))
+        button(page, "Accept unverified").click()
+        with page.expect_request("**/v1/jobs/gone/accept") as request:
+            button(page, "Accept and pay").click()
+        assert request.value.post_data == "{}"
+        page.get_by_role("dialog").get_by_text("there is no job gone").wait_for()
+        page.keyboard.press("Escape")
+        button(page, "Retry").click()
+        page.get_by_label("Admit the workers").check()
+        with page.expect_request("**/v1/jobs/gone/retry") as request:
+            button(page, "Offer again").click()
+        assert request.value.post_data_json == {"same_workers": True, "no_jury": False}
+        page.unroute_all(behavior="wait")
+
+
 def test_a_job_of_the_command_line_is_fetched_downloaded_exported_and_continued(studio, page, tmp_path):
     from safetensors.numpy import load, load_file
 

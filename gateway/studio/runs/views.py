@@ -179,8 +179,10 @@ def _warnings(training: Training, current: JobSummary | None) -> list[str]:
     run = training.stored
     texts = [] if run is None or run.start_comparison is None else [run.start_comparison.warning]
     if current is not None:
-        if not (current.left or current.waiting or (run is not None and run.error)):
-            texts.append(current.reason)
+        is_shown_elsewhere = current.left or current.waiting or (run is not None and run.error)
+        is_as_requested = _state(training, current) == "cancelled" and not current.locked_micro_cyx
+        if current.reason and not (is_shown_elsewhere or is_as_requested):
+            texts.append(f"the run ended early: {current.reason}" if current.completed_at_ms else current.reason)
         if run is None and current.start_comparison is not None and not training.has_rounds:
             texts.append(current.start_comparison.warning)
         texts += current.notes

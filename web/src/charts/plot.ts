@@ -35,6 +35,12 @@ export function plotData(curves: Curve[], range: StepRange, width: number, isLog
   );
 }
 
+/** Widen a range to the next grid lines of a logarithmic axis, such as 5.2 to 5.6 to the lines at 5 and 6. */
+function logRange(low: number, high: number): [number, number] {
+  const unit = (value: number) => 10 ** Math.floor(Math.log10(value));
+  return [Math.floor(low / unit(low)) * unit(low) || low, (Math.floor(high / unit(high)) + 1) * unit(high)];
+}
+
 function seriesOf({ color, isFaint, isMarked }: Stroke): uPlot.Series {
   const stroke = cssColor(`--series-${color}`);
   const show = (plot: uPlot, index: number) => {
@@ -72,7 +78,7 @@ export function plotOptions({ width, height, isLog, strokes, onSelect, onHover }
     cursor: { y: false, points: { show: false }, drag: { setScale: false }, bind: { dblclick: () => null } },
     scales: {
       x: { time: false },
-      y: isLog ? { distr: 3, range: (_, low, high) => uPlot.rangeLog(low || 1, high || 1, 10, false) } : {},
+      y: isLog ? { distr: 3, range: (_, low, high) => logRange(low || 1, high || 1) } : {},
     },
     axes: [
       {

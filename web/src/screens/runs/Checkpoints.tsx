@@ -22,7 +22,7 @@ export function Checkpoints({
     const look = (verb: string) =>
       ({ size: "small", variant: "ghost", "aria-label": `${verb} step ${checkpoint.step}` }) as const;
     return (
-      <Row gap={1} justify="end">
+      <Row gap={1} justify="end" className="runs-checkpoint-actions">
         {checkpoint.chat_model && (
           <LinkButton {...look("Chat with")} icon={MessageSquare} href={chatLink(checkpoint.chat_model)}>
             Chat

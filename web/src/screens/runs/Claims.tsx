@@ -92,7 +92,10 @@ export function Claims({ run, node }: { run: Run; node: number }) {
     >
       {claims.length > 0 ? (
         <Stack gap={3}>
-          <Timeline claims={claims} steps={Math.max(run.steps ?? 0, ...claims.map((claim) => claim.last_step))} />
+          <Timeline
+            claims={claims}
+            steps={Math.max(run.is_active ? (run.steps ?? 0) : 0, ...claims.map((claim) => claim.last_step))}
+          />
           <Table label="Claims" rows={claims} rowKey={(claim) => claim.id} columns={COLUMNS} />
           {approved.length > 0 && (
             <p className="muted small">
