@@ -109,7 +109,7 @@ def build_openapi(endpoints: Iterable[tuple[str, str, Endpoint]], public_paths: 
     bodies[create_run] = {"anyOf": [_reference("FinetuneSpec"), _reference("GraphSpec")]}
     bodies[poll_quote] = bodies[show_command] = bodies[create_run]
     bodies[poll_preview] = _reference("PreviewRequest")
-    bodies[check_settings] = {"type": "object"}
+    bodies[check_settings] = _reference("UncheckedSettings")
     bodies[rerun] = _reference("RunChanges")
     paths = dict[str, dict[str, Any]]()
     for method, path, endpoint in endpoints:
@@ -148,6 +148,7 @@ def _add_settings(schemas: dict[str, Any]) -> None:
     schemas["GraphJobRequest"] = graph_request_schema()
     description = "The settings to change, from the schema of the run's kind."
     schemas["RunChanges"] = {"type": "object", "description": description, "properties": {}, "required": []}
+    schemas["UncheckedSettings"] = schemas["RunChanges"] | {"description": "A run's settings, which may be wrong."}
     tuning_fields = schemas["TuningFields"]["properties"]
     for name, setting in schemas["FinetuneSpec"]["properties"].items():
         if name not in ("kind", "data"):
