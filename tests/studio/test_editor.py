@@ -14,6 +14,7 @@ from cyxnode.frontend.graphs.operations import OPS
 from cyxnode.frontend.readers.arrays import digits
 from cyxnode.frontend.spec.graph_request import read_request
 from patience import HANG_S
+from studio_world import start_quoted_run
 
 pytestmark = pytest.mark.long
 expect.set_options(timeout=1000 * HANG_S)
@@ -75,10 +76,7 @@ def test_from_an_empty_canvas_to_a_trained_model_by_keyboard(studio, page, tmp_p
     page.get_by_label("Epochs", exact=True).fill("3")
     page.get_by_label("Learning rate", exact=True).fill("0.01")
     saved_job = read_request(downloaded(page, "Save", tmp_path))
-    expect(button(page, "Start training")).to_be_enabled()
-    button(page, "Start training").press("Enter")
-    page.wait_for_url("**/#/runs/*")
-    run_id = page.url.rpartition("/")[2]
+    run_id = start_quoted_run(page)
     until(lambda: studio.http.get(f"/v1/runs/{run_id}").json()["finished_at"], "the run has ended")
     run = studio.http.get(f"/v1/runs/{run_id}").json()
     assert run["status"] == "succeeded", run["error"]
