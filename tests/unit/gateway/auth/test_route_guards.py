@@ -40,8 +40,10 @@ def client_of(app, key="", **headers):
     return httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1", headers={"x-api-key": key, **headers})
 
 
-async def statuses(client, requests):
-    return {request: (await client.request(*request)).status_code for request in requests}
+async def assert_refused(client, requests, status):
+    """Send the reading requests first and stop at the first that passes, so that a broken guard starts nothing."""
+    for request in sorted(requests, key=lambda request: (request[0] != "GET", request[1])):
+        assert (await client.request(*request)).status_code == status, request
 
 
 async def test_every_change_and_all_data_need_a_valid_key(tmp_path, autojump_clock):
@@ -56,7 +58,7 @@ async def test_every_change_and_all_data_need_a_valid_key(tmp_path, autojump_clo
             if method not in ("GET", "HEAD") or path not in PUBLIC_PATHS
         ]
         for key in ("", "cyx-wrong", removed_key):
-            assert await statuses(client_of(app, key), requests) == dict.fromkeys(requests, 401)
+            await assert_refused(client_of(app, key), requests, 401)
 
 
 @pytest.mark.parametrize("no_key", [False, True])
@@ -66,7 +68,7 @@ async def test_every_route_refuses_foreign_hosts_and_origins(tmp_path, autojump_
         owner_key = world.office.keys.add("owner", sees_all=True)
         requests = requests_of(inner_app(app).routes)
         for headers in ({"host": "other.example"}, {"origin": "https://other.example"}, {"origin": "null"}):
-            assert await statuses(client_of(app, owner_key, **headers), requests) == dict.fromkeys(requests, 403)
+            await assert_refused(client_of(app, owner_key, **headers), requests, 403)
 
 
 @pytest.mark.parametrize("no_key", [False, True])
@@ -76,7 +78,7 @@ async def test_only_the_owner_key_reaches_the_group(tmp_path, autojump_clock, no
         requests = [*group_requests(app), ("GET", "/v1/%67roup/invite")]
         for key in (world.key, "", "cyx-wrong") if no_key else (world.key,):
             client = client_of(app, key, origin="http://localhost:3000")
-            assert await statuses(client, requests) == dict.fromkeys(requests, 403)
+            await assert_refused(client, requests, 403)
             link = await client.post("/v1/studio/downloads", json={"path": "/v1/group/invite"})
             assert (await client.get(link.json()["url"])).status_code == 403
         owner_key = world.office.keys.add("owner", sees_all=True)
@@ -89,7 +91,7 @@ async def test_a_batch_does_not_reach_the_group(tmp_path, autojump_clock):
         keys = world.office.keys
         owner_key = keys.add("owner", sees_all=True)
         client = client_of(app, owner_key)
-        for path in {path for _, path in group_requests(app)}:
+        for path in sorted({path for _, path in group_requests(app)}):
             line = json.dumps({"custom_id": "1", "method": "POST", "url": path, "body": {}})
             file = await client.post("/v1/files", data={"purpose": "batch"}, files={"file": line})
             batch = await client.post("/v1/batches", json={"input_file_id": file.json()["id"], "endpoint": path})
@@ -104,7 +106,7 @@ async def test_a_keyless_port_has_no_route_that_changes_anything(tmp_path, autoj
         assert {method for method, _ in requests_of(routes)} == {"GET", "HEAD"}
         requests = set(requests_of(inner_app(gateway(world.office)).routes)) - set(requests_of(routes))
         client = client_of(loopback_app(routes), world.office.keys.add("owner", sees_all=True))
-        assert await statuses(client, requests) == dict.fromkeys(requests, 404)
+        await assert_refused(client, requests, 404)
 
 
 @pytest.mark.parametrize(("no_key", "levels"), [(False, "owner key none none"), (True, "owner open open open")])
