@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+import sqlite3
 from collections import defaultdict
 
-from .database import RecordDatabase
+from .database import HAS_VALIDATION_LOSS, RecordDatabase
 from .entries import Curve
 from .reader import DATABASE_FILE, NO_CURVES, RecordedRun, decode_event
 
 LOSSES = ("loss", "validation_loss")
 _FROM_STEP = "WHERE node = :node AND step >= :step"
 _BEFORE_STEP = "WHERE node = :node AND step < :step"
-_HAS_VALIDATION_LOSS = "instr(entry, CAST('validation_loss' AS BLOB))"  # MessagePack stores names as plain text.
 
 
 class CurveReader:
@@ -25,17 +25,11 @@ class CurveReader:
         """Return the training and validation loss. Reports that only repeat a stored loss are not decoded."""
         bounds = {"node": self._node, "step": first_step}
         with self._database.transaction() as connection:
-            losses = dict(connection.execute(f"SELECT step, loss FROM losses {_FROM_STEP} ORDER BY step", bounds))
-            bounds |= {"low": next(iter(losses), 1), "high": next(reversed(losses), 0)}
-            has_gaps = len(losses) <= bounds["high"] - bounds["low"]
-            stored_steps = f"IN (SELECT step FROM losses {_FROM_STEP})" if has_gaps else "BETWEEN :low AND :high"
-            query = f"SELECT entry FROM events {_FROM_STEP} AND (step NOT {stored_steps} OR {_HAS_VALIDATION_LOSS})"
-            rows = [decode_event(entry).metrics for (entry,) in connection.execute(query, bounds)]
-        points = {"loss": losses, "validation_loss": {}}
-        for row in rows:
-            for name in row.keys() & LOSSES:
-                points[name].setdefault(int(row["step"]), row[name])
-        return {name: _curve(values) for name, values in points.items() if values}
+            training = _training_loss(connection, bounds)
+            validation = _curve(
+                _reported(connection, "validation_loss", f"{_FROM_STEP} AND {HAS_VALIDATION_LOSS}", bounds)
+            )
+        return {name: curve for name, curve in zip(LOSSES, (training, validation), strict=True) if curve.steps}
 
     def others(self, first_step: int = 0) -> dict[str, Curve]:
         """Return all metrics except for the two losses."""
@@ -66,6 +60,28 @@ class CurveReader:
             losses = connection.execute(f"SELECT count(*), total(loss) FROM losses {_BEFORE_STEP}", bounds).fetchone()
             reports = connection.execute(f"SELECT total(length(entry)) FROM events {_BEFORE_STEP}", bounds).fetchone()
         return ":".join(map(str, (step, *losses, *reports)))
+
+
+def _training_loss(connection: sqlite3.Connection, bounds: dict[str, int]) -> Curve:
+    """Return the stored losses, filled up from reports. Consecutive steps, which are the rule, need not be read."""
+    values = [loss for (loss,) in connection.execute(f"SELECT loss FROM losses {_FROM_STEP} ORDER BY step", bounds)]
+    (low,) = connection.execute(f"SELECT min(step) FROM losses {_FROM_STEP}", bounds).fetchone()
+    (high,) = connection.execute(f"SELECT max(step) FROM losses {_FROM_STEP}", bounds).fetchone()
+    if values and len(values) == high - low + 1:
+        head = _reported(connection, "loss", f"{_FROM_STEP} AND step < :low", bounds | {"low": low})
+        tail = _reported(connection, "loss", _FROM_STEP, bounds | {"step": high + 1})
+        return Curve([*head, *range(low, high + 1), *tail], [*head.values(), *values, *tail.values()])
+    losses = _reported(
+        connection, "loss", f"{_FROM_STEP} AND step NOT IN (SELECT step FROM losses {_FROM_STEP})", bounds
+    )
+    losses.update(connection.execute(f"SELECT step, loss FROM losses {_FROM_STEP}", bounds))
+    return _curve(losses)
+
+
+def _reported(connection: sqlite3.Connection, name: str, condition: str, bounds: dict[str, int]) -> dict[int, float]:
+    """Return one metric of the reports that meet an SQL condition, in the order of their steps."""
+    rows = connection.execute(f"SELECT step, entry FROM events {condition} ORDER BY step", bounds)
+    return {step: metrics[name] for step, entry in rows if name in (metrics := decode_event(entry).metrics)}
 
 
 def _curve(values: dict[int, float]) -> Curve:

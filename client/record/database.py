@@ -21,6 +21,7 @@ from ...protocol.stored import refuse_newer
 
 RECORD_VERSION = 1
 LOCK_TIMEOUT_S = 5.0
+HAS_VALIDATION_LOSS = "instr(entry, CAST('validation_loss' AS BLOB))"  # MessagePack stores names as plain text.
 _SCHEMA = f"""
 BEGIN;
 PRAGMA user_version = {RECORD_VERSION};
@@ -29,6 +30,7 @@ CREATE TABLE events (
     number INTEGER PRIMARY KEY AUTOINCREMENT, node INTEGER NOT NULL, step INTEGER, entry BLOB NOT NULL,
     UNIQUE (node, step)
 );
+CREATE INDEX evaluations ON events (node, step) WHERE {HAS_VALIDATION_LOSS};
 CREATE TABLE losses (node INTEGER, step INTEGER, loss REAL NOT NULL, PRIMARY KEY (node, step)) WITHOUT ROWID;
 COMMIT;
 PRAGMA journal_mode = WAL;

@@ -106,8 +106,8 @@ class Catalogue:
         trainings = [self._of_run(run) for index, run in enumerate(stored_runs) if index < limit or run.is_active]
         trainings += map(self._of_jobs, groups[:limit])
         trainings.sort(key=lambda training: -training.created_at_ms)
-        shown = [training for index, training in enumerate(trainings) if index < limit or training.is_active]
-        return shown, len(stored_runs) + len(groups) > len(shown)
+        page = [training for index, training in enumerate(trainings) if index < limit or training.is_active]
+        return page, len(stored_runs) + len(groups) > len(page)
 
     def find(self, name: str) -> Training:
         """Return the training with this id, or with a job of this id. Raises Refused with 404 if it is not visible."""
