@@ -76,10 +76,14 @@ async def test_a_quote_that_became_dearer_or_unverified_buys_nothing(tmp_path, m
         assert (await http.get("/runs")).json()["data"] == []
 
 
+async def never_place(*_, **__):
+    await trio.sleep_forever()
+
+
 async def test_a_restart_before_the_order_keeps_the_quoted_data_limit_and_jury(tmp_path, monkeypatch, autojump_clock):
     async with runs_world(tmp_path, monkeypatch, nodes=2) as world:
         with monkeypatch.context() as patch:
-            patch.setattr(Orders, "place", lambda *_, **__: trio.sleep_forever())
+            patch.setattr(Orders, "place", never_place)
             async with world.gateway() as http:
                 quotes = [await quote_of(http, {"model": "me/Tiny", "data": await upload(http)}) for _ in range(2)]
                 same, changed = [(await start(http, quote)).json()["id"] for quote in quotes]
