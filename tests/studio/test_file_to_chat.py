@@ -7,6 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from commands import cyxnode, until
+from cyxnode.cli.gateway.keys import keys_of
 from other_platforms import LIKE_WINDOWS, running_as
 from studio_world import Studio, start_quoted_run
 
@@ -104,6 +105,14 @@ def test_from_a_dropped_file_to_a_chat(studio, page):
     page.get_by_label("Message").fill("Again")
     page.keyboard.press("Enter")
     assert ended_replies(page, 6)[:2] == [base, adapter]
+
+    # Without its run, the job is like one from the command line, which only the owner's key reaches.
+    job = run()["jobs"][-1]
+    assert studio.http.delete(f"/v1/runs/{run_id}").is_success
+    choices = studio.http.get("/v1/studio/chat_models").json()["groups"][0]["models"]
+    assert {choice["name"] for choice in choices} >= {job, f"{job}:checkpoint-60", f"{job}:base"}
+    guest = {"x-api-key": keys_of(studio.home, "requester").add("chat-guest")}
+    assert job not in str(studio.http.get("/v1/studio/chat_models", headers=guest).json()["groups"])
 
 
 def test_a_second_command_points_to_the_running_studio_and_no_output_has_the_key(studio):
