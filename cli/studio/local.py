@@ -15,7 +15,7 @@ import trio
 
 from ...client.account import Account
 from ...client.config import load_config
-from ...client.local.processes import ChildFailed, ChildProcess, open_child
+from ...client.local.processes import ChildFailed, ChildProcess, open_child, stop
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.hints import extra_command
@@ -64,6 +64,8 @@ async def open_local_network(profile: Profile, report: Callable[[str], None]) ->
         async with plain_nursery() as nursery:
             for name in NODES:
                 nursery.start_soon(start_node, name)
+        # The worker stops first, so that it never makes a claim after its juror has left.
+        stack.push_async_callback(stop, next(child.process for child in children if child.name == "node"))
         settings = load_config(home).network
         buyer = Profile(home, profile.name, None, settings["rpc"], settings["program"])
         async with plain_nursery() as nursery:
