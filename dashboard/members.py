@@ -95,7 +95,8 @@ def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, Me
     waits_for = job.waits_for or "its next instalment to be computed"
     nodes = [job.peer] if job.role == "bought" else []
     if contract is not None and contract.closed:
-        waits_for = "its result to be downloaded" if job.role == "bought" else waits_for
+        if job.role == "bought":
+            waits_for = "its contract to be released" if job.kind == "converse" else "its result to be downloaded"
         nodes = []
     elif job.activity is not None and job.activity.state in DELAY_ENDS:
         waits_for = f"{DELAY_ENDS[job.activity.state]} ({job.activity.detail})"

@@ -218,10 +218,11 @@ class GatewayContext:
         return await endpoint(Files(self.keys.folder_of(request.scope["key"])), request)
 
 
-def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False) -> ASGIApp:
-    """Build the application, and resume unfinished batches, runs and job charges.
+def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False, resume: bool = True) -> ASGIApp:
+    """Build the application, and with `resume`, continue unfinished batches, runs, exports and job charges.
 
     With `local`, requests for other hosts and from other origins are refused. With `no_key`, no API key is required.
+    Only one gateway of an identity may resume, or the work would be bought twice.
     """
 
     def bind_api_key(endpoint: GenerationEndpoint) -> Callable[[Request], Awaitable[ASGIApp]]:
@@ -297,9 +298,11 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
         for (method, path), handler in BATCH_ROUTES.items()
     )
     migrate_tunings(context.keys)
+    if resume:
+        runs_screen.resume_exports()
     if isinstance(context.session, OfflineSession):
         app.add_middleware(OfflineMiddleware, context.session.message, error_response)
-    else:
+    elif resume:
         batch_runner.resume()
         runner.resume()
         orders.resume()

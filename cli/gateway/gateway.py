@@ -116,15 +116,18 @@ async def _serve(options: GatewayOptions, models: list[LocalModel], budget: Micr
 
     async with _join_network(options, models) as (service, folder), plain_nursery() as nursery:
         session = JobSession(service, nursery, folder)
-        app, context = await build_app(session, options, budget, options.listen[0], no_key=options.no_key)
+        server = ServerRecord(folder)
+        is_first = server.claim()
+        app, context = await build_app(
+            session, options, budget, options.listen[0], no_key=options.no_key, resume=is_first
+        )
         market = context.market
         key_store = context.keys
         url = await nursery.start(partial(serve_app, app, *options.listen))
-        server = ServerRecord(folder)
-        if server.claim():
+        if is_first:
             server.publish(url)
         elif other_url := server.url():
-            click.echo(f"note: this identity already serves the same API at {other_url}", err=True)
+            click.echo(f"note: this identity already serves at {other_url}, which keeps its unfinished work", err=True)
         key = _session_key(key_store)
         try:
             # Sort embedding models last, because the greeting uses the first model in a chat example.

@@ -85,7 +85,13 @@ purchase_options = stacked(
 
 
 async def build_app(
-    session: JobSession, options: ServingOptions, budget: MicroCyx, host: str, *, no_key: bool = False
+    session: JobSession,
+    options: ServingOptions,
+    budget: MicroCyx,
+    host: str,
+    *,
+    no_key: bool = False,
+    resume: bool = True,
 ) -> tuple[ASGIApp, GatewayContext]:
     """Build the gateway of a session, to be served on `host`. `budget` is the maximum price of one conversation."""
     from ...client.requester.offline import OfflineSession
@@ -102,4 +108,4 @@ async def build_app(
     budgets = Budgets(Keys(session.folder / FOLDER), options.daily_budget)
     router = Router(service, market, session.nursery, budget, partial(budgets.spend, budgets.gateway_account))
     context = GatewayContext(market, router, budgets, session)
-    return gateway_app(context, local=is_loopback(host), no_key=no_key), context
+    return gateway_app(context, local=is_loopback(host), no_key=no_key, resume=resume), context

@@ -51,7 +51,7 @@ _EXPORT = Body(ExportFields)
 
 
 class RunsScreen:
-    """The state that these endpoints share. Creating it resumes the unfinished exports."""
+    """The state that these endpoints share."""
 
     def __init__(self, runner: Runner) -> None:
         self.runner = runner
@@ -60,6 +60,8 @@ class RunsScreen:
         # SQLite releases the GIL for each row, so concurrent readers of long curves would slow each other down.
         self.curve_limiter = trio.CapacityLimiter(1)
         self._exporter = Exporter(self.session.folder / "exports", self.session.nursery)
+
+    def resume_exports(self) -> None:
         self._exporter.resume()
 
     def catalogue(self, request: Request) -> Catalogue:

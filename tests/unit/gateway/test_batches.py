@@ -14,6 +14,7 @@ import trio
 from trio.testing import MockClock
 
 from conversation_world import EMBEDDER
+from cyxnode.gateway.app import gateway
 from cyxnode.gateway.batches.batch import Batch as Stored
 from cyxnode.gateway.batches.batch import new_batch
 from cyxnode.gateway.files.files import Files
@@ -125,6 +126,18 @@ async def test_a_batch_goes_on_in_the_next_life_of_the_gateway(tmp_path: Path, a
         found = await answers(client, ready.output_file_id)
         assert ready.status == "completed" and found.keys() == {"r0", "r1", "r2"}
         assert found["r1"] == {"body": "as before"} and found["r2"]["status_code"] == 200
+
+
+@pytest.mark.parametrize("resume", [False, True])
+async def test_a_second_gateway_buys_an_unfinished_batch_only_if_it_resumes(tmp_path, autojump_clock, resume):
+    async with opened(tmp_path) as world:
+        files = Files(tmp_path / "keys" / "own")
+        file = files.add("in.jsonl", "batch", BytesIO(requests(chat("Well"))))
+        batches = RecordStore(files.folder / "batches", Stored, "batch_id")
+        batches.add(new_batch(files, file, "/v1/chat/completions", None))
+        tasks = world.office.session.nursery.child_tasks
+        gateway(world.office, resume=resume)
+        assert (world.office.session.nursery.child_tasks != tasks) == resume
 
 
 @pytest.mark.parametrize(
