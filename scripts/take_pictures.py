@@ -1,4 +1,4 @@
-"""Takes the pictures of the studio's five screens, as `docs/pictures/studio-SCREEN.png` and `studio-SCREEN-dark.png`.
+"""Takes the pictures of the studio's five screens, as `docs/pictures/studio-SCREEN.png`.
 
 It starts `cyxnode studio --local` in a temporary home, and drives Chromium through the README's fine-tune and a chat
 with the result. It needs Chromium, the test dependencies, and the extras `finetune` and `llama`.
@@ -89,10 +89,10 @@ def draw_model(page: Page) -> None:
 
 
 def save(page: Page, folder: Path, screen: str) -> None:
-    """Save the top of the screen in both themes, without focus rings and hover effects."""
+    """Save the top of the screen without focus rings and hover effects. The README's is also saved in dark."""
     page.mouse.move(0, 0)
     page.evaluate("document.activeElement.blur(); document.querySelector('main').scrollTo(0, 0)")
-    for suffix in ("-dark", ""):
+    for suffix in ("-dark", "") if screen == "finetune" else ("",):
         page.emulate_media(color_scheme="dark" if suffix else "light")
         page.wait_for_timeout(REDRAW_MS)
         path = folder / f"studio-{screen}{suffix}.png"
