@@ -15,10 +15,10 @@ _ENVIRONMENT = {
     "OPENBLAS_NUM_THREADS": "1",
     "RAYON_NUM_THREADS": "1",
     "MALLOC_ARENA_MAX": "4",
+    # Threads wait for each other after every operation. Longer spinning gains a few per cent on an idle machine, but
+    # makes two models that answer side by side several times slower.
+    "GOMP_SPINCOUNT": "300",
 }
-# Threads wait for each other after every operation. Spinning saves a wake-up, but only if each has a core to itself.
-_IDLE_SPINS = 3_000
-_BUSY_SPINS = 100
 
 
 def driver_paths() -> list[str]:
@@ -30,10 +30,8 @@ def driver_paths() -> list[str]:
 
 def process_environment(hardware: ModelPlacement) -> dict[str, str]:
     """Return the environment of a model process. On a GPU, it includes the owner's settings for the drivers."""
-    is_busy = os.getloadavg()[0] > (os.cpu_count() or 1)
-    environment = _ENVIRONMENT | {"GOMP_SPINCOUNT": str(_BUSY_SPINS if is_busy else _IDLE_SPINS)}
     if not hardware.gpu:
-        return environment | {"CUDA_VISIBLE_DEVICES": "-1", "HIP_VISIBLE_DEVICES": "-1", "GGML_DISABLE_VULKAN": "1"}
+        return _ENVIRONMENT | {"CUDA_VISIBLE_DEVICES": "-1", "HIP_VISIBLE_DEVICES": "-1", "GGML_DISABLE_VULKAN": "1"}
     settings = {name: value for name, value in os.environ.items() if name.startswith(_VARIABLE_PREFIXES)}
     selection = {} if hardware.gpu == ANY_GPU else {"CUDA_VISIBLE_DEVICES": hardware.gpu}
-    return environment | {"MESA_SHADER_CACHE_DISABLE": "true"} | settings | selection
+    return _ENVIRONMENT | {"MESA_SHADER_CACHE_DISABLE": "true"} | settings | selection
