@@ -24,6 +24,8 @@ interface LineChartProps {
   onZoom: (range: StepRange | null) => void;
 }
 
+const DENSE_POINTS_MIN = 5_000;
+
 export function Swatch({ color }: { color: number }) {
   return <span className="chart-swatch" style={{ background: `var(--series-${color})` }} />;
 }
@@ -31,12 +33,16 @@ export function Swatch({ color }: { color: number }) {
 /** Return the strokes and their curves. A smoothed line keeps its raw values behind it, so that no spike is hidden. */
 function layersOf(lines: Line[], smoothing: number) {
   const isSmoothed = (line: Line) => smoothing > 0 && line.style === "noisy";
+  const isDense = (curve: Curve) => curve.steps.length > DENSE_POINTS_MIN;
   return [
     ...lines
       .filter(isSmoothed)
-      .map(({ color, curve }) => ({ stroke: { color, isFaint: true, isMarked: false }, curve })),
+      .map(({ color, curve }) => ({
+        stroke: { color, isFaint: true, isMarked: false, isDense: isDense(curve) },
+        curve,
+      })),
     ...lines.map((line) => ({
-      stroke: { color: line.color, isFaint: false, isMarked: line.style === "sparse" },
+      stroke: { color: line.color, isFaint: false, isMarked: line.style === "sparse", isDense: isDense(line.curve) },
       curve: isSmoothed(line) ? smoothed(line.curve, smoothing) : line.curve,
     })),
   ];

@@ -11,6 +11,8 @@ export interface Stroke {
   color: number;
   isFaint: boolean;
   isMarked: boolean;
+  /** Has many points per pixel. A browser draws such a line much faster if it is one pixel wide. */
+  isDense: boolean;
 }
 
 interface PlotSettings {
@@ -41,13 +43,13 @@ function logRange(low: number, high: number): [number, number] {
   return [Math.floor(low / unit(low)) * unit(low) || low, (Math.floor(high / unit(high)) + 1) * unit(high)];
 }
 
-function seriesOf({ color, isFaint, isMarked }: Stroke): uPlot.Series {
+function seriesOf({ color, isFaint, isMarked, isDense }: Stroke): uPlot.Series {
   const stroke = cssColor(`--series-${color}`);
   const show = (plot: uPlot, index: number) => {
     const count = Array.from(plot.data[index] ?? []).filter((value) => typeof value === "number").length;
     return count <= (isMarked ? MARKED_POINTS_MAX : 1);
   };
-  return { stroke, width: 1.5, alpha: isFaint ? 0.4 : 1, points: { show, size: 6, fill: stroke } };
+  return { stroke, width: isDense ? 1 : 1.5, alpha: isFaint ? 0.4 : 1, points: { show, size: 6, fill: stroke } };
 }
 
 export function plotOptions({ width, height, isLog, strokes, onSelect, onHover }: PlotSettings): uPlot.Options {
