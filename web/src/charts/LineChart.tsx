@@ -35,12 +35,10 @@ function layersOf(lines: Line[], smoothing: number) {
   const isSmoothed = (line: Line) => smoothing > 0 && line.style === "noisy";
   const isDense = (curve: Curve) => curve.steps.length > DENSE_POINTS_MIN;
   return [
-    ...lines
-      .filter(isSmoothed)
-      .map(({ color, curve }) => ({
-        stroke: { color, isFaint: true, isMarked: false, isDense: isDense(curve) },
-        curve,
-      })),
+    ...lines.filter(isSmoothed).map(({ color, curve }) => ({
+      stroke: { color, isFaint: true, isMarked: false, isDense: isDense(curve) },
+      curve,
+    })),
     ...lines.map((line) => ({
       stroke: { color: line.color, isFaint: false, isMarked: line.style === "sparse", isDense: isDense(line.curve) },
       curve: isSmoothed(line) ? smoothed(line.curve, smoothing) : line.curve,
