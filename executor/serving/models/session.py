@@ -31,7 +31,8 @@ class Speed:
 class MeasuredSession:
     """Delegates to `session`, updates `speed`, and calls `on_failure` when this machine or its server fails.
 
-    A response that `is_crowded` at its start or its end is not measured, because batching would raise the price.
+    Once the speed is known, a response that `is_crowded` at its start or its end is not measured, because batching
+    would raise the price.
     """
 
     def __init__(
@@ -55,7 +56,7 @@ class MeasuredSession:
             self._on_failure(error)
             raise
         tokens = sum(answer.prompt_tokens if answer.vector else answer.generated_tokens for answer in answers)
-        if not was_crowded and not self._is_crowded():
+        if not self._speed.tokens_per_s_micro or not (was_crowded or self._is_crowded()):
             self._speed.add(tokens, sum(answer.compute_ms for answer in answers))
         return answers
 

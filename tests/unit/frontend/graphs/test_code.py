@@ -96,7 +96,12 @@ def test_ids_may_be_names_of_python_pytorch_or_the_code_itself():
     names |= {"x", "x_", "x__", "if_", "self", "torch", "nn", "math", "functional", "inputs", "inputs_", "super"}
     names = sorted(name for name in names if name[0].islower())
     nodes = [linear(name, "input") for name in names]
-    attributes = [name for name in dir(torch.nn.Module()) if name[0].islower() and name not in ("training", *names)]
+    module = torch.nn.Module()
+    # transformers adds methods of its own to the class once another test has built one of its models.
+    own_names = [
+        name for name in dir(module) if getattr(getattr(module, name), "__module__", "torch").startswith("torch")
+    ]
+    attributes = [name for name in own_names if name[0].islower() and name not in ("training", *names)]
     nodes += [{"id": name, "op": "Tanh", "in": ["input"]} for name in attributes]
     previous = "input"
     for number, name in enumerate([*names, *attributes]):
