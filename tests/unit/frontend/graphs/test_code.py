@@ -99,7 +99,7 @@ def test_ids_may_be_names_of_python_pytorch_or_the_code_itself():
     module = torch.nn.Module()
     # transformers adds methods of its own to the class once another test has built one of its models.
     own_names = [
-        name for name in dir(module) if getattr(getattr(module, name), "__module__", "torch").startswith("torch")
+        name for name in dir(module) if "transformers" not in str(getattr(getattr(module, name), "__module__", ""))
     ]
     attributes = [name for name in own_names if name[0].islower() and name not in ("training", *names)]
     nodes += [{"id": name, "op": "Tanh", "in": ["input"]} for name in attributes]
