@@ -7,7 +7,7 @@ from cyxnode.dashboard.web import require_page
 from studio_world import local_studio
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def studio(tmp_path_factory):
     """A `cyxnode studio --local` with the identities `node` and `juror`. A test undoes what would disturb others."""
     pytest.importorskip("peft")

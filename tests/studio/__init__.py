@@ -1,0 +1,1 @@
+"""A package, so that its shared network stops before other tests run."""
