@@ -27,7 +27,7 @@ from ...scheduler.buyer.service import BuyerService
 from ...scheduler.wire.protocols import HOSTING
 from ...scheduler.wire.supervision import plain_nursery
 from .. import limits
-from ..asking import HostedModel, ModelProviders, Offers
+from ..asking import FIND_TIMEOUT_S, POLL_INTERVAL_S, HostedModel, ModelProviders, Offers
 from .gated import access_proof
 
 T = TypeVar("T")
@@ -183,6 +183,11 @@ class Hosts:
         only = _limited(model, sellers).only
         if not presence.exchange.is_fresh(b"") or not presence.alive():
             await presence.exchange.survey()
+        # A bootstrap node's list may be outdated and show only a juror. The next survey asks that juror.
+        with trio.move_on_after(FIND_TIMEOUT_S):
+            while not only and all(offer.judge_only for offer in presence.alive().values()):
+                await trio.sleep(POLL_INTERVAL_S)
+                await presence.exchange.survey()
         if only.isdisjoint(presence.alive()):
             await find_named_nodes(presence, only)
         if (absence := absence_error(only, presence.alive())) is not None:

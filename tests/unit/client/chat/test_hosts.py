@@ -6,6 +6,7 @@ from itertools import repeat
 
 import pytest
 import trio
+from msgspec import structs
 
 from cyxnode.client import limits
 from cyxnode.client.chat.adapter_folder import read_adapter
@@ -39,6 +40,23 @@ async def test_only_the_chosen_node_gets_the_adapter_and_is_chosen_again(autojum
         assert list((await Hosts(hosts.service).prepare(replace(model, trainer=last.id), ANYBODY)).nodes) == [cached.id]
         for other in (first, last):
             assert [(request.start, request.model.adapter.chat_template) for request in other.requests] == [(False, "")]
+
+
+async def test_a_provider_is_found_although_the_first_survey_shows_only_a_juror(autojump_clock, tmp_path, monkeypatch):
+    async with network(tmp_path, 2) as (hosts, model, (juror, provider)):
+        presence = hosts.service.presence
+        await presence.exchange.survey()
+        alive = type(presence).alive
+        juror_offer = {juror.id: structs.replace(presence.alive()[juror.id], judge_only=True)}
+        complete_at = trio.current_time() + 2
+
+        def partly_known(view, *arguments):
+            if view is not presence:
+                return alive(view, *arguments)
+            return juror_offer if trio.current_time() < complete_at else alive(view, *arguments) | juror_offer
+
+        monkeypatch.setattr(type(presence), "alive", partly_known)
+        assert list((await hosts.prepare(model, ANYBODY)).nodes) == [provider.id]
 
 
 async def test_the_trainer_comes_first_unless_a_node_is_named(autojump_clock, tmp_path):
