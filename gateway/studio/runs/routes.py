@@ -40,7 +40,7 @@ _CLOCK_METRICS = ("epoch", "total_time_ms")  # They only count upwards, so they 
 
 
 class RunDraftFields(msgspec.Struct, kw_only=True):
-    """With `continues`, the new run starts from the result's adapter, or from the checkpoint of `step`."""
+    """Chooses between duplicating a run and continuing it, from its result or from the checkpoint of `step`."""
 
     continues: bool = False
     step: Annotated[int, msgspec.Meta(ge=1)] | None = None

@@ -17,16 +17,13 @@ function numberFormat(options: Intl.NumberFormatOptions): (value: number) => str
 const whole = numberFormat({ maximumFractionDigits: 0 });
 const oneDecimal = numberFormat({ maximumFractionDigits: 1 });
 const twoDecimals = numberFormat({ maximumFractionDigits: 2 });
-const sixDecimals = numberFormat({ maximumFractionDigits: 6 });
 const fourDigits = numberFormat({ maximumSignificantDigits: 4 });
 const money = (amount: number) => (Math.abs(amount) < 10 ? fourDigits(amount) : twoDecimals(amount));
 
 /** Round micro-CYX to at least four digits, so that a small price never reads as zero. */
 export const formatCyxAmount = orUnknown((micro) => money(micro / 1e6));
-export const formatCyxExact = orUnknown((micro) => sixDecimals(micro / 1e6));
 export const formatCyx = orUnknown((micro) => `${formatCyxAmount(micro)} CYX`);
 export const formatSol = orUnknown((lamports) => `${money(lamports / 1e9)} SOL`);
-export const formatCompact = orUnknown(numberFormat({ notation: "compact", maximumFractionDigits: 1 }));
 export const formatPercent = orUnknown((fraction) => `${whole(100 * fraction)}%`);
 
 export const formatNumber = orUnknown((value) => {
