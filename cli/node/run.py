@@ -15,7 +15,7 @@ import trio
 
 from ...common.options import options_from
 from ...node.expected_gpu import start_with_gpu
-from ...node.owner.chosen_hours import forget_chosen_hours, hours_in_force
+from ...node.owner.chosen_hours import describe_override, forget_chosen_hours
 from ...node.process import NodeProcess
 from ...node.reachability import reachability_line
 from ...p2p.limits.transport import STOP_TIMEOUT_S
@@ -144,13 +144,13 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
     reach = reachability_line(as_measured_transport(ports.transport).reach_report, options.listen[1])
     rate = node.settings.rate_micro_per_s
     folder = options.profile.home / options.profile.name
-    hours = hours_in_force(folder, options.owner.hours)
+    hours_override = describe_override(folder, options.owner.hours)
     lines = [
         f"node {node_id} {'started' if cannot_sell or node.offers.paused else 'ready'}",
         *([cannot_sell] if cannot_sell else []),
         f"computes on {description['device']}, sandbox {description['sandbox']}, for {format_cyx(rate)} CYX/s",
         *slot_lines(node.compute.slots, description),
-        *([f"works {hours or 'all day'}, as set in the studio"] if hours != options.owner.hours else []),
+        *([hours_override] if hours_override else []),
         *(f"paused: {reason}" for reason in dict.fromkeys(node.offers.paused.values())),
         *(
             [f"no sandbox: {NO_SANDBOX}; `cyxnode doctor` explains how to get one"]

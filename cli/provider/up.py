@@ -18,7 +18,7 @@ from ...common.options import options_from, unlisted
 from ...common.systemd import require_systemd
 from ...node.expected_gpu import DeviceRecord
 from ...node.network.starting import wait_until_ready
-from ...node.owner.chosen_hours import hours_in_force
+from ...node.owner.chosen_hours import describe_override
 from ...node.process import NodeIsRunning, NodeProcess
 from ...node.saved_choices import SavedChoices
 from ...protocol.errors import LocalError
@@ -71,7 +71,7 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     sources = {ParameterSource.COMMANDLINE, *([ParameterSource.ENVIRONMENT] if options.service else [])}
     explicit_options = options_given(ctx, sources, folder)
     changed = [key for key, value in explicit_options.items() if saved.chosen.get(key) != value]
-    is_overridden = hours_in_force(folder, options.owner.hours) != options.owner.hours
+    is_overridden = bool(describe_override(folder, options.owner.hours))
     if is_overridden and "hours" in explicit_options and "hours" not in changed:
         changed.append("hours")
     check_linger(options.linger, service=options.service)

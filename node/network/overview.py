@@ -110,7 +110,11 @@ def node_controls(folder: Path) -> NodeControls:
     except LocalError as error:
         notes.append(str(error))
         configured_hours = None
-    hours = hours_in_force(folder, configured_hours)
+    try:
+        hours = hours_in_force(folder, configured_hours)
+    except LocalError as error:
+        notes.append(str(error))
+        hours = configured_hours
     return NodeControls(
         name=folder.name,
         running=record is not None,

@@ -13,12 +13,29 @@ _ALL_DAY = parse_hours("0-24")
 
 
 def hours_in_force(folder: Path, configured: Hours | None) -> Hours | None:
-    """Return the stored hours, or `configured` if there are no readable ones. None means all day."""
+    """Return the stored hours, or `configured` if there are none. None means all day.
+
+    Raises LocalError if the stored hours cannot be read.
+    """
+    path = folder / HOURS_FILE
     try:
-        hours = parse_hours((folder / HOURS_FILE).read_text(encoding="utf-8", errors="replace"))
-    except (OSError, LocalError):
+        hours = parse_hours(path.read_text(encoding="utf-8-sig", errors="replace"))
+    except FileNotFoundError:
         return configured
+    except (OSError, LocalError) as error:
+        cause = error.strerror if isinstance(error, OSError) else "it holds no range of hours"
+        fix = "set the hours again in the studio, or delete this file"
+        raise LocalError(f"{path} cannot be read: {cause}", field="hours", fix=fix) from None
     return None if hours == _ALL_DAY else hours
+
+
+def describe_override(folder: Path, configured: Hours | None) -> str:
+    """Return a line about the stored hours if they replace `configured` or are unreadable, or else an empty string."""
+    try:
+        hours = hours_in_force(folder, configured)
+    except LocalError as error:
+        return str(error)
+    return "" if hours == configured else f"works {hours or 'all day'}, as set in the studio"
 
 
 def choose_hours(folder: Path, hours: Hours | None) -> None:

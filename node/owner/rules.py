@@ -87,7 +87,10 @@ class HoursRule(Rule):
 
     def check(self, now_s: float) -> list[StopReason]:
         if self.folder is not None:
-            self.hours = hours_in_force(self.folder, self.configured_hours)
+            try:
+                self.hours = hours_in_force(self.folder, self.configured_hours)
+            except LocalError:  # Buyers see the reason, so it does not name the file's path.
+                return [StopReason("its working hours cannot be read (fix: set them again in the studio)")]
         unix_s = self.unix_s()
         if self.hours is None or self.hours.contains(unix_s):
             return []

@@ -155,6 +155,19 @@ async def test_new_hours_replace_the_saved_ones(home, client):
         assert (rule.seconds_left() > 0) is works
 
 
+@pytest.mark.parametrize("content", [b"", b"22:00-", b"\xff\x00"])
+async def test_unreadable_hours_stop_work_until_they_are_set_again(home, client, content):
+    path = home / "node" / "hours"
+    path.write_bytes(content)
+    rule = HoursRule(None, folder=path.parent)
+    [reason] = rule.check(0)
+    assert "cannot be read" in reason.why and str(home) not in reason.why
+    [note] = (await client.get("/v1/group")).json()["nodes"][0]["notes"]
+    assert f"{path} cannot be read" in note
+    assert (await client.put(f"{NODE}/hours", json={"hours": None})).json()["notes"] == []
+    assert rule.check(0) == []
+
+
 @pytest.mark.parametrize("body", [{}, {"hours": ""}, {"hours": "7-7"}, {"hours": "25-3"}, {"hours": 7}, {"hour": None}])
 async def test_invalid_hours_change_nothing(client, body):
     response = await client.put(f"{NODE}/hours", json=body)
