@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ...client.network.admission import gate_of
+from ...client.network.membership import joined_invite
 from ...client.profile import Profile, load_key, program_id
 from ...client.seeds import SeedSources, seeds
 from ...client.world import SystemClock
@@ -24,8 +25,9 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.units import NodeId
 from ..process import NodeProcess
+from ..uplink import is_on_loopback
 from . import machine
-from .checkup import Check, in_sequence, in_thread
+from .checkup import Check, in_sequence, in_thread, success
 from .discovery import DhtCheck
 from .gpu import check_gpu
 from .models import check_models
@@ -69,6 +71,13 @@ class Examination:
         """Return the peer addresses that the node would dial at startup."""
         return seeds(self.profile.home, self.bootstrap, self.folder)
 
+    def is_network_local(self) -> bool:
+        """Return whether the home's private network has only loopback addresses, as that of `studio --local` does."""
+        try:
+            return joined_invite(self.profile.home) is not None and is_on_loopback(self.addresses())
+        except LocalError:
+            return False  # The `peers` check reports why.
+
     def open_rpc(self) -> AbstractAsyncContextManager[JsonRpc]:
         """Connect to the chain's RPC server."""
         return open_http_rpc(self.profile.rpc, self.policy)
@@ -103,6 +112,9 @@ class Examination:
         check_port, check_reachability = in_sequence(
             in_thread(lambda: machine.check_port(host, port, is_ours=self.listens_on(port))), reach.reach
         )
+        if not port and self.is_network_local():
+            check_port = in_thread(lambda: [success("any port will do, since the network is on this machine alone")])
+            check_reachability = in_thread(lambda: [success("no other machine needs to reach this node")])
         return (
             Check("python", in_thread(machine.check_python)),
             Check("packages", in_thread(machine.check_packages)),

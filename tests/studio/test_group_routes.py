@@ -67,3 +67,4 @@ def test_the_checks_examine_the_real_node_and_chain(studio):
     texts = {finding["check"]: finding["text"] for finding in run["findings"]}
     assert str(studio.home / "node" / "key.json") in texts["key"]
     assert "matches the escrow program" in texts["genesis"]
+    assert {finding["level"] for finding in run["findings"] if finding["check"] in ("port", "reach")} == {"ok"}
