@@ -42,7 +42,7 @@ _LABELS = {
     "named": "job id",
     "seated": "jury selected",
     "carried": "approved",
-    "left": "failover",
+    "left": "unfinished",  # A failover may follow, but not after a cancellation.
     "paid": "closed",
     "fetched": "downloaded",
     "trouble": "problem",
