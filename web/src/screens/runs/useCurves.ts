@@ -25,18 +25,22 @@ export interface RunCurves {
 const POLL_MS = 1500;
 const NO_POINTS: Curve = { steps: [], values: [] };
 
-/** Replace the points from the page's first step on. JSON has null for a value that is not finite. */
+/** Drop the points whose values are not finite, for which JSON has null. */
+function finitePoints(curve: Curve): Curve {
+  const { steps, values } = curve;
+  if (!(values as unknown[]).includes(null)) return curve;
+  return { steps: steps.filter((_, index) => Number.isFinite(values[index])), values: values.filter(Number.isFinite) };
+}
+
+/** Replace the points from the page's first step on. */
 function merged(earlier: Curves, page: CurvePage): Curves {
   const curves: Curves = {};
   for (const name of Object.keys({ ...earlier, ...page.curves })) {
     const head = earlier[name] ?? NO_POINTS;
-    const tail = page.curves[name] ?? NO_POINTS;
+    const tail = finitePoints(page.curves[name] ?? NO_POINTS);
     const count = indexAt(head, page.first_step);
-    const steps = head.steps
-      .slice(0, count)
-      .concat(tail.steps.filter((_, index) => Number.isFinite(tail.values[index])));
-    if (steps.length)
-      curves[name] = { steps, values: head.values.slice(0, count).concat(tail.values.filter(Number.isFinite)) };
+    const steps = head.steps.slice(0, count).concat(tail.steps);
+    if (steps.length) curves[name] = { steps, values: head.values.slice(0, count).concat(tail.values) };
   }
   return curves;
 }
