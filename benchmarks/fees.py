@@ -1,6 +1,6 @@
 """Measures the cost of verifying a 30-minute GPU job, and whether the fee covers a juror's cost.
 
-    python benchmarks/fees.py [--json] [--minutes 30] [--gpus 8] [NAME ...]
+    python benchmarks/fees.py [--json] [--minutes 30] [--gpus 8] [--seeds 8] [NAME ...]
 
 Each job is sold, trained, judged and paid in a simulated network of nine real nodes: GPUs at the price of 20 CPU
 cores, and CPUs. With eight GPUs a jury is full and four jurors are paid; with five, three are.
@@ -8,7 +8,7 @@ Step times are estimates for an A100 from published figures; no GPU was measured
 
 The jurors' share is their fees divided by the buyer's payment. The cost of verification adds the worker's time for it
 (rechecks, replays and probes) at the worker's rate. The exit code is 1 if that is above 6 %, or when a juror
-loses money.
+loses money. The worker's replays depend on which steps are drawn, so the figures are means over `--seeds` runs.
 """
 
 from __future__ import annotations
@@ -17,8 +17,9 @@ import argparse
 import json
 import logging
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from statistics import fmean
 
 import structlog
 import trio
@@ -43,14 +44,14 @@ SHARE_MAX = 0.06
 Figures = dict[str, float | str]
 
 
-async def measure(name: str, minutes: float, gpus: int) -> Figures:
+async def measure(name: str, minutes: float, gpus: int, seed: int) -> Figures:
     """Simulate one job from its order to its payment, and return its figures. Amounts are in CYX."""
     workload = GPU_WORKLOADS[name]
     (bf16_ms, float32_ms) = STEP_MS[name]
     speed = 1_000 * workload.step_mflop
     gpu = replace(A100, mflop_per_s=speed // float32_ms, bf16_mflop_per_s=speed // bf16_ms)
     request = workload_request(workload, round(60_000 * minutes / bf16_ms))
-    async with open_world(Plan(seed=1, real_jobs=1.0)) as world:
+    async with open_world(Plan(seed=seed, real_jobs=1.0)) as world:
         for number, machine in enumerate([gpu] * gpus + [CORE] * (NODES - gpus)):
             world.peers.append(world.new_peer(f"node{number}", machine, micro_cyx=stake_of(machine)))
         buyer = world.new_peer("buyer", micro_cyx=REAL_BALANCE)
@@ -84,12 +85,26 @@ async def measure(name: str, minutes: float, gpus: int) -> Figures:
         }
 
 
-def measure_all(names: Iterable[str], minutes: float, gpus: int) -> dict[str, Figures]:
-    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
+def summarize(runs: Sequence[Figures]) -> Figures:
+    """Return the means of one job's runs, with the worst juror of all, and the range of the verification's cost."""
+    values = {key: [float(run[key]) for run in runs] for key in runs[0] if key != "pool"}
     return {
-        name: trio.run(measure, name, minutes, gpus, clock=trio.testing.MockClock(autojump_threshold=0))
-        for name in names
+        "pool": runs[0]["pool"],
+        **{key: fmean(sample) for key, sample in values.items()},
+        "juror_cost_max": max(values["juror_cost_max"]),
+        "juror_profit_min": min(values["juror_profit_min"]),
+        "verification_share_min": min(values["verification_share"]),
+        "verification_share_max": max(values["verification_share"]),
     }
+
+
+def measure_all(names: Iterable[str], minutes: float, gpus: int, seeds: int) -> dict[str, Figures]:
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
+
+    def run(name: str, seed: int) -> Figures:
+        return trio.run(measure, name, minutes, gpus, seed, clock=trio.testing.MockClock(autojump_threshold=0))
+
+    return {name: summarize([run(name, seed) for seed in range(1, seeds + 1)]) for name in names}
 
 
 def meets_targets(figures: dict[str, Figures]) -> bool:
@@ -104,11 +119,14 @@ def main() -> int:
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(STEP_MS)}; all by default")
     parser.add_argument("--minutes", type=float, default=30.0)
     parser.add_argument("--gpus", type=int, default=GPUS)
+    parser.add_argument("--seeds", type=int, default=8)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     if unknown_names := set(options.names) - STEP_MS.keys():
         parser.error(f"unknown jobs: {', '.join(sorted(unknown_names))}")
-    figures = measure_all(options.names or STEP_MS, options.minutes, options.gpus)
+    if options.seeds < 1:
+        parser.error("--seeds must be at least 1")
+    figures = measure_all(options.names or STEP_MS, options.minutes, options.gpus, options.seeds)
     store_result("fees", figures, **changed_options(parser, options, "minutes", "gpus"))
     if options.json:
         print(json.dumps(figures))
