@@ -24,7 +24,10 @@ from reporting.store import store_result
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 from commands import ready_line, started
+from cyxnode.executor.device.cores import default_threads
 from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
+from cyxnode.executor.serving.backends.llama_cpp.options import LoadOptions
+from cyxnode.executor.serving.backends.placement import ModelPlacement
 from cyxnode.gateway.limits import MODEL_SEARCH_INTERVAL_S
 from cyxnode.protocol.inference import InferTask, TokensGenerated
 from small_model import small_gguf, small_model
@@ -45,9 +48,10 @@ async def time_model(model: LlamaModel, number: int) -> Times:
     first_token_s = 0.0
     start_s = time.perf_counter()
 
-    async def on_tokens(_: TokensGenerated) -> None:
+    async def on_tokens(chunk: TokensGenerated) -> None:
         nonlocal first_token_s
-        first_token_s = first_token_s or time.perf_counter()
+        if chunk.text:  # Earlier chunks only report how much of the prompt has been read.
+            first_token_s = first_token_s or time.perf_counter()
 
     async with model.session(InferTask(prompts=(PROMPT.format(number),), num_predict=TOKENS, salt="mine")) as session:
         await session.generate(on_tokens)
@@ -87,7 +91,8 @@ async def measure(client: httpx.AsyncClient, gateway: psutil.Process, repetition
     throughput is the median over all pairs, because even the fastest completions vary by a tenth on a shared machine.
     """
     files = small_model(4_096)
-    model = await LlamaInference().load(files)
+    placement = ModelPlacement(default_threads())  # The node uses as many threads.
+    model = await LlamaInference().load(files, options=LoadOptions(placement))
     pairs = list[tuple[Times, Times]]()
     await time_gateway(client, 0, SHORT_TOKENS)  # The first request opens the contract.
     await time_model(model, 0)
