@@ -31,8 +31,8 @@ NAMED_NODES_GRACE_S = 2.0  # how long it keeps looking for the others once one o
 NAMED_NODES_SOUGHT_MAX = 64  # up to this many registered providers are all looked for before a name is resolved
 ID_PREFIX_MIN_CHARS = 6  # the shortest prefix of an id that names a node
 NODE_NAME_MAX_CHARS = 200  # enough for MEMBER/NODE
-PRICE_POLLS = 5  # attempts to find a suitable node when the buyer has set no price
-PRICE_POLL_S = 2.0  # interval between those attempts
+PRICE_POLLS = 5  # how often a buyer who has set no price waits for a suitable node
+PRICE_POLL_S = 2.0  # the length of each of those waits
 PRICE_MARGIN_DIVISOR = (
     4  # the default offer is the highest live price plus a quarter, since nodes adjust their speed estimates
 )

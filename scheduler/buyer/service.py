@@ -490,7 +490,9 @@ class BuyerService:
             return quote
         exchange = self.presence.exchange
         execution_class = FLOAT32 if is_program else b""
-        for attempt in range(PRICE_POLLS):
+        for attempt in range(PRICE_POLLS + 1):
+            if attempt:  # A survey follows every wait, so that a node that appears meanwhile is not called unfit.
+                await trio.sleep(PRICE_POLL_S)
             # A buyer receives no heartbeats, so without a recent survey most nodes look dead.
             if not self.prices(request) or not exchange.is_fresh(execution_class):
                 await exchange.survey(execution_class)
@@ -501,7 +503,6 @@ class BuyerService:
                 return replace(quote, going_price=quote.price_limit if is_large(request.pool) else MicroCyx(0))
             if too_large is not None and attempt:  # Fail only on a later attempt, since a node may just have started.
                 raise await self.offline_fit(request) or too_large
-            await trio.sleep(PRICE_POLL_S)
         if mismatch := exchange.release_mismatch():
             cause, fix = mismatch
             raise LocalError(cause, field="release", fix=fix)

@@ -208,6 +208,16 @@ async def test_wait_cancels_a_queued_job_and_spares_one_that_runs(autojump_clock
         assert (await laptop.result()).phase is JobPhase.SETTLED
 
 
+async def test_a_provider_that_appears_during_the_last_wait_for_a_price_gets_the_job(autojump_clock, monkeypatch):
+    monkeypatch.setattr("cyxnode.scheduler.buyer.service.PRICE_POLLS", 1)
+    monkeypatch.setattr("cyxnode.scheduler.buyer.service.PRICE_POLL_S", 60)
+    async with open_laptop(0, private=True) as laptop:
+        laptop.submit(job())
+        await trio.sleep(30)
+        await add_nodes(laptop.world, 1, MACHINE)
+        assert (await laptop.result()).phase is JobPhase.SETTLED
+
+
 async def test_only_a_patient_job_waits_for_a_provider(autojump_clock):
     async with open_laptop(0, private=True) as laptop:
         assert (await detach(laptop, job())).field == "budget"
