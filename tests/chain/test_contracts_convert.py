@@ -178,6 +178,10 @@ def test_a_former_config_has_todays_defaults() -> None:
     assert (config, config.former_verdict_slots) == (world.config, 108_000)
     world.submit(world.jurors[0], ix.CheckIn(POOL, MEMORY_MB))
     assert world.roll().places[0].until == world.slot + HOUR
+    world.advance()
+    world.config = replace(config, waits=replace(config.waits, check_in=24 * HOUR))  # The client asks for a day.
+    world.submit(world.jurors[0], ix.CheckIn(POOL, MEMORY_MB))
+    assert world.roll().places[0].until == world.slot + HOUR
     before = world.purse(world.worker).at_risk
     contract = world.seated(world.started(number=2))
     assert world.purse(world.worker).at_risk == before + CLAIM_DEPOSIT
