@@ -56,6 +56,13 @@ class DamagedRecord(LocalError):
         super().__init__(f"{what} cannot be read: {cause_of(cause, 200)}", field="data dir", fix=fix)
 
 
+class DiskFull(LocalError):
+    """A write failed for lack of space. Nothing stored is lost, and the same write succeeds once there is room."""
+
+    def __init__(self, message: str, *, field: str = "disk", fix: str = "free some disk space") -> None:
+        super().__init__(message, field=field, fix=fix)
+
+
 class RemoteError(CyxError):
     """A peer broke the protocol.
 

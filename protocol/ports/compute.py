@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import Enum, IntEnum
 from typing import Annotated, Protocol
 
 from msgspec import Meta
@@ -29,6 +29,14 @@ from .machine import Blob
 FileOffset = Annotated[int, Meta(ge=0, lt=2**56)]
 
 
+class ComputeMode(IntEnum):
+    """How much of our tuning a session uses. After a device error, a job is retried in the next plainer mode."""
+
+    TUNED = 0
+    NO_GRAPHS = 1  # No CUDA graphs. It computes the same bits as TUNED.
+    PLAIN = 2  # Also no fused attention and no kernels of our own, and the least memory. Its bits may differ.
+
+
 @dataclass(frozen=True, slots=True)
 class Order:
     """An encoded order (`protocol/order.py`) together with its blobs, by CID.
@@ -42,6 +50,7 @@ class Order:
     job: bytes = field(default=b"", compare=False)
     placement: Placement = field(default=Placement(), compare=False)
     has_jury: bool = field(default=True, compare=False)  # If not, only the checkpoints for a restart are written.
+    mode: ComputeMode = field(default=ComputeMode.TUNED, compare=False, kw_only=True)
     claimed_result: bytes = field(default=b"", compare=False)
     """The responses that an inference job has already claimed. Generating them again could give other tokens."""
 
@@ -94,6 +103,7 @@ class BatchDone:
     losses: Annotated[bytes, Meta(max_length=4 * LOSSES_MAX)] = field(default=b"", compare=False)
     """The float32 losses of the steps since the last report, ending with `step`."""
     initial_validation_micro: Metrics = ()  # the validation metrics of step 0, in a job's first report
+    is_evaluating: bool = field(default=False, compare=False)  # whether an evaluation runs before the next step
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +164,11 @@ class RevealState(Protocol):
 class WorkSession(Protocol):
     """Computes one instalment of an order in a single-use, sandboxed process.
 
-    Its methods raise LocalError if the order is invalid, and ExecutionFailed if the computation crashes.
+    Its methods raise LocalError if the order is invalid. The other errors tell the worker how to go on:
+
+    - DiskFull and DeviceBusy: the same call succeeds once there is room.
+    - DeviceFailed: earlier steps may be wrong too, and a plainer `ComputeMode` may succeed.
+    - Any other ExecutionFailed, except OrderAtFault: the process was killed, and its checkpoints are valid.
     """
 
     async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:

@@ -14,6 +14,10 @@ class Members(Protocol):
     def has_list(self) -> bool:
         """Whether this is a members' network, open or closed. A network without a member list is public."""
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether only the homes on the member list may take part."""
+
     def admits(self, node: NodeId) -> bool:
         """Return whether `node` may take part. Only a closed list refuses any key."""
 
@@ -31,6 +35,7 @@ class PublicNetwork:
     """A network without a member list, in which every key may take part."""
 
     has_list = False
+    is_closed = False
 
     def admits(self, node: NodeId) -> bool:
         return True

@@ -46,7 +46,10 @@ class Ports:
         """Connect to the chain, and return a contract store with its chain watcher and data service."""
         await self.ledger.resume(self.journal)
         genesis = (await self.ledger.config()).genesis
-        wire = Wire(self.transport, self.key, genesis, self.clock, self.opener, members=self.members)
+        has_faucet = self.faucet is not None
+        wire = Wire(
+            self.transport, self.key, genesis, self.clock, self.opener, members=self.members, has_faucet=has_faucet
+        )
         party = Party(wire, self.ledger, self.journal, self.randomness, nursery, programs=self.programs)
         return ContractStore(
             await open_watcher(party, on_event), DataService(wire, self.store, HubFetcher(self.hubs)), start_pruning

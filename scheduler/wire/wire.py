@@ -29,6 +29,7 @@ from ...protocol.limits.shared import (
     SHUTDOWN_TIMEOUT_S,
 )
 from ...protocol.messages.fields import Message
+from ...protocol.network_policy import NetworkPolicy
 from ...protocol.ports.machine import Clock
 from ...protocol.ports.members import PUBLIC, Members
 from ...protocol.ports.transport import GossipMessage, GossipVerdict, Stream, Transport
@@ -59,11 +60,16 @@ class Wire:
     locate: Callable[[NodeId], Awaitable[None]] | None = None
     """Looks up a node's addresses. None if there is no peer exchange to query."""
     members: Members = field(default=PUBLIC, kw_only=True)
+    has_faucet: bool = field(default=False, kw_only=True)
     _pending: dict[str, list[bytes]] = field(default_factory=dict)  # Records waiting to be batched, by topic.
 
     @property
     def me(self) -> NodeId:
         return self.key.node_id
+
+    @property
+    def policy(self) -> NetworkPolicy:
+        return NetworkPolicy(self.members, self.has_faucet)
 
     def seal(self, message: msgspec.Struct) -> bytes:
         """Return `message` in an envelope signed with our key."""

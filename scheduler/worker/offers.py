@@ -13,6 +13,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import POOL_MIN_JURORS, REFERENCE_MFLOP_PER_S, UPLINK_DEFAULT_BYTES_PER_S
 from ...protocol.messages.fields import COUNT_MAX
 from ...protocol.messages.presence import Capability, ModelOffer, SlotGroup
+from ...protocol.ports.compute import ComputeMode
 from ...protocol.slots import DeviceSlot, SlotKind, SlotStatus, device_text, judging_mb, main_slot
 from ...protocol.units import NodeId, base58
 from ..data.service import DataService
@@ -36,6 +37,7 @@ class NodeSettings:
     judges_least: int = POOL_MIN_JURORS
     uplink_bytes_per_s: int = 0  # 0 if not configured.
     checkpoints_bytes: int = 0  # The disk limit for all slots together, or 0 for no limit.
+    compute_mode: ComputeMode = ComputeMode.TUNED  # The mode in which every job begins.
     allowed_buyers: tuple[NodeId, ...] = ()  # The buyers that get no cooldown after a refused claim.
 
 

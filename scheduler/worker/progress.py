@@ -47,6 +47,7 @@ class ProgressReporter:
     order: ClaimedOrder
     metric_names: tuple[str, ...] = ()  # Set after the first training step.
     is_buyer_following: bool = False  # Whether the buyer was there for the latest report.
+    is_evaluating: bool = False
     _latest: Moment = NO_PROGRESS  # The job's overall progress, including earlier contracts.
     _delivered: Moment = NO_PROGRESS  # The latest progress that the buyer received.
     _step_time_us: int = 0
@@ -77,6 +78,7 @@ class ProgressReporter:
             epoch_micro=event.epoch_micro or UNSET,
             elapsed_ms=_clamp(self._earlier_ms + event.elapsed_ms) or UNSET,
         )
+        self.is_evaluating = event.is_evaluating
         self._step_time_us = _clamp(event.step_time_us)
         self.metric_names = self.metric_names or event.metric_names
         if event.validation_micro is not None:  # A later report for the same step replaces the earlier one.

@@ -41,6 +41,7 @@ class GamingPc(SimulatedCompute):
 
 class MemberList(PublicNetwork):
     has_list = True
+    is_closed = False
 
 
 def pause(juror, is_taken):
