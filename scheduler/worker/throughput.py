@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 import msgspec
@@ -16,6 +17,7 @@ import msgspec
 from ...protocol import stored
 from ...protocol.contract.footprint import launches_ms
 from ...protocol.contract.pools import precision_of
+from ...protocol.errors import DiskFull
 from ...protocol.limits import trade as limits
 from ...protocol.messages.trade import Announce
 from ...protocol.ports.machine import Clock, Journal
@@ -112,7 +114,8 @@ class Throughput:
 
     def _save(self, precision: Precision, record: ThroughputRecord) -> None:
         self._records[precision] = record
-        self.journal.note(self._key(precision), stored.encode(record))
+        with suppress(DiskFull):  # It can be measured again after a restart.
+            self.journal.note(self._key(precision), stored.encode(record))
 
     def _key(self, precision: Precision) -> bytes:
         is_default = (self.device, self.model, precision) == ("cpu", "", "float32")
