@@ -6,7 +6,7 @@ editors read `__init__.pyi` instead.
 
 from importlib import import_module
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 _HOMES = {
     "AsyncClient": "client.requester.client",

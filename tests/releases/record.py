@@ -1,6 +1,7 @@
 """Records the installed code as a release: `PYTHONPATH=tests python tests/releases/record.py tests/releases/NAME`."""
 
 import json
+import shutil
 import sys
 from hashlib import sha256
 from pathlib import Path
@@ -8,7 +9,7 @@ from pathlib import Path
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.local.store import CHAIN_FORMAT
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
-from protocol_vectors import message_types_digest, vectors_path
+from protocol_vectors import ADDITIONS_PATH, message_types_digest, vectors_path
 from releases import open_contracts, public_surface, stored_home
 
 
@@ -18,6 +19,7 @@ def record(release):
     stored_home.record(release)
     open_contracts.record(release)
     public_surface.record(release)
+    shutil.copy(ADDITIONS_PATH, release)
     pinned = {
         "protocol_version": PROTOCOL_VERSION,
         "vectors_sha256": sha256(vectors_path(PROTOCOL_VERSION).read_bytes()).hexdigest(),

@@ -11,7 +11,7 @@ import pytest
 from cyxnode.ledger.identity_journal import open_node_journal, read_journal
 from cyxnode.ledger.journal import JournalInUse, has_leveldb
 from cyxnode.ledger.local.store import ChainStore
-from cyxnode.ledger.sqlite_journal import has_sqlite
+from cyxnode.ledger.sqlite_journal import DATABASE_FILE, has_sqlite
 from databases import needs_plyvel, without_plyvel
 from releases.stored_home import unpack
 
@@ -34,6 +34,7 @@ def contents(folder):
 def test_every_store_moves_to_sqlite_and_still_opens_with_plyvel(release, tmp_path):
     unpack(release, tmp_path)
     folders = [path.parent for path in tmp_path.rglob("CURRENT")]
+    folders += [path.parent for path in tmp_path.rglob(DATABASE_FILE)]
     assert {"chain", "journal"} <= {folder.name for folder in folders}
     for folder in folders:
         expected = contents(shutil.copytree(folder, folder.parent / "copy" / folder.name))
