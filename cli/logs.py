@@ -9,10 +9,11 @@ from __future__ import annotations
 import logging
 import sys
 from io import StringIO
-from typing import Any, TextIO
+from typing import Any, TextIO, cast
 
 import structlog
 
+from ..common.disk_space import LossyStream
 from ..common.text import plain, plain_lines
 
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40}
@@ -33,7 +34,7 @@ def configure_logs(level: str, log_format: str) -> None:
     structlog.configure(
         processors=[*shared, *renderer],
         wrapper_class=structlog.make_filtering_bound_logger(LEVELS[level]),
-        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
+        logger_factory=structlog.PrintLoggerFactory(cast(TextIO, LossyStream(sys.stderr))),
         cache_logger_on_first_use=False,
     )
     logging.basicConfig(stream=sys.stderr, level=logging.ERROR)

@@ -7,15 +7,19 @@ a `MemoryJournal`.
 
 from __future__ import annotations
 
+import errno
+import os
 import re
 import sys
+import threading
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 
+from ..common.disk_space import is_disk_full, lacks_room
 from ..install import shell_line
-from ..protocol.errors import LocalError
+from ..protocol.errors import DiskFull, LocalError
 from .leveldb_files import DamagedLevelDb, read_records
 from .store_format import FORMAT_KEY, Records, StoreFormat, records_unchanged
 
@@ -24,7 +28,7 @@ try:
 except ImportError:  # it has wheels for few platforms, and the others use SQLite
     plyvel = None
 
-PROBE_BYTES = 256 * 1024  # more than LevelDB needs to open
+PROBE_BYTES = 256 * 1024  # more than LevelDB needs to open, besides a copy of its log
 _FIELD = "data dir"
 # LevelDB reports a truncated table as "Invalid argument".
 _SIGNS_OF_DAMAGE = ("No such file", "Corruption", "missing", "Invalid argument")
@@ -70,7 +74,7 @@ def open_database(path: Path, store_format: StoreFormat, copy: Path | None = Non
         raise damaged_store(path, _error_text(error, files)) from error
     except (plyvel.IOError, OSError) as error:
         text = _error_text(error, files)
-        if re.search(r"\block ", text):
+        if re.search(r"\block ", text) and not is_disk_full(text):
             raise JournalInUse(path) from error
         if any(sign in text for sign in _SIGNS_OF_DAMAGE):
             raise damaged_store(path, text) from error
@@ -107,7 +111,8 @@ def damaged_store(path: Path, cause: str) -> LocalError:
 
 def unusable_store(path: Path, cause: str) -> LocalError:
     fix = "check its owner, its permissions and the free disk space"
-    return LocalError(f"{path} cannot be opened: {cause}", field=_FIELD, fix=fix)
+    error_type = DiskFull if is_disk_full(cause) else LocalError
+    return error_type(f"{path} cannot be opened: {cause}", field=_FIELD, fix=fix)
 
 
 def _rename_command(path: Path, suffix: str) -> str:
@@ -129,74 +134,90 @@ class LevelJournal:
         self._files = copy or path
         self._format = store_format
         self._database = open_database(path, store_format, copy)
+        self._mutex = threading.Lock()
         self._torn = False
         """Whether a failed write may have left a partial record in the log."""
+        self._stand_in: MemoryJournal | None = None
+        """The records, for reading while the database cannot be reopened."""
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Store a record and sync it to disk. An empty value deletes it. Raises LocalError if the write fails."""
-        self._put(key, value, sync=True)
+        """Store a record and sync it to disk. An empty value deletes it. Raises as `write_batch` does."""
+        self.write_batch({key: value}, sync=True)
 
     def note(self, key: bytes, value: bytes) -> None:
         """Store a record without syncing. It survives a process crash, and is synced by the next `put`."""
-        self._put(key, value, sync=False)
-
-    def _put(self, key: bytes, value: bytes, *, sync: bool) -> None:
-        if self._torn:
-            with self._write_errors():
-                self._recover()
-        self.write_batch({key: value}, sync=sync)
+        self.write_batch({key: value}, sync=False)
 
     def write_batch(self, changes: Mapping[bytes, bytes | None], *, sync: bool) -> None:
         """Apply all of the changes or none. An empty value or None deletes its key.
 
-        Several threads may call this. Unlike `put`, it does not recover from a full disk: its caller must stop then.
+        Several threads may call this. Raises DiskFull while there is no room, and LocalError for any other failure.
         """
-        with self._write_errors(), self._database.write_batch(transaction=True, sync=sync) as batch:
-            for key, value in changes.items():
-                if value:
-                    batch.put(key, value)
-                else:
-                    batch.delete(key)
+        with self._mutex:
+            if not self._torn:
+                # LevelDB repeats the error of a failed background compaction, even if there is room again by now.
+                with suppress(DiskFull):
+                    self._write(changes, sync=sync)
+                    return
+            self._reopen()
+            self._write(changes, sync=sync)
 
-    @contextmanager
-    def _write_errors(self) -> Iterator[None]:
+    def _write(self, changes: Mapping[bytes, bytes | None], *, sync: bool) -> None:
         try:
-            yield
+            with self._database.write_batch(transaction=True, sync=sync) as batch:
+                for key, value in changes.items():
+                    if value:
+                        batch.put(key, value)
+                    else:
+                        batch.delete(key)
         except (plyvel.IOError, OSError) as error:
             self._torn = True
-            raise LocalError(
-                f"{self._path}: {_error_text(error, self._files)}", field=_FIELD, fix="free some disk space"
-            ) from error
+            error_type = DiskFull if is_disk_full(error) else LocalError
+            message = f"{self._path}: {_error_text(error, self._files)}"
+            raise error_type(message, field=_FIELD, fix="free some disk space") from error
 
-    def _recover(self) -> None:
-        """Reopen the database once there is disk space, which starts a new log.
+    def _reopen(self) -> None:
+        """Reopen the database once there is disk space, which turns its log into a table and starts a new log.
 
         LevelDB would otherwise append after the torn record, and lose all of those writes when it is next opened.
         """
-        probe = self._path.with_name(f"{self._path.name}.probe")
-        try:
-            probe.write_bytes(bytes(PROBE_BYTES))
-        finally:
-            probe.unlink(missing_ok=True)
+        needed_bytes = PROBE_BYTES
+        for log_file in self._files.glob("*.log"):
+            with suppress(FileNotFoundError):  # A compaction has just deleted it.
+                needed_bytes += log_file.stat().st_size
+        if lacks_room(self._files, needed_bytes):
+            raise DiskFull(f"{self._path}: {os.strerror(errno.ENOSPC)}", field=_FIELD)
         self._database.close()
-        self._database = open_database(self._path, self._format, self._files)
+        try:
+            self._database = open_database(self._path, self._format, self._files)
+        except LocalError:  # Another program may have taken the space since the probe.
+            self._stand_in = self._stand_in or MemoryJournal(read_without_plyvel(self._path, self._format, self._files))
+            raise
+        self._stand_in = None
         self._torn = False
 
     def get(self, key: bytes) -> bytes | None:
         """Return the record of `key`, or None. Raises LocalError if it is damaged."""
         try:
-            value: bytes | None = self._database.get(key)
+            with self._mutex:
+                value: bytes | None = (self._stand_in or self._database).get(key)
         except (plyvel.CorruptionError, plyvel.IOError) as error:
             raise damaged_store(self._path, _error_text(error, self._files)) from error
         return value
 
     def items(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield a snapshot of the records under `prefix` in key order. Raises LocalError at a damaged record."""
-        try:
-            with self._database.iterator(prefix=prefix, verify_checksums=True) as records:
-                yield from (record for record in records if record[0] != FORMAT_KEY)
-        except (plyvel.CorruptionError, plyvel.IOError) as error:
-            raise damaged_store(self._path, _error_text(error, self._files)) from error
+        """Return a snapshot of the records under `prefix` in key order. Raises LocalError if one is damaged.
+
+        They are read in advance, because a write during the iteration may reopen the database.
+        """
+        with self._mutex:
+            if self._stand_in is not None:
+                return self._stand_in.items(prefix)
+            try:
+                with self._database.iterator(prefix=prefix, verify_checksums=True) as records:
+                    return iter([record for record in records if record[0] != FORMAT_KEY])
+            except (plyvel.CorruptionError, plyvel.IOError) as error:
+                raise damaged_store(self._path, _error_text(error, self._files)) from error
 
     def exclusive(self) -> AbstractContextManager[object]:
         """Return a no-op lock, since no other process can have the database open."""
@@ -204,15 +225,17 @@ class LevelJournal:
 
     def close(self) -> None:
         """Close the database. Calling this again has no effect."""
-        self._database.close()
+        with self._mutex:
+            self._torn = False  # A later write must not reopen it.
+            self._database.close()
 
 
 class MemoryJournal:
     """A journal in memory."""
 
-    def __init__(self) -> None:
-        self._keys: list[bytes] = []
-        self._values: dict[bytes, bytes] = {}
+    def __init__(self, records: Mapping[bytes, bytes] | None = None) -> None:
+        self._values = {key: value for key, value in (records or {}).items() if value}
+        self._keys = sorted(self._values)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Store a record. An empty value deletes it."""

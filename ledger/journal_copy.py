@@ -37,10 +37,7 @@ def open_copy(path: Path) -> Iterator[LevelJournal | MemoryJournal]:
 
 
 def _load(path: Path, copy: Path) -> MemoryJournal:
-    journal = MemoryJournal()
-    for key, value in read_without_plyvel(path, JOURNAL_FORMAT, copy).items():
-        journal.put(key, value)
-    return journal
+    return MemoryJournal(read_without_plyvel(path, JOURNAL_FORMAT, copy))
 
 
 def copy_leveldb(path: Path, copy: Path) -> None:

@@ -13,7 +13,7 @@ import trio
 from solders.pubkey import Pubkey
 
 from ..protocol.contract.accounts import Waits
-from ..protocol.errors import LocalError, first_error
+from ..protocol.errors import DiskFull, LocalError, first_error
 from ..protocol.units import base58
 from .contracts.layout import FIRST_LOCAL_PROGRAM_ID, LOCAL_PROGRAM_ID, config_address
 from .deployment.genesis import ensure_genesis
@@ -116,12 +116,22 @@ def _load(path: Path | None, behavior: EndpointBehavior | None) -> LocalChain:
 
 
 async def tick(cluster: LocalChain, unix_s: Callable[[], int]) -> None:
-    """Advance one slot every `cluster.slot_ms` of trio's clock. Time lost in a pause is not caught up."""
+    """Advance one slot every `cluster.slot_ms` of trio's clock. Time lost in a pause is not caught up.
+
+    While the disk is full the chain stands still, so no deadline passes.
+    """
+    is_waiting = False
     due = trio.current_time()
     while True:
         due = max(due + cluster.slot_ms / 1000, trio.current_time())
         await trio.sleep_until(due)
-        cluster.advance(unix_s())
+        try:
+            cluster.advance(unix_s())
+            is_waiting = False
+        except DiskFull as error:
+            if not is_waiting:
+                _log.warning("the chain waits for disk space", cause=str(error))
+            is_waiting = True
 
 
 def _wall_unix_s() -> int:

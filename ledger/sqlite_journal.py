@@ -14,13 +14,15 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+from ..common.disk_space import lacks_room
 from ..common.files import replace_file, sync_folder
-from ..protocol.errors import LocalError
-from .journal import JOURNAL_FORMAT, JournalInUse, damaged_store, unusable_store
+from ..protocol.errors import DiskFull, LocalError
+from .journal import JOURNAL_FORMAT, PROBE_BYTES, JournalInUse, damaged_store, unusable_store
 from .limits import JOURNAL_LOCK_TIMEOUT_S
 from .store_format import Records, StoreFormat
 
 DATABASE_FILE = "records.sqlite3"
+_UNSTATED_VERSION = 4  # Releases 0.4.0 and 0.5.0 set no `user_version`, and all their databases have this format.
 _SCHEMA = "CREATE TABLE records (key BLOB PRIMARY KEY, value BLOB NOT NULL, checksum INTEGER NOT NULL) WITHOUT ROWID"
 _SELECT = "SELECT key, value, checksum FROM records"
 _WRITE = "INSERT OR REPLACE INTO records VALUES (?, ?, ?)"
@@ -42,6 +44,7 @@ def create_database(folder: Path, records: Records, store_format: StoreFormat = 
         with closing(sqlite3.connect(draft, isolation_level=None)) as database:
             database.executescript(f"PRAGMA fullfsync = ON; PRAGMA synchronous = FULL; BEGIN; {_SCHEMA}")
             database.executemany(_WRITE, ((key, value, _checksum(key, value)) for key, value in records))
+            database.execute(f"PRAGMA user_version = {store_format.version}")
             database.commit()
             database.execute("PRAGMA journal_mode = WAL").fetchall()
         replace_file(draft, folder / DATABASE_FILE)
@@ -51,8 +54,8 @@ def create_database(folder: Path, records: Records, store_format: StoreFormat = 
 class SqliteJournal:
     """Implements the `Journal` port on the database in `folder`.
 
-    A `snapshot` is read-only, and shows the records as they were when it was opened. Methods raise LocalError if the
-    database is damaged or cannot be written.
+    An older database is migrated. A `snapshot` is read-only, and shows the records as they were when it was opened.
+    Methods raise DiskFull while there is no room, and LocalError if the database is damaged or cannot be written.
     """
 
     def __init__(self, folder: Path, *, snapshot: bool = False, store_format: StoreFormat = JOURNAL_FORMAT) -> None:
@@ -63,12 +66,39 @@ class SqliteJournal:
             self._database = _connect(folder, snapshot)
             try:
                 self._database.executescript("PRAGMA fullfsync = ON; PRAGMA journal_size_limit = 0")
+                if self._version(store_format) < store_format.version:
+                    if snapshot:
+                        self._move_to_memory()
+                    else:
+                        store_format.mark(folder)  # No older release may open a store that is half migrated.
+                    self._migrate(store_format)
                 if snapshot:
                     self._database.executescript("PRAGMA query_only = ON; BEGIN")
                 self._database.execute(f"{_SELECT} LIMIT 1").fetchall()
             except BaseException:
                 self._database.close()
                 raise
+
+    def _version(self, store_format: StoreFormat) -> int:
+        """Return the format version that the records have reached."""
+        [(version,)] = self._database.execute("PRAGMA user_version").fetchall()
+        return store_format.parse_version(self._folder, b"%d" % (version or _UNSTATED_VERSION))
+
+    def _move_to_memory(self) -> None:
+        """Continue on a copy in memory, which a reader may migrate."""
+        with closing(self._database) as original:
+            self._database = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
+            original.backup(self._database)
+
+    def _migrate(self, store_format: StoreFormat) -> None:
+        """Run the missing migrations in one transaction, together with the version that they reach."""
+        with self._database:
+            self._database.executescript("PRAGMA synchronous = FULL; BEGIN IMMEDIATE")
+            # The version is read again under the lock, since another process may have migrated meanwhile.
+            for migration in store_format.migrations[self._version(store_format) - 1 :]:
+                for key, value in migration(list(self.items(b""))).items():
+                    self._write(key, value or b"", "FULL")
+            self._database.execute(f"PRAGMA user_version = {store_format.version}")
 
     def put(self, key: bytes, value: bytes) -> None:
         """Store a record; an empty value deletes it. It is on disk when this returns, or when `exclusive` ends."""
@@ -162,6 +192,10 @@ def _local_errors(folder: Path) -> Iterator[None]:
             raise JournalInUse(folder, "resume or end the suspended cyxnode process of this identity") from error
         if code in _DAMAGE:
             raise damaged_store(folder, str(error)) from error
-        if code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR):
+        # SQLite hides the errno of an exceeded quota, and of a full disk when it creates or maps a file.
+        may_be_full = code in (sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN)
+        if code == sqlite3.SQLITE_FULL or (may_be_full and lacks_room(folder, PROBE_BYTES)):
+            raise DiskFull(f"{folder}: {error}", field="data dir") from error
+        if code == sqlite3.SQLITE_IOERR:
             raise LocalError(f"{folder}: {error}", field="data dir", fix="free some disk space") from error
         raise unusable_store(folder, str(error)) from error

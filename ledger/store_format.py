@@ -1,4 +1,4 @@
-"""Format versions of stored directories, and the migration of LevelDB stores (docs/versions.md).
+"""Format versions of stored directories, and the migration of their databases (docs/versions.md).
 
 A directory states its version in a `FORMAT` file. The file is read before anything else is opened, because LevelDB
 rewrites its files on opening and a newer store must stay untouched. A directory without the file has version 1.
@@ -11,8 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ..common.disk_space import is_disk_full
 from ..common.files import write_atomically
-from ..protocol.errors import DamagedRecord, LocalError
+from ..protocol.errors import DamagedRecord, DiskFull, LocalError
 from ..protocol.stored import refuse_newer
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ class StoreFormat:
             raise DamagedRecord(
                 str(folder / FORMAT_FILE), error.strerror, fix="check its owner and permissions"
             ) from None
-        return self._parse_version(folder, text)
+        return self.parse_version(folder, text)
 
     def mark(self, folder: Path) -> None:
         """Write today's version into a directory, atomically and durably, unless it is there already."""
@@ -61,7 +62,8 @@ class StoreFormat:
             write_atomically(folder / FORMAT_FILE, b"%d\n" % self.version)
         except OSError as error:
             fix = "check its owner, its permissions and the free disk space"
-            raise LocalError(f"{folder} cannot be written: {error.strerror}", field="data dir", fix=fix) from None
+            error_type = DiskFull if is_disk_full(error) else LocalError
+            raise error_type(f"{folder} cannot be written: {error.strerror}", field="data dir", fix=fix) from None
 
     def migrate(self, folder: Path, database: plyvel.DB) -> None:
         """Bring an open LevelDB to today's version.
@@ -69,7 +71,7 @@ class StoreFormat:
         The FORMAT file comes first, so that no older release opens a store that is half migrated. Each step is then
         one atomic batch together with the version it reaches: after a crash the records are wholly old or wholly new.
         """
-        stored_version = self._parse_version(folder, database.get(FORMAT_KEY, b"1"))
+        stored_version = self.parse_version(folder, database.get(FORMAT_KEY, b"1"))
         self.mark(folder)
         for next_version, migration in enumerate(self.migrations[stored_version - 1 :], stored_version + 1):
             changes = migration(database)
@@ -83,13 +85,14 @@ class StoreFormat:
 
     def migrate_records(self, folder: Path, records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
         """Return the records of a LevelDB in today's version, without the record that states the version."""
-        version = self._parse_version(folder, records.get(FORMAT_KEY, b"1"))
+        version = self.parse_version(folder, records.get(FORMAT_KEY, b"1"))
         for migration in self.migrations[version - 1 :]:
             merged = {**records, **migration(records.items())}
             records = {key: value for key, value in sorted(merged.items()) if value is not None}
         return {key: value for key, value in records.items() if key != FORMAT_KEY}
 
-    def _parse_version(self, folder: Path, text: bytes) -> int:
+    def parse_version(self, folder: Path, text: bytes) -> int:
+        """Return a stored version number. Raises LocalError if it is too new or unreadable."""
         digits = text.strip()
         if not (digits.isdigit() and len(digits) < 10 and int(digits)):
             raise DamagedRecord(f"the format version of the {self.name} {folder}", repr(text[:32]))

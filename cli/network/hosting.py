@@ -8,6 +8,7 @@ from functools import partial
 import click
 import trio
 
+from ...common.disk_space import ignoring_full_disk
 from ...common.systemd import is_service, require_systemd
 from ...ledger.client.rpc import Rpc
 from ...node.network.hosting import open_network, prepare
@@ -65,7 +66,7 @@ async def _prepare(folder: NetworkFolder, state: NetworkState, options: NetworkO
 def _open(
     folder: NetworkFolder, state: NetworkState, options: NetworkOptions
 ) -> AbstractAsyncContextManager[StartReport]:
-    notify = partial(click.echo, err=True)
+    notify = ignoring_full_disk()(partial(click.echo, err=True))
     return open_network(
         folder, state, send_policy(), notify, new_invite=bool(options.new_invite), metrics=options.metrics
     )

@@ -13,6 +13,7 @@ import click
 import structlog
 import trio
 
+from ...common.disk_space import ignoring_full_disk
 from ...common.options import options_from
 from ...node.expected_gpu import start_with_gpu
 from ...node.owner.chosen_hours import describe_override, forget_chosen_hours
@@ -191,4 +192,5 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
 def _notify(as_json: bool, line: str) -> None:
     log.info("told", line=line)
     if not as_json:
-        click.echo(line)
+        with ignoring_full_disk():
+            click.echo(line)

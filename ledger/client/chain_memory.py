@@ -6,8 +6,10 @@ getProgramAccounts where an endpoint refuses it.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from hashlib import sha256
 
+from ...protocol.errors import DiskFull
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId
 
@@ -20,13 +22,17 @@ def network_prefix(network: bytes) -> bytes:
 
 
 class ChainMemory:
-    """The newest slot and open contracts of one signer. Without a journal, they are kept in memory only."""
+    """The newest slot and open contracts of one signer. Without a journal, they are kept in memory only.
+
+    A full disk must not hide what the chain has answered, so a change that does not fit is written with the next one.
+    """
 
     def __init__(self, journal: Journal | None = None, network: bytes = b"") -> None:
         prefix = network_prefix(network)
         self._journal = journal
         self._slot_key = prefix + b"/slot"
         self._jobs_prefix = prefix + b"/open/"
+        self._unwritten: dict[bytes, tuple[bytes, bool]] = {}  # each key's value, and whether it needs a sync
         self.slot = 0
         self.jobs: dict[JobId, int] = {}
         """Contracts that may be open, each with the slot from which a missing account proves that it is gone."""
@@ -39,15 +45,13 @@ class ChainMemory:
     def saw_slot(self, slot: int) -> None:
         if slot > self.slot:
             self.slot = slot
-            if self._journal is not None:
-                self._journal.note(self._slot_key, slot.to_bytes(8, "big"))
+            self._write(self._slot_key, slot.to_bytes(8, "big"))
 
     def keep(self, job: JobId, slot: int) -> None:
         """Record that a contract may be open. A new record is synced to disk, together with the newest slot."""
         if job not in self.jobs or slot < self.jobs[job]:
             self.jobs[job] = slot
-            if self._journal is not None:
-                self._journal.put(self._jobs_prefix + job, slot.to_bytes(8, "big"))
+            self._write(self._jobs_prefix + job, slot.to_bytes(8, "big"), sync=True)
 
     def missing(self, job: JobId, slot: int) -> None:
         """Forget a contract whose account was absent in `slot` or later, unless it may still be created."""
@@ -55,5 +59,18 @@ class ChainMemory:
             self.forget(job)
 
     def forget(self, job: JobId) -> None:
-        if self.jobs.pop(job, None) is not None and self._journal is not None:
-            self._journal.note(self._jobs_prefix + job, b"")
+        if self.jobs.pop(job, None) is not None:
+            self._write(self._jobs_prefix + job, b"")
+
+    def flush(self) -> None:
+        """Write the changes that a full disk has held back, or raise DiskFull."""
+        for key, (value, sync) in list(self._unwritten.items()):
+            if self._journal is not None:
+                write = self._journal.put if sync else self._journal.note
+                write(key, value)
+            del self._unwritten[key]
+
+    def _write(self, key: bytes, value: bytes, *, sync: bool = False) -> None:
+        self._unwritten[key] = value, sync
+        with suppress(DiskFull):
+            self.flush()

@@ -311,6 +311,7 @@ class LedgerClient:
         for job, start in starts.items():
             self._memory.saw_slot(self._rpc.seen_slot)
             self._memory.keep(job, start.terms.last_slot + 1)
+            self._memory.flush()  # A contract must not start unless a restart would find it.
         try:
             signature = await self._submit(actions)
         except ChainRejected:

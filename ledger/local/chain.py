@@ -115,11 +115,11 @@ class LocalChain:
         """End the slot: draw its hash, publish it in SlotHashes, start the next slot with a new blockhash."""
         seed = b"".join((b"cyx/slot", self._last_digest, self.slot.to_bytes(8, "little"), self._entropy(32)))
         digest = sha256(seed + b"".join(self._slot_signatures)).digest()
+        if self.store is not None:  # This comes first, so that a failed write changes nothing.
+            self.store.put_slot(self.slot, digest, self.unix_s, self.slot - SLOT_HASHES_MAX)
         self._slot_signatures.clear()
         self._slot_hashes.appendleft((self.slot, Hash(digest)))
         self._slot_times.append((self.slot, self.unix_s))
-        if self.store is not None:
-            self.store.put_slot(self.slot, digest, self.unix_s, self.slot - SLOT_HASHES_MAX)
         self._last_digest = digest
         self._blockhashes[_blockhash(digest)] = set()
         if len(self._blockhashes) > BLOCKHASHES_MAX:

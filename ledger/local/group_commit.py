@@ -7,10 +7,14 @@ crash loses nothing that was acknowledged.
 
 from __future__ import annotations
 
+import structlog
 import trio
 
-from ...protocol.errors import LocalError
+from ...protocol.errors import DiskFull, LocalError
 from .store import ChainStore
+
+DISK_FULL_RETRY_S = 1.0
+_log = structlog.get_logger()
 
 
 class GroupCommit:
@@ -35,7 +39,10 @@ class GroupCommit:
             await self._sync_done.wait()
 
     async def run(self) -> None:
-        """Write batches until cancelled. Raises LocalError if a write fails, after which the chain must stop."""
+        """Write batches until cancelled, waiting while the disk is full.
+
+        Raises LocalError if a write fails for another reason, after which the chain must stop.
+        """
         while self._store is not None:
             await self._sync_requested.wait()
             self._sync_requested = trio.Event()
@@ -43,6 +50,12 @@ class GroupCommit:
             batch = self._store.take_pending()
             try:
                 await trio.to_thread.run_sync(self._store.write, batch)
+            except DiskFull as error:
+                _log.info("transactions wait for disk space", cause=str(error))
+                self._store.put_back(batch)
+                self._sync_requested.set()
+                await trio.sleep(DISK_FULL_RETRY_S)
+                continue
             except LocalError:
                 self._store.deferring = False  # the batch is lost, but it was never acknowledged
                 raise

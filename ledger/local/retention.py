@@ -17,7 +17,7 @@ from solders.compute_budget import ID as COMPUTE_BUDGET_PROGRAM
 from solders.pubkey import Pubkey
 from solders.transaction import VersionedTransaction
 
-from ...protocol.errors import DamagedRecord
+from ...protocol.errors import DamagedRecord, DiskFull
 from ...protocol.ports.machine import Journal
 from ..contracts.instructions import CHECK_IN, CONTRACT_AT
 from ..contracts.layout import FIRST_LOCAL_PROGRAM_ID, config_address
@@ -38,6 +38,7 @@ class RetainedTransactions:
         self._read_account = read_account
         self._recent = TransactionHistory(CHAIN_HISTORY_MAX)
         self._registrations = TransactionHistory(REGISTRATIONS_KEPT)
+        self._unarchived = TransactionHistory(CHAIN_HISTORY_MAX)  # those that left their window while the disk was full
 
     def __iter__(self) -> Iterator[TransactionRecord]:
         """Iterate over the transactions in memory, oldest first."""
@@ -51,7 +52,11 @@ class RetainedTransactions:
         window = self._registrations if self._is_registration(record) else self._recent
         if (evicted := window.add(sequence, record)) is None:
             return None
-        self._archive_if_needed(*evicted)
+        try:
+            self._archive_if_needed(*evicted)
+        except DiskFull:  # Its stored record stays, so the next start archives it.
+            self._unarchived.add(*evicted)
+            return None
         return evicted[0]
 
     def get(self, signature: str) -> TransactionRecord | None:
@@ -64,6 +69,7 @@ class RetainedTransactions:
         An archived transaction is listed only under its contract's address.
         """
         records = dict((*self._recent.of_address(address), *self._registrations.of_address(address)))
+        records.update(self._unarchived.of_address(address))
         for _, signature in self._archive.items(_BY_CONTRACT + address):
             if (entry := self._entry(signature.decode())) is not None:
                 records[entry[0]] = entry[1]
@@ -74,7 +80,11 @@ class RetainedTransactions:
         return [records[sequence] for sequence in sequences]
 
     def _entry(self, signature: str) -> Entry | None:
-        if entry := self._recent.get(signature) or self._registrations.get(signature):
+        if (
+            entry := self._recent.get(signature)
+            or self._registrations.get(signature)
+            or self._unarchived.get(signature)
+        ):
             return entry
         if (data := self._archive.get(_BY_SIGNATURE + signature.encode(errors="replace"))) is None:
             return None

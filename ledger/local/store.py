@@ -118,6 +118,10 @@ class ChainStore:
         self._pending = {}
         return pending
 
+    def put_back(self, batch: Batch) -> None:
+        """Defer a batch again that could not be written. Changes that were deferred since then take precedence."""
+        self._pending = batch | self._pending
+
     def write(self, batch: Batch) -> None:
         """Write a batch atomically and sync it. This may run in a thread. Raises LocalError if the write fails."""
         self._database.write_batch(batch, sync=True)

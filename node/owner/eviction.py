@@ -13,7 +13,7 @@ import trio
 
 from ...client.programs import RUN_FOLDER
 from ...common.files import write_atomically
-from ...protocol.errors import LocalError
+from ...protocol.errors import DiskFull, LocalError
 from ...protocol.units import base58
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ async def serve_evictions(node: Node, folder: Path) -> None:
     while True:
         await trio.sleep(POLL_INTERVAL_S)
         for path in (folder / RUN_FOLDER).glob(f"*{REQUEST_SUFFIX}"):
-            with suppress(OSError):  # The command may have withdrawn its request.
+            with suppress(OSError, DiskFull):  # The command may have withdrawn its request.
                 prefix = path.read_text(errors="replace")
                 path.unlink()
                 write_atomically(path.with_suffix(ANSWER_SUFFIX), msgspec.json.encode(evict_by_prefix(node, prefix)))

@@ -1,7 +1,7 @@
 """The storage backends of the blob store: a folder of files, and memory.
 
 The store derives all names from CIDs and counters, so a peer never chooses one. File system errors are raised as
-LocalError(field='disk').
+LocalError(field='disk'), or as DiskFull if there is no room.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from typing import Protocol
 import structlog
 import trio
 
+from ...common.disk_space import is_disk_full
 from ...common.files import replace_file, write_at
-from ...protocol.errors import LocalError
+from ...protocol.errors import DiskFull, LocalError
 from ...protocol.ports.machine import Blob, BlobFile
 
 _log = structlog.get_logger()
@@ -181,4 +182,5 @@ def _disk_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise LocalError(str(error), field="disk", fix="free some space or choose another data directory") from None
+        error_type = DiskFull if is_disk_full(error) else LocalError
+        raise error_type(str(error), field="disk", fix="free some space or choose another data directory") from None

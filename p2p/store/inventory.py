@@ -7,7 +7,7 @@ from collections.abc import Collection
 import structlog
 
 from ...protocol.envelope.cid import LEAF_BYTES, chunks_in, is_cid
-from ...protocol.errors import LocalError
+from ...protocol.errors import DiskFull, LocalError
 from ...protocol.hub import HubFile
 from ...protocol.limits.data import INDEFINITELY_MS, STORED_MAX_BYTES
 from ...protocol.limits.shared import MICRO
@@ -38,6 +38,7 @@ class BlobInventory:
         self.pinned_files: tuple[HubFile, ...] = ()
         """The hub files that are never evicted. Their full size counts as used, even before they arrive."""
         self._links: dict[str, str] = {}
+        self._unwritten_expiries: set[str] = set()
         lengths = storage.lengths()
         for name, length in lengths.items():
             self.find(name, length)
@@ -100,6 +101,10 @@ class BlobInventory:
         for cid in self._evictable():
             if self.blobs[cid].spare_ms <= now_ms and not self.is_expiry_paused:
                 self.drop(cid)
+        self._unwritten_expiries = {cid for cid in self._unwritten_expiries if cid in self.blobs}
+        for cid in sorted(self._unwritten_expiries):
+            blob = self.blobs[cid]
+            self._set_expiry(cid, blob, blob.until_ms, blob.spare_ms)
         free = self.available_bytes()
         return max(0, free - (length_of(free) - free)) if free > 0 else 0
 
@@ -146,33 +151,37 @@ class BlobInventory:
         """Extend a blob's expiry to `until_ms`. It is never shortened."""
         blob = self.blobs.get(cid)
         if blob is not None and blob.until_ms < until_ms:
-            blob.until_ms = until_ms
-            self._write_trailer(cid, blob)
+            self._set_expiry(cid, blob, until_ms, blob.spare_ms)
 
     def spare(self, cid: str, until_ms: int) -> None:
         """Cache a blob beyond its expiry until `until_ms`, while its space still counts as available."""
         blob = self.blobs.get(cid)
         if blob is not None and blob.spare_ms < until_ms:
-            blob.spare_ms = until_ms
-            self._write_trailer(cid, blob)
+            self._set_expiry(cid, blob, blob.until_ms, until_ms)
 
     def unspare(self, cid: str) -> None:
         """Stop caching a blob beyond its expiry."""
         blob = self.blobs.get(cid)
         if blob is not None and blob.spare_ms:
-            blob.spare_ms = 0
-            self._write_trailer(cid, blob)
+            self._set_expiry(cid, blob, blob.until_ms, 0)
 
     def expire(self, cid: str, at_ms: int) -> None:
         """Bring a blob's expiry forward to `at_ms`, unless it is cached indefinitely."""
         blob = self.blobs.get(cid)
         if blob is not None and blob.until_ms > at_ms and blob.spare_ms != INDEFINITELY_MS:
-            blob.until_ms = at_ms
-            self._write_trailer(cid, blob)
+            self._set_expiry(cid, blob, at_ms, blob.spare_ms)
 
-    def _write_trailer(self, cid: str, blob: StoredBlob) -> None:
-        trailer = TRAILER.pack(blob.until_ms, blob.spare_ms, blob.size)
-        self._storage.write(stored_name(cid, blob), blob.bytes - TRAILER.size, trailer)
+    def _set_expiry(self, cid: str, blob: StoredBlob, until_ms: int, spare_ms: int) -> None:
+        """Change a blob's expiry. On a full copy-on-write disk, which cannot overwrite, `room` stores it later."""
+        blob.until_ms = until_ms
+        blob.spare_ms = spare_ms
+        trailer = TRAILER.pack(until_ms, spare_ms, blob.size)
+        try:
+            self._storage.write(stored_name(cid, blob), blob.bytes - TRAILER.size, trailer)
+        except DiskFull:
+            self._unwritten_expiries.add(cid)
+        else:
+            self._unwritten_expiries.discard(cid)
 
     def drop(self, cid: str) -> None:
         """Delete a complete or partial blob, unless it is being downloaded."""
@@ -184,8 +193,11 @@ class BlobInventory:
                 self._storage.remove(name + _LINK)
                 del self._links[name]
 
-    def make_room(self, count: int, *, reserved_bytes: int = 0) -> None:
-        """Evict blobs until `count` bytes fit, or raise LocalError. `count` includes the already `reserved_bytes`."""
+    def make_room(self, count: int, *, reserved_bytes: int = 0, written_bytes: int = 0) -> None:
+        """Evict blobs until `count` bytes fit, or raise DiskFull. `count` includes the already `reserved_bytes`.
+
+        A blob that exceeds the whole quota together with its `written_bytes` never fits, which is a plain LocalError.
+        """
         self.room()
         free = self._free_bytes() + reserved_bytes
         if count <= free + self._evictable_bytes():
@@ -201,7 +213,8 @@ class BlobInventory:
                 f"{self._storage}: {count / MICRO:.1f} MB do not fit: {free_mb:.0f} MB are free, "
                 f"and {reserved_mb:.0f} MB are reserved"
             )
-            raise LocalError(message, field="disk", fix="free disk space there, or choose another --home")
+            error_type = LocalError if written_bytes + count > self.quota_bytes else DiskFull
+            raise error_type(message, field="disk", fix="free disk space there, or choose another --home")
 
 
 def stored_name(cid: str, blob: StoredBlob) -> str:

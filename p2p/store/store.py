@@ -129,7 +129,7 @@ class BlobStore:
             self._storage.remove(new_blob.name)
 
     async def _append(self, new_blob: _NewBlob, chunk: bytes) -> None:
-        self._inventory.make_room(len(chunk))
+        self._inventory.make_room(len(chunk), written_bytes=new_blob.size)
         self._storage.write(new_blob.name, new_blob.size, chunk)
         self._inventory.pending_bytes += len(chunk)
         new_blob.leaves += leaf_of(chunk)
@@ -310,7 +310,9 @@ class BlobStore:
 
     def _complete(self, cid: str, blob: StoredBlob) -> None:
         if blob.is_complete:
+            blob.is_scanned = False  # It stays partial if the rename fails.
             self._storage.rename(cid + PART, cid)
+            blob.is_scanned = True
             if blob.spare_ms <= blob.until_ms + _PARTIAL_KEPT_MS:  # It was cached only so that its download can resume.
                 self.unspare(cid)
 

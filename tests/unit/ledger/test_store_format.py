@@ -1,6 +1,7 @@
 """Stores carry a format version: an older one is migrated in atomic steps, a newer one is refused untouched."""
 
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -9,9 +10,11 @@ from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.journal import open_database
 from cyxnode.ledger.journal_copy import open_copy
 from cyxnode.ledger.local.store import ChainStore
-from cyxnode.ledger.store_format import StoreFormat
+from cyxnode.ledger.sqlite_journal import SqliteJournal, create_database
+from cyxnode.ledger.store_format import StoreFormat, records_unchanged
 from cyxnode.protocol.errors import DamagedRecord, LocalError
 from databases import needs_plyvel, plyvel
+from releases.stored_home import unpack
 
 STORES = {
     "journal": lambda path: open_node_journal(path).close(),
@@ -80,3 +83,36 @@ def test_an_interrupted_migration_loses_nothing_and_repeats_no_step(tmp_path):
     for _ in range(2):
         with closing(open_database(tmp_path, StoreFormat("store", (double, rename)))) as database:
             assert dict(database.iterator()) == {b"format": b"3", b"purse": b"42"}
+
+
+def sqlite_records(folder, *migrations, snapshot=False):
+    with closing(SqliteJournal(folder, snapshot=snapshot, store_format=StoreFormat("store", migrations))) as journal:
+        return dict(journal.items(b""))
+
+
+def test_an_interrupted_sqlite_migration_loses_nothing_and_repeats_no_step(tmp_path):
+    create_database(tmp_path, [(b"balance", b"21")], StoreFormat("store"))
+    with pytest.raises(TypeError):
+        sqlite_records(tmp_path, double, fail_while_writing)
+    with pytest.raises(LocalError, match="has format version 3"):
+        sqlite_records(tmp_path)
+    for _ in range(2):
+        assert sqlite_records(tmp_path, double, rename) == {b"purse": b"42"}
+    (tmp_path / "FORMAT").unlink()
+    with pytest.raises(LocalError, match="has format version 3"):
+        sqlite_records(tmp_path)
+
+
+def test_a_reader_sees_migrated_records_and_changes_no_file(tmp_path):
+    create_database(tmp_path, [(b"balance", b"21")], StoreFormat("store"))
+    before = files(tmp_path)
+    assert sqlite_records(tmp_path, double, snapshot=True) == {b"balance": b"42"}
+    assert files(tmp_path) == before
+
+
+@pytest.mark.parametrize("store", ["home/network/chain", "desk/node/journal"])
+def test_a_released_sqlite_store_gets_only_the_migrations_after_version_4(store, tmp_path):
+    unpack(Path(__file__).parents[2] / "releases" / "23177151", tmp_path)
+    released = sqlite_records(tmp_path / store, *3 * [records_unchanged])
+    migrated = sqlite_records(tmp_path / store, *3 * [fail_while_writing], lambda records: {b"new": b"1"})
+    assert released and migrated == released | {b"new": b"1"}
