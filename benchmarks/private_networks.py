@@ -7,6 +7,8 @@ redraws: `--jobs` jobs of one instalment. Every worker fakes half its steps, jud
 hostile: `--worlds` groups of one to four providers, with queues, pauses, evictions, nights, restarts, removals, a
     stranger, and none to half of all keys hostile. No invariant may be violated, and each incomplete job of an honest
     buyer must have a known cause.
+faulty: the same groups and targets. In addition, most devices slow down, crash, and lack memory and disk, and half of
+    the founders switch the chain off for a night.
 
 The exit code is 1 if a target is missed.
 """
@@ -19,21 +21,23 @@ import multiprocessing
 import os
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import Any
 
 from reporting.store import store_result
 
 from cyxnode.simulation.outcomes import UNEXPLAINED, add_summaries, chance_of_at_least
-from cyxnode.simulation.plan import Plan
+from cyxnode.simulation.plan import MACHINE_FAULTS, Plan
 from cyxnode.simulation.report.report import Report
 from cyxnode.simulation.sweep.process import report_plan
 
 Figures = dict[str, Any]
 JOBS_PER_WORLD = 10
 SIGNIFICANCE = 0.01
-EVENTS = ("night", "down", "away", "split", "removed", "stranger", "game", "evicted")
+EVENTS = ("night", "down", "away", "split", "removed", "stranger", "game", "evicted", "founder off", *MACHINE_FAULTS)
 FALSE_WORK = ("redrawer", "faker", "nibbler", "colluder", "false-accuser", "trapper")
 
 
@@ -77,6 +81,10 @@ def hostile_plan(seed: int) -> Plan:
     )
 
 
+def faulty_plan(seed: int) -> Plan:
+    return replace(hostile_plan(seed), machine_faults=0.7, founder_sleeps=Random(f"{seed}/sleeps").random() < 0.5)
+
+
 def simulate(plans: Sequence[Plan], concurrency: int) -> list[Report]:
     """Run each plan in its own process. They are forked, because the imports take as long as a small world."""
     os.environ["PYTHONHASHSEED"] = "0"
@@ -118,9 +126,9 @@ def redraws(options: argparse.Namespace) -> Figures:
     }
 
 
-def hostile(options: argparse.Namespace) -> Figures:
+def hostile(options: argparse.Namespace, plan_of: Callable[[int], Plan] = hostile_plan) -> Figures:
     """Return the violated invariants, and the outcomes of honest buyers' jobs."""
-    reports = simulate([hostile_plan(seed) for seed in range(options.worlds)], options.max_concurrency)
+    reports = simulate([plan_of(seed) for seed in range(options.worlds)], options.max_concurrency)
     totals = _totals(reports)
     events = Counter(kind for report in reports if report["jobs"] for _, kind, _ in report["details"]["events"])
     unexplained = totals["causes"].get(UNEXPLAINED, 0)
@@ -132,7 +140,7 @@ def hostile(options: argparse.Namespace) -> Figures:
     }
 
 
-PARTS = {"redraws": redraws, "hostile": hostile}
+PARTS = {"redraws": redraws, "hostile": hostile, "faulty": partial(hostile, plan_of=faulty_plan)}
 
 
 def main() -> int:

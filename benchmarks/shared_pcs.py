@@ -1,10 +1,13 @@
 """Simulates weeks in which five people share two gaming PCs, with 8B fine-tunings and 20 Mbit/s lines.
 
     python benchmarks/shared_pcs.py [--json] [--weeks 50] [--first-seed 0] [--days 7] [--load 1]
-        [--real-intervals] [--keep DIR]
+        [--faults] [--real-intervals] [--keep DIR]
 
 Every job that fits must deliver its true weights with no second command, and a free GPU may idle for at most 5 % of the
 time in which it has a ready job. The exit code is 1 if a target is missed or an invariant is violated.
+
+With --faults, the GPUs differ from their bids, slow down, crash and lose their memory to other programs, disks fill up,
+and the chain runs on the PC that is off most nights. The targets then apply to started jobs and to running nodes.
 
 Heartbeats and polls are slowed down as `weeks/intervals.py` lists, unless --real-intervals is given. With --keep, each
 week's figures are saved in DIR, and a later run of the same code continues with the missing seeds. docs/figures.md
@@ -47,7 +50,9 @@ def week_figures(options: argparse.Namespace, folder: Path | None, seed: int) ->
         return json.loads(path.read_text())
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
     commands = submissions(seed, options.days, options.load)
-    figures = run_week(seed, commands, partial(absences, seed), real_intervals=options.real_intervals)
+    figures = run_week(
+        seed, commands, partial(absences, seed), real_intervals=options.real_intervals, has_faults=options.faults
+    )
     if path is not None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.with_suffix(".tmp").write_text(json.dumps(figures))
@@ -62,7 +67,7 @@ def _idle_share(gpu_seconds: Figures) -> float:
     return gpu_seconds["idle"] / max(1.0, gpu_seconds["ready"])
 
 
-def totals(weeks: Sequence[Figures]) -> Figures:
+def totals(weeks: Sequence[Figures], *, has_faults: bool = False) -> Figures:
     """Add up the figures of several weeks."""
 
     def sums(key: str) -> Figures:
@@ -75,12 +80,15 @@ def totals(weeks: Sequence[Figures]) -> Figures:
     jobs = sums("jobs")
     gpu_seconds = sums("gpu_seconds")
     jobs_ahead = Counter(count for week in weeks for count in week["jobs_ahead"])
-    have_all_ended = jobs["ended"] == jobs["fit"] and jobs["oversized_refused"] == jobs["oversized"]
+    idle_or_not_started_s = gpu_seconds["idle"] + gpu_seconds["not_started"]
+    promised_jobs = jobs["started" if has_faults else "fit"]
+    have_all_ended = jobs["ended"] == promised_jobs and jobs["oversized_refused"] == jobs["oversized"]
     return {
         "weeks": len(weeks),
         "virtual_days": round(sum(week["virtual_s"] for week in weeks) / DAY_S, 1),
         "cpu_seconds": round(sum(week["cpu_s"] for week in weeks)),
         "absences": sums("absences"),
+        "faults_in_jobs": sums("faults_in_jobs"),
         "jobs": jobs,
         "steps": sums("steps"),
         "stranded": entries("stranded"),
@@ -88,6 +96,7 @@ def totals(weeks: Sequence[Figures]) -> Figures:
         "gpu_hours": {name: round(seconds / HOUR_S, 2) for name, seconds in gpu_seconds.items()},
         "idle_share": _idle_share(gpu_seconds),
         "idle_or_loading_share": (gpu_seconds["idle"] + gpu_seconds["loading"]) / max(1.0, gpu_seconds["ready"]),
+        "idle_or_not_started_share": idle_or_not_started_s / max(1, gpu_seconds["ready"] + gpu_seconds["not_started"]),
         "worst_week_idle_share": max(_idle_share(week["gpu_seconds"]) for week in weeks),
         "longest_idles": sorted(entries("long_idles"), key=lambda entry: -entry["seconds"])[:10],
         "jobs_by_jobs_of_one_home_ahead": {str(count): jobs_ahead[count] for count in sorted(jobs_ahead)},
@@ -103,6 +112,7 @@ def main() -> int:
     parser.add_argument("--first-seed", type=int, default=0)
     parser.add_argument("--days", type=float, default=7.0, help="the days of each week on which jobs are submitted")
     parser.add_argument("--load", type=int, default=1, help="a multiplier for the number of submissions")
+    parser.add_argument("--faults", action="store_true", help="add machine faults and a founder who sleeps")
     parser.add_argument("--real-intervals", action="store_true")
     parser.add_argument("--keep", type=Path, metavar="DIR")
     parser.add_argument("--max-concurrency", type=int, default=1)
@@ -115,15 +125,17 @@ def main() -> int:
         options.keep
         and options.keep / f"{code_digest()}-{options.days:g}-days-load-{options.load:g}-{intervals}-intervals"
     )
+    if folder and options.faults:
+        folder /= "faults"
     seeds = range(options.first_seed, options.first_seed + options.weeks)
     os.environ["PYTHONHASHSEED"] = "0"
     with multiprocessing.get_context("spawn").Pool(options.max_concurrency) as pool:
         weeks = pool.map(partial(week_figures, options, folder), seeds, chunksize=1)
-    result = totals(weeks)
+    result = totals(weeks, has_faults=options.faults)
     store_result(
         "shared_pcs",
         result,
-        **changed_options(parser, options, "weeks", "first_seed", "days", "load", "real_intervals"),
+        **changed_options(parser, options, "faults", "weeks", "first_seed", "days", "load", "real_intervals"),
     )
     print(json.dumps(result, indent=None if options.json else 1))
     return int(not result["met"])

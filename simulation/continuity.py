@@ -23,7 +23,7 @@ def continuity_faults(record: MarketJob, contracts: Sequence[Contract], *, hones
     if paid_units > total_units:
         yield f"job {record.number} paid for {paid_units} of {total_units} units"
     if result is None or result.phase is not JobPhase.SETTLED:
-        if honest and not _is_out_of_money(record) and not _has_asked_its_user(record):
+        if honest and not is_out_of_money(record) and not _has_asked_its_user(record):
             reason = record.error if result is None else result.reason
             yield f"job {record.number} was cut short after {paid_units} of {total_units} units: {reason}"
     elif honest and (covered := result.receipt and result.receipt["total"]["units"]["paid"]) != total_units:
@@ -35,7 +35,7 @@ def _has_asked_its_user(record: MarketJob) -> bool:
     return bool(record.abandoned_wait) or record.last_stage in (STOPPED, NO_JURY_TO_SELL)
 
 
-def _is_out_of_money(record: MarketJob) -> bool:
+def is_out_of_money(record: MarketJob) -> bool:
     """Return whether the job stopped at its spending limit, or found no node to finish it within that limit."""
     reason = "" if record.result is None else record.result.reason
     return "paused" in record.stages or "budget" in reason or "max_cost" in reason

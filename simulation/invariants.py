@@ -29,6 +29,7 @@ from ..protocol.contract.statements import acceptance_message
 from ..protocol.units import JobId, NodeId, base58
 from ..scheduler.buyer.log.phases import FINAL
 from .continuity import continuity_faults
+from .finishing import STARTED_JOBS_END, finishing_faults
 from .promises import JUROR_PROMISE, PAYMENT_PROMISE, ContractChange, NoticeWatch, breaches
 from .unattended import ENDS_UNATTENDED, unattended_faults
 from .verification import VerificationAuditor
@@ -53,6 +54,7 @@ INVARIANTS = {
     14: "no step of a verified job is paid unverified without its buyer's signature, or called verified then",
     15: "only members connect, and a removed one gets nothing new after a minute",
     16: "a queued or paused job ends without its buyer, if its worker and jurors come back",
+    17: "in a group, a started job ends with its weights and with no second command",
 }
 """The description of each invariant by its number. A run that crashes violates number 0."""
 # These two invariants are checked in `accounts`.
@@ -82,6 +84,7 @@ class Auditor:
     config: Config
     violations: list[Violation] = field(default_factory=list)
     contracts: dict[JobId, Contract] = field(default_factory=dict)  # The latest state of each contract.
+    started_at_s: dict[JobId, float] = field(default_factory=dict)
     closed_at_s: dict[JobId, float] = field(default_factory=dict)
     moved: defaultdict[JobId, Counter[NodeId]] = field(default_factory=lambda: defaultdict(Counter))
     purses: dict[NodeId, Purse] = field(default_factory=dict)
@@ -148,6 +151,7 @@ class Auditor:
         worker = new.worker
         old = self.contracts.get(job)
         self.contracts[job] = new
+        self.started_at_s.setdefault(job, trio.current_time())
         if new.closed:
             self.closed_at_s.setdefault(job, trio.current_time())
         self.moved[job].update(gains)
@@ -214,10 +218,12 @@ class Auditor:
             contract = self.contracts[absence.job]
             for fault in unattended_faults(self.world, absence, contract, has_failed_claim=has_failed_claim):
                 self.record_violation(ENDS_UNATTENDED, f"job {record.number}: {fault}")
+        contracts = self.contracts_of(record)
+        for fault in finishing_faults(self.world, record, contracts):
+            self.record_violation(STARTED_JOBS_END, f"job {record.number}: {fault}")
         result = record.result
         if not record.error and (result is None or result.phase not in FINAL):
             return self.record_violation(5, f"job {record.number} never ended; stages {list(record.stages)}")
-        contracts = self.contracts_of(record)
         for number, text in self.verification.job_breaches(record, contracts):
             self.record_violation(number, f"job {record.number}: {text}")
         cost = -sum(self.moved[contract.job][buyer] for contract in contracts)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from random import Random
+from typing import Literal, get_args
 
 from .geography import REGIONS
 
@@ -67,6 +68,10 @@ PEERS_MIN = 4  # A worker and the minimum jury of a public network.
 MFLOP_PER_STEP = 250
 MBIT = 125_000  # One Mbit/s in bytes per second.
 WARM_UP_S = 5.0  # virtual seconds before the first job and the first fault
+MachineFaultKind = Literal["slowdown", "killed process", "device error", "held memory", "full disk"]
+MACHINE_FAULTS: tuple[MachineFaultKind, ...] = get_args(MachineFaultKind)
+MACHINE_FAULT_S = (10.0, 300.0)
+LAST_JOB_S = 120.0  # Machines and the founder may still fail this long after the last job has arrived.
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +120,10 @@ class Plan:
     """The number of steps of every job, or 0 to derive it from the seed."""
     unattended: float = 0.0
     """The share of a private network's jobs whose buyer stays away, while owners pause, kill and evict."""
+    machine_faults: float = 0.0
+    """The share of a private network's nodes that have a flawed device, and suffer each of MACHINE_FAULTS once."""
+    founder_sleeps: bool = False
+    """Whether the PC with a private network's chain and bootstrap node is switched off for a night."""
 
     @property
     def prompt_share(self) -> float:
@@ -159,6 +168,10 @@ class Plan:
             parts.append(f"--private --removals {self.removals * 100:g}% --accepts {self.accepts * 100:g}%")
         if self.unattended:
             parts.append(f"--unattended {self.unattended * 100:g}%")
+        if self.machine_faults:
+            parts.append(f"--machine-faults {self.machine_faults * 100:g}%")
+        if self.founder_sleeps:
+            parts.append("--founder-sleeps")
         if self.steps:
             parts.append(f"--steps {self.steps}")
         if self.endpoint is not None:
@@ -234,6 +247,20 @@ class StrangerArrives:
     """A peer without an invite dials every member."""
 
 
+@dataclass(frozen=True, slots=True)
+class MachineFails:
+    """A node's device or disk has a temporary fault, while the node keeps running."""
+
+    node: int
+    kind: MachineFaultKind
+    lasts_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class FounderSleeps:
+    """The chain and the bootstrap node stop for longer than any timeout."""
+
+
 EventKind = (
     JobArrives
     | NodeCrashes
@@ -244,6 +271,8 @@ EventKind = (
     | NetworkSplits
     | HomeIsRemoved
     | StrangerArrives
+    | MachineFails
+    | FounderSleeps
 )
 
 
@@ -288,6 +317,12 @@ def schedule(plan: Plan) -> list[ScheduledEvent]:
         rng = Random(f"{plan.seed}/removal/{node}")
         if rng.random() < plan.removals:
             timeline.append((WARM_UP_S + rng.random() * end_s, HomeIsRemoved(node)))
+        rng = Random(f"{plan.seed}/machine faults/{node}")
+        for kind in MACHINE_FAULTS if has_faulty_machine(plan, node) else ():
+            at_s = rng.uniform(WARM_UP_S, end_s + LAST_JOB_S)
+            timeline.append((at_s, MachineFails(node, kind, rng.uniform(*MACHINE_FAULT_S))))
+    if plan.founder_sleeps:
+        timeline.append((Random(f"{plan.seed}/founder").uniform(WARM_UP_S, end_s + LAST_JOB_S), FounderSleeps()))
     if plan.removals:
         timeline.append((WARM_UP_S + Random(f"{plan.seed}/stranger").random() * end_s, StrangerArrives()))
     rng = Random(f"{plan.seed}/splits")
@@ -297,6 +332,10 @@ def schedule(plan: Plan) -> list[ScheduledEvent]:
     timeline.sort(key=lambda entry: entry[0])
     events = [ScheduledEvent(number, at_s, event) for number, (at_s, event) in enumerate(timeline)]
     return [entry for entry in events if entry.number not in plan.drop]
+
+
+def has_faulty_machine(plan: Plan, node: int) -> bool:
+    return Random(f"{plan.seed}/faulty/{node}").random() < plan.machine_faults
 
 
 def _times(rng: Random, per_hour: float, end_s: float) -> Iterator[float]:

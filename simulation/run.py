@@ -24,6 +24,7 @@ from .outcomes import JobOutcome, job_outcomes
 from .plan import Plan, machine, schedule
 from .profits import Profits, count, node_profit
 from .world.buyers import SimulatedBuyer
+from .world.devices import add_planned_flaws
 from .world.faults import run_schedule
 from .world.market_job import MarketJob
 from .world.trace import Trace
@@ -126,6 +127,7 @@ def _populate(world: World) -> None:
         for index, hardware in enumerate(machines)
     ]
     world.requesters += [world.new_peer(f"requester{index}", micro_cyx=balance) for index in range(plan.requesters)]
+    add_planned_flaws(world)
     recruit(world)
 
 

@@ -11,6 +11,8 @@ from itertools import count
 from random import Random
 from typing import Literal
 
+from cyxnode.simulation.plan import MachineFaultKind
+
 HOUR_S = 3_600
 DAY_S = 24 * HOUR_S
 PEOPLE = ("ada", "ben", "cleo", "dev", "eli")  # The first two own the PCs.
@@ -23,6 +25,15 @@ SWEEP_SHARE = 0.12
 ATTACHED_SHARE = 0.15
 OVERSIZED_SHARE = 0.05
 MODEL_WEIGHTS = (6, 3, 1)  # The popularity of three base models.
+FOUNDER_PC = 1  # The PC that is off most nights.
+FAULTS_PER_WEEK: dict[MachineFaultKind, int] = {  # on each PC, whether it is on or not
+    "slowdown": 7,
+    "killed process": 7,
+    "device error": 3,
+    "held memory": 3,
+    "full disk": 2,
+}
+FAULT_S = (60, HOUR_S)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +76,16 @@ def absences(seed: int, pc: int) -> Iterator[Absence]:
             is_cut = rng.random() < POWER_CUT_SHARE
             begin_s = _time_s(day, rng.uniform(23, 25))
             yield Absence("power cut" if is_cut else "shutdown", begin_s, _time_s(day + 1, rng.uniform(7, 10)))
+
+
+def machine_faults(seed: int, pc: int) -> Iterator[tuple[float, MachineFaultKind, float]]:
+    """Yield the time, kind and duration of a PC's faults in order, without end."""
+    rng = Random(f"{seed}/machine faults/{pc}")
+    at_s = 0.0
+    while True:
+        at_s += rng.expovariate(sum(FAULTS_PER_WEEK.values())) * 7 * DAY_S
+        [kind] = rng.choices(list(FAULTS_PER_WEEK), list(FAULTS_PER_WEEK.values()))
+        yield at_s, kind, rng.uniform(*FAULT_S)
 
 
 def submissions(seed: int, days: float, load: float = 1.0) -> list[Submission]:

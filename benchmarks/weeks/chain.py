@@ -20,6 +20,8 @@ class OnDemandChain(LocalChain):
     def __init__(self, seed: int) -> None:
         self._is_advancing = True
         self._has_new_transaction = False
+        self._stopped_at_s: float | None = None
+        self._off_s = 0.0
         super().__init__(Random(f"{seed}/world").randbytes, now_unix_s=START_S)
         self._slot_hashes = deque(self._slot_hashes, maxlen=SLOT_HASHES_KEPT)
         self._is_advancing = False
@@ -46,11 +48,21 @@ class OnDemandChain(LocalChain):
         self._has_new_transaction = True
         return super().send(raw, preflight=preflight)
 
+    def stop(self) -> None:
+        """Produce no slots until `restart`. As on a real private chain, the lost time is not caught up."""
+        self._catch_up()
+        self._stopped_at_s = trio.current_time()
+
+    def restart(self) -> None:
+        assert self._stopped_at_s is not None
+        self._off_s += trio.current_time() - self._stopped_at_s
+        self._stopped_at_s = None
+
     def _catch_up(self) -> None:
-        if self._is_advancing:
+        if self._is_advancing or self._stopped_at_s is not None:
             return
         now_s = trio.current_time()
-        due_slot = int(1_000 * now_s / self.slot_ms)
+        due_slot = int(1_000 * (now_s - self._off_s) / self.slot_ms)
         self._is_advancing = True
         while self._slot < due_slot:
             if not self._has_new_transaction:

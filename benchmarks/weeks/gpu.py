@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Literal
 
 import trio
 
 from cyxnode.executor.inprocess.hash_chain import judge_claim, parts_of
-from cyxnode.executor.inprocess.simulated import Emit, SimulatedWork
+from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.ports.compute import Finding, JudgingTask, Order, RevealState, TrialResult, WorkDone
 from cyxnode.protocol.tree import Part, ShownState
@@ -57,16 +57,21 @@ class RecordedGpu(WorldCompute):
     def spans(self, *activities: Activity) -> list[Span]:
         return [use.span for use in self.uses if use.activity in activities]
 
+    def _new_session(self, order: Order) -> SimulatedWork:
+        session = _RecordedSession(self, order)
+        self.workloads[order.job[:32]] = session.workload
+        return session
+
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[SimulatedWork]:
-        async with super().work(order):
+        async with super().work(order) as session:
             with self.record("session", order):
                 with self.record("loading", order):
                     await trio.sleep(LOAD_S)
                 self.owed_s = 0.0
-                yield _RecordedSession(self, order)
+                yield session
 
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
+    async def _verify(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         with self.record("loading", order):
             await trio.sleep(LOAD_S)
         finding = await judge_claim(order, task, result, show)
@@ -81,22 +86,20 @@ class _RecordedSession(SimulatedWork):
     compute: RecordedGpu
 
     async def attempt(self, perturbed_runs: int = 0) -> TrialResult:
-        await self._spend((TRIAL_STEPS - 1) * self.unit_s)
-        return await super().attempt()
-
-    async def work(self, emit: Emit, units: int = 0) -> WorkDone:
-        step_time_us = round(1e6 * self.unit_s)
-        return await super().work(lambda event: emit(replace(event, step_time_us=step_time_us)), units)
+        trial = await super().attempt()
+        await self._spend((TRIAL_STEPS - 1) * self.step_s)
+        return trial
 
     async def _compute(self, units: int, done_count: int) -> int:
         """Train, at half speed while a verification shares the GPU."""
         begin_s = trio.current_time()
+        step_s = self.step_s
         with self.compute.record("training", self.order):
             try:
                 units = await super()._compute(1 if self.compute.reports_each_step else units, done_count)
             finally:
-                self.compute.trained_steps += round((trio.current_time() - begin_s) / self.unit_s)
-        if shared_s := min(self.compute.owed_s, units * self.unit_s):
+                self.compute.trained_steps += round((trio.current_time() - begin_s) / step_s)
+        if shared_s := min(self.compute.owed_s, units * step_s):
             self.compute.owed_s -= shared_s
             with self.compute.record("judging", self.order), trio.move_on_after(shared_s):
                 await self.stopped.wait()

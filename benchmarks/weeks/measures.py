@@ -9,7 +9,6 @@ from typing import Any
 
 import trio
 
-from cyxnode.protocol.limits.shared import SLOT_MS
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.invariants import Auditor
 from cyxnode.simulation.verification import has_false_weights
@@ -26,7 +25,7 @@ LISTED_IDLE_S = 900  # Longer idle times are listed one by one.
 class ReadyJob:
     """A contract is ready while it is open, its base model is on the PC, and it has steps left to compute.
 
-    That includes any time in which its worker waits for a juror.
+    That includes any time in which its worker waits for a juror, the chain, memory or disk space.
     """
 
     home: str
@@ -41,7 +40,7 @@ def _ready_jobs(auditor: Auditor, pc: Pc, jobs: Sequence[WeekJob]) -> list[Ready
         for contract in auditor.contracts_of(job.record):
             if contract.worker == pc.peer.node_id:
                 downloaded_s = pc.peer.hub.completed_at_s.get(job.weights.cid, now_s)
-                begin_s = max(contract.started_slot * SLOT_MS / 1_000, downloaded_s)
+                begin_s = max(auditor.started_at_s[contract.job], downloaded_s)
                 end_s = pc.gpu.computed_at_s.get(contract.job, auditor.closed_at_s.get(contract.job, now_s))
                 training = [use.span for use in pc.gpu.uses if (use.job, use.activity) == (contract.job, "training")]
                 ready_jobs.append(ReadyJob(job.submission.person, (begin_s, end_s), training))
@@ -60,6 +59,7 @@ def jobs_ahead(job: ReadyJob, queue: Sequence[ReadyJob]) -> int:
 def measure_gpus(auditor: Auditor, pcs: Sequence[Pc], jobs: Sequence[WeekJob]) -> Figures:
     """Divide the time in which a free GPU had a ready job by what the GPU did, and count the turns."""
     seconds: dict[str, float] = dict.fromkeys(("ready", "training", "checking", "judging", "loading", "idle"), 0.0)
+    seconds["not_started"] = 0.0  # Not part of "ready": the node waited for the chain in order to start.
     long_idles = []
     turns = []
     release_times_s = []
@@ -67,6 +67,8 @@ def measure_gpus(auditor: Auditor, pcs: Sequence[Pc], jobs: Sequence[WeekJob]) -
         queue = _ready_jobs(auditor, pc, jobs)
         turns += [jobs_ahead(job, queue) for job in queue]
         remaining = without((job.ready for job in queue), pc.absent_spans())
+        seconds["not_started"] += total_s(overlap(remaining, pc.waits_for_chain))
+        remaining = without(remaining, pc.waits_for_chain)
         seconds["ready"] += total_s(remaining)
         for activity in ("training", "checking", "judging", "loading"):
             seconds[activity] += total_s(overlap(remaining, pc.gpu.spans(activity)))
@@ -89,6 +91,7 @@ def measure_gpus(auditor: Auditor, pcs: Sequence[Pc], jobs: Sequence[WeekJob]) -
         "long_idles": long_idles,
         "jobs_ahead": turns,
         "longest_use_in_a_game_s": max(release_times_s, default=0.0),
+        "faults_in_jobs": dict(sum((pc.faults for pc in pcs), Counter[str]())),
         "absences": dict(Counter(absence.kind for pc in pcs for absence in pc.absences)),
     }
 
@@ -112,6 +115,7 @@ def measure_jobs(auditor: Auditor, jobs: Sequence[WeekJob]) -> Figures:
     return {
         "jobs": {
             "fit": len(fitting_jobs),
+            "started": sum(bool(auditor.contracts_of(job.record)) for job in fitting_jobs),
             "ended": len(fitting_jobs) - len(failures),
             "verified": sum(job.record.is_called_verified for job in fitting_jobs),
             "attached": sum(job.submission.is_attached for job in fitting_jobs),

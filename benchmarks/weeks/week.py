@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from functools import partial
 from itertools import cycle
+from random import Random
 
 import trio
 
@@ -16,9 +17,10 @@ from cyxnode.protocol.limits.shared import SLOT_MS
 from cyxnode.simulation.invariants import Auditor
 from cyxnode.simulation.plan import Plan
 from cyxnode.simulation.run import run_in_virtual_time
+from cyxnode.simulation.world.devices import add_flaws
 from cyxnode.simulation.world.world import REAL_BALANCE, World, open_world
 
-from .calendar import DAY_S, Absence, Submission
+from .calendar import DAY_S, FOUNDER_PC, Absence, Submission, machine_faults
 from .chain import OnDemandChain
 from .intervals import long_intervals
 from .laptops import Laptop, new_job
@@ -33,24 +35,38 @@ LONG_REGISTRATION_S = DAY_S
 
 
 def run_week(
-    seed: int, submissions: Sequence[Submission], absences: Callable[[int], Iterable[Absence]], *, real_intervals: bool
+    seed: int,
+    submissions: Sequence[Submission],
+    absences: Callable[[int], Iterable[Absence]],
+    *,
+    real_intervals: bool,
+    has_faults: bool = False,
 ) -> Figures:
-    """Run until all jobs have ended, and return the figures. `absences` returns those of a PC by its number."""
+    """Run until all jobs have ended, and return the figures. `absences` returns those of a PC by its number.
+
+    With `has_faults`, the devices are flawed and fail, and the chain runs on one of the two PCs.
+    """
     cpu_start_s = time.process_time()
     with nullcontext() if real_intervals else long_intervals():
-        figures = run_in_virtual_time(seed, partial(_main, seed, submissions, absences, real_intervals))
+        figures = run_in_virtual_time(seed, partial(_main, seed, submissions, absences, real_intervals, has_faults))
     return {"seed": seed, **figures, "cpu_s": time.process_time() - cpu_start_s}
 
 
 async def _main(
-    seed: int, submissions: Sequence[Submission], absences: Callable[[int], Iterable[Absence]], real_intervals: bool
+    seed: int,
+    submissions: Sequence[Submission],
+    absences: Callable[[int], Iterable[Absence]],
+    real_intervals: bool,
+    has_faults: bool,
 ) -> Figures:
     registration_s = REGISTRATION_S if real_intervals else LONG_REGISTRATION_S
     waits = Waits(check_in=1_000 * registration_s // SLOT_MS)
-    async with open_world(Plan(seed, private=True, real_jobs=1.0), OnDemandChain(seed), waits) as world:
+    chain = OnDemandChain(seed)
+    async with open_world(Plan(seed, private=True, real_jobs=1.0), chain, waits) as world:
         world.network.traffic = lambda *message: None  # No figure needs the hash of all messages.
         lines = Lines(world)
         pcs = add_pcs(world, lines)
+        pcs[FOUNDER_PC].chain = chain if has_faults else None
         laptops = _add_laptops(world, submissions)
         world.geography.region = dict(zip(world.geography.region, cycle(REGIONS), strict=False))
         auditor = Auditor(world, await world.ledger(world.peers[0].key).config())
@@ -58,6 +74,9 @@ async def _main(
             async with trio.open_nursery() as nursery:
                 for number, pc in enumerate(pcs):
                     pc.gpu.reports_each_step = real_intervals
+                    if has_faults:
+                        add_flaws(pc.peer, Random(f"{seed}/flaws/{number}"))
+                        nursery.start_soon(pc.inject_faults, machine_faults(seed, number))
                     await world.start(pc.peer)
                     nursery.start_soon(pc.live, absences(number))
                 with trio.move_on_at(max((command.at_s for command in submissions), default=0) + DRAIN_S):
@@ -99,6 +118,7 @@ async def _submit_all(lines: Lines, submissions: Sequence[Submission], laptops: 
 
 async def _fetch_results(auditor: Auditor, pcs: Sequence[Pc], laptops: Sequence[Laptop]) -> None:
     """Fetch only the jobs that are paid in full and closed, so that this command cannot help any job along."""
+    await pcs[FOUNDER_PC].start_chain()
     for pc in pcs:
         if pc.peer.node is None:
             await auditor.world.start(pc.peer)

@@ -55,6 +55,7 @@ def _check_endpoint(context: click.Context, parameter: click.Parameter, text: st
     return text and "".join(text.split())
 
 
+PRIVATE_FIELDS = ("removals", "accepts", "unattended", "machine_faults", "founder_sleeps")
 PLAN_OPTIONS = (
     option(
         "--peers",
@@ -218,6 +219,20 @@ PLAN_OPTIONS = (
         group=Heading.FAULTS,
     ),
     option(
+        "--machine-faults",
+        default="0%",
+        show_default=True,
+        type=Share(),
+        help="Fraction of the private network's nodes whose device slows down, crashes, and lacks memory and disk.",
+        group=Heading.FAULTS,
+    ),
+    option(
+        "--founder-sleeps",
+        is_flag=True,
+        help="Switch the private network's chain and bootstrap node off once, for longer than any timeout.",
+        group=Heading.FAULTS,
+    ),
+    option(
         "--accepts",
         default="0%",
         show_default=True,
@@ -259,7 +274,7 @@ def _check_network(plan: Plan) -> None:
             raise LocalError(
                 "a private chain has no public endpoint", field="endpoint", fix="leave it or --private out"
             )
-    elif field := next((name for name in ("removals", "accepts", "unattended") if getattr(plan, name)), None):
+    elif field := next((name for name in PRIVATE_FIELDS if getattr(plan, name)), None):
         raise LocalError("this is simulated only on a private network", field=field, fix="add --private")
 
 

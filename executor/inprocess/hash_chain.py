@@ -98,10 +98,13 @@ def probe_at(weights: bytes, key: bytes) -> bytes:
     return struct.pack(f"<{PROBE_BINS}f", *(byte - 127.5 for byte in shake_256(weights + key).digest(PROBE_BINS)))
 
 
-def hashes_of(weights: bytes, before: bytes = b"") -> PartHashes:
-    """Return the hashes of a state, and of the step that led to it from the weights `before`, if given."""
+def hashes_of(weights: bytes, before: bytes = b"", *, is_plain: bool = False) -> PartHashes:
+    """Return the hashes of a state, and of the step that led to it from the weights `before`, if given.
+
+    The plain mode changes the last bit of each loss, which gives another root and is within a juror's tolerance.
+    """
     parts = parts_of(weights)
-    step = (part_hash(gradient_at(before)), bytes(LOSS_BYTES)) if before else ()
+    step = (part_hash(gradient_at(before)), int(is_plain).to_bytes(LOSS_BYTES, "little")) if before else ()
     return PartHashes(*(part_hash(parts[part]) for part in STATE), *step)
 
 

@@ -3,6 +3,7 @@
 A simulated machine computes the states of `hash_chain.py`, sleeping `unit_s` per batch, and claims, reveals and
 verifies them like a real one. An order can be made to fail (`broken_data`), and a worker can cheat (`Misbehavior`).
 `costs.py` gives the duration of replays and, for orders with a `Workload`, of steps, uploads and verification.
+`device.py` adds the faults of a real machine.
 """
 
 from __future__ import annotations
@@ -10,12 +11,12 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import trio
 
 from ...protocol.envelope.cid import cid_of
-from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.errors import DeviceFailed, ExecutionFailed, LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import STEPS_CHECKED
 from ...protocol.limits.verification import PERTURBED_RUNS_MAX
@@ -25,6 +26,7 @@ from ...protocol.pool_ids import pool_id
 from ...protocol.ports.compute import (
     BatchDone,
     ClaimStatus,
+    ComputeMode,
     Finding,
     JudgingTask,
     Order,
@@ -33,11 +35,12 @@ from ...protocol.ports.compute import (
     WorkDone,
 )
 from ...protocol.probe import PROBE_BYTES
-from ...protocol.slots import DeviceSlot
-from ...protocol.tree import Part, ShownState, Tree, leaf_hash
+from ...protocol.slots import SLOT_MEMORY_MIN_MB, DeviceSlot
+from ...protocol.tree import Part, PartHashes, ShownState, Tree, leaf_hash
 from ...protocol.units import Buffer
 from ..data.mapped import bytes_of
 from .costs import STATES_SHOWN, Hardware, StoredStates, Uplink, Workload, workload_in
+from .device import DEVICE_ERROR, Device, Process
 from .hash_chain import (
     HONEST,
     STATE_BYTES,
@@ -88,6 +91,10 @@ def _workload(order: Order) -> Workload | None:
     return workload_in(bytes(bytes_of(order.blobs.get(spec_of(order).program, b""))))
 
 
+def _memory_mb(workload: Workload | None) -> int:
+    return SLOT_MEMORY_MIN_MB if workload is None else workload.memory_mb
+
+
 @dataclass
 class SimulatedWork:
     """A `WorkSession` that sleeps instead of computing. The port documents its methods."""
@@ -106,28 +113,47 @@ class SimulatedWork:
         self.unit_s = batch_s * self.spec.accumulation / self.spec.ranks
         self._stored = StoredStates(1, 0)
         self._result_mb = 0.0  # size of the result that the buyer has yet to download
+        self.process = Process()
+        self._is_plain = self.order.mode == ComputeMode.PLAIN
+
+    @property
+    def step_s(self) -> float:
+        """The time that a unit really takes at the moment. `unit_s` is the time on a device without faults."""
+        return self.compute.device.step_s(self.unit_s, self.order.mode)
+
+    async def _load(self, mode: ComputeMode) -> None:
+        """Load the model if necessary, and crash in the first step if the device cannot compute in `mode`."""
+        device = self.compute.device
+        await device.load(self.process, _memory_mb(self.workload))
+        if mode in device.failing_modes:
+            await self._spend(self.step_s)
+            self.process.crash(DeviceFailed(DEVICE_ERROR))
+        self.process.check_alive()
 
     async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
-        await self._spend(self.unit_s)
+        mode = max(self.order.mode, ComputeMode.NO_GRAPHS)  # A trial ends before a graph would be captured.
+        await self._load(mode)
+        step_s = self.compute.device.step_s(self.unit_s, mode)
+        await self._spend(step_s)
         state_bytes = STATE_BYTES if self.workload is None else self.workload.state_mb * MICRO
         memory_bytes = 0 if self.workload is None else self.workload.memory_mb * MICRO
-        return TrialResult(
-            round(1_000 * self.unit_s), state_bytes, work_mflop=0, objection="", memory_bytes=memory_bytes
-        )
+        return TrialResult(round(1_000 * step_s), state_bytes, work_mflop=0, objection="", memory_bytes=memory_bytes)
 
     def stop(self) -> None:
         self.stopped.set()
 
     async def work(self, emit: Emit, units: int = 0) -> WorkDone:
         """Simulate the units, waking only to report progress, so that long jobs are cheap to simulate."""
+        await self._load(self.order.mode)
         total = min(units or self.spec.units, self.spec.units)
         failing_unit = broken_unit(self.order)
         last = failing_unit - 1 if 0 < failing_unit <= total else total
         done_count = min(total, self._checkpoint)
-        report_units = max(4, total // REPORTS)
+        if done_count and self._is_plain != (self.order.job in self.compute.plain_checkpoints):
+            self._corrupt_checkpoint()  # No single mode could replay this instalment.
         end = min(last, self.compute.lies.quits or last)
-        report_units = min(report_units, max(4, int(REPORT_INTERVAL_MAX_S / max(1e-9, self.unit_s))))
         while done_count < end and not self.stopped.is_set():
+            report_units = max(4, min(total // REPORTS, int(REPORT_INTERVAL_MAX_S / max(1e-9, self.step_s))))
             eval_steps = self.spec.eval_steps
             first = self.spec.first_step
             done_count += await self._compute(
@@ -145,7 +171,7 @@ class SimulatedWork:
                     first + done_count,
                     0,
                     (5,),
-                    max(1, round(MICRO * self.unit_s)),
+                    max(1, round(MICRO * self.step_s)),
                     1,
                     (validation_at(first + done_count),) if evaluates else None,
                 )
@@ -160,20 +186,34 @@ class SimulatedWork:
         return self.compute.checkpoints.get(self.order.job, 0)
 
     def _save_checkpoint(self, units: int) -> None:
+        compute = self.compute
+        if units > self._checkpoint:
+            compute.device.disk.check_room()
         if self.order.job:
-            self.compute.checkpoints[self.order.job] = units
+            if self._is_plain and not self._checkpoint:
+                compute.plain_checkpoints.add(self.order.job)
+            compute.checkpoints[self.order.job] = units
+
+    def _corrupt_checkpoint(self) -> None:
+        """Make the latest checkpoint wrong, so that a worker that resumes from it delivers false weights."""
+        if self._checkpoint:
+            self.compute.corrupt_units[self.order.job] = self._checkpoint
 
     async def _compute(self, units: int, done_count: int) -> int:
         """Sleep for `units` units, or until stopped, and return how many were completed."""
         compute = self.compute
-        unit_s = self.unit_s * self.compute.lies.costs
+        unit_s = self.step_s * self.compute.lies.costs
         if done_count < compute.dies_at <= done_count + units:
             await self._spend((compute.dies_at - done_count) * unit_s)
             compute.dies_at *= compute.dies_always
             raise ExecutionFailed("the process died")
         start_s = trio.current_time()
-        with trio.move_on_after(units * unit_s):
-            await self.stopped.wait()
+        try:
+            with self.process.running(), trio.move_on_after(units * unit_s):
+                await self.stopped.wait()
+        except DeviceFailed:
+            self._corrupt_checkpoint()
+            raise
         spent_s = trio.current_time() - start_s
         if self.stopped.is_set() and unit_s:
             units = min(units, math.ceil(spent_s / unit_s))
@@ -183,10 +223,12 @@ class SimulatedWork:
 
     async def _spend(self, seconds: float) -> None:
         self.compute.worked_s += seconds
-        await trio.sleep(seconds)
+        with self.process.running():
+            await trio.sleep(seconds)
 
     async def repeat(self, units: int) -> WorkDone:
-        await self._spend(max(0, units - self._checkpoint) * self.unit_s * self.compute.lies.costs)
+        await self._load(self.order.mode)
+        await self._spend(max(0, units - self._checkpoint) * self.step_s * self.compute.lies.costs)
         self._save_checkpoint(max(units, self._checkpoint))
         return self._finish(units, "")
 
@@ -204,26 +246,33 @@ class SimulatedWork:
 
     async def probes(self, unit: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
         await self._replay(unit - 1)
-        await self._spend(self.unit_s / self.spec.accumulation)
+        await self._spend(self.step_s / self.spec.accumulation)
         return tuple(probe_at(self.weights[unit - 1], key) for key in keys)
 
     async def _replay(self, leaf: int, *, gradient: bool = False) -> None:
         """Sleep for as long as rebuilding the state at `leaf` would take."""
         compute = self.compute
-        unit_s = self.unit_s * self.compute.lies.costs
-        replay_s = await self._stored.open(leaf, unit_s)
-        if gradient:
-            replay_s += await self._stored.open_gradient(leaf, unit_s)
+        unit_s = self.step_s * self.compute.lies.costs
+        with self.process.running():
+            replay_s = await self._stored.open(leaf, unit_s)
+            if gradient:
+                replay_s += await self._stored.open_gradient(leaf, unit_s)
         compute.worked_s += replay_s
         compute.replayed_s += replay_s
 
     def _finish(self, units: int, stop_reason: str, *, fault: bool = False) -> WorkDone:
         self._stored = StoredStates(self.compute.hardware.checkpoint_spacing(self.workload, units, self.unit_s), units)
         self._result_mb = 0.0 if self.workload is None else self.workload.weights_mb
-        self.weights = states(self.order.encoded, units, self.compute.lies, first_weights_of(self.order))
-        self.tree = Tree(list(map(leaf_hash, map(hashes_of, self.weights, [b"", *self.weights]))))
+        lies = self.compute.lies
+        if corrupt_unit := self.compute.corrupt_units.get(self.order.job):
+            lies = replace(lies, false_units=lies.false_units | {corrupt_unit})
+        self.weights = states(self.order.encoded, units, lies, first_weights_of(self.order))
+        self.tree = Tree(list(map(leaf_hash, map(self._hashes, self.weights, [b"", *self.weights]))))
         result = b"rubbish" if self.compute.lies.other_result else self.weights[-1] * 8
         return WorkDone(units, self.tree.root, b"", result, fault, stop_reason, reference_entries=REFERENCE_ENTRIES)
+
+    def _hashes(self, weights: bytes, before: bytes) -> PartHashes:
+        return hashes_of(weights, before, is_plain=self._is_plain)
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         state = await self.copy(leaf, part)
@@ -241,7 +290,7 @@ class SimulatedWork:
         weights = self.weights[leaf]
         before = self.weights[leaf - 1] if leaf else b""
         parts = parts_of(weights) | {Part.GRADIENT: before and gradient_at(before)}
-        return ShownState({part: parts.get(part, b"")}, hashes_of(weights, before), self.tree.proof(leaf))
+        return ShownState({part: parts.get(part, b"")}, self._hashes(weights, before), self.tree.proof(leaf))
 
     async def _upload(self) -> None:
         """Sleep for the upload of a state, and of the buyer's result if that is still pending."""
@@ -276,12 +325,15 @@ class SimulatedCompute:
     judged_core_s: float = 0.0  # CPU time for verification, in addition to the device time `judged_s`
     checkpoints: dict[bytes, int] = field(default_factory=dict)  # units on disk, by job
     sessions: int = 0  # number of open sessions
+    device: Device = field(default_factory=Device)
+    plain_checkpoints: set[bytes] = field(default_factory=set)  # the jobs whose checkpoints the plain mode wrote
+    corrupt_units: dict[bytes, int] = field(default_factory=dict)  # a wrong unit in the checkpoints, by job
 
     pools = (POOL,)
 
     @property
     def slots(self) -> tuple[DeviceSlot, ...]:
-        return (self.hardware.slot(self.memory_mb),)
+        return (self.device.measure(self.hardware.slot(self.memory_mb)),)
 
     @property
     def description(self) -> dict[str, str]:
@@ -296,13 +348,20 @@ class SimulatedCompute:
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
         self.checkpoints = {job: units for job, units in self.checkpoints.items() if not is_obsolete(job)}
+        self.plain_checkpoints.intersection_update(self.checkpoints)
+        self.corrupt_units = {job: unit for job, unit in self.corrupt_units.items() if job in self.checkpoints}
+
+    def _new_session(self, order: Order) -> SimulatedWork:
+        return SimulatedWork(self, order)
 
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[SimulatedWork]:
         await trio.lowlevel.checkpoint()
         self.sessions += 1
         try:
-            yield SimulatedWork(self, order)
+            session = self._new_session(order)
+            with self.device.hosting(session.process):
+                yield session
         finally:
             self.sessions -= 1
 
@@ -310,6 +369,12 @@ class SimulatedCompute:
         self.judged += 1
         if self.says is not None:
             return await self.says(task)
+        process = Process()
+        with self.device.hosting(process), process.running():
+            await self.device.load(process, _memory_mb(_workload(order)))
+            return await self._verify(order, task, result, show)
+
+    async def _verify(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         workload = _workload(order)
         judge_s = self.judging_s(workload)
         self.judged_s += judge_s
@@ -319,7 +384,7 @@ class SimulatedCompute:
 
     def judging_s(self, workload: Workload | None) -> float:
         """Return the device time for verifying STEPS_CHECKED units."""
-        return self.judge_s if workload is None else self.hardware.judging_s(workload)
+        return self.device.slowdown * (self.judge_s if workload is None else self.hardware.judging_s(workload))
 
 
 def fixed_verdict(status: ClaimStatus) -> VerdictOverride:

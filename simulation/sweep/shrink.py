@@ -59,6 +59,10 @@ def _by_faults(plan: Plan) -> Iterator[Plan]:
         yield smaller(plan, absent=0.0)
     if plan.unattended:
         yield smaller(plan, unattended=0.0)
+    if plan.machine_faults:
+        yield smaller(plan, machine_faults=0.0)
+    if plan.founder_sleeps:
+        yield smaller(plan, founder_sleeps=False)
     if plan.accepts:
         yield smaller(plan, accepts=0.0)
     if plan.prompt_jobs:

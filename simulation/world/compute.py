@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 
 from ...executor.inprocess.costs import Workload
@@ -51,16 +50,14 @@ class WorldCompute(SimulatedCompute):
     false_units: dict[bytes, frozenset[int]] = field(default_factory=dict)  # by the Merkle root of the work
     is_ally: Callable[[JudgingTask], Awaitable[bool]] | None = None
 
-    @asynccontextmanager
-    async def work(self, order: Order) -> AsyncIterator[SimulatedWork]:
-        async with super().work(order):
-            session = _RecordedWork(self, order)
-            if session.workload is not None and not self.times_uploads:
-                session = _UntimedUploads(self, order)
-                self.workloads[order.job[:32]] = session.workload
-            if order.encoded in self.decoys:
-                session.compute = replace(self, lies=Misbehavior(false_share=1.0, costs=0.0))
-            yield session
+    def _new_session(self, order: Order) -> SimulatedWork:
+        session = _RecordedWork(self, order)
+        if session.workload is not None and not self.times_uploads:
+            session = _UntimedUploads(self, order)
+            self.workloads[order.job[:32]] = session.workload
+        if order.encoded in self.decoys:
+            session.compute = replace(self, lies=Misbehavior(false_share=1.0, costs=0.0))
+        return session
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         if self.is_ally is not None and await self.is_ally(task):

@@ -9,9 +9,11 @@ import trio
 
 from ...protocol.limits.shared import SLOT_MS
 from ..plan import (
+    FounderSleeps,
     HomeIsRemoved,
     JobArrives,
     JurorVanishes,
+    MachineFails,
     NetworkSplits,
     NightFalls,
     NodeCrashes,
@@ -21,6 +23,7 @@ from ..plan import (
     StrangerArrives,
 )
 from .buyers import SimulatedBuyer
+from .devices import inject_fault
 from .market_job import MarketJob
 from .members import REMOVAL_DEADLINE_S
 from .world import STRANGER, Peer, World, waits_of
@@ -59,6 +62,10 @@ async def run_schedule(
                     nursery.start_soon(remove_home, world, world.peers[node].home)
                 case StrangerArrives():
                     nursery.start_soon(_run_stranger, world)
+                case MachineFails(node, kind, lasts_s):
+                    world.nursery.start_soon(inject_fault, world, world.peers[node], kind, lasts_s)
+                case FounderSleeps():
+                    world.nursery.start_soon(_switch_founder_off, world)
                 case unknown:
                     assert_never(unknown)
 
@@ -92,6 +99,14 @@ async def switch_off(world: World, peer: Peer, is_clean: bool) -> None:
     await world.crash(peer, night_s(world))
 
 
+async def _switch_founder_off(world: World) -> None:
+    assert world.founder is not None
+    world.founder.note_partition([world.bootstrap_peer.node_id], night_s(world))
+    world.stop_founder()
+    await trio.sleep(night_s(world))
+    await world.start_founder()
+
+
 async def _vanish(world: World, peer: Peer) -> None:
     """Switch a node off once it has no contract of its own, so that its absence affects only juries."""
     while peer.node is None or peer.node.worker.runs or peer.node.bidder.active_leases:  # noqa: ASYNC110
@@ -103,6 +118,7 @@ async def _vanish(world: World, peer: Peer) -> None:
 async def remove_home(world: World, home: str) -> None:
     """Remove a home from a private network, and switch its nodes off some time after the deadline."""
     assert world.founder is not None
+    await world.wait_for_chain()
     world.trace.event("removed", home)
     world.founder.remove(home)
     await trio.sleep(REMOVAL_DEADLINE_S + OUTSIDER_STAYS_S)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 import trio
 
+from ...executor.inprocess.device import Disk
 from ...protocol.hub import HubFile
 from ...protocol.ports.hub import HubFailed, HubUnavailable, WeightHub
 from ...protocol.ports.machine import Blob, Clock, Store
@@ -39,6 +40,7 @@ class SimulatedHub(HubFetcher):
     hubs: Sequence[WeightHub] = (_AllowedHub(),)
     bytes_per_s: int = 1
     is_down: bool = False
+    disk: Disk = field(default_factory=Disk)
     downloaded_bytes: int = 0
     pinned_files: Callable[[], Sequence[HubFile]] = tuple
     is_line_taken: Callable[[], bool] = lambda: False  # Whether a transfer from a peer fills the downlink.
@@ -69,6 +71,7 @@ class SimulatedHub(HubFetcher):
                 if self.is_line_taken():
                     await trio.sleep(STEP_S)
                     continue
+                self.disk.check_room()
                 self._evict_for(file, store)
                 bytes_per_s = self.rate_of(file)
                 count = min(file.size - self._stored[file.cid], round(STEP_S * bytes_per_s))

@@ -103,6 +103,8 @@ class InterruptedJob:
             outcome = await self._run_attempt(resume, None)
         is_evicted = self.job.unattended is not None and self.job.unattended.is_evicted
         for _ in range(0 if is_evicted else RESUMES_MAX):  # An evicted job is declined for a day.
+            if isinstance(outcome, JobPaused):
+                self.job.second_command = str(outcome)
             if isinstance(outcome, JobPaused | ResultUnavailable):
                 await trio.sleep(RESUME_AFTER_S)
                 outcome = await self._run_attempt(resume, None)

@@ -35,6 +35,7 @@ class MarketJob:
     order: bytes = b""  # The encoded order, from which the true weights follow.
     accepted_units: int = 0  # The units that the user signed for with `job accept`.
     abandoned_wait: str = ""  # What the job waited for when its user lost patience and cancelled it.
+    second_command: str = ""  # Why its user had to resume or retry it.
     last_stage: str = ""
     unattended: UnattendedContract | None = None
 

@@ -46,6 +46,12 @@ class Founder:
         self._removed_at_s: dict[str, float] = {}
         self._reachable_from_s: dict[NodeId, float] = {}
         self._stored_lists: dict[str, SignedList] = {}  # What each home has on its disk.
+        self.awake = trio.Event()  # Set while the PC with the chain and the bootstrap node is on.
+        self.awake.set()
+
+    def check_awake(self) -> None:
+        if not self.awake.is_set():
+            raise ChainUnreachable("the chain does not answer")
 
     @property
     def _list(self) -> MemberList:
@@ -141,7 +147,7 @@ class WatchedTransport(MemoryTransport):
 
 
 class RevocableRpc:
-    """An RPC wrapper that fails once its key's home is removed, as the private chain's tokens do."""
+    """An RPC wrapper that fails while the founder's PC is off, and once its key's home is removed."""
 
     def __init__(self, inner: Rpc, founder: Founder, node: NodeId) -> None:
         self._inner = inner
@@ -150,10 +156,12 @@ class RevocableRpc:
 
     def __getattr__(self, name: str) -> Any:
         attribute = getattr(self._inner, name)
-        if self._founder.is_member(self._node) or not inspect.iscoroutinefunction(attribute):
+        is_served = self._founder.awake.is_set() and self._founder.is_member(self._node)
+        if is_served or not inspect.iscoroutinefunction(attribute):
             return attribute
         return self._refuse
 
     async def _refuse(self, *arguments: Any, **options: Any) -> None:
         await trio.lowlevel.checkpoint()
+        self._founder.check_awake()
         raise ChainUnreachable("the chain refuses this home's token")

@@ -45,6 +45,7 @@ async def attend(world: World, buyer: Peer, job: MarketJob) -> None:
             elif wait is not None and accepts and wait.stage in (NO_JURORS, REFUSED):
                 await _accept(service.decisions, job_log, job)
             elif wait is not None and wait.stage == REFUSED:
+                job.second_command = wait.cause
                 await service.decisions.drop_refused_claim(job_log)
 
 

@@ -25,15 +25,14 @@ from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
 from ...ledger.journal import MemoryJournal
 from ...ledger.local.chain import LocalChain
 from ...ledger.local.faucet import airdrop, fund_purse, give_tokens
-from ...ledger.local_chain import tick
 from ...ledger.private.chain import REGISTRATION_S
 from ...ledger.server.direct import DirectRpc
 from ...p2p.memory.network import MemoryNetwork
 from ...p2p.memory.transport import MemoryTransport
-from ...p2p.store.store import BlobStore, memory_store
+from ...p2p.store.store import BlobStore
 from ...protocol.contract.accounts import Waits
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import ChainUnreachable, first_error
+from ...protocol.errors import ChainUnreachable, DiskFull, first_error
 from ...protocol.limits.shared import MICRO, SLOT_MS
 from ...protocol.ports.compute import Compute
 from ...protocol.ports.transport import Transport
@@ -48,6 +47,7 @@ from ..plan import MFLOP_PER_STEP, PROFILES, Machine, Plan, place
 from .answers import AnsweringCompute, SimulatedModel
 from .clock import START_S, SeededRandomness, VirtualClock
 from .compute import WorldCompute
+from .disk import DiskJournal, DiskStorage
 from .hub import SimulatedHub, SimulatedPorts
 from .members import Founder, RevocableRpc, WatchedTransport
 from .opened import OpenedMemo
@@ -101,6 +101,7 @@ class Peer:
     service: BuyerService | None = None
     scope: trio.CancelScope | None = None
     lives: int = 0
+    is_starting: bool = False
     is_paused: bool = False  # Whether its owner has paused its current process.
 
     @property
@@ -126,6 +127,7 @@ class World:
     rpc: SimulatedRpc | None = None
     """The endpoint through which peers reach the chain; None where they call the cluster directly."""
     founder: Founder | None = None  # Only a private network has one.
+    bootstrap_peer: Peer = field(init=False)
 
     def new_peer(self, name: str, machine: Machine | None = None, *, micro_cyx: int = 0, home: str = "") -> Peer:
         """Create a funded peer at a location derived from the seed. Pass `machine` for a peer that sells compute."""
@@ -156,9 +158,12 @@ class World:
         judge_s = (0 if specs.gpu else 0.5) + 8 * unit_s  # a GPU juror's process starts on a CPU core
         compute = WorldCompute(unit_s=unit_s, judge_s=judge_s, memory_mb=specs.memory_mb, hardware=hardware)
         compute.times_uploads = not self.plan.real_jobs
-        store = memory_store(specs.disk_mb * MICRO, clock)
-        hub = SimulatedHub(bytes_per_s=specs.downlink_bytes_per_s)
-        return Peer(name, key, location.region, clock, store, settings, compute, hub, home=home or name)
+        disk = compute.device.disk
+        store = BlobStore(DiskStorage(disk), specs.disk_mb * MICRO, clock)
+        hub = SimulatedHub(bytes_per_s=specs.downlink_bytes_per_s, disk=disk)
+        return Peer(
+            name, key, location.region, clock, store, settings, compute, hub, DiskJournal(disk), home=home or name
+        )
 
     def ledger(self, key: KeyPair) -> LedgerClient:
         """Return a chain client for `key` that bypasses the RPC endpoint and its faults."""
@@ -193,32 +198,82 @@ class World:
         return self.founder is not None and not self.founder.is_member(peer.node_id)
 
     def is_any_member_away(self) -> bool:
-        """Return whether a provider that will come back is switched off or paused."""
-        return any((peer.node is None or peer.is_paused) and not self.is_removed(peer) for peer in self.peers)
+        """Return whether the founder or a provider that will come back is off, paused, or out of disk or memory."""
+        members = (peer for peer in self.peers if not self.is_removed(peer))
+        return self.is_chain_off or any(
+            peer.node is None or peer.is_paused or peer.compute.device.is_blocked for peer in members
+        )
+
+    @property
+    def is_chain_off(self) -> bool:
+        return self.founder is not None and not self.founder.awake.is_set()
+
+    async def wait_for_chain(self) -> None:
+        while self.founder is not None and self.is_chain_off:
+            await self.founder.awake.wait()
+
+    def stop_founder(self) -> None:
+        """Switch off the PC that runs a private network's chain and bootstrap node."""
+        peer = self.bootstrap_peer
+        assert self.founder is not None and peer.scope is not None and not self.is_chain_off
+        self.trace.event("founder off", peer.name)
+        self.founder.awake = trio.Event()
+        self.network.kill(peer.node_id)
+        peer.scope.cancel()
+        peer.lives += 1
+
+    async def start_founder(self) -> None:
+        """Switch the founder's PC on again. The chain continues at the slot at which it stopped."""
+        assert self.founder is not None
+        await self.nursery.start(self.run_bootstrap)
+        self.trace.event("founder on", self.bootstrap_peer.name)
+        self.founder.awake.set()
+
+    async def run_bootstrap(self, task_status: Any) -> None:
+        with trio.CancelScope() as self.bootstrap_peer.scope:
+            await self.serve_bootstrap(self.bootstrap_peer, task_status=task_status)
+
+    async def produce_slots(self) -> None:
+        """Advance the chain by one slot at a time, except while it is off."""
+        while True:
+            await trio.sleep(self.cluster.slot_ms / 1_000)
+            await self.wait_for_chain()
+            self.cluster.advance(START_S + int(trio.current_time()))
 
     async def _refill_wallet(self, key: KeyPair, micro_cyx: int) -> str:
         """Implement the `Faucet` port without any quota, so that no loss deters a cheater."""
+        assert self.founder is not None
+        self.founder.check_awake()
         wallet = await self.ledger(key).wallet(key.node_id)
         if micro_cyx > wallet.micro_cyx:
             give_tokens(self.cluster, key.node_id, micro_cyx - wallet.micro_cyx)
         return ""
 
     async def start(self, peer: Peer) -> None:
-        """Start or restart a node, and return when it is ready."""
-        await self._start_process(self._run_node, peer)
+        """Start or restart a node, and return when it is ready. Do nothing if it is already starting."""
+        if peer.is_starting:
+            return
+        peer.is_starting = True
+        try:
+            await self._start_process(self._run_node, peer)
+        finally:
+            peer.is_starting = False
 
     async def _start_process(self, process: Callable[..., Awaitable[None]], peer: Peer, *arguments: Any) -> None:
-        """Start a peer's process, and retry as its owner would if it exits because the chain is unreachable."""
+        """Start a peer's process, and retry as its owner would if it exits for lack of the chain or of disk space."""
         for attempt in range(1, START_ATTEMPTS_MAX + 1):
             if self.is_removed(peer):
                 return
             try:
                 await self.nursery.start(process, peer, *arguments)
             except Exception as error:
-                if attempt == START_ATTEMPTS_MAX or not isinstance(first_error(error), ChainUnreachable):
+                if attempt == START_ATTEMPTS_MAX or not isinstance(first_error(error), ChainUnreachable | DiskFull):
                     raise
                 self.trace.event("no chain", peer.name)
+                await self.wait_for_chain()
                 await trio.sleep(START_RETRY_INTERVAL_S)
+                while peer.compute.device.disk.is_full:  # noqa: ASYNC110
+                    await trio.sleep(START_RETRY_INTERVAL_S)
             else:
                 return
 
@@ -331,13 +386,13 @@ async def open_world(plan: Plan, chain: LocalChain | None = None, waits: Waits |
     )
     network.traffic = trace.traffic
     async with network.run(), trio.open_nursery() as nursery:
-        if chain is None:
-            nursery.start_soon(tick, cluster, lambda: START_S + int(trio.current_time()))
         world = World(plan, network, geography, cluster, trace, nursery, rpc=rpc)
-        bootstrap_peer = world.new_peer("bootstrap")
+        if chain is None:
+            nursery.start_soon(world.produce_slots)
+        world.bootstrap_peer = world.new_peer("bootstrap")
         if plan.private:
-            world.founder = Founder(bootstrap_peer.key, cluster.genesis_hash)
+            world.founder = Founder(world.bootstrap_peer.key, cluster.genesis_hash)
             world.min_jurors = 0
-        world.bootstrap = await nursery.start(world.serve_bootstrap, bootstrap_peer)
+        world.bootstrap = await nursery.start(world.run_bootstrap)
         yield world
         nursery.cancel_scope.cancel()
