@@ -169,8 +169,8 @@ async def follow_progress(presence: PresenceService, job: JobId) -> AsyncIterato
 
 
 async def follow_delays(wire: Wire, contract: Contract) -> AsyncIterator[Stage]:
-    """Yield the stages of a member's job while it is queued, downloading or paused, until cancelled."""
-    from ...scheduler.buyer.log.delays import RUNNING
+    """Yield the delays of a member's job and its worker's tasks between steps, until cancelled."""
+    from ...scheduler.buyer.log.delays import RUNNING, TASK
     from ...scheduler.buyer.purchase.queue_watch import delay_of
     from ...scheduler.buyer.queues import ask_queue
 
@@ -178,7 +178,7 @@ async def follow_delays(wire: Wire, contract: Contract) -> AsyncIterator[Stage]:
     while True:
         listing = await ask_queue(wire, contract.worker)
         now_ms = wire.clock.unix_ms()
-        stage = None
+        stage = entry = None
         if listing is None:
             if last_stage != RUNNING:  # A worker of release 0.4.0 never answers, and is not away.
                 stage = Stage("waiting for worker", now_ms, "it does not answer")
@@ -189,6 +189,8 @@ async def follow_delays(wire: Wire, contract: Contract) -> AsyncIterator[Stage]:
         if stage is not None and (stage.delay is not None or stage.name != last_stage):
             last_stage = stage.name
             yield stage
+        if entry is not None and last_stage == RUNNING:
+            yield Stage(TASK, now_ms, entry.reason if entry.state == "running" else "")
         await trio.sleep(QUEUE_INTERVAL_S)
 
 

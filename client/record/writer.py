@@ -9,6 +9,7 @@ from pathlib import Path
 import structlog
 
 from ...protocol.errors import LocalError
+from ...scheduler.buyer.log.delays import TASK
 from ...scheduler.buyer.request import JobUpdate, Measured, Stage
 from .entries import RunLink, metrics_row, validation_row
 from .store import RunRecord
@@ -29,7 +30,7 @@ class JobWriter:
     def add_event(self, event: JobUpdate) -> None:
         with self._logging_errors():
             if isinstance(event, Stage):
-                if not self._has_ended:
+                if not self._has_ended and event.name != TASK:
                     self._record.add(event, node=self._link.node)
             elif event.batch or event.validation:
                 self._record.add_rows(self._run_rows([metrics_row(event)]), node=self._link.node)

@@ -61,7 +61,7 @@ class JobActivity:
     download_bytes: int = 0
     download_bytes_per_s: int = 0
     reason: str = ""
-    """Why the job is not being computed, as its worker reports it."""
+    """Why the job is not being computed, or what its worker does between two steps, as the worker reports it."""
 
     def __str__(self) -> str:
         return f"{self.state}, {self.detail}" if self.detail else self.state
@@ -120,7 +120,7 @@ def with_detail(activity: JobActivity, now_ms: int) -> JobActivity:
             resumption = forecast_text("continues", activity.starts_at_ms, now_ms) or "continues after the pause"
             parts = [activity.reason, progress, resumption]
         case "running":
-            parts = [progress, activity.reason or forecast_text("ends", activity.ends_at_ms, now_ms)]
+            parts = [progress, activity.reason, forecast_text("ends", activity.ends_at_ms, now_ms)]
         case _:
             parts = [activity.reason, progress]
     return replace(activity, detail=", ".join(filter(None, parts)))

@@ -9,10 +9,10 @@ from ...protocol.errors import LocalError
 from ...protocol.order import ProgramOrder
 from ...protocol.units import format_cyx
 from ...scheduler.buyer.auction.declines import with_fix
-from ...scheduler.buyer.duration import duration_range_s
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.buyer.spending import within_limits
+from .duration import duration_range_s
 
 NO_PROVIDER = "no provider is online (fix: start one with `cyxnode up`)"
 
@@ -81,7 +81,8 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
         estimate = replace(estimate, not_verified=jury.cause)
     if not isinstance(request.order, ProgramOrder):
         return estimate
-    durations = [seconds for offer in offers for seconds in duration_range_s(request, offer)]
+    live_nodes = len(service.presence.alive())
+    durations = [seconds for offer in offers for seconds in duration_range_s(request, offer, live_nodes)]
     return replace(estimate, duration_low_s=min(durations), duration_high_s=max(durations))
 
 

@@ -8,11 +8,13 @@ from ...common.text import clock_text, plain
 from ...protocol.contract.accounts import Contract
 from ...protocol.limits.deal import RESULTS_KEPT_S, WORKER_SILENT_S
 from ...protocol.limits.shared import MICRO
+from ...protocol.limits.trade import INSTALMENT_S
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
 from ..limits import ID_SHOWN
-from .activity import DELAYED_STATES, ActivityState, JobActivity, delay_activity, with_detail
+from .activity import DELAYED_STATES, ActivityState, JobActivity, delay_activity, local_forecast, with_detail
+from .duration import remaining_s
 
 FETCH = "cyxnode job result {job}"
 EXPLAIN = "cyxnode job explain {job}"
@@ -99,7 +101,22 @@ def _followed_activity(job_log: JobLog, now_ms: int) -> JobActivity:
     if job_log.phase is JobPhase.AWARDED:
         return JobActivity("submitted", "its data is being uploaded")
     progress = None if job_log.worked is None else job_log.worked[1].progress_ppm / MICRO
-    return with_detail(JobActivity("running", progress=progress), now_ms)
+    task = plain(job_log.task) or ("jurors are verifying a claim" if job_log.phase is JobPhase.CLAIMED else "")
+    return with_detail(JobActivity("running", progress=progress, reason=task, ends_at_ms=_end_ms(job_log)), now_ms)
+
+
+def _end_ms(job_log: JobLog) -> int | None:
+    """Return when a training should end at its measured speed, or None before its first step."""
+    if job_log.worked is None:
+        return None
+    at_ms, report = job_log.worked
+    metrics = report.metrics
+    if not (report.progress_ppm and metrics.step_time_us and metrics.curve):
+        return None
+    step = metrics.curve[-1][0]
+    total = round(step * MICRO / report.progress_ppm)
+    rest_s = remaining_s(step, total, metrics.step_time_us / MICRO, INSTALMENT_S if job_log.min_jury else None)
+    return local_forecast(at_ms + round(1_000 * rest_s), at_ms, at_ms)
 
 
 def _is_worker_away(job_log: JobLog, now_ms: int) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -11,8 +10,7 @@ from ...common.text import duration_text, plain, size_text
 from ...protocol.limits.deal import ALIVE_INTERVAL_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
-from ...scheduler.buyer.duration import verification_steps
-from ...scheduler.buyer.log.delays import DELAY_STAGES, NO_PROVIDER, RUNNING, Delay
+from ...scheduler.buyer.log.delays import DELAY_STAGES, NO_PROVIDER, RUNNING, TASK, Delay
 from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.log.waits import (
     NO_JURORS,
@@ -28,6 +26,7 @@ from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.start_comparison import StartComparison
 from ..limits import ID_SHOWN
 from .activity import JobActivity, delay_activity
+from .duration import remaining_s
 
 TICK_S = 1.0  # interval between calls of `due_lines`
 FIRST_LINES_S = 10.0  # interval between log lines at the start of a stage; it then grows
@@ -111,6 +110,7 @@ class JobProgress:
     _delay: Delay | None = None
     _delay_s: float = 0.0  # when that delay was reported
     _download: str = ""
+    _task: str = ""  # what the worker does between two steps, in its own words
     _report: Measured | None = None
     _stage_s: float = 0.0  # when the stage began
     _report_s: float = 0.0  # when the worker last reported anything
@@ -145,7 +145,9 @@ class JobProgress:
             return [(delay.state, delay.detail)]
         if self._report is not None and self.is_working and not self._is_idle(now_s):
             return [(self.label, self.status(now_s))]
-        return [("waiting", f"{self.status(now_s)} ({duration_text(now_s - self._stage_s)} so far)")]
+        return [
+            (TASK if self._task else "waiting", f"{self.status(now_s)} ({duration_text(now_s - self._stage_s)} so far)")
+        ]
 
     @property
     def share(self) -> float:
@@ -179,6 +181,8 @@ class JobProgress:
 
     def is_news(self, stage: Stage) -> bool:
         """Return whether the next stage deserves a line. New byte counts and estimates wait for `due_lines`."""
+        if stage.name == TASK:
+            return stage.detail not in ("", self._task)
         old = self._delay
         new = stage.delay
         if old is None or new is None:
@@ -221,6 +225,15 @@ class JobProgress:
         self._delay = stage.delay
         self._delay_s = self._report_s = self._step_s = now_s
 
+    def _on_task(self, task: str, now_s: float) -> None:
+        """Take a worker's answer. It is a sign of life, and the time of a task does not make the next step late."""
+        if task != self._task:
+            self._step_s = now_s
+        if self.stage in ("", "waiting for worker"):
+            self.stage = "started"
+        self._task = task
+        self._report_s = now_s
+
     def _activity(self, now_s: float) -> str:
         activity = ACTIVITIES[self.stage]
         late_s = self._late_s
@@ -228,6 +241,8 @@ class JobProgress:
             return f"the worker has been silent for {duration_text(now_s - self._report_s)}"
         if self._wait_stage and not self.has_ended and self.stage != "waiting for worker":
             return _WAIT_ACTIVITIES[self._wait_stage].format(job=self.job)
+        if self._task and (activity == WORKING or self.is_working):
+            return plain(self._task)
         if activity != WORKING or self._report is None:
             return activity
         if self.share >= 1:
@@ -239,12 +254,15 @@ class JobProgress:
     def _on_stage(self, stage: Stage, now_s: float) -> list[Line]:
         if stage.name == "evaluated":
             return self._evaluation_lines(stage.detail, now_s)
-        if stage.name in (*DELAY_STAGES.values(), RUNNING):
+        if stage.name == TASK:
+            self._on_task(stage.detail, now_s)
+        elif stage.name in (*DELAY_STAGES.values(), RUNNING):
             self._on_delay(stage, now_s)
         elif stage.name in ACTIVITIES and not {self.stage, stage.name} <= set(_UNDER_CONTRACT):
             self._delay = None  # On a public network, a download ends with the start of the contract.
         if stage.name == "named":
             self.job = stage.detail[:ID_SHOWN]
+            self._task = ""
         if stage.name in (*WAIT_STAGES, *WAIT_ENDING_STAGES):
             self._wait_stage = stage.name if stage.name in WAIT_STAGES else ""
         if stage.name in ("named", "not verified"):  # each contract gets a new id before it is marked as unverified
@@ -309,7 +327,4 @@ class JobProgress:
         return total, 2 * total < report.share * MICRO
 
     def _remaining_s(self, report: Measured, total: int) -> float:
-        steps = total - report.step
-        if self.is_verified:
-            steps += verification_steps(total, math.ceil(steps * report.step_s / self.instalment_s))
-        return steps * report.step_s
+        return remaining_s(report.step, total, report.step_s, self.instalment_s if self.is_verified else None)

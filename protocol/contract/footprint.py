@@ -10,8 +10,11 @@ from ..limits.shared import MICRO
 from ..limits.trade import (
     FETCH_MB_PER_S,
     FURTHER_RANK_PERCENT,
+    GPU_LAUNCH_US,
     GPU_LAUNCHES_MAX_MS,
+    GPU_MFLOP_PER_LAUNCH,
     GPU_SMALL_MFLOP_PER_S,
+    GPU_STEP_LAUNCHES_MAX,
     JUROR_COST_MICRO_PER_MB,
     STATES_JUDGED,
 )
@@ -25,8 +28,15 @@ SAVED_COPIES = 4  # a worker stores a checkpoint as a state of up to three times
 
 
 def launches_ms(work_mflop: int, units: int, device: str) -> int:
-    """Return the minimum time that kernel launches impose on a job, however high the device's throughput."""
-    return min(1_000 * work_mflop // GPU_SMALL_MFLOP_PER_S, units * GPU_LAUNCHES_MAX_MS) if device == "cuda" else 0
+    """Return the minimum time that kernel launches impose on a job, however high the device's throughput.
+
+    An announce does not state the number of launches, so it is derived from the work.
+    """
+    if device != "cuda":
+        return 0
+    small_model_ms = min(1_000 * work_mflop // GPU_SMALL_MFLOP_PER_S, units * GPU_LAUNCHES_MAX_MS)
+    launches = min(work_mflop // GPU_MFLOP_PER_LAUNCH, units * GPU_STEP_LAUNCHES_MAX)
+    return max(small_model_ms, launches * GPU_LAUNCH_US // 1_000)
 
 
 def computing_ms(work_mflop: int, units: int, mflop_per_s: int, device: str, ranks: int = 1) -> int:

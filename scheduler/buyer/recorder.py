@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
@@ -21,7 +22,7 @@ from ...protocol.ports.machine import Clock, Journal
 from ...protocol.ports.programs import Programs, SingleProgram
 from ..contract.events import JobEvent, Placed, Reached, Troubled, Worked, clipped, stage_of
 from ..contract.training_metrics import TrainingMetrics
-from .log.delays import RUNNING, Delay, write_delay
+from .log.delays import RUNNING, TASK, TASK_PREFIX, Delay, write_delay
 from .log.job_log import JobLog, begin_job_log, read_job_log
 from .purchase.saved_states import SavedStates
 from .quote import Quote
@@ -138,10 +139,14 @@ class JobRecorder:
             raise LocalError("another process with this identity is following it", field="job", fix=fix)
         # Another process may have appended events since the caller read the log.
         self.job_log = read_job_log(self.journal, job_log.number) or replace(job_log, journal=self.journal)
+        if self.job_log.task:
+            self._set_task("")
 
     def emit(self, event: JobEvent) -> None:
         """Log an event and notify the user. Raise LocalError if an event that must be durable cannot be written."""
         self._write_progress()
+        if isinstance(event, Reached) and event.stage == TASK:
+            return self._set_task(event.detail)
         now_ms = self.clock.unix_ms()
         must_persist = self.job_log.needs(event)
         stage, detail = stage_of(event)
@@ -188,6 +193,14 @@ class JobRecorder:
         if is_new_state or delay is None or self._shown_delay is None or delay.differs_from(self._shown_delay):
             self._shown_delay = delay
             self.observe(Stage(event.stage, now_ms, event.detail, delay=delay))
+
+    def _set_task(self, task: str) -> None:
+        """Show the worker's task. Only the latest is stored, since a job may evaluate thousands of times."""
+        if task != self.job_log.task and self.job_log.job is not None:
+            self.job_log.task = task
+            with suppress(LocalError):  # The next event reports a journal that cannot be written.
+                self.journal.note(TASK_PREFIX + self.job_log.job, task.encode())
+        self.observe(Stage(TASK, self.clock.unix_ms(), task))
 
     def warn(self, detail: str) -> None:
         self.emit(Troubled(clipped(detail)))

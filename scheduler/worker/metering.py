@@ -10,7 +10,7 @@ import trio
 
 from ...protocol.evidence.frozen.receipt3 import METRIC_NAME, WorkReport
 from ...protocol.evidence.replies import open_replies
-from ...protocol.limits.deal import GPU_SAMPLE_S
+from ...protocol.limits.deal import ALIVE_INTERVAL_S, GPU_SAMPLE_S, SUSPENDED_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.order import AnswerOrder, AnyOrder
 from ...protocol.ports.compute import WorkDone
@@ -27,17 +27,18 @@ class WorkMeter:
     _samples: int = 0
 
     async def run(self) -> None:
-        """Measure until cancelled. Run this concurrently with the work."""
-        began_s = trio.current_time()
-        try:
-            while any(slot.kind == "cuda" for slot in self.slots()):
-                await trio.sleep(GPU_SAMPLE_S)
-                for utilization in [slot.utilization for slot in self.slots() if slot.utilization is not None]:
-                    self._utilization_sum += utilization
+        """Measure the concurrent work until cancelled. A very late timer means that the machine has slept."""
+        while True:
+            began_s = trio.current_time()
+            has_gpu = any(slot.kind == "cuda" for slot in self.slots())
+            try:
+                await trio.sleep(GPU_SAMPLE_S if has_gpu else ALIVE_INTERVAL_S)
+            finally:
+                self._seconds += min(trio.current_time() - began_s, ALIVE_INTERVAL_S + SUSPENDED_S)
+            for slot in self.slots():
+                if slot.kind == "cuda" and slot.utilization is not None:
+                    self._utilization_sum += slot.utilization
                     self._samples += 1
-            await trio.sleep_forever()
-        finally:
-            self._seconds += trio.current_time() - began_s
 
     def report(self, order: AnyOrder, done: WorkDone, final_micro: Mapping[str, int]) -> WorkReport:
         """Return the work report for a claim, omitting the figures that could not be measured."""

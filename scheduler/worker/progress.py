@@ -26,6 +26,7 @@ from ...protocol.ports.compute import BatchDone, WorkDone
 from ...protocol.retry import NODE_DELAYS_S, retry
 from ...protocol.units import base58
 from ..contract.instalments import ClaimedOrder
+from ..contract.step_timer import StepTimer
 from ..contract.watcher import ContractWatcher, log
 from ..wire.protocols import PROGRESS, UPDATE
 from ..wire.supervision import plain_nursery
@@ -50,7 +51,7 @@ class ProgressReporter:
     is_evaluating: bool = False
     _latest: Moment = NO_PROGRESS  # The job's overall progress, including earlier contracts.
     _delivered: Moment = NO_PROGRESS  # The latest progress that the buyer received.
-    _step_time_us: int = 0
+    _timer: StepTimer = field(default_factory=StepTimer)
     _earlier_ms: int = 0  # Training time of the previous instalments.
     _epoch_ends: list[Moment] = field(default_factory=list)  # Epoch ends not yet delivered to the buyer.
     _evaluation: Moment | None = None  # The latest evaluation, until it is published to watchers.
@@ -61,6 +62,7 @@ class ProgressReporter:
 
     def begin_instalment(self) -> None:
         self._earlier_ms = self._latest.elapsed_ms or 0
+        self._timer.restart()
 
     def emit(self, event: BatchDone) -> None:
         """Record a finished batch, and wake the task that reports to the buyer."""
@@ -79,7 +81,7 @@ class ProgressReporter:
             elapsed_ms=_clamp(self._earlier_ms + event.elapsed_ms) or UNSET,
         )
         self.is_evaluating = event.is_evaluating
-        self._step_time_us = _clamp(event.step_time_us)
+        self._timer.add(event)
         self.metric_names = self.metric_names or event.metric_names
         if event.validation_micro is not None:  # A later report for the same step replaces the earlier one.
             self._epoch_ends = [*(moment for moment in self._epoch_ends if moment.step < step), latest]
@@ -95,7 +97,7 @@ class ProgressReporter:
 
     @property
     def step_time_us(self) -> int:
-        return self._step_time_us
+        return _clamp(self._timer.step_time_us)
 
     def reached(self) -> int:
         """Return the number of units completed under this contract."""
@@ -138,7 +140,7 @@ class ProgressReporter:
 
     def _progress(self, *moments: Moment) -> Progress:
         now_ms = self.chain.party.wire.clock.unix_ms()
-        return Progress(job=self.contract.job, sent_at_ms=now_ms, step_time_us=self._step_time_us, moments=moments)
+        return Progress(job=self.contract.job, sent_at_ms=now_ms, step_time_us=self.step_time_us, moments=moments)
 
     async def _send_progress(self) -> None:
         """Send one report to the buyer. It is not retried, since the next report includes whatever was lost."""

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 
 import trio
 
+from ....client.requester.duration import duration_range_s
 from ....protocol.messages.presence import Capability
 from ....protocol.order import ProgramOrder
 from ....protocol.units import NodeId, base58
 from ....scheduler.buyer.auction.sellers import Sellers
-from ....scheduler.buyer.duration import duration_range_s
 from ....scheduler.buyer.queues import slot_count
 from ....scheduler.buyer.request import JobRequest
 from ....scheduler.buyer.service import BuyerService
@@ -54,7 +54,7 @@ async def provider_fits(service: BuyerService, request: JobRequest) -> list[Prov
         fit = ProviderFit(base58(node), member, offer.display_name, hardware, offer.memory_mb, node in alive, obstacle)
         if not obstacle:
             fit.cost_micro_cyx = request.cost_at(offer)
-            fit.duration_s = duration_range_s(request, offer)
+            fit.duration_s = duration_range_s(request, offer, len(alive))
         fits[node] = fit
     nodes = sorted(fits, key=lambda node: _rank(fits[node]))[:OFFERS_LISTED_MAX]
 

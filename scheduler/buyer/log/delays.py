@@ -17,9 +17,11 @@ from ....protocol.limits.job import START_SHIFT_MS
 from ....protocol.ports.machine import Journal
 
 PREFIX = b"job-delay/"
+TASK_PREFIX = b"job-task/"
 DELAY_STAGES = {"queued": "queued", "downloading": "downloading", "paused": "worker paused"}
 """The name of the stage that reports each state."""
 RUNNING = "running"  # The stage that ends a delay.
+TASK = "worker"  # The stage that says what a running worker does between steps. Its detail is empty during steps.
 NO_PROVIDER = "awaiting provider"  # The stage of a job that no provider can take at the moment.
 
 

@@ -44,7 +44,7 @@ from .account import JobAccount, Limits
 from .archived import ARCHIVED, ArchivedJob
 from .checks import forget_checks
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
-from .delays import Delay, read_delay, write_delay
+from .delays import TASK_PREFIX, Delay, read_delay, write_delay
 from .phases import FINAL, JobPhase, phase_after
 from .verification import failed_claims, payments
 from .waits import WAIT_ENDING_STAGES, WAIT_OVER, WAIT_STAGES, Wait
@@ -98,6 +98,7 @@ class JobLog:
     accepted: frozenset[int] = frozenset()  # See `accepted.py`. It is read with the costs, for the current contract.
     wait: Wait | None = None
     delay: Delay | None = None  # Why the current worker was not computing when it was last asked.
+    task: str = ""  # What that worker was doing between two steps, in its own words.
     _decline_codes: set[str] = field(default_factory=set)
     _contracts_from_events: dict[bytes, ContractRecord] = field(default_factory=dict)
     """The contract records derived from events, which are used if an older release stored no cost record."""
@@ -280,6 +281,7 @@ class JobLog:
             self._set_wait(stage, detail)
         if self.ended or isinstance(event, Named | Paid):
             self.delay = None
+            self.task = ""
         if self.jobs:
             self._follow_contract(self.jobs[-1].job, event)
 
@@ -374,6 +376,7 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
     job_log.read_costs()
     if job_log.job is not None and not job_log.ended and "paid" not in job_log.details:
         job_log.delay = read_delay(journal, job_log.job)
+        job_log.task = (journal.get(TASK_PREFIX + job_log.job) or b"").decode(errors="replace")
     return job_log if exists else None
 
 

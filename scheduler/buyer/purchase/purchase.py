@@ -292,7 +292,7 @@ class Purchase:
             nursery.start_soon(self.monitor.watch, lambda: self.contract, self._rules.replace_after_s, self._on_timeout)
             nursery.start_soon(self._give_notice_when_due)
             nursery.start_soon(self._close_when_allowed)
-            if self._members.has_list and self._kind != "infer":
+            if self._kind != "infer":
                 nursery.start_soon(self.queue.run)
             if self.contract.terms.min_jury:
                 nursery.start_soon(self._report_waits)

@@ -1,17 +1,18 @@
-"""Asks a contract's worker whether the job is queued, downloading or paused, since such a job reports no progress."""
+"""Asks a contract's worker why it reports no new step: the job waits, or the worker is between two steps."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import trio
 
+from ....protocol.limits.deal import ALIVE_INTERVAL_S
 from ....protocol.limits.job import QUEUE_POLL_S
 from ....protocol.messages.queue import QueueEntry
 from ...contract.watcher import backoff
-from ..log.delays import Delay
+from ..log.delays import TASK, Delay
 from ..queues import ask_queue
 from .monitor import WorkerMonitor
 
@@ -43,6 +44,8 @@ class QueueWatch:
     closed_entry: QueueEntry | None = None  # It says why the worker has closed the contract.
     _step: int = 0
     _step_s: float = -math.inf
+    _task: str = ""
+    _shown_s: float = field(default_factory=trio.current_time)  # When the user last got a sign of life.
     _promised_ms: int = 0  # The start that the worker stated first.
 
     @property
@@ -59,7 +62,9 @@ class QueueWatch:
 
     def on_progress(self, step: int) -> None:
         """Record a progress report. A worker that makes new steps is not late, however slow they are."""
+        self._shown_s = trio.current_time()
         if step > self._step:
+            self._set_task("")
             if self.awaits_first_turn or (self.delay is not None and self._step):
                 self._set_delay(None)
             self._step = step
@@ -72,10 +77,10 @@ class QueueWatch:
         for delay_s in backoff(QUEUE_POLL_S):
             await trio.sleep(delay_s)
             if trio.current_time() - self._step_s >= delay_s:
-                await self.refresh()
+                await self.refresh(is_trusted=self.monitor.chain.party.wire.members.has_list)
 
-    async def refresh(self) -> bool:
-        """Ask the worker now, and return whether it knows the job."""
+    async def refresh(self, *, is_trusted: bool = True) -> bool:
+        """Ask the worker now, and return whether it knows the job. An untrusted answer is only shown."""
         monitor = self.monitor
         wire = monitor.chain.party.wire
         step = self._step
@@ -84,11 +89,20 @@ class QueueWatch:
             return False
         if entry.state == "closed":
             self.closed_entry = entry
+        elif step == self._step and not is_trusted:
+            self._set_task({"running": entry.reason, "paused": f"paused: {entry.reason}"}.get(entry.state, ""))
         elif step == self._step:  # Otherwise a progress report has overtaken this answer.
             monitor.record_message()
             self.has_computed |= bool(entry.progress_ppm)
             self._set_delay(delay_of(entry, queue.sent_at_ms, wire.clock.unix_ms()))
+            self._set_task(entry.reason if entry.state == "running" else "")
         return True
+
+    def _set_task(self, task: str) -> None:
+        if task != self._task or (self.delay is None and trio.current_time() > self._shown_s + 1.5 * ALIVE_INTERVAL_S):
+            self._task = task
+            self._shown_s = trio.current_time()
+            self.monitor.chain.reached(self.monitor.job, TASK, task)
 
     def _set_delay(self, delay: Delay | None) -> None:
         self.delay = delay

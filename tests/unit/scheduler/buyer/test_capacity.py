@@ -6,10 +6,10 @@ import pytest
 import trio
 from msgspec.structs import replace as altered
 
+from cyxnode.client.requester.duration import duration_range_s
 from cyxnode.protocol.contract.instructions import CheckIn, Stake
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.capacity import gpu_precision, shortfall
-from cyxnode.scheduler.buyer.duration import duration_range_s
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.simulation.workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
@@ -97,5 +97,5 @@ def test_the_advice_names_what_takes_the_memory():
 
 def test_the_duration_covers_trial_claims_and_the_jurors_download():
     job = wish(360).with_size(work_mflop=360 * 10 * 500_000, judged_bytes=1_000 * 10**6)  # an hour, in two claims
-    assert duration_range_s(job.with_terms(min_jury=0), gpu_offer()) == pytest.approx((3_630, 3_630), abs=5)
-    assert duration_range_s(job, gpu_offer()) == pytest.approx((4_160 + 10, 4_160 + 80), abs=5)
+    assert duration_range_s(job.with_terms(min_jury=0), gpu_offer(), 1) == pytest.approx((3_630, 3_630), abs=5)
+    assert duration_range_s(job, gpu_offer(), 4) == pytest.approx((4_160 + 10, 4_160 + 80), abs=5)
