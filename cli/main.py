@@ -133,8 +133,9 @@ class LazyGroup(click.Group):
     help="Format of the log messages.",
     show_default=True,
 )
+@click.option("--prices", is_flag=True, envvar="CYXNODE_PRICES", help="Show prices and costs in a group, too.")
 @click.pass_context
-def cli(ctx: click.Context, log_level: str, log_format: str) -> None:
+def cli(ctx: click.Context, log_level: str, log_format: str, prices: bool) -> None:
     """A peer-to-peer network that sells verified compute."""
     from ..client.config import load_config
     from ..client.network.locating import follow_moves
@@ -143,6 +144,10 @@ def cli(ctx: click.Context, log_level: str, log_format: str) -> None:
     from .options.configured import check_tables, default_map
 
     configure_logs(log_level, log_format)
+    if prices:
+        from .options.display import request_prices
+
+        request_prices(ctx)
     config = load_config(default_home())
     check_tables(config, COMMANDS)
     follow_moves(default_home(), config.network.get("rpc", ""))

@@ -13,6 +13,7 @@ import trio
 from msgspec.structs import replace
 
 from ..client.config import load_config
+from ..client.network.display import Display
 from ..client.network.membership import current_rpc
 from ..client.profile import DEFAULT_RPC, load_key, program_id
 from ..ledger.client.http import open_http_rpc
@@ -245,6 +246,7 @@ class HomeReader:
             spending=sum((identity.bought.spending for identity in identities), Spending()),
             jobs=tuple(job for job in jobs if id(job) not in hidden),
             more_jobs=bool(hidden),
+            shows_prices=Display.of_home(self.home).shows_prices,
             notes=tuple(notes),
         )
         return status, [job for job in jobs if job.active or job.waits_for]

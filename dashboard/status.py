@@ -272,6 +272,7 @@ class Status(Struct, frozen=True, kw_only=True):
     spending: Spending = Spending()
     jobs: tuple[JobRow, ...] = ()
     more_jobs: bool = False
+    shows_prices: bool = True  # false in a group, whose members see amounts only on request
     notes: tuple[str, ...] = ()
     gateway: str = ""  # the identity of the gateway that serves this page, if one does
     network: NetworkStatus | None = None  # in the dashboard only

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from ..client.network.display import Display
 from ..common.text import plain
 from ..protocol.units import format_cyx
 
@@ -34,6 +35,8 @@ async def report_earnings(observer: NodeObserver, notify: Callable[[str], None])
         # A contract that waits for its jurors occupies no slot, but still counts as work.
         if lines or observer.node.bidder.busy or observer.node.worker.runs:
             reasons = set()
+            if lines and not Display(observer.node.party.wire.policy).shows_prices:
+                lines = []
         elif trio.current_time() >= due_s:
             await observer.read_jurors()
             findings = observer.findings(await observer.slots())

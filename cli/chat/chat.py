@@ -17,8 +17,9 @@ from ...common.text import plain_lines
 from ...executor.text.model import check_task
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.inference import Image, InferTask, Turn, max_billable_tokens
-from ...protocol.units import MicroCyx, format_cyx
+from ...protocol.units import MicroCyx, base58, format_cyx
 from ...scheduler.buyer.auction.sellers import Sellers
+from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, faucet_option, profile_options
 from ..submit.generation import generation_options
@@ -130,7 +131,7 @@ class _Chat:
     is_connected: bool = False
 
     async def run(self, model: str | HostedModel) -> None:
-        """Join the network, chat until the input ends, and print the cost."""
+        """Join the network, chat until the input ends, and print a summary."""
         from ...client.chat.connecting import ChatConnector
         from ...client.chat.naming import resolve_model
         from ...client.requester.session import JobSession
@@ -152,7 +153,7 @@ class _Chat:
                     click.echo("looking for another worker", err=True)
             finally:
                 if self.conversations:
-                    self._print_cost()
+                    self._print_summary()
             nursery.cancel_scope.cancel()
 
     async def _chat_with_worker(self, connector: ChatConnector, history: ChatHistory) -> bool:
@@ -249,6 +250,9 @@ class _Chat:
 
         return sum(earned(conversation.contract.terms, conversation.usage.units) for conversation in self.conversations)
 
-    def _print_cost(self) -> None:
+    def _print_summary(self) -> None:
         answers = sum(conversation.usage.number for conversation in self.conversations)
-        click.echo(f"\n{answers} response{'s' * (answers != 1)} for {format_cyx(self._cost())} CYX", err=True)
+        display = current_display()
+        workers = display.names(base58(conversation.contract.worker) for conversation in self.conversations)
+        ending = f"for {format_cyx(self._cost())} CYX" if display.shows_prices else f"from {workers}"
+        click.echo(f"\n{answers} response{'s' * (answers != 1)} {ending}", err=True)

@@ -22,11 +22,11 @@ ID_WIDTH = 10
 
 
 def status_lines(status: Status) -> list[str]:
-    blocks = [list(_node_lines(identity)) for identity in status.identities if identity.is_node]
-    if status.earnings.days:
+    blocks = [list(_node_lines(identity, status.shows_prices)) for identity in status.identities if identity.is_node]
+    if status.earnings.days and status.shows_prices:
         blocks.append(_earnings_lines(status.earnings))
     if status.identities:
-        blocks += [_job_lines(status), _balance_lines(status.identities)]
+        blocks += [_job_lines(status), _balance_lines(status.identities) if status.shows_prices else []]
     else:
         start = "Start a node with `cyxnode up --local`, or buy a job with `cyxnode submit train JOB.py`."
         blocks.append([f"No node and no buyer has used {status.home} yet.", start])
@@ -34,14 +34,14 @@ def status_lines(status: Status) -> list[str]:
     return [plain(line) for block in blocks if block for line in (*block, "")][:-1]
 
 
-def _node_lines(identity: IdentityStatus) -> Iterator[str]:
+def _node_lines(identity: IdentityStatus, shows_prices: bool) -> Iterator[str]:
     live = identity.running
     heading = f"Node {identity.name} ({identity.address[:8]})"
     if live is None:
         yield f"{heading}: offline"
     else:
-        rate = format_cyx(live.rate_micro_cyx_per_s)
-        yield f"{heading}: {live.state}, {live.peers} peer{'s' * (live.peers != 1)}, asks {rate} CYX/s"
+        rate = f", asks {format_cyx(live.rate_micro_cyx_per_s)} CYX/s" if shows_prices else ""
+        yield f"{heading}: {live.state}, {live.peers} peer{'s' * (live.peers != 1)}{rate}"
         yield from _table([_slot_row(slot) for slot in live.slots])
     for finding in identity.findings:
         yield f"  ! {finding.text}"
@@ -81,21 +81,25 @@ def _job_lines(status: Status) -> list[str]:
         return ["No jobs yet."]
     heading = "Jobs"
     spending = status.spending
-    if spending.jobs:
+    if spending.jobs and status.shows_prices:
         today = format_cyx(spending.today_micro_cyx)
         total = format_cyx(spending.cost_micro_cyx)
         heading += f": spent {today} CYX today, {total} in total"
         heading += f", without {spending.unknown_jobs} of unknown cost" if spending.unknown_jobs else ""
     rows = [("id", "by", "role", "job", "status", "loss", "started", "CYX"), *map(_job_row, status.jobs)]
-    contracts = [_contract_line(job) for job in status.jobs if job.active and job.paid_units is not None]
+    if not status.shows_prices:
+        rows = [row[:-1] for row in rows]
+    contracts = [
+        _contract_line(job, status.shows_prices) for job in status.jobs if job.active and job.paid_units is not None
+    ]
     return [heading, *_table(rows), *["  (--limit shows older ones)"] * status.more_jobs, *contracts]
 
 
-def _contract_line(job: JobRow) -> str:
-    parts = [f"{job.paid_units} of {job.units} units paid"]
+def _contract_line(job: JobRow, shows_prices: bool) -> str:
+    parts = [f"{job.paid_units} of {job.units} units {'paid' if shows_prices else 'done'}"]
     if (claim := job.claim) is not None:
-        locked = format_cyx(claim.deposit_micro_cyx)
-        parts.append(f"claim {claim.number} is open for {claim.units} units, with a deposit of {locked} CYX")
+        deposit = f", with a deposit of {format_cyx(claim.deposit_micro_cyx)} CYX" if shows_prices else ""
+        parts.append(f"claim {claim.number} is open for {claim.units} units{deposit}")
     return f"  {job.job_id[:ID_WIDTH]}: {'; '.join([*parts, job.reason] if job.reason else parts)}"
 
 

@@ -20,6 +20,7 @@ import click
 import trio
 
 from ...client.local.network import NODES_MAX, balances, open_network
+from ...client.network.display import MARKET
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
 from ...scheduler.wire.supervision import plain_nursery
@@ -103,7 +104,7 @@ async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, endpo
 
     console = Console(stderr=True)
     report = timed_printer()
-    view = JobView(console)
+    view = JobView(console, MARKET)
     results = home / "results"
     order = job if isinstance(job, Path) else example("tiny_lm.py")
     training_requests: list[JobRequest] = []

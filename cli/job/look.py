@@ -18,6 +18,7 @@ import click
 from ...client.json_keys import with_standard_keys
 from ...client.limits import JOBS_LISTED_MAX
 from ...protocol.errors import LocalError
+from ..options.display import current_display
 from ..options.settings import Command, home_option, name_option, program_option, rpc_option
 from .accounts import endpoint_options, given_rpc, updated_job_index
 from .detached import read_chain_state, read_reports
@@ -64,7 +65,7 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
         for summary in summaries:
             click.echo(json.dumps(with_standard_keys(asdict(summary))))
     elif summaries:
-        click.echo("\n".join(list_lines(summaries)))
+        click.echo("\n".join(list_lines(summaries, current_display())))
         if len(summaries) == limit:
             click.echo(f"older ones: --limit {min(JOBS_LISTED_MAX, 10 * limit)}", err=True)
     else:
@@ -104,7 +105,7 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
         paths = {label: files.get(label, "") for label in RESULT_FILES}
         click.echo(json.dumps({**with_standard_keys(asdict(summary)), **paths, **run_fields}))
     else:
-        lines = status_lines(summary, files)
+        lines = status_lines(summary, files, current_display())
         if summary.kind == "train":
             lines += record_lines(record, summary.job_id)
         click.echo("\n".join(lines))
@@ -129,17 +130,21 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
     chain = None if running else read_chain_state(job_index, job_log, rpc, program)
     report = read_reports(job_index, [job_log], program).get(job_log.number)
     now_ms = now_unix_ms()
+    display = current_display()
+    shows_prices = as_json or display.shows_prices
     if job_log.archived is not None:
         from ...client.legacy import jobs
         from ...client.requester.job_state import job_activity
 
         explanation = replace(jobs.explain(job_log), activity=job_activity(job_log, now_ms, running=False))
     else:
-        explanation = explain_job(job_log, now_ms, running=running, chain=chain, report=report)
+        explanation = explain_job(
+            job_log, now_ms, running=running, chain=chain, report=report, shows_prices=shows_prices
+        )
     if as_json:
         click.echo(json.dumps(explanation_json(job_log.name, explanation)))
     else:
-        click.echo("\n".join(explanation_lines(job_log.name, explanation, now_ms)))
+        click.echo("\n".join(explanation_lines(job_log.name, explanation, now_ms, display)))
 
 
 @click.command()

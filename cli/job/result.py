@@ -12,6 +12,7 @@ import click
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.text import plain
+from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from ..submit.options import pin_option
@@ -121,6 +122,7 @@ def print_result(outcome: Result, *, as_json: bool, more_json: Mapping[str, obje
     from ...client.requester.job_index import RESULT_FILES, RESULTS
     from ...client.requester.results import money_json
     from ...client.requester.saved_checkpoints import checkpoints_json
+    from ...client.requester.summary import cost_rows
     from ...client.requester.worker_figures import saved_worker_figures
     from ...scheduler.contract.start_comparison import comparison_json
 
@@ -144,7 +146,7 @@ def print_result(outcome: Result, *, as_json: bool, more_json: Mapping[str, obje
         lines = [f"job id        {name}", f"status        {state}{reason_suffix}"]
         lines += [f"{label:13} {files[label]}" for label in file_labels if label in files]
         lines += [f"{label:13} {value}" for label, value in checkpoints_json(files, name).items()]
-        lines += [f"{label:13} {text}" for label, text in money.rows]
+        lines += [f"{label:13} {text}" for label, text in cost_rows(money, current_display())]
         lines.append(f"verification  {outcome.verification}")
         if "adapter" in files:
             from ..submit.render import adapter_hints

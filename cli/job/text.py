@@ -11,11 +11,12 @@ from rich.table import Table
 
 from ...client.json_keys import with_standard_keys
 from ...client.limits import ID_SHOWN
+from ...client.network.display import MARKET, Display
 from ...client.requester.activity import JobActivity
 from ...client.requester.explanation import Explanation
 from ...client.requester.job_index import RESULTS
 from ...client.requester.progress import comparison_lines
-from ...client.requester.summary import JobPart, JobSummary, PhaseSpan
+from ...client.requester.summary import JobPart, JobSummary, PhaseSpan, cost_rows
 from ...common.text import aligned, elapsed_text, plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
 from ...protocol.units import base58, format_cyx
@@ -53,20 +54,24 @@ def wide_console() -> Console:
     return console if console.is_terminal else Console(width=WIDTH)
 
 
-def list_lines(jobs: list[JobSummary]) -> list[str]:
+def list_lines(jobs: list[JobSummary], display: Display = MARKET) -> list[str]:
     """Return a table with one row per job. An open job's details and next command get a line below its row."""
     locked = ("locked (CYX)",) if any(summary.locked_micro_cyx for summary in jobs) else ()
-    rows = [("id", "kind", "state", "submitted", "cost (CYX)", *locked, "what")]
+    headings = ("cost (CYX)", *locked) if display.shows_prices else ("worker", "verification")
+    rows = [("id", "kind", "state", "submitted", *headings, "what")]
     for summary in jobs:
         has_ended = summary.activity.state == "ended"
         description = f"{summary.name}: {summary.what}" if summary.name else summary.what
+        if display.shows_prices:
+            facts = [_cost_cell(summary), *(format_cyx(summary.locked_micro_cyx) for _ in locked)]
+        else:
+            facts = [display.with_names(summary.worker[:8]) or "-", summary.verification.verdict]
         cells = (
             summary.job_id[:ID_SHOWN],
             summary.kind,
             summary.status if has_ended else summary.activity.state,
             f"{datetime.fromtimestamp(summary.submitted_at_ms / 1_000):%Y-%m-%d %H:%M}",
-            _cost_cell(summary),
-            *(format_cyx(summary.locked_micro_cyx) for _ in locked),
+            *facts,
             f"{description} ({summary.reason})" if has_ended and summary.reason else description,
         )
         rows.append(cells)
@@ -96,10 +101,11 @@ def _cost_cell(summary: JobSummary) -> str:
     return "unknown" if upper_bound is None else f"unknown, at most {format_cyx(upper_bound)}"
 
 
-def status_lines(summary: JobSummary, files: dict[str, str]) -> list[str]:
+def status_lines(summary: JobSummary, files: dict[str, str], display: Display = MARKET) -> list[str]:
     """Return the output of `job status`: the six lines that `submit` ends with, then further details."""
     reason = f": {summary.reason}" if summary.reason else ""
     duration = format_duration(summary.completed_in_ms) if summary.completed_in_ms is not None else "-"
+    worker = display.with_names(summary.worker)
     (_, cost), *money = [("cost", "unreadable")] if summary.notes else summary.money.rows
     if summary.completed_at_ms is None and not summary.notes:
         cost += f" so far; prices at most {format_cyx(summary.budget_micro_cyx)} CYX"
@@ -111,19 +117,19 @@ def status_lines(summary: JobSummary, files: dict[str, str]) -> list[str]:
         f"result        {summary.result or '-'}",
         f"receipt       {files.get('receipt', '-')}",
         f"completed in  {duration}",
-        f"cost          {cost}",
+        f"cost          {cost}" if display.shows_prices else f"worker        {worker or '-'}",
     ]
     if summary.waiting:
         lines.append(f"waiting       {summary.waiting}")
     elif summary.activity.next_command:
         lines.append(f"next          {summary.activity.next_command}")
     if summary.verified_by:
-        lines.append(f"verified by   {', '.join(summary.verified_by)}")
+        lines.append(f"verified by   {display.names(summary.verified_by)}")
     lines.append(f"verification  {summary.verification}")
-    lines += [f"{name:13} {text}" for name, text in money]
+    lines += [f"{name:13} {text}" for name, text in money if display.shows_prices]
     lines.append(f"order         {summary.what}, submitted {format_time(summary.submitted_at_ms)}")
-    if summary.worker and summary.price_micro_cyx is not None:
-        lines.append(f"worker        {summary.worker} for at most {format_cyx(summary.price_micro_cyx)} CYX")
+    if display.shows_prices and worker and summary.price_micro_cyx is not None:
+        lines.append(f"worker        {worker} for at most {format_cyx(summary.price_micro_cyx)} CYX")
     lines += [f"{name:13} {files[name]}" for name in RESULTS if name in files]
     if summary.training_metrics:
         lines.append(
@@ -132,7 +138,7 @@ def status_lines(summary: JobSummary, files: dict[str, str]) -> list[str]:
     lines += comparison_lines(summary.start_comparison)
     if summary.progress:
         lines.append(f"progress      {_progress(summary.progress)}")
-    lines += [f"{name:13} {signature}" for name, signature in summary.transactions.items()]
+    lines += [f"{name:13} {signature}" for name, signature in summary.transactions.items() if display.shows_prices]
     return [plain(line) for line in [*lines, *(f"note          {note}" for note in summary.notes)]]
 
 
@@ -143,7 +149,7 @@ def _progress(progress: dict[str, int]) -> str:
     )
 
 
-def explanation_lines(name: str, explanation: Explanation, now_ms: int) -> list[str]:
+def explanation_lines(name: str, explanation: Explanation, now_ms: int, display: Display = MARKET) -> list[str]:
     """Return the output of `job explain`: the job's state, its cause, the next deadline and advice."""
     lines = [
         f"job id     {name}",
@@ -160,7 +166,7 @@ def explanation_lines(name: str, explanation: Explanation, now_ms: int) -> list[
         lines.append(f"then       {explanation.then}")
     lines.append(f"verdict    {explanation.verification}")
     lines += [f"declined   {cause}" for cause in explanation.causes]
-    lines += [f"{name:10} {text}" for name, text in explanation.money.rows]
+    lines += [f"{name:10} {text}" for name, text in cost_rows(explanation.money, display)]
     lines += [f"you can    {text}" for text in explanation.advice]
     lines += [f"note       {text}" for text in explanation.notes]
     return [plain(line) for line in lines]

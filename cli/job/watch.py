@@ -12,6 +12,7 @@ import click
 import msgspec
 import trio
 
+from ...client.network.display import MARKET, Display
 from ...client.seeds import SeedSources, current_sources, no_peers_error, seeds
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.envelope import Signed
@@ -194,20 +195,20 @@ async def follow_delays(wire: Wire, contract: Contract) -> AsyncIterator[Stage]:
         await trio.sleep(QUEUE_INTERVAL_S)
 
 
-def contract_text(contract: Contract | None) -> str:
+def contract_text(contract: Contract | None, display: Display = MARKET) -> str:
     """Describe a contract's state in one line."""
     if contract is None:
-        return "ended: all payments are settled"
+        return "ended: all payments are settled" if display.shows_prices else "ended"
     terms = contract.terms
     claim = contract.claim
-    paid = f"{contract.paid_units} of {terms.units} units paid"
-    parts = [_state(contract), f"{paid}, {format_cyx(contract.spent)} of {format_cyx(terms.price)} CYX"]
+    paid = f"paid, {format_cyx(contract.spent)} of {format_cyx(terms.price)} CYX" if display.shows_prices else "done"
+    parts = [_state(contract), f"{contract.paid_units} of {terms.units} units {paid}"]
     if claim is not None:
         jurors = "1 juror" if len(claim.jury) == 1 else f"{len(claim.jury)} jurors"
         parts.append(f"an instalment of {claim.units} awaits {jurors if claim.jury else 'its jury'}")
     if contract.notice_slot and not contract.closed:
         parts.append("the buyer has given notice")
-    return "  ".join([*parts, f"worker {base58(contract.worker)}"])
+    return "  ".join([*parts, f"worker {display.with_names(base58(contract.worker))}"])
 
 
 def contract_json(contract: Contract | None) -> dict[str, Any]:
@@ -243,7 +244,7 @@ def show_contract(view: JobView, contract: Contract | None) -> None:
         stage = "started"
         if contract.claim is not None:
             stage = "seated" if contract.claim.jury else "claimed"
-    view.enter(stage, ("contract", contract_text(contract)))
+    view.enter(stage, ("contract", contract_text(contract, view.progress.display)))
 
 
 def report_of(digest: Progress, moment: Moment) -> Measured:

@@ -13,6 +13,7 @@ import click
 import structlog
 import trio
 
+from ...client.network.display import Display
 from ...common.disk_space import ignoring_full_disk
 from ...common.options import options_from
 from ...node.expected_gpu import start_with_gpu
@@ -23,6 +24,7 @@ from ...p2p.limits.transport import STOP_TIMEOUT_S
 from ...protocol.contract.footprint import mbit_text
 from ...protocol.limits.deal import LEAVING_S
 from ...protocol.units import base58, format_cyx
+from ..options.display import request_prices
 from ..options.paying import send_policy
 from ..options.serving import print_ready, run_with_graceful_stop
 from .config import NodeConfig
@@ -43,6 +45,8 @@ def run(options: NodeConfig) -> None:
     ctx = click.get_current_context()
     check_when_idle(options, is_new=ctx.get_parameter_source("when_idle") is click.core.ParameterSource.COMMANDLINE)
     is_fixed = ctx.get_parameter_source("stake") is not click.core.ParameterSource.DEFAULT
+    if ctx.get_parameter_source("rate") is not click.core.ParameterSource.DEFAULT:
+        request_prices(ctx)
     folder = options.profile.identity()[1]
     has_new_hours = ctx.get_parameter_source("hours") is click.core.ParameterSource.COMMANDLINE
 
@@ -144,12 +148,13 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
     addresses = ports.transport.addresses()
     reach = reachability_line(as_measured_transport(ports.transport).reach_report, options.listen[1])
     rate = node.settings.rate_micro_per_s
+    price = f", for {format_cyx(rate)} CYX/s" if Display(node.party.wire.policy).shows_prices else ""
     folder = options.profile.home / options.profile.name
     hours_override = describe_override(folder, options.owner.hours)
     lines = [
         f"node {node_id} {'started' if cannot_sell or node.offers.paused else 'ready'}",
         *([cannot_sell] if cannot_sell else []),
-        f"computes on {description['device']}, sandbox {description['sandbox']}, for {format_cyx(rate)} CYX/s",
+        f"computes on {description['device']}, sandbox {description['sandbox']}{price}",
         *slot_lines(node.compute.slots, description),
         *([hours_override] if hours_override else []),
         *(f"paused: {reason}" for reason in dict.fromkeys(node.offers.paused.values())),

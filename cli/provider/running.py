@@ -9,6 +9,7 @@ import click
 from ...node.network import staking
 from ...node.network.provider_service import UserService
 from ...node.process import ProcessRecord
+from ..options.display import current_display
 from ..options.lingering import offer_lingering
 from ..options.serving import print_ready
 from .options import UpConfig
@@ -54,11 +55,12 @@ def report_invite_effect(joined: JoinResult | None) -> None:
 
 def summary(record: ProcessRecord, state: str) -> list[str]:
     status: dict[str, Any] = record.facts
+    price = f"price {staking.cyx(status['rate_micro_per_s'])} per slot and second"
     return [
         f"node {status['node']} {state} (process {record.pid})",
         *([f"at its start: {status['cannot_sell']}"] if status.get("cannot_sell") else []),
         *([f"warning: {status['sleep_warning']}"] if status.get("sleep_warning") else []),
-        f"price {staking.cyx(status['rate_micro_per_s'])} per slot and second",
+        *([price] if current_display().shows_prices else []),
         *([f"dashboard {status['dashboard']}"] if status.get("dashboard") else []),
         "`cyxnode status` shows what it does, and `cyxnode down` stops it",
     ]

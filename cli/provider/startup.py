@@ -37,6 +37,7 @@ from ...protocol.units import MicroCyx, format_cyx
 from ..chain.session import open_wallet
 from ..node.run import run_node, serve
 from ..options.configured import config_for, file_values
+from ..options.display import current_display, request_prices
 from ..options.late_link import wait_for_address, wait_for_chain
 from ..options.lingering import offer_lingering
 from ..options.serving import print_ready
@@ -71,6 +72,8 @@ class Startup:
     def run(self) -> None:
         """Set the node up, then run it here or hand it to systemd."""
         check_simulated(self.options)
+        if self._is_chosen("rate") or self._is_chosen("stake"):
+            request_prices(self._ctx)
         self._require_link()
         if self.options.local:
             self._check_local()
@@ -190,7 +193,9 @@ class Startup:
             return
         if not options.faucet:
             staking.check_funds(plan)
-        confirm(plan, partial(click.echo, err=True), yes=options.yes)
+        # The default program exists only on private chains, whose money is worth nothing.
+        if current_display().shows_prices or program_id(options.profile.program) != program_id(None):
+            confirm(plan, partial(click.echo, err=True), yes=options.yes)
         if options.faucet:
             staking.check_funds(trio.run(partial(self._plan_stake, top_up=True)))
 
@@ -279,7 +284,9 @@ class Startup:
         proposal = propose_price(slot.kind, mflop_per_s, market)
         basis = f"the median of {proposal.compared} live nodes" if proposal.compared else "the reference price"
         self.notify(f"measured {mflop_per_s / 1_000:,.1f} GFLOP/s on slot {slot.name}")
-        self.notify(f"price: {staking.cyx(proposal.rate)} per slot and second, from {basis} (change it with --rate)")
+        if current_display().shows_prices:
+            price = staking.cyx(proposal.rate)
+            self.notify(f"price: {price} per slot and second, from {basis} (change it with --rate)")
         self.saved.proposed["rate"] = format_cyx(proposal.rate)
         # This value applies to every unmeasured slot, so a GPU's throughput must not be used.
         default_throughput = mflop_per_s if slot.kind == "cpu" else settings.mflop_per_s

@@ -14,6 +14,7 @@ import trio
 
 from ...common.phases import begin_phase
 from ...common.text import plain_lines
+from ..options.display import current_display
 from .options import SubmitOptions
 from .prices import estimate_json, show_estimate
 
@@ -44,6 +45,10 @@ def submit_job(options: SubmitOptions, job: JobRequest | MakeRequest, file: Path
     return conclude(result, view, as_json=options.as_json, file=file)
 
 
+def _begin_asking() -> None:
+    begin_phase("asking the network for prices" if current_display().shows_prices else "asking who can run the job")
+
+
 def estimate_job(options: SubmitOptions, job: JobRequest | MakeRequest, advise: Advise | None = None) -> int:
     """Print a job's estimate and return the exit code. `advise` improves the advice for a job that fits no node."""
     from ...client.requester.estimate import no_fit
@@ -52,7 +57,7 @@ def estimate_job(options: SubmitOptions, job: JobRequest | MakeRequest, advise: 
     from .render import JobView
 
     options.results_folder()
-    begin_phase("asking the network for prices")
+    _begin_asking()
     view = JobView()
 
     async def request_estimate() -> tuple[Estimate, NoNodeFits | None]:
@@ -89,7 +94,7 @@ def show_run(
     from .cancelling import cancelling
 
     results = options.results_folder()
-    begin_phase("asking the network for prices")
+    _begin_asking()
 
     def observe(update: JobUpdate) -> None:
         view.observe(update)
@@ -134,10 +139,10 @@ def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None 
         click.echo(json.dumps(summary(result) | extra_fields))
     else:
         if result.receipt:
-            show_waterfall(view.console, result.receipt["timeline_ms"])
+            show_waterfall(view.console, result.receipt["timeline_ms"], view.progress.display)
         for reply in result.answers:
             click.echo(plain_lines(reply["text"]).rstrip("\n") + "\n")
-        click.echo("\n".join(last_lines(result)))
+        click.echo("\n".join(last_lines(result, view.progress.display)))
     if result.errors:  # the job is paid, so its summary comes first
         raise result.errors[0]
     if JobPhase(result.status) not in FINAL:  # detached

@@ -41,7 +41,7 @@ def show_estimate(console: Console, estimate: Estimate, terms: JobTerms, *, limi
         if estimate.reason != NO_PROVIDER or not terms.budget:
             return
         lines = [f"warning: {NO_PROVIDER}; the job waits {UNSOLD_AFTER_S:g} s for one"]
-    if limits and not estimate.reason:
+    if limits and estimate.shows_prices and not estimate.reason:
         default = "" if terms.budget else " (the default, which leaves room for higher prices after a failover)"
         costs = dict.fromkeys(map(format_cyx, (estimate.cost_low_micro_cyx, estimate.cost_high_micro_cyx)))
         cost_range = f"{' to '.join(costs)} CYX"

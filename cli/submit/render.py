@@ -10,9 +10,11 @@ import trio
 from rich.console import Console
 from rich.table import Table
 
+from ...client.network.display import MARKET, Display
 from ...client.requester.progress import TICK_S, JobProgress, Line, comparison_lines, loss_lines, metrics_text
 from ...client.requester.result import Result
 from ...client.requester.saved_checkpoints import checkpoints_json
+from ...client.requester.summary import cost_rows
 from ...client.runs.events import Estimated, Note, RunEvent
 from ...common.screen import Show, elapsed_s, print_notes, terminal_bar
 from ...common.text import elapsed_text, plain, unmarked
@@ -21,6 +23,7 @@ from ...scheduler.buyer.log.delays import DELAY_STAGES, RUNNING
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
 from ...scheduler.buyer.log.waits import WAIT_STAGES
 from ...scheduler.buyer.request import JobUpdate, Stage
+from ..options.display import current_display
 from .prices import show_estimate
 
 WATERFALL = (
@@ -51,9 +54,9 @@ COLOURS = {
 class JobView:
     """Shows the events of one job. Everything goes to `console`, so results on standard output stay clean."""
 
-    def __init__(self, console: Console | None = None) -> None:
+    def __init__(self, console: Console | None = None, display: Display | None = None) -> None:
         self.console = console or Console(stderr=True)
-        self.progress = JobProgress()
+        self.progress = JobProgress(display=display or current_display())
         self._bar: Show | None = None
         self._bar_context = ExitStack()
         self._draws_bar = False
@@ -92,7 +95,7 @@ class JobView:
         """Show what the driver does between jobs."""
         match event:
             case Estimated():
-                self.progress = JobProgress()
+                self.progress = JobProgress(display=self.progress.display)
                 self.progress.expect(event.request)
                 show_estimate(self.console, event.estimate, event.request.terms, limits=False)
             case Note():
@@ -146,9 +149,9 @@ def _waited_before_work(timeline_ms: Mapping[str, int]) -> bool:
     return all(timeline_ms[RUNNING] <= timeline_ms[stage] for stage in later_stages)
 
 
-def show_waterfall(console: Console, timeline_ms: Mapping[str, int]) -> None:
+def show_waterfall(console: Console, timeline_ms: Mapping[str, int], display: Display = MARKET) -> None:
     """Print each stage as a bar on a common time axis."""
-    rows = waterfall(timeline_ms)
+    rows = [row for row in waterfall(timeline_ms) if display.shows_prices or row[0] != "deposit"]
     total = max((start + length for _, start, length in rows), default=1) or 1
     table = Table(title="waterfall", title_justify="left", box=None, padding=(0, 1), show_header=False)
     for name, start, length in rows:
@@ -158,7 +161,7 @@ def show_waterfall(console: Console, timeline_ms: Mapping[str, int]) -> None:
     console.print(table)
 
 
-def last_lines(result: Result) -> list[str]:
+def last_lines(result: Result, display: Display = MARKET) -> list[str]:
     """Return a job's final summary: where its files are, what it cost, and who verified it."""
     receipt = result.receipt or {}
     files = result.files
@@ -168,7 +171,7 @@ def last_lines(result: Result) -> list[str]:
         f"job id        {result.job}",
         f"status        {result.status}" + (f": {plain(result.reason)}" if result.reason else ""),
     ]
-    money = [f"{name:13} {text}" for name, text in result.money.rows]
+    money = [f"{name:13} {text}" for name, text in cost_rows(result.money, display)]
     if JobPhase(result.status) not in FINAL:
         return [
             lines[0],
@@ -196,7 +199,7 @@ def last_lines(result: Result) -> list[str]:
         lines.insert(3, f"validation    {metrics_text(validation)}")
     lines += _end_metrics(result)
     if jurors:
-        lines.append(f"verified by   {', '.join(jurors)}")
+        lines.append(f"verified by   {display.names(jurors)}")
     lines.append(f"verification  {result.verification}")
     if "adapter" in files:
         lines += [f"{label:13} {text}" for label, text in loss_lines(result.training_loss)]

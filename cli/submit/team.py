@@ -10,6 +10,7 @@ from ...client.json_keys import with_standard_keys
 from ...client.requester.progress import comparison_lines
 from ...client.requester.result import Result
 from ...client.requester.results import check_free_space, money_json, save_combined
+from ...client.requester.summary import cost_rows
 from ...client.training.chart import VALIDATION_PREFIX
 from ...client.training.following import end_metrics, follow, tracking
 from ...client.training.reporters import Record
@@ -41,9 +42,9 @@ def estimate_team(options: SubmitOptions, training: Training) -> int:
     """Print the estimate for all jobs together."""
     with options.client() as client:
         estimate = training.estimate(client)
-    max_cost_note = (
-        "" if estimate.reason else f"; a max_cost has to cover {format_cyx(estimate.cost_low_micro_cyx)} CYX"
-    )
+    max_cost_note = ""
+    if estimate.shows_prices and not estimate.reason:
+        max_cost_note = f"; a max_cost has to cover {format_cyx(estimate.cost_low_micro_cyx)} CYX"
     click.echo(estimate_json(estimate) if options.as_json else f"{estimate}{max_cost_note}")
     return 0
 
@@ -88,7 +89,7 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
         ("adapter", result.files.get("adapter", "")),
         ("validation", "  ".join(f"{plain(name)} {value:.4g}" for name, value in validation.items())),
         ("receipts", f"{len(receipts)} in {folder}"),
-        *result.money.rows,
+        *cost_rows(result.money, tracker.progress.display),
     ]
     click.echo("\n".join(f"{name:13} {text}" for name, text in rows if text))
     for line in comparison_lines(result.start_comparison):

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from ...common.text import duration_text
+from ...common.text import duration_text, plain_name
 from ...protocol.errors import LocalError
+from ...protocol.messages.presence import Capability
 from ...protocol.order import ProgramOrder
-from ...protocol.units import format_cyx
+from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.auction.declines import with_fix
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.buyer.spending import within_limits
+from ..network.display import Display
 from .duration import duration_range_s
 
 NO_PROVIDER = "no provider is online (fix: start one with `cyxnode up`)"
@@ -34,14 +36,13 @@ class Estimate:
     reason: str = ""
     not_verified: str = ""  # why the job would be sold without a jury; empty if it gets one
     is_paused: bool = False  # all suitable nodes are paused, so the start is unknown
+    providers: tuple[str, ...] = ()  # in a group, the owner and the hardware of each node that fits
+    shows_prices: bool = True  # whether the estimate's text has the prices
 
     def __str__(self) -> str:
         if self.reason:
             return self.reason
-        low, high, fees = map(format_cyx, (self.price_low_micro_cyx, self.price_high_micro_cyx, self.fees_micro_cyx))
-        prices = low if low == high else f"{low} to {high}"
-        text = f"live prices{f' of all {self.jobs} jobs' * (self.jobs > 1)}: {prices} CYX"
-        text += "" if self.not_verified else f", and up to {fees} for jurors"
+        text = self._price_text() if self.shows_prices else f"runs on {' or '.join(self.providers)}"
         if self.duration_low_s is not None and self.duration_high_s is not None:
             times = dict.fromkeys(map(duration_text, (self.duration_low_s, self.duration_high_s)))
             text += f"; about {' to '.join(times)} in all"
@@ -49,7 +50,21 @@ class Estimate:
             text += "; starts when a paused provider resumes"
         elif self.starts_in_s:
             text += f"; starts in about {duration_text(self.starts_in_s)}"
-        return text + (f"; not verified: {self.not_verified}" if self.not_verified else "")
+        if self.not_verified:
+            return f"{text}; not verified: {self.not_verified}"
+        return text if self.shows_prices else f"{text}; verified"
+
+    def _price_text(self) -> str:
+        low, high, fees = map(format_cyx, (self.price_low_micro_cyx, self.price_high_micro_cyx, self.fees_micro_cyx))
+        prices = low if low == high else f"{low} to {high}"
+        text = f"live prices{f' of all {self.jobs} jobs' * (self.jobs > 1)}: {prices} CYX"
+        return text if self.not_verified else f"{text}, and up to {fees} for jurors"
+
+
+def hardware_text(offer: Capability) -> str:
+    """Return the models of a node's GPUs, or else its kind of device."""
+    gpus = dict.fromkeys(plain_name(group.model) for group in offer.hardware if group.kind == "cuda")
+    return ", ".join(gpus) or ("GPU" if offer.device == "cuda" else "CPU")
 
 
 def no_fit(refusal: LocalError) -> Estimate:
@@ -77,6 +92,11 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
     fees = max(cost - price for price, cost in zip(prices, costs, strict=True))
     budget = within_limits(service.quoted(request)).job_budget
     estimate = Estimate(min(prices), max(prices), fees, min(costs), max(costs), budget, service.starts_in_s(request))
+    display = Display(service.party.wire.policy).for_terms(request.terms)
+    if display.policy.is_group:
+        nodes = service.offers(request).items()
+        providers = {f"{display.with_names(base58(node)[:8])}'s {hardware_text(offer)}" for node, offer in nodes}
+        estimate = replace(estimate, providers=tuple(sorted(providers)), shows_prices=display.shows_prices)
     if jury is not None and not jury.min_jury:
         estimate = replace(estimate, not_verified=jury.cause)
     if not isinstance(request.order, ProgramOrder):

@@ -72,27 +72,33 @@ class OnChain:
 
 
 def explain(
-    job_log: JobLog, now_ms: int, *, running: bool, chain: OnChain | None = None, report: JobActivity | None = None
+    job_log: JobLog,
+    now_ms: int,
+    *,
+    running: bool,
+    chain: OnChain | None = None,
+    report: JobActivity | None = None,
+    shows_prices: bool = True,
 ) -> Explanation:
     """Explain a job's state. `chain` and the worker's `report` are used if no process is `running` the job."""
     is_detached = not job_log.ended and not running
-    causes = _causes(job_log)
+    causes = _causes(job_log) if shows_prices or job_log.phase in UNDECIDED else ()
     activity = job_activity(job_log, now_ms, running=running, report=report)
     if not job_log.ended and _is_started_conversation(job_log):
         explanation = _explain_conversation(job_log, is_detached=is_detached)
     elif job_log.ended:
-        explanation = _explain_ended(job_log)
+        explanation = _explain_ended(job_log, shows_prices)
     elif activity.state == "ready":
-        why = f"the work is finished and paid, and its result is {activity.detail}"
+        why = f"the work is finished{' and paid' * shows_prices}, and its result is {activity.detail}"
         explanation = Explanation(why, advice=(f"download it: cyxnode job result {job_log.name}",))
     elif activity.state in (*DELAYED_STATES, "worker offline"):
-        explanation = _explain_delay(job_log, activity, is_detached=is_detached)
+        explanation = _explain_delay(job_log, activity, is_detached=is_detached, shows_prices=shows_prices)
     elif job_log.wait is not None:
         explanation = _explain_wait(job_log, job_log.wait, is_detached=is_detached)
     elif is_detached:
-        explanation = _explain_detached(job_log, chain, activity)
+        explanation = _explain_detached(job_log, chain, activity, shows_prices)
     else:
-        explanation = _explain_running(job_log, now_ms)
+        explanation = _explain_running(job_log, now_ms, shows_prices)
     advice = explanation.advice
     if job_log.phase in UNDECIDED and not is_detached:
         advice += tuple(hint for hint in dict.fromkeys(cause.advice for cause in causes) if hint not in advice)
@@ -137,6 +143,10 @@ def _inconclusive_costs(job_log: JobLog) -> list[int]:
     ]
 
 
+def _cost_suffix(job_log: JobLog, shows_prices: bool, separator: str = "; ") -> str:
+    return separator + _cost_text(job_log) if shows_prices else ""
+
+
 def _cost_text(job_log: JobLog) -> str:
     money = job_log.account.money
     if job_log.account.damaged:
@@ -144,7 +154,7 @@ def _cost_text(job_log: JobLog) -> str:
     return NOTHING_LOST if money.cost_micro_cyx == 0 and not money.locked_micro_cyx else f"it cost {money}"
 
 
-def _explain_running(job_log: JobLog, now_ms: int) -> Explanation:
+def _explain_running(job_log: JobLog, now_ms: int, shows_prices: bool) -> Explanation:
     match job_log.phase:
         case JobPhase.DRAFT:
             return Explanation(
@@ -156,19 +166,25 @@ def _explain_running(job_log: JobLog, now_ms: int) -> Explanation:
             )
             why = f"the job is announced every second, to more nodes each time; {responses}"
             until_ms = job_log.since_ms + int(1_000 * UNSOLD_AFTER_S)
-            advice = (
+            advice: tuple[str, ...] = (
                 ()
                 if job_log.declines
                 else (
                     "see who is online with `cyxnode network status`, and check your connection with `cyxnode doctor`",
                 )
             )
-            return Explanation(why, "a bid", until_ms, f"it ends unsold; {_cost_text(job_log)}", advice)
+            return Explanation(why, "a bid", until_ms, f"it ends unsold{_cost_suffix(job_log, shows_prices)}", advice)
         case JobPhase.AWARDED:
             why = "the best bidder won the award: it is downloading the job and testing its first step"
             until_ms = job_log.since_ms + int(1_000 * SILENT_WINNER_S)
             then = "the next bidder in the ranking gets an award; the first to start gets the job"
             return Explanation(why, "a node to start", until_ms if now_ms <= until_ms else None, then)
+        case _ if not shows_prices and "notice" not in job_log.details:
+            is_claimed = job_log.phase is JobPhase.CLAIMED
+            why = "jurors are verifying an instalment" if is_claimed else "the worker is computing"
+            waits_for = "a majority of jurors" if is_claimed else "the worker's next claim"
+            advice = _checkpoint_advice(job_log) if "checkpoint" in job_log.details else ()
+            return Explanation(why + _progress_text(job_log, now_ms), waits_for, advice=advice)
         case JobPhase.CLAIMED:
             why = "the worker has claimed an instalment; randomly selected jurors verify samples of it"
             then = "if a majority approves, the worker is paid for it; a claim that is not approved costs you nothing"
@@ -185,7 +201,7 @@ def _explain_running(job_log: JobLog, now_ms: int) -> Explanation:
             return _add_contract_details(job_log, Explanation(why, "the worker's next claim", then=then))
 
 
-def _explain_delay(job_log: JobLog, activity: JobActivity, *, is_detached: bool) -> Explanation:
+def _explain_delay(job_log: JobLog, activity: JobActivity, *, is_detached: bool, shows_prices: bool) -> Explanation:
     why, waits_for = {
         "queued": ("its worker has the job, and members take turns", "a free slot"),
         "downloading": ("its worker is fetching the model's weights from the hub", "the download"),
@@ -195,8 +211,9 @@ def _explain_delay(job_log: JobLog, activity: JobActivity, *, is_detached: bool)
     advice = ["see all providers and their jobs: cyxnode queue"]
     if is_detached:
         advice.append(f"wait for it and download its result: cyxnode job result {job_log.name}")
-    advice.append(f"end it, and pay only for work that is done: cyxnode job cancel {job_log.name}")
-    then = "it runs without you; waiting costs nothing, and the price stays as agreed"
+    effect = "pay only for" if shows_prices else "keep the"
+    advice.append(f"end it, and {effect} work that is done: cyxnode job cancel {job_log.name}")
+    then = "it runs without you" + "; waiting costs nothing, and the price stays as agreed" * shows_prices
     return Explanation(why, waits_for, then=then, advice=tuple(advice))
 
 
@@ -249,34 +266,33 @@ def _explain_conversation(job_log: JobLog, *, is_detached: bool) -> Explanation:
     return Explanation(why, "the worker to close the contract" if is_detached else "your next prompt", then=then)
 
 
-def _explain_ended(job_log: JobLog) -> Explanation:
+def _explain_ended(job_log: JobLog, shows_prices: bool) -> Explanation:
+    cost = _cost_suffix(job_log, shows_prices)
     cause = job_log.cause or "no reason was given"
     retry_advice = ("change the job, or submit it again",)
     if job_log.phase in (JobPhase.UNSOLD, JobPhase.FAILED) and _inconclusive_costs(job_log):
-        why = f"it produced no result: {cause}; {_cost_text(job_log)}"
+        why = f"it produced no result: {cause}{cost}"
         return Explanation(why, advice=('submit it again with precision="float32", which has no inconclusive verdict',))
     match job_log.phase:
         case JobPhase.SETTLED if _is_started_conversation(job_log):
-            return Explanation(f"the conversation has ended: {cause}; the rest was refunded")
+            return Explanation(f"the conversation has ended: {cause}" + "; the rest was refunded" * shows_prices)
         case JobPhase.SETTLED:
             payment_text = (
                 "without a juror's approval" if job_log.verification.unverified else "for each approved instalment"
             )
-            why = f"you have the result, and the worker was paid {payment_text}"
+            why = "you have the result" + f", and the worker was paid {payment_text}" * shows_prices
             why += f"; it ended early: {job_log.shortcoming}" if job_log.shortcoming else ""
             return Explanation(why, advice=(f"see where it is: cyxnode job result {job_log.name}",))
         case JobPhase.UNSOLD:
-            return Explanation(
-                f"no node started it: {cause}; {_cost_text(job_log)}", advice=() if job_log.declines else retry_advice
-            )
+            return Explanation(f"no node started it: {cause}{cost}", advice=() if job_log.declines else retry_advice)
         case JobPhase.FAILED:
-            why = f"the job failed: {cause}; {_cost_text(job_log)}"
+            why = f"the job failed: {cause}{cost}"
             return Explanation(why, advice=retry_advice)
         case _:
-            return Explanation(f"it was cancelled: {cause}; {_cost_text(job_log)}", advice=retry_advice)
+            return Explanation(f"it was cancelled: {cause}{cost}", advice=retry_advice)
 
 
-def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActivity) -> Explanation:
+def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActivity, shows_prices: bool) -> Explanation:
     """Explain a job whose `submit` process has exited. Its contract and payments continue without that process."""
     preamble = "its `submit` process exited before the job ended"
     if job_log.job is None:
@@ -287,14 +303,13 @@ def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActiv
         why += f", but the chain could not be reached: {chain.fault}" if chain is not None else ""
         return Explanation(why, "the chain's answer", advice=(resume_advice,))
     if chain.contract is None and job_log.bound is None:
-        why = (
-            f"{preamble}, while it was waiting for a worker; it has no contract on the chain, and {_cost_text(job_log)}"
-        )
+        why = f"{preamble}, while it was waiting for a worker; it has no contract on the chain"
+        why += _cost_suffix(job_log, shows_prices, ", and ")
         return Explanation(why, advice=(f"announce it again: cyxnode job result {job_log.name}",))
     contract = chain.contract
     if contract is None:
         return Explanation(f"{preamble}; its contract has ended", advice=(resume_advice,))
-    payment_text = f"{contract.paid_units} of {contract.terms.units} units are paid"
+    payment_text = f"{contract.paid_units} of {contract.terms.units} units are {'paid' if shows_prices else 'done'}"
     if contract.closed:
         choices = (
             f"offer any remaining work again, and download the result: cyxnode job result {job_log.name}",
@@ -313,4 +328,6 @@ def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActiv
         work_text = f"{work_text}, and you have given notice"
         then = "the contract can be closed, which refunds the rest"
     advice = (resume_advice, *(_checkpoint_advice(job_log) if contract.paid_units else ()))
-    return Explanation(f"{preamble}; {work_text}; {payment_text}", waits_for, then=then, advice=advice)
+    return Explanation(
+        f"{preamble}; {work_text}; {payment_text}", waits_for, then=then if shows_prices else "", advice=advice
+    )

@@ -25,6 +25,7 @@ from ...scheduler.buyer.recorder import evaluation_text
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.start_comparison import StartComparison
 from ..limits import ID_SHOWN
+from ..network.display import MARKET, Display
 from .activity import JobActivity, delay_activity
 from .duration import remaining_s
 
@@ -64,10 +65,28 @@ _WAIT_ACTIVITIES = {
     STOPPED: "stopped after a failed claim",
     NO_JURY_TO_SELL: "jurors are missing, so no node can take the job",
 }
+MONEY_STAGES = ("deposited", "bids", "paid")
 _UNDER_CONTRACT = ("started", "claimed", "seated", "carried", "fetched", "checkpoint")
 
 Line = tuple[str, str]
 """A label and its text."""
+
+
+def stage_text(name: str, detail: str, display: Display, *, unverified: bool) -> Line:
+    """Return a stage's label and text. Its stored `detail` is worded for a market."""
+    label = stage_label(name, unverified=unverified)
+    if not display.shows_prices:
+        match name:
+            case "awarded":
+                detail = f"to {detail.partition(':')[0]}"
+            case "started":
+                detail = detail.partition(", for ")[0]
+            case "carried" if unverified:
+                label = "done"
+                detail = f"{detail.rpartition(': ')[2]}, not verified"
+            case "completed":
+                detail = detail.removesuffix(" and paid")
+    return label, display.with_names(detail) if name in ("awarded", "started", "seated", "declined") else detail
 
 
 def metrics_text(metrics: Mapping[str, float]) -> str:
@@ -106,6 +125,7 @@ class JobProgress:
     stage: str = ""
     validation: Mapping[str, float] = field(default_factory=dict)
     job: str = "JOB"  # The id to use in suggested commands.
+    display: Display = MARKET
     _wait_stage: str = ""
     _delay: Delay | None = None
     _delay_s: float = 0.0  # when that delay was reported
@@ -121,6 +141,7 @@ class JobProgress:
 
     def expect(self, request: JobRequest) -> None:
         """Take the job's length and size from its request."""
+        self.display = self.display.for_terms(request.terms)
         self.total = request.units
         self.units = {"train": "steps", "predict": "batches"}.get(request.kind, self.units)
         self.instalment_s = request.terms.instalment_s
@@ -183,6 +204,8 @@ class JobProgress:
         """Return whether the next stage deserves a line. New byte counts and estimates wait for `due_lines`."""
         if stage.name == TASK:
             return stage.detail not in ("", self._task)
+        if stage.name in MONEY_STAGES and not self.display.shows_prices:
+            return False
         old = self._delay
         new = stage.delay
         if old is None or new is None:
@@ -198,7 +221,7 @@ class JobProgress:
             detail = Wait(stage.name, detail).text(self.job)
         if stage.name in ("claimed", "carried", "checkpoint"):
             detail = detail.replace(" units", f" {self.units}")
-        return stage_label(stage.name, unverified=stage.unverified), detail
+        return stage_text(stage.name, detail, self.display, unverified=stage.unverified)
 
     def _delay_activity(self, now_s: float) -> JobActivity | None:
         if self._delay is None:
@@ -236,6 +259,8 @@ class JobProgress:
 
     def _activity(self, now_s: float) -> str:
         activity = ACTIVITIES[self.stage]
+        if self.stage == "submitted" and not self.display.shows_prices:
+            return "submitting the job"
         late_s = self._late_s
         if (activity == WORKING or self.is_working) and now_s - self._report_s > late_s:
             return f"the worker has been silent for {duration_text(now_s - self._report_s)}"

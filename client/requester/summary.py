@@ -18,6 +18,7 @@ from ...scheduler.contract.decline_text import counted, decline_text
 from ...scheduler.contract.start_comparison import StartComparison
 from ...scheduler.legacy.first_release import JobEvidence, OldJob
 from ..limits import ID_SHOWN
+from ..network.display import Display
 from ..record.comparison import comparison_of
 from ..record.store import RunRecord
 from ..world import SystemClock
@@ -124,6 +125,14 @@ def summarise(
     if job_log.archived is not None:
         return _add_archived_details(summary, job_log)
     return summary
+
+
+def cost_rows(money: Money, display: Display) -> list[tuple[str, str]]:
+    """Return the rows about a job's cost. In a group, they say whose machine computed it instead."""
+    if display.shows_prices:
+        return money.rows
+    workers = display.names(contract.worker for contract in money.contracts if contract.worker)
+    return [("worker", workers)] if workers else []
 
 
 def _reason(job_log: JobLog, *, is_detached: bool) -> str:

@@ -13,6 +13,7 @@ from ...common.screen import Show, elapsed_s, is_watched, log_line, print_notes,
 from ...scheduler.buyer.log.waits import REFUSED
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.training_metrics import STANDARD
+from ..network.display import Display
 from ..record.entries import metrics_row
 from ..requester.client import Client
 from ..requester.progress import TICK_S, JobProgress, Line
@@ -37,7 +38,10 @@ def follow(client: Client, plan: RunPlan, tracker: ProgressTracker, *, pin: bool
             case Cancelling():
                 print_notes(["cancelling: completed work is paid; press Ctrl-C again to detach from the job"])
 
-    outcome = run_blocking(Driver(ClientHost(client), show).start(plan, pin=pin))
+    host = ClientHost(client)
+    if host.folder is not None:
+        tracker.progress.display = Display.of_home(host.folder.parent).for_terms(plan.request.terms)
+    outcome = run_blocking(Driver(host, show).start(plan, pin=pin))
     outcome.check()
     tracker.conclude(outcome.result, plan.request.units)
     return outcome

@@ -45,10 +45,11 @@ class PredictOptions(TermKeywords, total=False):
 class Predictions:
     """The result of a prediction job: `outputs` with one row per example, and the job's status, cost and receipt."""
 
-    def __init__(self, result: Result) -> None:
+    def __init__(self, result: Result, shows_prices: bool = True) -> None:
         assert result.outputs is not None
         self.outputs = aligned_copy(read_tensors(result.outputs)[OUTPUTS], torch.device("cpu"))
         """One row per example, in input order. A cancelled job has rows for the first examples only."""
+        self._shows_prices = shows_prices
         self.job = result.job
         self.status = result.status
         """Either 'settled' or 'cancelled'."""
@@ -63,7 +64,8 @@ class Predictions:
 
     def __repr__(self) -> str:
         shape = " x ".join(map(str, self.outputs.shape))
-        return f"<Predictions {self.job} {self.status} for {self.money}: {shape}>"
+        outcome = f" for {self.money}" if self._shows_prices else f", {self.verification.verdict}"
+        return f"<Predictions {self.job} {self.status}{outcome}: {shape}>"
 
 
 @overload
@@ -144,7 +146,7 @@ def predict_on_network(request: JobRequest, rows: int, options: PredictOptions) 
         network = options.get("client") or stack.enter_context(Client())
         tracker = stack.enter_context(tracking(request, lambda row: None, options.get("watch")))
         outcome = follow(network, RunPlan(request), tracker, pin=options.get("pin", False))
-    predictions = Predictions(warn_of_errors(outcome.result))
+    predictions = Predictions(warn_of_errors(outcome.result), tracker.progress.display.shows_prices)
     if len(predictions.outputs) < rows:
         message = f"there are outputs for the first {len(predictions.outputs)} of {rows} examples: {predictions.reason}"
         warnings.warn(message, stacklevel=3)

@@ -45,6 +45,7 @@ class Run:
         parameters: Mapping[str, nn.Parameter] | None = None,
         record: RecordedRun | None = None,
         loss_modules: Mapping[nn.Module, str] | None = None,
+        shows_prices: bool = True,
     ) -> None:
         """Wrap a job's result.
 
@@ -53,6 +54,7 @@ class Run:
         holds the parameters of the module and the loss, by their names in the result, and `loss_modules` holds the
         prefix of those names for each module of the loss.
         """
+        self._shows_prices = shows_prices
         self.job = result.job
         """The job's id, which `cyxnode job` and `Client` accept."""
         self.record = record
@@ -229,4 +231,5 @@ class Run:
     def __repr__(self) -> str:
         last = self.metrics[-1] if self.metrics else {}
         metrics_text = ", ".join(f"{name} {value:.4g}" for name, value in last.items() if name not in DERIVED)
-        return f"<Run {self.job} {self.status} for {self.money}: {metrics_text}>"
+        outcome = f" for {self.money}" if self._shows_prices else f", {self.verification.verdict}"
+        return f"<Run {self.job} {self.status}{outcome}: {metrics_text}>"

@@ -193,4 +193,5 @@ def run_training(
         prepared.captured.parameters,
         outcome.record,
         loss_modules=prepared.captured.loss_modules,
+        shows_prices=tracker.progress.display.shows_prices,
     )

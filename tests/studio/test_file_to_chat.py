@@ -34,6 +34,8 @@ def start_training(page, studio):
     settings |= {"learning_rate": 0.005, "seed": 1}
     for name, value in settings.items():
         page.locator(f"[name={name}]").fill(str(value))
+    page.get_by_role("button", name="Start training").click(trial=True)  # This waits for the quote.
+    assert "CYX" not in page.inner_text(".forms-quote")
     return start_quoted_run(page)
 
 
@@ -60,9 +62,12 @@ def reopened(page):
 def ended_replies(page, count):
     page.locator(".chat-reply:not([data-state=active])").nth(count - 1).wait_for()
     replies = page.locator(".chat-reply").all()
+    assert "CYX" not in page.inner_text("body")
+    page.get_by_role("button", name="Show prices").click()
     for reply in replies:
         assert reply.get_attribute("data-state") in ("complete", "length"), reply.inner_text()
         assert re.search("[1-9].* CYX", reply.locator(".chat-cost").inner_text())
+    page.get_by_role("button", name="Hide prices").click()
     return ["".join(reply.locator(".chat-markdown").all_inner_texts()) for reply in replies]
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import trio
 
 from ....client.requester.duration import duration_range_s
+from ....client.requester.estimate import hardware_text
 from ....protocol.messages.presence import Capability
 from ....protocol.order import ProgramOrder
 from ....protocol.units import NodeId, base58
@@ -47,8 +48,7 @@ async def provider_fits(service: BuyerService, request: JobRequest) -> list[Prov
     alive = dict(service.presence.alive())
     fits = {}
     for node, offer in (service.providers.last_offers() | alive).items():
-        gpus = dict.fromkeys(group.model for group in offer.hardware if group.kind == "cuda")
-        hardware = ", ".join(gpus) or ("GPU" if offer.device == "cuda" else "CPU")
+        hardware = hardware_text(offer)
         obstacle = _obstacle(request, node, offer)
         member = wire.members.home_of(node)
         fit = ProviderFit(base58(node), member, offer.display_name, hardware, offer.memory_mb, node in alive, obstacle)

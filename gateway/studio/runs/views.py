@@ -10,14 +10,15 @@ from typing import Any
 from msgspec.structs import asdict
 
 from ....client.local.models import name_of
+from ....client.network.display import Display
 from ....client.record.entries import RunEvent
+from ....client.requester.progress import MONEY_STAGES, stage_text
 from ....client.requester.summary import JobSummary
 from ....dashboard.bought import bought_row, with_history
 from ....frontend.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ....protocol.evidence.verification import Verification, combined_verification
 from ....protocol.limits.shared import MICRO
-from ....scheduler.buyer.log.phases import stage_label
 from ....scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED
 from ...refusals import Refused
 from ...runs.serving import KINDS
@@ -77,8 +78,10 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
     best_step = None if current is None else current.training_metrics.get("best_step")
     steps = None if training.has_rounds or not links else links[-1].steps or None
     hashes = {} if settings is None else {name: source.hash for name, source in settings.data.items()}
+    display = Display.of_home(training.session.folder.parent)
+    events = [event for event in events if display.shows_prices or event.name not in MONEY_STAGES]
     warnings = _warnings(training, current)
-    notes = dict.fromkeys(_event_text(training, event) for event in events if event.level == "warn")
+    notes = dict.fromkeys(_event_text(training, event, display) for event in events if event.level == "warn")
     return run_row(training, summaries, names) | {
         "settings": None if settings is None else _shown_settings(training, settings.spec | settings.objects),
         "given": [] if settings is None else list(settings.given),
@@ -96,7 +99,7 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
         "claims": [row for job_log in training.job_logs for row in claim_rows(job_log, names)],
         "approvers": names.of(juror for job_log in training.job_logs for juror in job_log.opinions),
         "jobs": [_job_json(training, summary) for summary in summaries],
-        "events": [(event.at_ms, _event_text(training, event)) for event in events[-EVENTS_SHOWN_MAX:]],
+        "events": [(event.at_ms, _event_text(training, event, display)) for event in events[-EVENTS_SHOWN_MAX:]],
     }
 
 
@@ -237,6 +240,6 @@ def _job_json(training: Training, summary: JobSummary) -> dict[str, Any]:
     return asdict(row) | {"curve": [], "charts": {}, "money": summary.money, "has_receipt": has_receipt}
 
 
-def _event_text(training: Training, event: RunEvent) -> str:
-    label = stage_label(event.name, unverified=event.unverified)
-    return training.runs.without_paths(": ".join(filter(None, [label, event.detail])))
+def _event_text(training: Training, event: RunEvent, display: Display) -> str:
+    line = stage_text(event.name, event.detail, display, unverified=event.unverified)
+    return training.runs.without_paths(": ".join(filter(None, line)))

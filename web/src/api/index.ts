@@ -5,6 +5,7 @@ export { deleteDraft, useDraft } from "./drafts";
 export type { DraftState } from "./draftSync";
 export { ApiError, toApiError } from "./errors";
 export { readEvents, type ServerEvent } from "./events";
+export { useShowsPrices } from "./prices";
 export { type Resource, useResource } from "./resource";
 export { showMoreJobs, useCanShowMoreJobs, useStatus } from "./status";
 export { download, saveText, upload } from "./transfers";

@@ -8,6 +8,7 @@ import { Store, useStore } from "./store";
 /** The part of the report that the frame shows. */
 export interface StatusSummary {
   live: boolean;
+  shows_prices: boolean;
   outages: string[];
   jobs: { job_id: string; kind: string; active: boolean }[];
   identities: { is_node: boolean; earnings: object | null }[];

@@ -1,9 +1,10 @@
-import { LogOut, Moon, Sun } from "lucide-react";
+import { Coins, LogOut, Moon, Sun } from "lucide-react";
 import { useEffect, useRef, useState } from "react";
 
-import { useAccess } from "../api";
+import { useAccess, useShowsPrices } from "../api";
 import { signOut } from "../api/key";
-import { StatusContext, type StatusSummary, useStatusPoll } from "../api/status";
+import { togglePrices } from "../api/prices";
+import { StatusContext, type StatusSummary, useStatus, useStatusPoll } from "../api/status";
 import { useStore } from "../api/store";
 import { Button, ConfirmDialog, formatCount, formatCyx, IconButton, useTheme } from "../ui";
 import { toggleTheme } from "../ui/theme";
@@ -79,12 +80,14 @@ export function Frame() {
 }
 
 function earnedToday(report: StatusSummary | undefined): string {
-  if (!report?.identities.some((identity) => identity.is_node && identity.earnings)) return "";
+  if (!report?.shows_prices || !report.identities.some((identity) => identity.is_node && identity.earnings)) return "";
   return `${formatCyx(report.earnings.today.earned_micro_cyx)} today`;
 }
 
 function Session() {
+  const showsPrices = useShowsPrices();
   const { isOwner, canChange, keyName } = useAccess();
+  const isGroup = useStatus().data?.shows_prices === false;
   const isDark = useTheme() === "dark";
   const [isSigningOut, setIsSigningOut] = useState(false);
   const keylessLabel = canChange ? "No key" : "Read-only";
@@ -97,6 +100,9 @@ function Session() {
         Licences
       </a>
       <span className="app-access muted small truncate">{isOwner ? "Owner" : keyName || keylessLabel}</span>
+      {isGroup && (
+        <IconButton icon={Coins} label={showsPrices ? "Hide prices" : "Show prices"} onClick={togglePrices} />
+      )}
       <IconButton
         icon={isDark ? Sun : Moon}
         label={isDark ? "Use the light theme" : "Use the dark theme"}

@@ -25,15 +25,15 @@ function startText(seconds: number | null): string {
   return seconds ? `in ${formatDuration(seconds)}` : "now";
 }
 
-export function QuoteDetails({ quote }: { quote: ReadyQuote }) {
+export function QuoteDetails({ quote, showsPrices }: { quote: ReadyQuote; showsPrices: boolean }) {
   const { estimate, refusal, notes } = quote;
+  const duration = estimate.reason
+    ? ""
+    : rangeText([estimate.duration_low_s, estimate.duration_high_s], formatDuration);
   const facts = [
     ...(estimate.reason
       ? []
-      : [
-          ["Starts", startText(estimate.starts_in_s)],
-          ["Takes about", rangeText([estimate.duration_low_s, estimate.duration_high_s], formatDuration)],
-        ]),
+      : [["Starts", startText(estimate.starts_in_s)], ...(showsPrices ? [["Takes about", duration]] : [])]),
     ["Steps", formatCount(quote.steps)],
     ...(estimate.jobs > 1 ? [["Split into", `${estimate.jobs} jobs, each as below`]] : []),
     ["Needs", `${formatBytes(quote.memory_mb * 1e6)}, ${quote.precision}`],
@@ -48,10 +48,16 @@ export function QuoteDetails({ quote }: { quote: ReadyQuote }) {
       )}
       {!refusal && estimate.reason && (
         <Notice tone="warn" title="The run will wait for a provider">
-          {capitalized(estimate.reason)}. Its price and verification are decided when it starts.
+          {capitalized(estimate.reason)}. Its {showsPrices ? "price" : "worker"} and verification are decided when it
+          starts.
         </Notice>
       )}
-      {!estimate.reason && (
+      {!estimate.reason && !showsPrices && (
+        <p className="forms-price">
+          About <strong>{duration}</strong>
+        </p>
+      )}
+      {!estimate.reason && showsPrices && (
         <p className="forms-price">
           About{" "}
           <strong>{rangeText([estimate.cost_low_micro_cyx, estimate.cost_high_micro_cyx], formatCyxAmount)}</strong> CYX
@@ -73,7 +79,10 @@ export function QuoteDetails({ quote }: { quote: ReadyQuote }) {
             <span className="small">
               {estimate.not_verified
                 ? `${capitalized(estimate.not_verified)}, so nobody checks the work.`
-                : `Other nodes (jurors) recompute random steps. The price includes up to ${formatCyx(estimate.fees_micro_cyx)} for them.`}
+                : "Other nodes (jurors) recompute random steps."}
+              {!estimate.not_verified &&
+                showsPrices &&
+                ` The price includes up to ${formatCyx(estimate.fees_micro_cyx)} for them.`}
               {!estimate.not_verified && quote.precision === "bf16" && " The check is weaker in bf16 than in float32."}
             </span>
           </div>
@@ -82,7 +91,7 @@ export function QuoteDetails({ quote }: { quote: ReadyQuote }) {
       {quote.providers.length > 0 && (
         <ul className="forms-providers" aria-label="Providers" tabIndex={0}>
           {quote.providers.map((provider) => (
-            <ProviderLine key={provider.id} provider={provider} />
+            <ProviderLine key={provider.id} provider={provider} showsPrices={showsPrices} />
           ))}
         </ul>
       )}
@@ -99,14 +108,15 @@ export function QuoteDetails({ quote }: { quote: ReadyQuote }) {
   );
 }
 
-function prospectText(provider: Provider): string {
+function prospectText(provider: Provider, showsPrices: boolean): string {
   if (provider.obstacle) return capitalized(provider.obstacle);
   if (!provider.is_online) return "Fits, but is offline";
   const duration = rangeText(provider.duration_s ?? [], formatDuration);
-  return `Fits · starts ${startText(provider.starts_in_s)} · ${duration} · ${formatCyx(provider.cost_micro_cyx)}`;
+  const cost = showsPrices ? ` · ${formatCyx(provider.cost_micro_cyx)}` : "";
+  return `Fits · starts ${startText(provider.starts_in_s)} · ${duration}${cost}`;
 }
 
-function ProviderLine({ provider }: { provider: Provider }) {
+function ProviderLine({ provider, showsPrices }: { provider: Provider; showsPrices: boolean }) {
   const isAvailable = provider.is_online && !provider.obstacle;
   const name = [...new Set([provider.member, provider.name])].filter(Boolean).join("/") || shortId(provider.id);
   return (
@@ -119,7 +129,7 @@ function ProviderLine({ provider }: { provider: Provider }) {
             {provider.hardware}, {formatBytes(provider.memory_mb * 1e6)}
           </span>
         </span>
-        <span className="muted small">{prospectText(provider)}</span>
+        <span className="muted small">{prospectText(provider, showsPrices)}</span>
       </div>
     </li>
   );

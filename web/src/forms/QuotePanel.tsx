@@ -3,7 +3,7 @@
 import { Play } from "lucide-react";
 import { useRef } from "react";
 
-import { api, ApiError, useAction, useOnline } from "../api";
+import { api, ApiError, useAction, useOnline, useShowsPrices } from "../api";
 import { navigate } from "../app/router";
 import { Button, Card, ErrorNotice, formatCyx, Notice, Progress, Prose } from "../ui";
 import { CommandButton } from "./CommandButton";
@@ -22,6 +22,7 @@ export function QuotePanel({ quote, missing }: Props) {
   const { task, check } = quote;
   const isOnline = useOnline();
   const offer = isOnline && task.data?.status === "ready" ? task.data : undefined;
+  const showsPrices = useShowsPrices() || Boolean(offer && !offer.estimate.reason && offer.estimate.shows_prices);
   // A start whose response was lost may have bought the run, so the next click repeats that very request.
   const attempt = useRef<{ id: string; settings: string }>(undefined);
   const starting = useAction(async (id: string) => {
@@ -39,7 +40,11 @@ export function QuotePanel({ quote, missing }: Props) {
   return (
     <Card title="Quote">
       <div className="forms-quote">
-        {offer ? <QuoteDetails quote={offer} /> : <QuoteStatus quote={quote} missing={missing} />}
+        {offer ? (
+          <QuoteDetails quote={offer} showsPrices={showsPrices} />
+        ) : (
+          <QuoteStatus quote={quote} missing={missing} />
+        )}
         {starting.error?.offline ? (
           <Notice tone="warn" title="The run may have started">
             The response was lost. Start again with the same settings: it is bought only once.
@@ -63,9 +68,12 @@ export function QuotePanel({ quote, missing }: Props) {
           />
         </div>
         <p className="muted small" role="status">
+          {showsPrices &&
+            !!offer?.limit_micro_cyx &&
+            `You pay at most ${formatCyx(offer.limit_micro_cyx)}, even if a provider fails and another takes over. `}
           {offer?.limit_micro_cyx
-            ? `You pay at most ${formatCyx(offer.limit_micro_cyx)}, even if a provider fails and another takes over. The provider and the jurors can read your data.`
-            : "Nothing is paid or sent to a provider until you start."}
+            ? "The provider and the jurors can read your data."
+            : `Nothing is ${showsPrices ? "paid or sent" : "sent"} to a provider until you start.`}
         </p>
       </div>
     </Card>

@@ -42,6 +42,7 @@ export interface ReadyQuote extends TaskState {
     jobs: number;
     reason: string;
     not_verified: string;
+    shows_prices: boolean;
   };
 }
 

@@ -1,7 +1,7 @@
 import { ArrowUp, MessagesSquare, RotateCw, SlidersHorizontal, Square } from "lucide-react";
 import { type KeyboardEvent, useRef, useState } from "react";
 
-import { api, toApiError, useAction, useOnline } from "../../api";
+import { api, toApiError, useAction, useOnline, useShowsPrices } from "../../api";
 import { Badge, Button, EmptyState, ErrorNotice, formatCyx, LinkButton, Row } from "../../ui";
 import { firstColumns } from "./choices";
 import { ModelBar, NameDialog } from "./ModelBar";
@@ -19,6 +19,7 @@ interface ConversationProps {
 }
 
 export function Conversation({ chat, choices, draft, onEdit, onSent }: ConversationProps) {
+  const showsPrices = useShowsPrices();
   const [showsSettings, setShowsSettings] = useState(false);
   const [namedColumn, setNamedColumn] = useState<number | null>(null);
   const messageBox = useRef<HTMLTextAreaElement>(null);
@@ -79,12 +80,14 @@ export function Conversation({ chat, choices, draft, onEdit, onSent }: Conversat
               >
                 Ask again
               </Button>
-              <span className="chat-total muted small">
-                This chat has cost{" "}
-                {formatCyx(
-                  chat.earlier_cost_micro_cyx + last.replies.reduce((sum, reply) => sum + reply.cost_micro_cyx, 0),
-                )}
-              </span>
+              {showsPrices && (
+                <span className="chat-total muted small">
+                  This chat has cost{" "}
+                  {formatCyx(
+                    chat.earlier_cost_micro_cyx + last.replies.reduce((sum, reply) => sum + reply.cost_micro_cyx, 0),
+                  )}
+                </span>
+              )}
             </Row>
           )}
         </Transcript>
@@ -150,6 +153,7 @@ export function Conversation({ chat, choices, draft, onEdit, onSent }: Conversat
 }
 
 function Welcome({ modelCount, onName }: { modelCount: number; onName: () => void }) {
+  const showsPrices = useShowsPrices();
   const actions = (
     <>
       <LinkButton variant="primary" href="#/finetune">
@@ -168,7 +172,7 @@ function Welcome({ modelCount, onName }: { modelCount: number; onName: () => voi
       ) : (
         <EmptyState icon={MessagesSquare} title={modelCount > 1 ? "One prompt, side by side" : "Start a chat"}>
           {modelCount > 1 && "Each model gets the same prompt, settings and seed. "}
-          You pay per token, and the node that answers can read what you write.
+          {showsPrices ? "You pay per token, and the" : "The"} node that answers can read what you write.
         </EmptyState>
       )}
     </div>

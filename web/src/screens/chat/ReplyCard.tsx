@@ -1,7 +1,7 @@
 import { Download, Info, LoaderCircle } from "lucide-react";
 import { useState } from "react";
 
-import { download, useAction } from "../../api";
+import { download, useAction, useShowsPrices } from "../../api";
 import {
   Badge,
   Button,
@@ -38,6 +38,7 @@ interface ReplyProps {
 }
 
 export function ReplyCard({ reply, exchange, choice }: ReplyProps & { choice: Choice | undefined }) {
+  const showsPrices = useShowsPrices();
   const [showsDetails, setShowsDetails] = useState(false);
   const isActive = reply.state === "active";
   const isThinking = isActive && !reply.text;
@@ -85,7 +86,7 @@ export function ReplyCard({ reply, exchange, choice }: ReplyProps & { choice: Ch
       {!isActive && (
         <footer>
           <span className="chat-figures muted small">
-            <b className="chat-cost">{cost(reply)}</b>
+            {showsPrices && <b className="chat-cost">{cost(reply)}</b>}
             {reply.worker && (
               <>
                 <span>{formatCount(reply.generated_tokens, "token")}</span>

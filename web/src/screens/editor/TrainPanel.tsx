@@ -93,7 +93,7 @@ export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
       />
       <QuotePanel
         quote={quote}
-        missing={validGraph ? "Choose data to see the price." : "Complete the graph to see the price."}
+        missing={validGraph ? "Choose data to see the quote." : "Complete the graph to see the quote."}
       />
     </Stack>
   );

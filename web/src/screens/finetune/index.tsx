@@ -143,8 +143,7 @@ function RunLoader({
 /** Returns what a quote still needs, or an empty string. */
 function missingText(settings: Settings, preview: Preview): string {
   const lacking = [!settings.model && "a model", !settings.data && "a file"].filter(Boolean).join(" and ");
-  if (lacking)
-    return `Choose ${lacking} to see whose GPU fits, when the run starts, how long it takes and what it costs.`;
+  if (lacking) return `Choose ${lacking} to see whose GPU fits, when the run starts and how long it takes.`;
   if (preview.problem || preview.data?.report?.problem_count) return "Correct the errors to get a quote.";
   return preview.data?.report ? "" : "Waiting for the first examples…";
 }

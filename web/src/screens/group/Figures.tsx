@@ -1,18 +1,21 @@
+import { useShowsPrices } from "../../api";
 import { Stat, formatCount, formatCyxAmount } from "../../ui";
 import type { Balances, Earnings, Identity, Spending, Status } from "./status";
 
 /** Shows what the home's nodes have earned and what its buyers have spent. */
 export function Figures({ status }: { status: Status }) {
+  const showsPrices = useShowsPrices();
   const nodes = status.identities.filter((identity) => identity.is_node);
   return (
     <div className="group-figures">
       {nodes.length > 0 && <NodeFigures nodes={nodes} earnings={status.earnings} />}
-      {status.spending.jobs > 0 && <SpendingFigures spending={status.spending} />}
+      {showsPrices && status.spending.jobs > 0 && <SpendingFigures spending={status.spending} />}
     </div>
   );
 }
 
 function NodeFigures({ nodes, earnings }: { nodes: Identity[]; earnings: Earnings }) {
+  const showsPrices = useShowsPrices();
   const total = (field: keyof Balances) => nodes.reduce((sum, node) => sum + (node.balances?.[field] ?? 0), 0);
   const week = earnings.days.slice(-7).reduce((sum, day) => sum + day.amounts.earned_micro_cyx, 0);
   const reports = nodes.flatMap((node) => node.running ?? []);
@@ -20,6 +23,7 @@ function NodeFigures({ nodes, earnings }: { nodes: Identity[]; earnings: Earning
   const busySlots = slots.filter((slot) => slot.jobs.length > 0);
 
   function money(label: string, microCyx: number, hintMicroCyx: number, hint: string) {
+    if (!showsPrices) return null;
     if (!nodes.some((node) => node.earnings)) return <Stat label={label} value="unknown" />;
     return (
       <Stat

@@ -1,3 +1,4 @@
+import { useShowsPrices } from "../../api";
 import { Card, Row, formatCount, formatCyx, formatDuration, shortId } from "../../ui";
 import { Findings } from "./Findings";
 import { joinFacts } from "./format";
@@ -37,6 +38,7 @@ export function Nodes({ status, controls }: Props) {
 }
 
 function OwnNode({ node, status, controls }: Props & { node: Identity }) {
+  const showsPrices = useShowsPrices();
   const report = node.running;
   const rules = controls?.group.nodes.find(({ name }) => name === node.name);
   const jobs = status.jobs.filter((job) => job.identity === node.name);
@@ -50,7 +52,7 @@ function OwnNode({ node, status, controls }: Props & { node: Identity }) {
           </span>
           <StateBadge state={report?.state ?? "offline"} />
         </Row>
-        <p className="muted small">{describe(node, status.at_ms)}</p>
+        <p className="muted small">{describe(node, status.at_ms, showsPrices)}</p>
         {rules && controls?.group.can.control && <NodeControls rules={rules} controls={controls} />}
         <Findings findings={node.findings} tone="warn" />
       </div>
@@ -65,15 +67,15 @@ function OwnNode({ node, status, controls }: Props & { node: Identity }) {
   );
 }
 
-function describe({ earnings, running: report }: Identity, nowMs: number): string {
-  const income = earnings && `${formatCyx(earnings.today.earned_micro_cyx)} today`;
-  if (!report) return income ?? "";
+function describe({ earnings, running: report }: Identity, nowMs: number, showsPrices: boolean): string {
+  const income = showsPrices && earnings ? `${formatCyx(earnings.today.earned_micro_cyx)} today` : "";
+  if (!report) return income;
   const { bid = 0, won = 0 } = report.bids;
   const uptimeMinutes = Math.floor((nowMs - report.started_at_ms) / 60_000);
   return joinFacts(
     income,
-    `asks ${formatCyx(report.rate_micro_cyx_per_s)}/s`,
-    bid > 0 && `won ${won} of ${formatCount(bid, "bid")}`,
+    showsPrices && `asks ${formatCyx(report.rate_micro_cyx_per_s)}/s`,
+    showsPrices && bid > 0 && `won ${won} of ${formatCount(bid, "bid")}`,
     formatCount(report.peers, "peer"),
     uptimeMinutes > 0 ? `up ${formatDuration(60 * uptimeMinutes)}` : "just started",
   );

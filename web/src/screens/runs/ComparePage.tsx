@@ -1,6 +1,6 @@
 import { type ReactNode, useEffect, useMemo, useState } from "react";
 
-import { type Resource, showMoreJobs, useAccess, useResource, useStatus } from "../../api";
+import { type Resource, showMoreJobs, useAccess, useResource, useStatus, useShowsPrices } from "../../api";
 import { Swatch } from "../../charts/LineChart";
 import { Card, ErrorNotice, formatCount, formatNumber, Notice, Page, shortId, Switch, Table } from "../../ui";
 import { CurvesCard } from "./CurvesCard";
@@ -154,6 +154,7 @@ export function ComparePage({ ids }: { ids: string[] }) {
     if (missingCount && status?.more_jobs) showMoreJobs();
   }, [missingCount, status]);
 
+  const showsPrices = useShowsPrices();
   const results: ComparedRow[] = [
     { name: "State", cell: ({ state }) => <State state={state} /> },
     { name: "Steps", cell: ({ curves }) => formatCount(curves.loss?.steps.at(-1)) },
@@ -161,8 +162,8 @@ export function ComparePage({ ids }: { ids: string[] }) {
       name: title,
       cell: ({ color }) => formatNumber(lines.find((line) => line.color === color)?.curve.values.at(-1)),
     })),
-    { name: "CYX", cell: ({ amount }) => amount },
   ];
+  if (showsPrices) results.push({ name: "CYX", cell: ({ amount }) => amount });
   return (
     <Page
       title={`Compare ${formatCount(ids.length, "run")}`}

@@ -1,16 +1,18 @@
 import type { ReactNode } from "react";
 
+import { useShowsPrices } from "../../api";
 import { Facts, formatCount, formatCyx, formatNumber, formatSol, formatTime, shortId } from "../../ui";
 import { metricTitle } from "./metrics";
 import type { Job, Money } from "./types";
 
 const code = (text: string | undefined) => text && <code>{text}</code>;
-const cyx = (micro: number | null | undefined) => micro && formatCyx(micro);
 
 /** Lists all that is known of one job. Only a gateway knows the parts of its cost. */
 export function JobFacts({ job, money }: { job: Job; money: Money | undefined }) {
+  const showsPrices = useShowsPrices();
   const { activity, verification, claim } = job;
   const isBought = job.role === "bought";
+  const cyx = (micro: number | null | undefined) => showsPrices && micro && formatCyx(micro);
   const facts: ReactNode[][] = [
     ["Now", activity?.detail && `${activity.state}, ${activity.detail}`],
     ["Next", code(activity?.next_command)],
@@ -29,15 +31,18 @@ export function JobFacts({ job, money }: { job: Job; money: Money | undefined })
     ["Jurors' fees", cyx(money?.juror_fees_micro_cyx)],
     ["Lost bonds", cyx(money?.bonds_lost_micro_cyx)],
     ["Returned", cyx(money?.returned_micro_cyx)],
-    ["Transaction fees", money?.lamports && formatSol(money.lamports)],
+    ["Transaction fees", showsPrices && money?.lamports && formatSol(money.lamports)],
     ["Earned", cyx(job.earned_micro_cyx)],
     ["Lost", cyx(job.lost_micro_cyx)],
-    ["Paid", job.paid_units !== null && `${formatCount(job.paid_units)} of ${formatCount(job.units, "unit")}`],
+    [
+      showsPrices ? "Paid" : "Done",
+      job.paid_units !== null && `${formatCount(job.paid_units)} of ${formatCount(job.units, "unit")}`,
+    ],
     [
       "Open claim",
       claim && `no. ${claim.number}: ${formatCount(claim.units, "unit")}, ${formatCount(claim.jurors, "juror")}`,
     ],
-    ["Deposit", claim && formatCyx(claim.deposit_micro_cyx)],
+    ["Deposit", showsPrices && claim && formatCyx(claim.deposit_micro_cyx)],
     ...Object.entries(job.metrics).map(([name, value]) => [metricTitle(name), formatNumber(value)]),
     ["More", isBought && code(`cyxnode job explain ${job.job_id.slice(0, 10)}`)],
   ];

@@ -3,7 +3,7 @@
 import { Inbox } from "lucide-react";
 import { useState } from "react";
 
-import { showMoreJobs, useCanShowMoreJobs, useStatus } from "../../api";
+import { showMoreJobs, useCanShowMoreJobs, useStatus, useShowsPrices } from "../../api";
 import { Sparkline } from "../../charts/Sparkline";
 import {
   Button,
@@ -38,7 +38,7 @@ const ROLES = [
   },
 ];
 
-function columnsOf(status: Status): Column<Job>[] {
+function columnsOf(status: Status, showsPrices: boolean): Column<Job>[] {
   const hasSeveralNodes = status.identities.filter((identity) => identity.is_node).length > 1;
   const subtitle = (job: Job) =>
     dotted(
@@ -69,18 +69,19 @@ function columnsOf(status: Status): Column<Job>[] {
             detail={job.activity?.detail || job.reason}
           />
           <UnverifiedMark verification={job.verification} />
-          <div className="runs-phone-only small">{signedAmount(job)} CYX</div>
+          {showsPrices && <div className="runs-phone-only small">{signedAmount(job)} CYX</div>}
         </>
       ),
     },
     { header: "Loss", secondary: true, cell: (job) => <Sparkline points={jobTrend(job)} /> },
     { header: "Started", secondary: true, cell: (job) => formatTime(job.started_at_ms) },
     { header: "Time", numeric: true, secondary: true, cell: duration },
-    { header: "CYX", numeric: true, secondary: true, cell: signedAmount },
+    ...(showsPrices ? [{ header: "CYX", numeric: true, secondary: true, cell: signedAmount }] : []),
   ];
 }
 
 export function JobList() {
+  const showsPrices = useShowsPrices();
   const resource = useStatus<Status>();
   const canShowMore = useCanShowMoreJobs();
   const [role, setRole] = useState("");
@@ -120,7 +121,7 @@ export function JobList() {
               label="Jobs"
               rows={status.jobs.filter(matches)}
               rowKey={jobKey}
-              columns={columnsOf(status)}
+              columns={columnsOf(status, showsPrices)}
               empty={empty}
             />
           </Card>

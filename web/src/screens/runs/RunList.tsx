@@ -1,7 +1,7 @@
 import { ChartSpline } from "lucide-react";
 import { useState } from "react";
 
-import { useResource } from "../../api";
+import { useResource, useShowsPrices } from "../../api";
 import { Sparkline } from "../../charts/Sparkline";
 import {
   Button,
@@ -25,7 +25,7 @@ import type { RunRow } from "./types";
 
 const PAGE_SIZE = 25;
 
-function columnsAt(nowMs: number): Column<RunRow>[] {
+function columnsAt(nowMs: number, showsPrices: boolean): Column<RunRow>[] {
   return [
     {
       header: <span className="visually-hidden">Compare</span>,
@@ -61,7 +61,7 @@ function columnsAt(nowMs: number): Column<RunRow>[] {
       secondary: true,
       cell: (run) => formatDuration(((run.ended_at_ms ?? nowMs) - run.created_at_ms) / 1000),
     },
-    { header: "Cost (CYX)", numeric: true, secondary: true, cell: costText },
+    ...(showsPrices ? [{ header: "Cost (CYX)", numeric: true, secondary: true, cell: costText }] : []),
   ];
 }
 
@@ -82,6 +82,7 @@ function NoRuns() {
 }
 
 export function RunList() {
+  const showsPrices = useShowsPrices();
   const [limit, setLimit] = useState(PAGE_SIZE);
   const [search, setSearch] = useState("");
   const list = useResource<{ data: RunRow[]; has_more: boolean }>(`/v1/studio/runs?limit=${limit}`, {
@@ -113,7 +114,7 @@ export function RunList() {
               label="Runs"
               rows={data.filter(matches)}
               rowKey={(run) => run.id}
-              columns={columnsAt(list.updatedAt ?? 0)}
+              columns={columnsAt(list.updatedAt ?? 0, showsPrices)}
               empty="None of the listed runs matches."
             />
           </Card>

@@ -1,6 +1,6 @@
 import { useMemo, useState } from "react";
 
-import { api, useAccess, useAction, useResource } from "../../api";
+import { api, useAccess, useAction, useResource, useShowsPrices } from "../../api";
 import {
   Button,
   Card,
@@ -44,6 +44,7 @@ const BACK = { href: "#/runs", label: "Runs" };
 const POLL_MS = 2000;
 
 function Summary({ run, curves, nowMs }: { run: Run; curves: Curves | undefined; nowMs: number }) {
+  const showsPrices = useShowsPrices();
   const { activity, cost_micro_cyx: cost, locked_micro_cyx: locked } = run;
   const step = curves?.loss?.steps.at(-1);
   const lossStat = (label: string, values: number[] = []) => (
@@ -71,12 +72,14 @@ function Summary({ run, curves, nowMs }: { run: Run; curves: Curves | undefined;
             value={formatDuration(((run.ended_at_ms ?? nowMs) - run.created_at_ms) / 1000)}
             hint={`created ${formatTime(run.created_at_ms)}`}
           />
-          <Stat
-            label="Cost"
-            value={cost === null ? "unknown" : formatCyxAmount(cost)}
-            unit={cost !== null && "CYX"}
-            hint={locked > 0 && `${formatCyx(locked)} locked`}
-          />
+          {showsPrices && (
+            <Stat
+              label="Cost"
+              value={cost === null ? "unknown" : formatCyxAmount(cost)}
+              unit={cost !== null && "CYX"}
+              hint={locked > 0 && `${formatCyx(locked)} locked`}
+            />
+          )}
         </Grid>
         {run.is_active && !run.decisions.length && (
           <Stack gap={1}>
@@ -148,7 +151,7 @@ function History({ run }: { run: Run }) {
           <Events events={run.events.length ? run.events : run.jobs.flatMap((job) => job.events)} />
         </Disclosure>
         {run.jobs.map((job) => (
-          <Disclosure key={job.job_id} summary={`Job ${shortId(job.job_id)}: costs and last metrics`}>
+          <Disclosure key={job.job_id} summary={`Job ${shortId(job.job_id)}: details and last metrics`}>
             <JobFacts job={job} money={job.money} />
           </Disclosure>
         ))}

@@ -1,0 +1,70 @@
+"""In a group, people see whose machine, when, and verified or not. Prices appear on request."""
+
+import io
+import json
+import re
+from contextlib import closing
+
+import pytest
+from rich.console import Console
+
+from chronicles import JOB, STATES, write
+from cyxnode.cli.submit.render import JobView, last_lines
+from cyxnode.client.network.display import Display
+from cyxnode.client.network.membership import JOINED_INVITE_FILE
+from cyxnode.client.programs import ProgramFiles
+from cyxnode.client.requester.estimate import estimate_of
+from cyxnode.client.requester.result import read_result
+from cyxnode.ledger.identity_journal import open_buyer_journal
+from cyxnode.protocol.units import base58
+from cyxnode.scheduler.buyer.quote import Quote
+from group_world import WEAK_MACHINE, open_group
+from invite_world import SAMPLE, write_invite
+from node_world import MACHINE, wish
+
+MONEY = re.compile("CYX|price|cost|escrow|deposit|paid|bid")
+COMMANDS = [("job", "list"), ("job", "status", base58(JOB)), ("job", "explain", base58(JOB))]
+
+
+def join_and_buy(home, state, *, is_closed=True, faucet=True):
+    with closing(open_buyer_journal(home / "requester" / "journal")) as journal:
+        write(journal, STATES[state])
+    rpc = "http://127.0.0.1:1/invite/0123456789abcdef"
+    write_invite(home / JOINED_INVITE_FILE, SAMPLE, rpc=rpc, faucet=faucet, token="0123456789abcdef" * is_closed)
+
+
+@pytest.mark.parametrize("state", ["running", "settled"])
+@pytest.mark.parametrize("words", COMMANDS)
+def test_a_group_sees_prices_only_on_request_and_in_json(command, home, words, state):
+    join_and_buy(home, state)
+    with ProgramFiles(home / "requester").joined() as program:
+        program.follow(1)
+        assert "CYX" in command("--prices", *words).out
+        text = command(*words).out
+        assert "worker" in text and not re.search("CYX|price|cost", text)
+        assert "cost_micro_cyx" in json.loads(command(*words, "--json").out)
+
+
+@pytest.mark.parametrize("network", [{"is_closed": False}, {"faucet": False}])
+def test_a_market_sees_prices(command, home, network):
+    join_and_buy(home, "settled", **network)
+    assert "cost (CYX)" in command("job", "list").out
+
+
+@pytest.mark.parametrize("has_jury", [True, False])
+async def test_a_whole_job_names_its_worker_and_no_money(autojump_clock, has_jury):
+    machines = (MACHINE, WEAK_MACHINE)[: 1 + has_jury]
+    async with open_group(*machines, homes=("ann", "ben")) as (group, *_), group.command() as (service, run):
+        request = wish(20).with_terms(budget=0)
+        quote = await service.with_jury(Quote.of(request))
+        estimate = str(estimate_of(service, quote))
+        assert estimate.startswith("runs on ann's CPU") and estimate.endswith("; verified") == has_jury
+        assert "CYX" in str(estimate_of(service, quote.with_terms(budget=10**7)))
+        await run.run(await service.priced(request))
+        display = Display(service.party.wire.policy)
+        view = JobView(Console(file=(log := io.StringIO()), width=200), display)
+        for event in group.events:
+            view.observe(event)
+        summary = "\n".join(last_lines(read_result(run.recorder.job_log, {}), display))
+    assert "worker ann started" in log.getvalue() and "worker        ann" in summary
+    assert not MONEY.search(estimate + log.getvalue() + summary)
