@@ -28,7 +28,8 @@ CAUSES_BY_PHRASE = {
     "until jurors are online": "too few jurors were online",
     "too expensive": "the remaining providers cost more than its limit",
     "max_cost": "the remaining providers cost more than its limit",
-    "short of disk space": "the providers' disks were full",
+    "disk space": "the providers' disks were full",
+    "waiting for free memory": "other programs held the providers' memory",
     "the chain does not answer": "the founder was off",
     "no other worker accepts": "its worker left, and no other took the job",
 }

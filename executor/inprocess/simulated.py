@@ -149,10 +149,9 @@ class SimulatedWork:
         failing_unit = broken_unit(self.order)
         last = failing_unit - 1 if 0 < failing_unit <= total else total
         done_count = min(total, self._checkpoint)
-        if done_count and self._is_plain != (self.order.job in self.compute.plain_checkpoints):
-            self._corrupt_checkpoint()  # No single mode could replay this instalment.
         end = min(last, self.compute.lies.quits or last)
         while done_count < end and not self.stopped.is_set():
+            self.compute.device.disk.check_room()
             report_units = max(4, min(total // REPORTS, int(REPORT_INTERVAL_MAX_S / max(1e-9, self.step_s))))
             eval_steps = self.spec.eval_steps
             first = self.spec.first_step
@@ -182,15 +181,19 @@ class SimulatedWork:
 
     @property
     def _checkpoint(self) -> int:
-        """The number of units that earlier sessions of this job have checkpointed."""
-        return self.compute.checkpoints.get(self.order.job, 0)
+        """The number of units that earlier sessions of this job have checkpointed in a mode with the same bits."""
+        has_same_bits = self._is_plain == (self.order.job in self.compute.plain_checkpoints)
+        return self.compute.checkpoints.get(self.order.job, 0) if has_same_bits else 0
 
     def _save_checkpoint(self, units: int) -> None:
         compute = self.compute
         if units > self._checkpoint:
             compute.device.disk.check_room()
         if self.order.job:
-            if self._is_plain and not self._checkpoint:
+            if not self._checkpoint:
+                compute.corrupt_units.pop(self.order.job, None)
+                compute.plain_checkpoints.discard(self.order.job)
+            if self._is_plain:
                 compute.plain_checkpoints.add(self.order.job)
             compute.checkpoints[self.order.job] = units
 

@@ -44,7 +44,7 @@ async def test_only_the_plain_mode_changes_the_root(autojump_clock):
     ("crash", "error", "next_mode", "is_valid"),
     [
         (Device.kill_processes, ExecutionFailed, ComputeMode.NO_GRAPHS, True),
-        (Device.kill_processes, ExecutionFailed, ComputeMode.PLAIN, False),
+        (Device.fail_once, DeviceFailed, ComputeMode.PLAIN, True),  # It has checkpoints of its own.
         (Device.fail_once, DeviceFailed, ComputeMode.TUNED, False),
     ],
 )
