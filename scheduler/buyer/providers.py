@@ -89,8 +89,8 @@ class Providers:
         nodes = {node for node, offer in offers.items() if _may_take(request, node, offer)}
         for entry in pool_registrations:
             node = entry.key
-            is_offer_outdated = node not in offers or offers[node].memory_mb < request.size.memory_mb
-            if is_offer_outdated and entry.memory_mb >= request.size.memory_mb and self._is_away(request, node):
+            is_offer_outdated = node not in offers or offers[node].memory_mb < request.memory_mb
+            if is_offer_outdated and entry.memory_mb >= request.memory_mb and self._is_away(request, node):
                 nodes.add(node)
         if nodes:
             names = ", ".join(sorted({members.home_of(node) or base58(node)[:8] for node in nodes})[:IDS_SHOWN_MAX])
@@ -172,8 +172,8 @@ def _may_take(request: JobRequest, node: NodeId, offer: Capability) -> bool:
 
 def _fits_no_member(request: JobRequest, offers: list[Capability], largest_mb: int) -> LocalError:
     headline = f"{NOBODY_ONLINE}, and the job fits none of those that were"
-    if request.size.memory_mb > largest_mb:
-        message = f"{headline}: it needs {request.size.memory_mb:,} MB of memory, and the largest had {largest_mb:,} MB"
+    if request.memory_mb > largest_mb:
+        message = f"{headline}: it needs {request.memory_mb:,} MB of memory, and the largest had {largest_mb:,} MB"
         memory = next(need for need in request.requirements if need.field == "memory_mb")
         return LocalError(message, field=memory.field, fix=memory.fix(largest_mb))
     if (refusal := shortfall(request.requirements, offers)) is not None:

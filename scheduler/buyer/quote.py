@@ -86,7 +86,7 @@ class Quote:
             data_mb=in_mb(request.data_bytes),
             state_mb=in_mb(size.state_bytes),
             judged_mb=in_mb(size.judged_bytes),
-            memory_mb=size.memory_mb,
+            memory_mb=request.memory_mb,
             region=terms.region,
             device=terms.device,
             price_limit=self.price_limit,

@@ -51,6 +51,7 @@ class OrderSize:
     checkpoint_bytes: int = 0  # The size of each saved checkpoint.
     memory_mb: int = 1_024  # The worker's memory: what the order needs, or more if the user asks for it.
     juror_memory_mb: int = 0  # What the order itself needs if `memory_mb` is higher, or else 0.
+    unverified_memory_mb: int = 0  # What replaces `memory_mb` without a jury if it is lower, or else 0.
     weighed_tokens: int = 0  # The maximum billable tokens of a conversation.
 
 
@@ -147,6 +148,13 @@ class JobRequest:
         return pool_of_order(self.order, self.size.work_mflop)
 
     @property
+    def memory_mb(self) -> int:
+        """The memory that a worker needs. With a jury it also computes as jurors do, which takes more."""
+        if self.terms.min_jury and not self.terms.no_jury:
+            return self.size.memory_mb
+        return self.size.unverified_memory_mb or self.size.memory_mb
+
+    @property
     def juror_memory_mb(self) -> int:
         return max(1, self.size.juror_memory_mb or self.size.memory_mb)
 
@@ -192,7 +200,7 @@ class JobRequest:
             PROGRAM_POOLS[self.pool],
             units=self.units,
             work_mflop=self.size.work_mflop,
-            memory_mb=self.size.memory_mb,
+            memory_mb=self.memory_mb,
             data_mb=in_mb(self.data_bytes),
             state_mb=in_mb(self.size.state_bytes),
             saved_mb=in_mb(self.saved_bytes),

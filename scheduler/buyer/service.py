@@ -529,7 +529,7 @@ class BuyerService:
         slot = await ledger.slot()
         registry = await ledger.roll(request.pool)
         capable_nodes = {
-            entry.key for entry in registry.places if entry.until >= slot and entry.memory_mb >= request.size.memory_mb
+            entry.key for entry in registry.places if entry.until >= slot and entry.memory_mb >= request.memory_mb
         }
         unseen_nodes = capable_nodes - alive.keys()
         return len(capable_nodes) >= self.juries.least(request) and any(map(request.terms.sellers.admit, unseen_nodes))
