@@ -40,6 +40,7 @@ WORKER_FRAME_MAX_BYTES = STATE_MAX_BYTES + 1024**2
 WORKER_REPORT_MAX_BYTES = 1024**2  # for a worker's messages other than results
 ORDER_BLOBS_MAX = 8 + HUB_FILES_MAX  # files passed to a worker for one task
 WORKER_READ_BYTES = 1024**2
+WORKER_NOTICES_MAX = 20  # lines that one worker process may add to the node's log
 WORKER_STDERR_TAIL_BYTES = 600
 WORKER_MEMORY_MAX_BYTES = 8 * 1024**3
 WORKER_FILES_MAX = 256
@@ -60,6 +61,7 @@ WORKER_HEARTBEAT_TIMEOUT_S = 300.0
 """The heartbeat timeout. A worker sends a heartbeat every second, unless one step or batch takes longer."""
 WORKER_TIME_MAX_S = 24 * 3600.0
 WORKER_EXIT_TIMEOUT_S = 5.0
+RANK_EXIT_TIMEOUT_S = 2.0  # how long rank 0 waits after a failure, to see whether another rank was killed
 WORKER_HEARTBEAT_INTERVAL_MS = 1_000
 WORKERS_MAX = 4
 SESSION_IDLE_S = 60.0  # a session that has been idle this long may be evicted for another

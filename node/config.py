@@ -28,6 +28,7 @@ from ..protocol.contract.footprint import mbit_text
 from ..protocol.errors import LocalError
 from ..protocol.limits.presence import DISPLAY_NAME_MAX_CHARS
 from ..protocol.limits.trade import POOL_MIN_JURORS, UPLINK_DEFAULT_BYTES_PER_S
+from ..protocol.ports.compute import ComputeMode
 from ..protocol.units import MicroCyx, NodeId, parse_cyx, parse_id
 from .owner.config import OwnerConfig
 from .reachability import parse_public_address
@@ -168,6 +169,14 @@ class ProviderConfig(PeerConfig):
     # Hardware
     device: DeviceChoice = setting(
         "auto", "Device for training jobs.", type=click.Choice(["auto", "cpu", "cuda"]), group=Heading.HARDWARE
+    )
+    compute_mode: ComputeMode = setting(
+        "tuned",
+        "Mode in which jobs begin. `no-graphs` turns off CUDA graphs. `plain` also turns off fused attention and "
+        "cyxnode's own kernels, and uses the least memory. After a device error, a job is retried in the next mode.",
+        type=click.Choice(["tuned", "no-graphs", "plain"]),
+        parse=lambda name: ComputeMode[name.upper().replace("-", "_")],
+        group=Heading.HARDWARE,
     )
     instructions: Instructions = setting(
         "avx2",

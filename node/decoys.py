@@ -42,7 +42,7 @@ def falsify_order(order: Order) -> Order:
     decoded = decode_order(order.encoded)
     assert isinstance(decoded, TrainOrder), "only trainings are ordered as decoys"
     changed = replace(decoded, learning_rate_nano=decoded.learning_rate_nano // 2 or 2, optimizer_table=UNSET)
-    return Order(encode_order(changed), order.blobs, placement=order.placement)
+    return Order(encode_order(changed), order.blobs, placement=order.placement, mode=order.mode)
 
 
 def _marker_name(encoded: bytes) -> str:

@@ -14,9 +14,12 @@ import structlog
 import trio
 
 from .. import __version__
+from ..executor.device.defects import Defect
 from ..executor.device.determinism import CpuSettings
+from ..executor.device.failures import is_out_of_memory
 from ..executor.worker.capacity import SlotCapacity
 from ..executor.worker.runner import ProcessRunner
+from ..executor.worker.wire import NO_OWN_KERNELS
 from ..protocol.causes import cause_of_exit
 from ..protocol.errors import DeviceFailed, ExecutionFailed, LocalError, TransientError
 from ..protocol.precision import parse_precision
@@ -26,7 +29,15 @@ from .expected_gpu import CHECKED_FOLDER
 
 MEASURED_AFTER_S = 60.0
 """The delay before the CPU is measured, since the machine is busy while a node or a network starts."""
-TIMEOUTS_S = {"throughput": 120.0, "compare": 600.0}
+TIMEOUTS_S = {"throughput": 120.0, "compare": 600.0, "compare-plain": 600.0}
+TESTED_OPERATORS = {
+    "mlp": "",  # It has only what every job needs.
+    "cnn": "batch_norm",
+    "vgg": "conv",
+    "transformer": "scaled_dot_product_attention",
+    "packed QLoRA": "packed_attention",
+}
+"""The start-up tests, each with the operator that a job must not have if the test fails. See `Defect`."""
 WITHOUT_KERNELS = "NF4 takes several kernels and checkpoints are hashed on the CPU, which is slower"
 T = TypeVar("T")
 log = structlog.get_logger()
@@ -69,24 +80,64 @@ async def qualify_gpu(
 ) -> None:
     """Compare a GPU with the CPU, once per hardware and version, and measure its throughput.
 
-    A GPU that fails in bf16 is restricted to float32. A failure in float32 raises LocalError.
+    A test that fails or crashes disables only what it has tested, and is repeated at the next start. Raises LocalError
+    if the GPU has no free memory, or cannot train even the simplest model in float32.
     """
     slot = capacity.slot()
     unchecked = [name for name in slot.precisions if not _marker(folder, slot, name).exists()]
     if unchecked:
         notify("comparing this GPU with the CPU, once for each driver and version")
-        for precision, problem in (await _run_required("compare", str, slot, cpu_settings, unchecked)).items():
-            if not problem:
-                (folder / CHECKED_FOLDER).mkdir(parents=True, exist_ok=True)
-                _marker(folder, slot, precision).touch()
-            elif precision == "float32":
+        capacity.defects = await _find_defects(capacity, cpu_settings, unchecked)
+    for precision in set(unchecked) - {defect.precision for defect in capacity.defects}:
+        (folder / CHECKED_FOLDER).mkdir(parents=True, exist_ok=True)
+        _marker(folder, slot, precision).touch()
+    for defect in capacity.defects:
+        jobs = f"{defect.precision} jobs" + (f" with {defect.operator}" if defect.operator else "")
+        if defect.precision not in capacity.precisions:
+            continue
+        if defect.passes_in_plain_mode:
+            notify(f"{jobs} run in the plain mode, since a test fails otherwise: {defect.problem}")
+        elif defect.precision == "bf16" and defect.operator in ("", "packed_attention"):
+            # Buyers then choose float32 for their fine-tunings.
+            notify(f"no bf16 jobs are taken, since jurors would not accept them: {defect.problem}")
+            capacity.precisions = ("float32",)
+        else:
+            notify(f"no {jobs} are taken, since jurors would not accept them: {defect.problem}")
+    try:
+        capacity.mflop_per_s = await _run_on_gpu("throughput", int, capacity, cpu_settings, capacity.precisions)
+    except DeviceFailed as error:
+        notify(f"the GPU's speed cannot be measured, so its first bids use an estimate: {error}")
+    else:
+        log.info("speed measured", mflop_per_s=capacity.mflop_per_s)
+
+
+async def _find_defects(
+    capacity: SlotCapacity, cpu_settings: CpuSettings, precisions: Sequence[str]
+) -> tuple[Defect, ...]:
+    """Run the start-up tests, and repeat those that fail in the plain mode."""
+
+    async def run_alone(task: str, test: str) -> str:
+        try:
+            return (await _run_on_gpu(task, str, capacity, cpu_settings, [test]))[test]
+        except DeviceFailed as error:
+            return f"{test.partition(':')[2]}: {error}"
+
+    tests = [f"{precision}:{model}" for precision in precisions for model in TESTED_OPERATORS]
+    try:
+        problems = await _run_on_gpu("compare", str, capacity, cpu_settings, tests)
+    except DeviceFailed as error:
+        log.warning("a start-up test crashed, so each runs in a process of its own", cause=str(error))
+        problems = {}
+    defects = []
+    for test in tests:
+        if problem := problems[test] if test in problems else await run_alone("compare", test):
+            plain_problem = await run_alone("compare-plain", test)
+            if plain_problem and test == "float32:mlp":
                 fix = "run `cyxnode doctor --gpu` and report its result; --device cpu works without the GPU"
                 raise LocalError(f"jurors would reject what this GPU computes: {problem}", field="device", fix=fix)
-            else:
-                notify(f"no {precision} jobs are taken, since jurors would not accept them: {problem}")
-                capacity.precisions = tuple(name for name in capacity.precisions if name != precision)
-    capacity.mflop_per_s = await _run_required("throughput", int, slot, cpu_settings, capacity.precisions)
-    log.info("speed measured", mflop_per_s=capacity.mflop_per_s)
+            precision, model = test.split(":")
+            defects.append(Defect(precision, TESTED_OPERATORS[model], problem, passes_in_plain_mode=not plain_problem))
+    return tuple(defects)
 
 
 async def measure_cpu(
@@ -129,12 +180,16 @@ def _marker(folder: Path, slot: DeviceSlot, precision: str) -> Path:
     return folder / CHECKED_FOLDER / f"{precision}-{sha256(slot.fingerprint + __version__.encode()).hexdigest()[:16]}"
 
 
-async def _run_required(
-    task: str, value_type: type[T], slot: DeviceSlot, cpu_settings: CpuSettings, precisions: Sequence[str]
+async def _run_on_gpu(
+    task: str, value_type: type[T], capacity: SlotCapacity, cpu_settings: CpuSettings, names: Sequence[str]
 ) -> dict[str, T]:
+    """Run a task like `_run`. Raises LocalError if memory is short, and DeviceFailed if the task crashes or hangs."""
+    options = [] if capacity.has_own_kernels else [NO_OWN_KERNELS]
     try:
-        return await _run(task, value_type, slot, cpu_settings, precisions)
+        return await _run(task, value_type, capacity.slot(), cpu_settings, [*names, *options])
     except (DeviceFailed, TransientError) as error:
+        if not is_out_of_memory(error):
+            raise DeviceFailed(str(error)) from None
         fix = "stop other programs that use the GPU, or run `cyxnode doctor --gpu` to see what fails"
         raise LocalError(f"the GPU cannot be measured: {error}", field="device", fix=fix) from None
 
@@ -142,7 +197,7 @@ async def _run_required(
 async def _run(
     task: str, value_type: type[T], slot: DeviceSlot, cpu_settings: CpuSettings, precisions: Sequence[str]
 ) -> dict[str, T]:
-    """Run a task of `node.hardware` in a child process, and return its result for each precision.
+    """Run a task of `node.hardware` in a child process, and return its result for each precision or test.
 
     Raises DeviceFailed if the process fails, and TransientError if it times out.
     """

@@ -50,7 +50,7 @@ def dry_run_job(request: JobRequest, *, as_json: bool, pack: Path | None = None,
         "data_bytes": sum(map(len, request.blobs.values())),
         "hub_bytes": request.hub_bytes,
         "work_mflop": request.size.work_mflop,
-        "memory_mb": request.size.memory_mb,
+        "memory_mb": request.memory_mb,
         "metrics": list(request.metrics),
         "gpus": order.ranks,
         "precision": order.precision,
@@ -69,14 +69,14 @@ def dry_run_job(request: JobRequest, *, as_json: bool, pack: Path | None = None,
     if unit_ms is None:
         from_hub = f"nodes fetch {size_text(request.hub_bytes)} of weights from the hub"
         outcome = (
-            f"the order of {request.units} {units} is valid, and needs {request.size.memory_mb} MB of memory\n"
+            f"the order of {request.units} {units} is valid, and needs {request.memory_mb} MB of memory\n"
             f"no {unit} was tried here: {from_hub if order.hub_files else 'it would take too long'}"
         )
     else:
         outcome = f"it works: {request.units} {units} take {request.units * unit_ms / 1000:.1f} s on this machine"
     if order.ranks > 1:
         outcome += "" if unit_ms is None else ", which computes the ranks one after another"
-        outcome += f"\nit needs one node with {order.ranks} free GPUs or CPU slots of {request.size.memory_mb} MB each"
+        outcome += f"\nit needs one node with {order.ranks} free GPUs or CPU slots of {request.memory_mb} MB each"
     click.echo(
         f"{outcome}\n"
         f"a node would download {size_text(request.data_bytes - request.hub_bytes)} of model and data, and report "

@@ -95,7 +95,7 @@ def _remedies(problem: NoNodeFits, job: Candidate, settings: Changes) -> Iterato
 
 
 def _memory_remedies(problem: NoNodeFits, job: Candidate, settings: Changes) -> Iterator[Changes]:
-    needed_mb = job.request.size.memory_mb
+    needed_mb = job.request.memory_mb
     if job.request.terms.min_memory_mb > problem.offered:
         yield {"memory_mb": None}
     if any(node.memory_mb > problem.offered and node.device == "cuda" for node in problem.nodes):

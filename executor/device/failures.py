@@ -13,8 +13,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
+from ...common.disk_space import is_disk_full
 from ...protocol.causes import headline_of
-from ...protocol.errors import DeviceFailed, ExecutionFailed, OrderAtFault
+from ...protocol.errors import DeviceFailed, DiskFull, ExecutionFailed, OrderAtFault
 
 if TYPE_CHECKING:
     import torch
@@ -36,6 +37,21 @@ _DEVICE_ERRORS = (
     "KernelError",
 )
 """The names of device exceptions. They are matched by name, because the node's process never imports torch."""
+
+
+class UnexplainedFailure(ExecutionFailed):
+    """A worker process hung, exited or raised an unknown error. On a GPU, a plainer mode may avoid that."""
+
+
+def is_out_of_memory(error: Exception) -> bool:
+    """Return whether an error reports a failed allocation. The guess "(out of memory?)" after a crash does not."""
+    return re.search(rf"{OUT_OF_MEMORY}(?!\?)|OutOfMemoryError", str(error)) is not None
+
+
+def write_failure(message: str, error: OSError) -> DiskFull | ExecutionFailed:
+    """Return the error for a failed write to the disk."""
+    kind = DiskFull if is_disk_full(error) else ExecutionFailed
+    return kind(f"{message}: {error.strerror or error}")
 
 
 def device_failure(error: BaseException) -> DeviceFailed | None:
@@ -64,4 +80,4 @@ def translate_torch_errors() -> Iterator[None]:
     try:
         yield
     except (MemoryError, RuntimeError) as error:
-        raise device_failure(error) or ExecutionFailed(f"the computation failed: {headline_of(error)}") from None
+        raise device_failure(error) or UnexplainedFailure(f"the computation failed: {headline_of(error)}") from None

@@ -6,7 +6,7 @@ Attention stays fused, since the plain kernel needs more memory than an order an
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Any, TypeVar, cast
 
 import torch
@@ -50,10 +50,15 @@ def other_kernels(device: torch.device) -> Iterator[None]:
 
 def on_other_kernels(steps: Generator[Y, S, T], device: torch.device) -> Generator[Y, S, T]:
     """Run a generator on the alternative kernels, restoring the usual ones whenever it yields."""
+    return run_within(steps, lambda: other_kernels(device))
+
+
+def run_within(steps: Generator[Y, S, T], context: Callable[[], AbstractContextManager[None]]) -> Generator[Y, S, T]:
+    """Run a generator inside a context, which is left whenever the generator yields."""
     reply = cast(S, None)
     while True:
         try:
-            with other_kernels(device):
+            with context():
                 item = steps.send(reply)
         except StopIteration as stop:
             return cast(T, stop.value)

@@ -6,7 +6,8 @@ computed by several of PyTorch's kernels.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import torch
 from torch.utils._python_dispatch import _disable_current_modes
@@ -18,6 +19,22 @@ from .selftest import self_test
 
 _LAUNCHERS: dict[str, Callable[[torch.device], Launcher]] = {"cuda": cuda_launcher}
 _LOADED: dict[torch.device, DeviceKernels | str] = {}
+_DISABLED: list[str] = []  # the reasons why no device may use the kernels
+
+
+def disable_kernels(reason: str) -> None:
+    """Keep this process from loading or using the kernels."""
+    _DISABLED.append(reason)
+
+
+@contextmanager
+def without_kernels() -> Iterator[None]:
+    """Turn the kernels off within this block."""
+    disable_kernels("the plain mode does not use them")
+    try:
+        yield
+    finally:
+        _DISABLED.pop()
 
 
 def kernels_for(device: torch.device) -> DeviceKernels | None:
@@ -35,6 +52,8 @@ def fallback_reason(device: torch.device) -> str | None:
 def _load(device: torch.device) -> DeviceKernels | str | None:
     if device.type == "cpu":
         return None
+    if _DISABLED:
+        return _DISABLED[0]
     if device.type not in _LAUNCHERS:
         return f"there are no kernels for devices of type {device.type}"
     if device.index is None:

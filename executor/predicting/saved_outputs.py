@@ -4,23 +4,32 @@ from __future__ import annotations
 
 import os
 import struct
+import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ...protocol.tree import part_hash
+from ..steps.restart_checkpoints import INTERVAL_MAX_S, INTERVAL_MIN_S, WRITE_BYTES_PER_S
 
 _HEADER = struct.Struct("<QQ32s")  # batches, bytes of the result, and its hash
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class SavedOutputs:
     """Stores a result in the open `file`. Nothing is stored without a file, or if it would exceed `bytes_max`."""
 
     file: int | None
     bytes_max: int
+    _written_s: float = field(default_factory=time.monotonic)
+
+    def is_due(self, result_bytes: int) -> bool:
+        """Return whether to store an unfinished result, so that a killed process loses little."""
+        interval_s = min(max(INTERVAL_MIN_S, result_bytes / WRITE_BYTES_PER_S), INTERVAL_MAX_S)
+        return time.monotonic() - self._written_s >= interval_s
 
     def write(self, batches: int, result: bytes) -> None:
         """Store the result of the job's first `batches` batches."""
+        self._written_s = time.monotonic()
         if self.file is None or not os.fstat(self.file).st_nlink or _HEADER.size + len(result) > self.bytes_max:
             return
         with suppress(OSError), open(self.file, "wb", closefd=False) as file:  # `read` detects a truncated write

@@ -21,7 +21,9 @@ from ..data.examples import FetchChunks
 from ..data.mapped import bytes_of
 from ..data.tensors import Array, bytes_of_array, write_tensors
 from ..device.description import CPU
+from ..device.notices import MemoryNeed, Notify, ignore_notice
 from ..device.other_kernels import on_other_kernels
+from ..device.plain_kernels import in_mode, kernels_of
 from ..device.readback import Readback
 from ..judging.outputs import batch_can_be_judged
 from ..judging.rule import why_unverifiable
@@ -29,6 +31,7 @@ from ..program.interruption import INTERRUPTION, REASON, Interrupted
 from ..steps.layout import array_of
 from ..steps.predictions import OUTPUTS, BatchPredictor, check_predictions, empty_outputs
 from ..steps.trainer import ReportTimer
+from ..training.plain_comparison import compare_with_plain, has_plainer_kernels
 from ..training.trial import fault_on_cpu, time_unit
 from ..training.work import check_finished
 from .juror import BatchJuror
@@ -36,7 +39,12 @@ from .saved_outputs import SavedOutputs
 
 
 def load(
-    order: Order, device: torch.device, *, judging: bool = False, fetch_chunks: FetchChunks | None = None
+    order: Order,
+    device: torch.device,
+    *,
+    judging: bool = False,
+    fetch_chunks: FetchChunks | None = None,
+    notify: Notify = ignore_notice,
 ) -> BatchPredictor:
     """Validate a prediction order and build its predictor.
 
@@ -47,16 +55,29 @@ def load(
     if not isinstance(predict_order, PredictOrder):
         raise LocalError("is not a prediction order", field="order", fix="use the executor for this kind of order")
     blobs = {cid: bytes_of(blob) for cid, blob in order.blobs.items()}
-    return BatchPredictor(check_predictions(predict_order, blobs, fetch_chunks), device)
+    checked = check_predictions(predict_order, blobs, fetch_chunks)
+    notify(MemoryNeed(checked.memory_bytes))
+    with kernels_of(order.mode):
+        return BatchPredictor(checked, device)
 
 
 class PredictionWork:
     """The worker's session for one prediction order. The result is saved in `scratch` if it fits `scratch_bytes`."""
 
-    def __init__(self, order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None) -> None:
+    def __init__(
+        self,
+        order: Order,
+        device: torch.device,
+        scratch_bytes: int = 0,
+        scratch: int | None = None,
+        notify: Notify = ignore_notice,
+    ) -> None:
+        self._mode = order.mode
+        self._has_jury = order.has_jury
+        self._notify = notify
         self._saved_outputs = SavedOutputs(scratch, scratch_bytes)
         self._units = 0
-        self.predictions = load(order, device)
+        self.predictions = load(order, device, notify=notify)
         self._checked = self.predictions.checked
         self._earlier_outputs = self._read_earlier_outputs(order)
         self._device = device
@@ -81,6 +102,9 @@ class PredictionWork:
         self, deadline: float = math.inf, perturbed_runs: int = PERTURBED_RUNS_MAX
     ) -> Generator[None, None, TrialResult]:
         """Run the order's trial. See `training/trial.py`."""
+        return in_mode(self._attempt(deadline, perturbed_runs if self._has_jury else 0), self._mode)
+
+    def _attempt(self, deadline: float, perturbed_runs: int) -> Generator[None, None, TrialResult]:
         checked = self._checked
         batch = self._checked.order.first_batch
         size = checked.result_bytes
@@ -89,7 +113,7 @@ class PredictionWork:
         outputs = partial(self.predictions.outputs, batch)
         try:
             timing = yield from time_unit(
-                lambda: part_hash(bytes_of_array(array_of(outputs()))), self._device, deadline
+                lambda: part_hash(bytes_of_array(array_of(outputs()))), self._device, deadline, has_jury=self._has_jury
             )
         except OrderAtFault as fault:
             return TrialResult(0, size, mflop, str(fault), juror_bytes)
@@ -100,6 +124,10 @@ class PredictionWork:
                 if reason:
                     return TrialResult(0, size, mflop, reason, juror_bytes)
             raise
+        if has_plainer_kernels(self._device, self._mode):
+            yield from compare_with_plain(
+                {OUTPUTS: outputs()}, lambda: {OUTPUTS: outputs()}, checked.order.precision, self._notify
+            )
         runs = timing.perturbed_runs(deadline, perturbed_runs)
         verifiable = not runs or (yield from batch_can_be_judged(self.predictions, batch, outputs(), 0, runs))
         objection = "" if verifiable else why_unverifiable(checked.order.precision, "batch")
@@ -114,12 +142,13 @@ class PredictionWork:
 
     def work(self, units: int = 0) -> Generator[BatchDone | None, None, WorkDone]:
         """Compute `units` batches, or all if 0. This ends early if a batch fails or `stop` is called."""
-        return self._predict(min(units, self._checked.order.units) or self._checked.order.units, interruptible=True)
+        units = min(units, self._checked.order.units) or self._checked.order.units
+        return in_mode(self._predict(units, interruptible=True), self._mode)
 
     def repeat(self, units: int) -> Generator[BatchDone | None, None, WorkDone]:
         """Reproduce the first `units` batches, so that they can be revealed again."""
         self._stop_reason = ""
-        return self._predict(units)
+        return in_mode(self._predict(units), self._mode)
 
     def stop(self) -> None:
         """Stop after the current batch."""
@@ -140,14 +169,15 @@ class PredictionWork:
         check_finished(units, self._units)
         assert self._outputs is not None
         juror = BatchJuror(self.predictions, self._outputs)
-        finding = yield from on_other_kernels(juror.judge(units), self._device)
+        finding = yield from in_mode(on_other_kernels(juror.judge(units), self._device), self._mode)
         return finding.reason
 
     def probes(self, unit: int, keys: Sequence[bytes]) -> Generator[None, None, tuple[bytes, ...]]:
         """Return one probe per key for a finished unit."""
         check_finished([unit], self._units)
         yield
-        return self.predictions.probes(self._checked.order.first_batch + unit - 1, keys)
+        with kernels_of(self._mode):
+            return self.predictions.probes(self._checked.order.first_batch + unit - 1, keys)
 
     def _restore(self, outputs: Array) -> int:
         """Copy the results of earlier sessions into `outputs`, and return how many batches they cover."""
@@ -187,6 +217,9 @@ class PredictionWork:
             for batch, (values,) in ready_batches:
                 outputs[checked.rows(batch)] = array_of(values)
                 done_count = batch + 1
+            if ready_batches and self._saved_outputs.is_due(checked.result_bytes):
+                finished_outputs = outputs[: checked.rows(done_count - 1).stop]
+                self._saved_outputs.write(done_count, write_tensors({OUTPUTS: finished_outputs}))
             batch_us = round(1e6 * (time.monotonic() - start_s) / max(1, done_count - restored_count))
             yield (
                 BatchDone(done_count, 0, (), batch_us, 0)

@@ -14,11 +14,12 @@ from typing import assert_never
 
 import trio
 
-from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed, SlotLost
+from ...protocol.errors import CyxError, ExecutionFailed, SlotLost
 from ...protocol.ports.compute import Order, WorkSession
 from ...protocol.ports.machine import Blob, BlobFile
 from ...protocol.tree import Part, ShownState
 from ...scheduler.wire.supervision import plain_nursery
+from ..device.failures import write_failure
 from ..slot_set import SlotSet
 from ..training.case import StateRequest, WantedChunks
 from ..worker.kept_checkpoints import KeptCheckpoints
@@ -91,7 +92,7 @@ class MachineAgent:
             except CyxError as error:
                 await channel.fail(to_failure(error))
             except OSError as error:
-                await channel.fail(to_failure(DeviceFailed(f"the disk of this machine failed: {error}")))
+                await channel.fail(to_failure(write_failure("the disk of this machine failed", error)))
 
     async def _dispatch(self, channel: SlotChannel, request: Request) -> None:
         match request:
@@ -212,7 +213,7 @@ class MachineAgent:
                     blobs[cid] = await _receive_partial(channel, file.fileno(), Path(file.name), header.sizes[cid])
                 else:
                     await self._cache.add(cid, header.sizes[cid], channel.receive_file)
-            yield Order(header.encoded, blobs, header.job, header.placement, header.has_jury)
+            yield Order(header.encoded, blobs, header.job, header.placement, header.has_jury, mode=header.mode)
 
 
 async def _receive_partial(channel: SlotChannel, file: int, path: Path, size: int) -> BlobFile:

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
 
-from ...protocol.errors import DeviceFailed
+from ...protocol.errors import DiskFull
 from .limits import CACHE_DISK_SHARE
 
 
@@ -45,10 +45,10 @@ class BlobCache:
             self._evict(0)
 
     async def add(self, cid: str, size: int, write: Callable[[int], Awaitable[None]]) -> None:
-        """Add a blob once `write` has filled its file. Raises DeviceFailed if there is not enough space."""
+        """Add a blob once `write` has filled its file. Raises DiskFull if there is not enough space."""
         self._evict(size)
         if size > self._free_bytes():
-            raise DeviceFailed(f"the disk of this machine has no room for a blob of {size // 10**6} MB")
+            raise DiskFull(f"the disk of this machine has no room for a blob of {size // 10**6} MB")
         file, name = tempfile.mkstemp(dir=self.folder)
         try:
             os.ftruncate(file, size)

@@ -14,10 +14,11 @@ from typing import Any, Self
 
 import trio
 
-from ...protocol.errors import DeviceFailed, SlotLost
+from ...protocol.errors import SlotLost
 from ...protocol.limits.verification import PIECE_BYTES
 from ...protocol.tree import ShownState
 from ...protocol.units import Buffer
+from ..device.failures import write_failure
 from ..limits import WORKER_FRAME_MAX_BYTES
 from ..worker.large import scratch_file
 from ..worker.wire import HEADER, WorkerFailure, decode_frame, encode_frame, frame_length, from_failure
@@ -86,7 +87,7 @@ class SlotChannel:
         await self.send(Extent(0, 0))
 
     async def receive_file(self, file: int, shift: int = 0) -> None:
-        """Write each received piece at its offset plus `shift`. Raises DeviceFailed if the disk is full."""
+        """Write each received piece at its offset plus `shift`. Raises DiskFull if the disk is full."""
         while (extent := await self.receive(Extent)).size:
             await trio.to_thread.run_sync(_write_at, file, await self._read(extent.size), extent.offset + shift)
 
@@ -170,4 +171,4 @@ def _write_at(file: int, data: bytearray, offset: int) -> None:
             remaining = remaining[count:]
             offset = offset + count
     except OSError as error:
-        raise DeviceFailed(f"a transfer cannot be written to the disk: {error}") from None
+        raise write_failure("a transfer cannot be written to the disk", error) from None

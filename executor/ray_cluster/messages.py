@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ...protocol.ports.compute import BatchDone, Finding, JudgingTask, TrialResult, WorkDone
+from ...protocol.ports.compute import BatchDone, ComputeMode, Finding, JudgingTask, TrialResult, WorkDone
 from ...protocol.slots import DeviceSlot, Placement
 from ...protocol.tree import Part, ShownState
 from ..training.case import StateRequest, WantedChunks
@@ -46,6 +46,7 @@ class OrderHeader:
     job: bytes
     placement: Placement
     has_jury: bool = True
+    mode: ComputeMode = ComputeMode.TUNED
 
 
 @dataclass(frozen=True, slots=True)

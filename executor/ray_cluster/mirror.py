@@ -15,7 +15,7 @@ from pathlib import Path
 import structlog
 import trio
 
-from ...protocol.errors import ExecutionFailed, SlotLost
+from ...protocol.errors import DiskFull, ExecutionFailed, SlotLost
 from ...protocol.ports.compute import SavedCheckpoint
 from ...protocol.units import base58
 from ..worker.kept_checkpoints import KeptCheckpoints
@@ -69,7 +69,7 @@ class CheckpointMirror:
                 log.info("checkpoint copied", job=base58(self._job), step=checkpoint.step)
             except SlotLost:
                 return
-            except (ExecutionFailed, OSError) as error:
+            except (DiskFull, ExecutionFailed, OSError) as error:
                 log.warning("checkpoint not copied", job=base58(self._job), cause=str(error))
                 await trio.sleep(MIRROR_RETRY_S)
                 continue

@@ -108,14 +108,14 @@ async def open_remote_work(link: MachineLink, order: Order, fingerprint: bytes) 
     """
 
     async def fetch(offset: int, size: int, file: int, target_offset: int) -> None:
-        async with link.request(ReadCheckpoints(order.job, fingerprint, offset, size)) as channel:
+        async with link.request(ReadCheckpoints(order.job, checkpoints.fingerprint, offset, size)) as channel:
             await channel.receive_file(file, target_offset - offset)
 
-    checkpoints = KeptCheckpoints(link.scratch, fingerprint)
+    checkpoints = KeptCheckpoints(link.scratch, fingerprint).for_mode(order.mode)
     mirror = CheckpointMirror(checkpoints, order.job, fetch, link.scratch_bytes)
     restore = bool(order.job) and order.job not in link.jobs
     with link.session() as session:
-        async with link.request(OpenSession(session, _header(order), fingerprint, restore)) as channel:
+        async with link.request(OpenSession(session, _header(order), checkpoints.fingerprint, restore)) as channel:
             await _send_blobs(channel, order)
             if restore:
                 path = checkpoints.path(order.job)
@@ -152,7 +152,7 @@ async def judge_remotely(
 def _header(order: Order) -> OrderHeader:
     sizes = {cid: len(blob) for cid, blob in order.blobs.items()}
     partial = frozenset(cid for cid, blob in order.blobs.items() if isinstance(blob, BlobFile) and blob.bring)
-    return OrderHeader(order.encoded, sizes, partial, order.job, order.placement, order.has_jury)
+    return OrderHeader(order.encoded, sizes, partial, order.job, order.placement, order.has_jury, order.mode)
 
 
 async def _send_blobs(channel: SlotChannel, order: Order) -> None:

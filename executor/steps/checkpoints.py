@@ -7,7 +7,6 @@ state, states rebuilt for jurors, and the checkpoints that the buyer ordered.
 
 from __future__ import annotations
 
-import errno
 import mmap
 import os
 import tempfile
@@ -19,15 +18,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from ...common.files import write_at
-from ...protocol.errors import ExecutionFailed
+from ...protocol.errors import DiskFull, ExecutionFailed
 from ...protocol.limits.verification import CHECKPOINTS_MAX, CHECKPOINTS_MIN, REBUILT_KEPT
+from ..device.failures import write_failure
 
 Pieces = Iterable[bytes | memoryview]
 # The minimum time between checkpoints, per GB of training state.
 CPU_INTERVAL_S_PER_GB = 16.0  # Writing competes with training; this limits it to about 3 % if no core is free.
 GPU_INTERVAL_S_PER_GB = 4.0  # A GPU keeps training during a write, so the disk only has to keep up.
 _SLOTS_MIN = 2  # the last state, and one that is rebuilt
-_DISK_FULL_ERRNOS = errno.ENOSPC, errno.EDQUOT, errno.EFBIG
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,10 +67,13 @@ class Checkpoints:
         self._state_bytes = state_bytes
         self._stride = max(1, -(-state_bytes // mmap.ALLOCATIONGRANULARITY)) * mmap.ALLOCATIONGRANULARITY
         self._start = scratch.start
-        available_slots = (scratch.bytes_max - scratch.start) // self._stride
+        padding_bytes = self._stride - state_bytes  # The last slot of a file has none.
+        available_slots = (scratch.bytes_max - scratch.start + padding_bytes) // self._stride
         spare = max(0, available_slots - min(units + 1, CHECKPOINTS_MIN + 1 + REBUILT_KEPT))
         self._pinned = frozenset(pinned[:spare])
         self._slots = max(_SLOTS_MIN, min(available_slots, CHECKPOINTS_MAX + 1 + REBUILT_KEPT + len(self._pinned)))
+        if available_slots == 1:
+            self._slots = 1
         self._interval_s = state_bytes / 1e9 * (CPU_INTERVAL_S_PER_GB if on_cpu else GPU_INTERVAL_S_PER_GB)
         self._clock = clock
         self._start_s = clock()
@@ -131,22 +133,18 @@ class Checkpoints:
         return True
 
     def write(self, step: int, pieces: Pieces) -> None:
-        """Store a due checkpoint from the bytes of its parts. If the disk is full, keep fewer checkpoints."""
+        """Store a due checkpoint from the bytes of its parts. Raises DiskFull."""
         with self._lock:
             if step not in self._pinned:
                 self._thin(self._capacity - 1)
                 if (step - self._first_step) % self._spacing or not self._capacity:
                     return
             slot = self._free_slot()
-            if self._store(slot, pieces):
-                self._slot_by_step[step] = slot
-            else:
-                self._slots = max(_SLOTS_MIN, slot)
-                self._pinned = frozenset()
-                self._thin(self._capacity)
+            self._store(slot, pieces)
+            self._slot_by_step[step] = slot
 
     def end(self, step: int, pieces: Callable[[], Pieces]) -> None:
-        """Store the final state. Raises ExecutionFailed if the disk cannot hold even one state."""
+        """Store the final state. Raises DiskFull."""
         with self._lock:
             if step in self._rebuilt:
                 self._slot_by_step[step] = self._rebuilt.pop(step)
@@ -154,8 +152,15 @@ class Checkpoints:
                 self._slot_by_step[step] = self._store_evicting(pieces)
 
     def add_rebuilt(self, step: int, pieces: Callable[[], Pieces]) -> None:
-        """Cache a rebuilt state, evicting the least recently used one if necessary."""
-        self._rebuilt[step] = self._store_evicting(pieces)
+        """Cache a rebuilt state, evicting the least recently used one if necessary.
+
+        Jurors cannot wait, so on a full disk it takes the place of another state. Raises DiskFull if that fails too.
+        """
+        try:
+            self._rebuilt[step] = self._store_evicting(pieces)
+        except DiskFull:
+            self._slots = max(1, self._free_slot())
+            self._rebuilt[step] = self._store_evicting(pieces)
 
     def nearest(self, step: int) -> int | None:
         """Return the latest step up to `step` whose state is stored, or None."""
@@ -206,20 +211,15 @@ class Checkpoints:
 
     def _store_evicting(self, pieces: Callable[[], Pieces]) -> int:
         """Write a state, evicting others as needed, and return its slot."""
-        while True:
-            slot = self._free_slot()
-            if slot < self._slots and self._store(slot, pieces()):
-                return slot
-            self._slots = min(self._slots, slot)
+        while (slot := self._free_slot()) >= self._slots:
             stored = self._rebuilt or self._slot_by_step
-            if not stored:
-                raise ExecutionFailed(
-                    f"not enough disk space for a checkpoint of {self._state_bytes / 1000000.0:.0f} MB"
-                )
             del stored[next(iter(stored))]
+        self._store(slot, pieces())
+        return slot
 
-    def _store(self, slot: int, pieces: Pieces) -> bool:
-        """Write a state to `slot`. Return False if the disk is full."""
+    def _store(self, slot: int, pieces: Pieces) -> None:
+        """Write a state to `slot`. Raises DiskFull or ExecutionFailed, and then leaves the other slots intact."""
+        file_bytes = os.fstat(self._file).st_size
         start = offset = self._offset(slot)
         try:
             for piece in pieces:
@@ -229,11 +229,7 @@ class Checkpoints:
                     rest = rest[written:]
                     offset = offset + written
         except OSError as error:
-            if error.errno not in _DISK_FULL_ERRNOS:
-                raise ExecutionFailed(f"a checkpoint cannot be written: {error}") from None
-            if slot > max((*self._slot_by_step.values(), *self._rebuilt.values()), default=-1):
-                with suppress(OSError):
-                    os.ftruncate(self._file, start)  # frees space that the node needs for the result
-            return False
+            with suppress(OSError):
+                os.ftruncate(self._file, max(file_bytes, self._start))  # A partial state only takes space.
+            raise write_failure("a checkpoint cannot be written", error) from None
         assert offset - start == self._state_bytes, "the data is not a valid checkpoint"
-        return True

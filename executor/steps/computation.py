@@ -21,11 +21,13 @@ from torch import Tensor
 
 from ...protocol.errors import OrderAtFault
 from ...protocol.limits.shared import MICRO
+from ...protocol.ports.compute import ComputeMode
 from ...protocol.slots import SLOT_MEMORY_MIN_MB
 from ...protocol.tree import Part
 from ...protocol.units import Precision
 from ..data.tensors import write_tensors
 from ..device.failures import classify_error
+from ..device.notices import MemoryNeed, Notify, ignore_notice
 from ..kernels.registry import kernels_for
 from ..optimizers.registry import OPTIMIZERS
 from ..program.check import LOSS_ITEMS, METRIC_ITEMS, Program
@@ -74,21 +76,37 @@ class Computation:
     One device computes all ranks in turn, unless `other_ranks` is set. Activations are recomputed as needed to stay
     within the order's announced memory, or within `available_bytes` if that is larger. Results are bitwise identical in
     all these cases.
+
+    `mode` decides about CUDA graphs and memory. The caller selects its kernels; see `device/plain_kernels.py`.
     """
 
-    def __init__(self, checked: CheckedOrder, device: torch.device, available_bytes: int = 0) -> None:
+    def __init__(
+        self,
+        checked: CheckedOrder,
+        device: torch.device,
+        available_bytes: int = 0,
+        *,
+        mode: ComputeMode = ComputeMode.TUNED,
+        has_jury: bool = True,
+        notify: Notify = ignore_notice,
+    ) -> None:
+        self.mode = mode
+        self.has_jury = has_jury
+        self.notify = notify
         self.checked = checked
         self.order = checked.order
         self.device = device
         program = checked.program
         self.metrics = program.training.metrics
         """The names of the per-batch metrics, starting with the loss."""
+        self.announced_bytes = memory_bytes(checked, SLOT_MEMORY_MIN_MB * MICRO, has_jury=has_jury)
+        notify(MemoryNeed(self.announced_bytes))
         self._fixed = checked.frozen.on(device)
-        self.announced_bytes = memory_bytes(checked, SLOT_MEMORY_MIN_MB * MICRO)
-        self._budget = activation_budget(checked, self.announced_bytes)
         self._available_bytes = max(self.announced_bytes, available_bytes)
-        own_budget = activation_budget(checked, self._available_bytes)
-        self._model = Model(program, self._fixed, device, own_budget)
+        is_plain = mode is ComputeMode.PLAIN
+        self._budget = activation_budget(checked, 0 if is_plain else self.announced_bytes, has_jury=has_jury)
+        self._own_budget = activation_budget(checked, 0 if is_plain else self._available_bytes, has_jury=has_jury)
+        self._model = Model(program, self._fixed, device, self._own_budget)
         self.batches = TrainingBatches(checked, device)
         self.layout = Layout(_meta_state(checked), device)
         self._first: list[State] = []
@@ -110,12 +128,10 @@ class Computation:
         previous step's gradients.
         """
         needs_host_sync = any(node.operation == EXPERT_LINEAR for node in self.checked.program.training.graph.nodes)
-        kernels = (
-            kernels_for(self.device)
-            if self.device.type == "cuda" and steps >= STEPS_MIN and not needs_host_sync
-            else None
-        )
-        graphs = self._graphs = None if kernels is None else BatchGraphs(self._model, kernels, self._available_bytes)
+        allows_graphs = self.device.type == "cuda" and self.mode is ComputeMode.TUNED
+        kernels = kernels_for(self.device) if allows_graphs and steps >= STEPS_MIN and not needs_host_sync else None
+        graphs = None if kernels is None else BatchGraphs(self._model, kernels, self._available_bytes, self.notify)
+        self._graphs = graphs
         try:
             yield graphs
             if graphs is not None:
@@ -132,11 +148,12 @@ class Computation:
             return self._model.attempt(state, batch, rng, share, edges)
         return self._graphs.attempt(state, batch, rng, share)
 
-    def on_one_device(self) -> Computation:
-        """Return a copy that computes as a juror does: on one device, within the announced memory."""
+    def on_one_device(self, *, uses_free_memory: bool = False) -> Computation:
+        """Return a copy that computes as a juror does: on one device, and by default within the announced memory."""
         clone = copy(self)
         clone.other_ranks = clone._graphs = None
-        clone._model = self._model.within(self._budget)
+        clone._budget = self._own_budget if uses_free_memory else self._budget
+        clone._model = self._model.within(clone._budget)
         return clone
 
     @property

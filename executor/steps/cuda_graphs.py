@@ -19,6 +19,7 @@ import torch
 from torch import Tensor
 
 from ...protocol.causes import headline_of
+from ..device.notices import Notice, Notify, ignore_notice
 from ..device.transfers import transfers_for
 from ..kernels.device import DeviceKernels
 from ..program.draws import RandomStream
@@ -78,7 +79,8 @@ class BatchGraphs:
     fails this check, cannot be captured, or takes too much time or memory, all further batches run eagerly.
     """
 
-    def __init__(self, model: Model, kernels: DeviceKernels, memory_bytes: int) -> None:
+    def __init__(self, model: Model, kernels: DeviceKernels, memory_bytes: int, notify: Notify = ignore_notice) -> None:
+        self._notify = notify
         self._model = model
         self._kernels = kernels
         self._device = kernels.device
@@ -112,10 +114,14 @@ class BatchGraphs:
                     return self._first_attempt(key, state, batch, rng, share)
                 return self._replay(key, state, batch, rng)
             except (_EagerFallback, torch.OutOfMemoryError) as reason:
-                self.fallback_reason = str(reason)
+                self._fall_back(str(reason))
             self.close()  # not in the handler: its traceback holds tensors of the pool
             rng.seek(rng_position)
         return self._model.attempt(state, batch, rng, share)
+
+    def _fall_back(self, reason: str) -> None:
+        self.fallback_reason = reason
+        self._notify(Notice("CUDA graphs are off", reason, is_warning=reason == REPLAY_MISMATCH))
 
     def release(self) -> None:
         """Destroy the captured graphs and free their memory pool."""
@@ -177,7 +183,7 @@ class BatchGraphs:
             self._slow.add(key)  # loading kernels may have taken the time
             return result
         if reason := self._reason_not_to_capture(eager_ms, allocated, state):
-            self.fallback_reason = reason
+            self._fall_back(reason)
             self.close()
             return result
         expected = self._digest(result)

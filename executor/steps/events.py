@@ -14,7 +14,16 @@ class StepProgress:
     metrics_micro: tuple[int, ...]
     epoch_micro: tuple[int, ...] = ()  # means over this process's steps of the current epoch
     losses: bytes = b""  # the float32 losses of the steps since the last event
-    is_recovered: bool = False  # An earlier process computed these steps.
+
+
+@dataclass(frozen=True, slots=True)
+class StepsStarted:
+    """The state is loaded, and this process's first step comes next."""
+
+
+@dataclass(frozen=True, slots=True)
+class EvaluationStarted:
+    """A pass over the validation set comes next."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,4 +64,4 @@ class TrainingOutcome:
     reference_entries: int = 0  # see `protocol/dead_steps.py`
 
 
-Event = StartEvaluated | StepProgress | EpochDone | Leaves
+Event = StepsStarted | EvaluationStarted | StartEvaluated | StepProgress | EpochDone | Leaves

@@ -101,18 +101,19 @@ def checkpoint_bytes(program: Program) -> int:
     return program.bytes_of("trained") + program.bytes_of("written") + HEAD_MAX_BYTES
 
 
-def memory_bytes(checked: CheckedOrder, at_least: int = 0) -> int:
-    """Return the minimum device memory for training, the trial and verification of this order.
+def memory_bytes(checked: CheckedOrder, at_least: int = 0, *, has_jury: bool = True) -> int:
+    """Return the minimum device memory for training this order and for its trial.
 
+    With `has_jury`, it includes a juror's perturbed and float32 runs, which the worker also uses to check itself.
     This assumes that activations are recomputed wherever it helps. The dataset stays on disk and is not counted.
     """
     program = checked.program
     budget = activation_budget(checked, at_least)
     graphs = [
-        (checked_graph.graph, True)
+        (checked_graph.graph, has_jury)
         for checked_graph in sorted(program.passes, key=lambda checked_graph: -checked_graph.activation_bytes)
     ]
-    if checked.order.precision == "bf16":  # jurors compute each step in float32 too
+    if has_jury and checked.order.precision == "bf16":  # jurors compute each step in float32 too
         graphs[:0] = [(variant_graph(program.document.tensors, graph, "float32"), False) for graph, _ in graphs]
     peak = 0 if checked.validation is None else peak_bytes(program.document, program.evaluation.graph, budget.stored)
     for graph, perturbed in graphs:
@@ -121,10 +122,10 @@ def memory_bytes(checked: CheckedOrder, at_least: int = 0) -> int:
     return max(at_least, _resident_bytes(checked) + math.ceil(FRAGMENTATION * peak))
 
 
-def activation_budget(checked: CheckedOrder, available_bytes: int) -> ActivationBudget:
+def activation_budget(checked: CheckedOrder, available_bytes: int, *, has_jury: bool = True) -> ActivationBudget:
     """Return the share of `available_bytes` that remains for activations."""
     remaining_bytes = (available_bytes - _resident_bytes(checked)) / FRAGMENTATION
-    return ActivationBudget(checked.program.document, checked.frozen.converted, remaining_bytes)
+    return ActivationBudget(checked.program.document, checked.frozen.converted, remaining_bytes, perturbed=has_jury)
 
 
 def _resident_bytes(checked: CheckedOrder) -> int:

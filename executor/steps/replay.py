@@ -12,7 +12,7 @@ import numpy as np
 from blake3 import blake3
 
 from ...protocol.bounded_dict import BoundedDict
-from ...protocol.errors import ExecutionFailed, RemoteError
+from ...protocol.errors import DeviceFailed, RemoteError
 from ...protocol.evidence.slices import open_slices
 from ...protocol.evidence.subtrees import Words
 from ...protocol.limits.trade import STEPS_CHECKED
@@ -118,7 +118,7 @@ class Replay:
         """Reveal parts of the state after `step` steps, whole or as `slices`, with a Merkle proof.
 
         Yields between replayed steps. A large whole part is a view of the scratch file, valid until the next call.
-        Raises RemoteError if the state or slices do not exist, and ExecutionFailed if the replay does not reproduce the
+        Raises RemoteError if the state or slices do not exist, and DeviceFailed if the replay does not reproduce the
         claimed state.
         """
         if not 0 <= step - self._first < len(self._leaves):
@@ -144,7 +144,7 @@ class Replay:
             digest = self._digests[step - self._first - 1]
             hashes = hashes._replace(gradient=digest.gradient, loss=digest.loss)
         if leaf_hash(hashes) != self._leaves[step - self._first]:
-            raise ExecutionFailed(f"replay does not reproduce the checkpoint after step {step}")
+            raise DeviceFailed(f"replay does not reproduce the checkpoint after step {step}")
         self._hashes[step] = hashes
         return hashes
 
@@ -176,7 +176,7 @@ class Replay:
             self.replayed += 1
             data = gradient_bytes(self._computation.attempt(state, step - 1))
         if part_hash(data, blake3.AUTO) != self._digests[step - self._first - 1].gradient:
-            raise ExecutionFailed(f"replay does not reproduce the gradient of step {step - 1}")
+            raise DeviceFailed(f"replay does not reproduce the gradient of step {step - 1}")
         return data
 
     def _slice_values(self, data: memoryview) -> Words | None:

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from zlib import crc32
 
 from ...protocol.tree import step_leaf
+from ..device.failures import write_failure
 
 _FIELDS = struct.Struct("<32s32s4sQ")
 _CHECKSUM = struct.Struct("<I")
@@ -44,10 +45,15 @@ class StepJournal:
         self.size = -(-journal_bytes(units) // mmap.ALLOCATIONGRANULARITY) * mmap.ALLOCATIONGRANULARITY
 
     def write(self, unit: int, steps: Sequence[StepDigest]) -> None:
-        """Record `steps`, starting at the one-based index `unit`. A full disk only means that less is recovered."""
+        """Record `steps`, starting at the one-based index `unit`. Raises DiskFull or ExecutionFailed."""
         records = (fields + _CHECKSUM.pack(crc32(fields)) for fields in (_FIELDS.pack(*step) for step in steps))
-        with suppress(OSError):
-            os.pwrite(self._file, b"".join(records), journal_bytes(unit - 1))
+        data = b"".join(records)
+        written = 0
+        try:
+            while written < len(data):
+                written += os.pwrite(self._file, data[written:], journal_bytes(unit - 1) + written)
+        except OSError as error:
+            raise write_failure("a checkpoint cannot be written", error) from None
 
     def read(self) -> list[StepDigest]:
         """Return the steps before the first missing or damaged record."""

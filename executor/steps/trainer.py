@@ -21,15 +21,26 @@ from blake3 import blake3
 from msgspec import UNSET
 
 from ...protocol.dead_steps import dead_step
-from ...protocol.errors import CyxError, DeviceFailed, OrderAtFault
+from ...protocol.errors import DeviceFailed, DiskFull, LocalError, OrderAtFault
 from ...protocol.limits.shared import PROGRESS_INTERVAL_MS
 from ...protocol.ports.compute import SavedCheckpoint
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, part_hash, state_hash
 from ..device.gradients import count_active, gradients_of
+from ..device.notices import Notice
+from ..device.plain_kernels import plain_kernels
 from ..program.interruption import INTERRUPTION, REASON, Interrupted
 from .checkpoints import Checkpoints, Scratch
 from .computation import Computation
-from .events import EpochDone, Event, Leaves, StartEvaluated, StepProgress, TrainingOutcome
+from .events import (
+    EpochDone,
+    EvaluationStarted,
+    Event,
+    Leaves,
+    StartEvaluated,
+    StepProgress,
+    StepsStarted,
+    TrainingOutcome,
+)
 from .model import State
 from .recorder import StepRecord, open_recorder
 from .replay import Replay, gradient_bytes, gradients_to_keep, pieces_of, rebuild
@@ -83,13 +94,15 @@ class Trainer:
         """Train to the end of the order, or for at most `units` steps, and return the outcome.
 
         Set `repeating` to reproduce steps that were already claimed. No step is then interrupted, and validation is
-        skipped.
+        skipped. A fault of the machine raises DiskFull or ExecutionFailed, and never gives a shorter outcome.
         """
         order = self._order
         compute = self._computation
         end = order.steps if units is None else min(order.steps, order.first_step + units)
         step = order.first_step
         layout = compute.layout
+        if self._journal is not None and self._scratch.bytes_max < self._scratch.start + layout.state_bytes:
+            raise DiskFull(f"there is no room for a checkpoint of {math.ceil(layout.state_bytes / 1e6)} MB")
         report_timer = ReportTimer()
         on_cpu = compute.device.type == "cpu"
         checkpoints = self._checkpoints_type(
@@ -121,6 +134,7 @@ class Trainer:
             compute.batches.prefetching(),
             compute.graphed(end - step),
         ):
+            yield StepsStarted()
             # A stop during the first evaluation still leaves one step to claim.
             while step < end and (not self._stop_reason or (evaluates_start and step == 0)) and log.fault is None:
                 try:
@@ -191,14 +205,14 @@ class Trainer:
             yield leaves
             (loss,) = struct.unpack("<f", digests[recovered_steps - 1].loss)
             epoch = self._computation.epoch_of(step - 1)
-            yield StepProgress(step, epoch, (to_micro(loss),), losses=leaves.losses, is_recovered=True)
+            yield StepProgress(step, epoch, (to_micro(loss),), losses=leaves.losses)
         return step
 
     def _state_before_fault(self, checkpoints: Checkpoints, log: _StepLog) -> Generator[None, None, State]:
         """Rebuild the last good state, which later steps have overwritten.
 
         A worker loses its deposit for a fault that jurors cannot reproduce. On a GPU the failing step is therefore run
-        again, and DeviceFailed is raised unless it fails again.
+        again on the plain kernels, and DeviceFailed is raised unless it fails again.
         """
         compute = self._computation
         state = yield from rebuild(compute, checkpoints, log.step)
@@ -206,7 +220,8 @@ class Trainer:
             return state
         if state_hash(compute.layout.hashes(state)) == (log.digests[-1].state if log.digests else log.leaves[0]):
             try:
-                gradient = compute.gradient(state, log.step)
+                with plain_kernels():
+                    gradient = compute.gradient(state, log.step)
                 if dead_step(log.step, count_active(gradients_of(gradient)), self._reference(log) or 0):
                     return state
                 compute.update(state, gradient, log.step)
@@ -216,14 +231,18 @@ class Trainer:
             f"step {log.step} was not finite or was dead on {compute.device}, and a second run gave other numbers"
         )
 
-    def _evaluate(self, step: int, state: State) -> Generator[None, None, tuple[int, ...]]:
-        """Return the validation metrics, or an empty tuple if the evaluation fails or runs out of time.
+    def _evaluate(self, step: int, state: State) -> Generator[Event | None, None, tuple[int, ...]]:
+        """Return the validation metrics, or an empty tuple if the order is at fault or a stop leaves no time.
 
-        Jurors do not verify these metrics, so a failure here must not lose the completed work.
+        Jurors do not verify these metrics, so an invalid validation set must not lose the completed work.
         """
         if self._last_evaluation[0] == step:
             return self._last_evaluation[1]
         self._last_evaluation = step, ()
+        if not self._computation.checked.validation_batches:
+            return ()
+        yield EvaluationStarted()
+        notice = Notice("an evaluation was skipped", f"the job was stopped after step {step}", is_warning=False)
         evaluation = evaluate(self._computation, state)
         while time.monotonic() < self._evaluation_deadline_s and not INTERRUPTION.requested:
             if step == 0 and self._stop_reason:
@@ -232,11 +251,13 @@ class Trainer:
                 next(evaluation)
             except StopIteration as stop:
                 self._last_evaluation = step, stop.value
-                break
-            except CyxError:
+                return self._last_evaluation[1]
+            except (OrderAtFault, LocalError) as error:
+                notice = Notice("an evaluation was skipped", f"after step {step}, {error}")
                 break
             yield
-        return self._last_evaluation[1]
+        self._computation.notify(notice)
+        return ()
 
     def show(self, step: int, parts: Collection[Part], slices: bytes = b"") -> Generator[None, None, ShownState]:
         """Reveal parts of a state after `train` has finished. See `Replay.show`."""
@@ -292,12 +313,12 @@ class _StepLog:
             self._epoch_steps += 1
             self._epoch_sums = list(map(operator.add, self._epoch_sums, record.metrics))
         losses = b"".join(record.digest.loss for record in records)
-        if records:
-            means = tuple(to_micro(total / self._epoch_steps) for total in self._epoch_sums)
-            yield StepProgress(self.step, self._epoch, tuple(map(to_micro, records[-1].metrics)), means, losses)
         if records and self._journal is not None:
             self._journal.write(len(self.leaves) - len(records), self.digests[-len(records) :])
             self.journaled_step = self.step
+        if records:
+            means = tuple(to_micro(total / self._epoch_steps) for total in self._epoch_sums)
+            yield StepProgress(self.step, self._epoch, tuple(map(to_micro, records[-1].metrics)), means, losses)
         yield Leaves(first, tuple(self.leaves[first:]), losses) if first < len(self.leaves) else None
 
 

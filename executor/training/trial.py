@@ -1,7 +1,8 @@
 """Runs a trial of an order's first unit before the worker commits to the contract on the chain.
 
-The trial measures the time per unit, and checks that the device is bitwise deterministic and that jurors could verify
-the order. The buyer's wait is limited (`ranking.attempt_ms`), so the trial works to a `time.monotonic` deadline.
+The trial measures the time per unit, and on a GPU compares the unit with the plain mode's. With a jury, it also checks
+that the device is bitwise deterministic and that jurors could verify the order. The buyer's wait is limited
+(`ranking.attempt_ms`), so the trial works to a `time.monotonic` deadline.
 Agreement between GPU and CPU is checked elsewhere, once per node and version.
 """
 
@@ -24,7 +25,10 @@ from ...protocol.limits.trade import LONG_STEP_MFLOP, LONG_STEP_UNITS, REFERENCE
 from ...protocol.ports.compute import TrialResult
 from ...protocol.tree import state_hash
 from ..device.description import CPU
+from ..device.failures import is_out_of_memory
 from ..device.gradients import count_active, flatten, gradients_of
+from ..device.plain_kernels import plain_kernels
+from ..judging.arithmetic import select_parts
 from ..judging.perturbation import REPETITIONS
 from ..judging.rule import can_be_judged, why_unverifiable
 from ..kernels.registry import kernels_for
@@ -42,9 +46,11 @@ from ..steps.order import (
 )
 from ..steps.unequal_steps import step_to_time
 from ..steps.validation import batch_metrics, validation_batches
+from .plain_comparison import compare_with_plain, has_plainer_kernels
 
 TIMED_RUNS = 2  # after the warm-up; one if a unit is long or takes over TIMING_SHARE of the remaining time
 LONG_UNIT_S = 0.4  # from this duration on, one run times a unit well enough
+WARM_UP_NEGLIGIBLE_S = 5.0  # from this duration on, the first run on a CPU times a unit well enough
 TIMING_SHARE = 0.2
 CONTRACT_START_S = 4.0  # time reserved before the deadline for starting the contract on the chain
 PERTURBED_COST = 3.0  # cost of a perturbed gradient, relative to a plain step
@@ -77,21 +83,27 @@ class UnitTime:
         return int(min(REPETITIONS, desired_runs, max(PERTURBED_MIN, units / PERTURBED_COST)))
 
 
-def time_unit(unit: Callable[[], object], device: torch.device, deadline: float) -> Generator[None, None, UnitTime]:
+def time_unit(
+    unit: Callable[[], object], device: torch.device, deadline: float, *, has_jury: bool = True
+) -> Generator[None, None, UnitTime]:
     """Run `unit` once to warm up, then time it.
 
-    `unit` must return a digest of its result, which also synchronizes with the device. Raises DeviceFailed if two
-    digests differ.
+    `unit` must return a digest of its result, which also synchronizes with the device. With `has_jury`, two different
+    digests raise DeviceFailed. Without it, a CPU runs a slow unit only once.
     """
     clock = clock_of(device)
     device_s = math.inf
     wall_s = math.inf
+    start_s = clock()
+    wall_start_s = time.monotonic()
     expected = unit()
+    if not has_jury and device == CPU and clock() - start_s > WARM_UP_NEGLIGIBLE_S:
+        return UnitTime(clock() - start_s, time.monotonic() - wall_start_s)
     for _ in range(TIMED_RUNS):
         yield
         start_s = clock()
         wall_start_s = time.monotonic()
-        if unit() != expected:
+        if unit() != expected and has_jury:
             raise DeviceFailed("this machine is not bitwise deterministic, so its work could not be verified")
         device_s = min(device_s, clock() - start_s)
         wall_s = min(wall_s, time.monotonic() - wall_start_s)
@@ -101,11 +113,11 @@ def time_unit(unit: Callable[[], object], device: torch.device, deadline: float)
 
 
 def _time_other_unit(
-    unit: Callable[[], object], device: torch.device, deadline: float, first: UnitTime
+    unit: Callable[[], object], device: torch.device, deadline: float, first: UnitTime, *, has_jury: bool
 ) -> Generator[None, None, float]:
     """Return the device time of a unit of another shape. After a long `first` step, a CPU skips the warm-up."""
     if device != CPU or first.device_s <= LONG_UNIT_S:
-        return (yield from time_unit(unit, device, deadline)).device_s
+        return (yield from time_unit(unit, device, deadline, has_jury=has_jury)).device_s
     yield
     clock = clock_of(device)
     start_s = clock()
@@ -132,13 +144,14 @@ def try_training(
 ) -> Generator[None, None, TrialResult]:
     """Run the trial of a training order. Raises DeviceFailed if this machine cannot do the job.
 
-    With 0 `perturbed_runs`, as for a job without a jury, it does not check whether jurors could verify the order.
+    Without a jury, or with 0 `perturbed_runs`, it does not check whether jurors could verify the order.
     """
     checked = compute.checked
     order = compute.order
     devices = 1 if compute.other_ranks is None else order.ranks
     result = TrialResult(0, compute.layout.state_bytes, work_mflop(checked), "", judged_bytes(checked))
     result = replace(result, saved_bytes=len(order.saved_steps()) * checkpoint_bytes(checked.program))
+    first_time: UnitTime | None = None
     first_gradient: dict[str, Tensor] = {}
 
     def first_step() -> bytes:
@@ -147,9 +160,8 @@ def try_training(
         return _leaf_of(compute, first_gradient, order.first_step, order.reference_entries or 0)
 
     try:
-        first_time = yield from time_unit(first_step, device, deadline)
-        if device != CPU:  # VRAM is scarcer than the time of one more step
-            first_gradient.clear()
+        first_time = yield from time_unit(first_step, device, deadline, has_jury=compute.has_jury)
+        first_gradient.update({name: value.cpu() for name, value in first_gradient.items()})  # VRAM is scarce
         unit_s = first_time.device_s
         if checked.program.other_shapes:  # steps differ: time an expensive one, which also needs more memory
             costs = step_mflop(checked)
@@ -162,37 +174,55 @@ def try_training(
             costly_s = unit_s
             if costly_step != order.first_step:
                 costly_s = yield from _time_other_unit(
-                    lambda: _leaf_after(compute, costly_step), device, deadline, first_time
+                    lambda: _leaf_after(compute, costly_step), device, deadline, first_time, has_jury=compute.has_jury
                 )
             unit_s = costly_s * priced / float(costs[timed_index])
             if costs[0] <= costs.mean():  # a cheap step shows the overhead that does not shrink with the batch
                 unit_s = max(unit_s, min(first_time.device_s, costly_s))
         if device == CPU and first_time.wall_s < LATER_STEPS_MAX_S:
             unit_s = yield from _time_later_steps(compute, unit_s, deadline)
-        # Add each step's share of the validation time. Metrics are compared by repr, as they may be NaN.
+        # Add each step's share of the validation time. No juror checks its bits.
         if batches := validation_batches(compute):
             batch_s = yield from _time_other_unit(
-                lambda: repr(batch_metrics(compute, compute.first, 0)), device, deadline, first_time
+                lambda: batch_metrics(compute, compute.first, 0), device, deadline, first_time, has_jury=False
             )
             unit_s += batch_s * remaining_validation_batches(checked) / min(devices, batches) / order.units
     except OrderAtFault as fault:
+        if not first_time and has_plainer_kernels(device, compute.mode):
+            with suppress(OrderAtFault), plain_kernels():
+                first_leaf(compute.on_one_device())
+                raise DeviceFailed("the first step is not finite or is dead, except in the plain mode") from None
         return replace(result, objection=str(fault))
-    except DeviceFailed:
+    except DeviceFailed as error:
         unit_mflop = result.work_mflop / order.units
-        if device != CPU:
+        if device != CPU and not is_out_of_memory(error):
             reason = fault_on_cpu(lambda: _first_unit(Computation(checked, CPU)), unit_mflop, deadline)
             if reason:
                 return replace(result, objection=reason)
         raise
     runs = replace(first_time, wall_s=devices * first_time.wall_s).perturbed_runs(deadline, perturbed_runs)
-    as_juror = compute.on_one_device()
-    verifiable = not runs or (
-        yield from can_be_judged(as_juror, order.first_step, compute.first, 0, runs, first_gradient)
-    )
-    objection = "" if verifiable else why_unverifiable(order.precision, "step")
-    return replace(
-        result, unit_ms=max(1, round(1_000 * unit_s)), objection=objection, memory_bytes=memory_bytes(checked)
-    )
+    objection = yield from _check_first_gradient(compute, first_gradient, runs)
+    needed_bytes = memory_bytes(checked, has_jury=compute.has_jury)
+    return replace(result, unit_ms=max(1, round(1_000 * unit_s)), objection=objection, memory_bytes=needed_bytes)
+
+
+def _check_first_gradient(compute: Computation, gradient: State, perturbed_runs: int) -> Generator[None, None, str]:
+    """Return why jurors could not verify the first step, or "". Raises DeviceFailed if the plain mode disagrees."""
+    step = compute.order.first_step
+    # Recomputing fewer activations saves time. In bf16 or on a GPU, it would raise the memory that the job reserves.
+    as_juror = compute.on_one_device(uses_free_memory=compute.device == CPU and compute.precision == "float32")
+    if has_plainer_kernels(compute.device, compute.mode):
+        yield from compare_with_plain(
+            select_parts(gradient, "g"),
+            lambda: select_parts(as_juror.gradient(compute.first, step), "g"),
+            compute.precision,
+            compute.notify,
+        )
+    if not compute.has_jury or not perturbed_runs:
+        return ""
+    gradient = {name: value.to(compute.device) for name, value in gradient.items()}
+    is_verifiable = yield from can_be_judged(as_juror, step, compute.first, 0, perturbed_runs, gradient)
+    return "" if is_verifiable else why_unverifiable(compute.precision, "step")
 
 
 def why_front_loaded(costs: NDArray[np.float64], priced: float = 0, long_step: float = 0) -> str:

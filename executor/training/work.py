@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import math
 import secrets
-import time
 from collections.abc import Generator, Sequence
-from dataclasses import replace
 
 import torch
 
@@ -21,7 +19,9 @@ from ...protocol.ports.compute import BatchDone, Order, TrialResult, WorkDone
 from ...protocol.tree import Part, ShownState
 from ..data.examples import FetchChunks
 from ..data.mapped import bytes_of
+from ..device.notices import Notify, ignore_notice
 from ..device.other_kernels import on_other_kernels
+from ..device.plain_kernels import in_mode, kernels_of
 from ..device.startup import gpu_memory
 from ..judging.juror import ClaimedSteps, Verdict, judge_units
 from ..steps import events
@@ -29,6 +29,7 @@ from ..steps.computation import Computation
 from ..steps.order import check_order
 from ..steps.replay import Replay
 from ..steps.trainer import Trainer
+from .progress import TrainingProgress
 from .trial import try_training
 
 # The fraction of free memory that a worker plans to use. The rest allows for other programs and fragmentation.
@@ -43,6 +44,7 @@ def load(
     judging: bool = False,
     fetch_chunks: FetchChunks | None = None,
     available_bytes: int = 0,
+    notify: Notify = ignore_notice,
 ) -> Computation:
     """Validate a training order and build its `Computation`.
 
@@ -53,7 +55,10 @@ def load(
     if not isinstance(train_order, TrainOrder):
         raise LocalError("is not a training order", field="order", fix="send it to nodes that serve its model")
     checked = check_order(train_order, {cid: bytes_of(blob) for cid, blob in order.blobs.items()}, fetch_chunks)
-    return Computation(checked, device, available_bytes)
+    with kernels_of(order.mode):
+        return Computation(
+            checked, device, available_bytes, mode=order.mode, has_jury=order.has_jury or judging, notify=notify
+        )
 
 
 def start_threads(count: int) -> None:
@@ -78,13 +83,20 @@ class TrainingWork:
     """
 
     def __init__(
-        self, order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None, ram_bytes: int = 0
+        self,
+        order: Order,
+        device: torch.device,
+        scratch_bytes: int = 0,
+        scratch: int | None = None,
+        ram_bytes: int = 0,
+        notify: Notify = ignore_notice,
     ) -> None:
         self._scratch_bytes = scratch_bytes
         self._scratch = scratch
+        self._mode = order.mode
         self._has_jury = order.has_jury
         available = VRAM_SHARE * gpu_memory(device).free_bytes if device.type == "cuda" else RAM_SHARE * ram_bytes
-        self._computation = load(order, device, available_bytes=int(available))
+        self._computation = load(order, device, available_bytes=int(available), notify=notify)
         self._device = device
         self._trainer: Trainer | None = None
         self._claim: ClaimedSteps | None = None
@@ -97,15 +109,15 @@ class TrainingWork:
         self, deadline: float = math.inf, perturbed_runs: int = PERTURBED_RUNS_MAX
     ) -> Generator[None, None, TrialResult]:
         """Run the order's trial. See `trial.py`."""
-        return try_training(self._computation, self._device, deadline, perturbed_runs)
+        return in_mode(try_training(self._computation, self._device, deadline, perturbed_runs), self._mode)
 
     def work(self, units: int = 0) -> Generator[BatchDone | None, None, WorkDone]:
         """Train for `units` steps, or all if 0. Training ends early if a step fails or `stop` is called."""
-        return self._train(units, repeating=False)
+        return in_mode(self._train(units, repeating=False), self._mode)
 
     def repeat(self, units: int) -> Generator[BatchDone | None, None, WorkDone]:
         """Recompute the first `units` steps, so that their states can be revealed again."""
-        return self._train(units, repeating=True)
+        return in_mode(self._train(units, repeating=True), self._mode)
 
     def stop(self) -> None:
         """Stop training after the current step."""
@@ -114,13 +126,16 @@ class TrainingWork:
 
     def show(self, leaf: int, part: Part, slices: bytes = b"") -> Generator[None, None, ShownState]:
         """Reveal one part of the state at Merkle leaf `leaf`."""
-        return (yield from self._replay.show(self._computation.order.first_step + leaf, (part,), slices))
+        return in_mode(self._replay.show(self._computation.order.first_step + leaf, (part,), slices), self._mode)
 
     def recheck(self, units: Sequence[int]) -> Generator[None, None, str]:
         """Verify our own `units` as a juror with different kernels would.
 
         Returns the reason for a rejection, or an empty string. Replays still use the usual kernels.
         """
+        return in_mode(self._recheck(units), self._mode)
+
+    def _recheck(self, units: Sequence[int]) -> Generator[None, None, str]:
         replay = self._replay
         claim = self._claim_with(units)
         judging = judge_units(self._computation.on_one_device(), claim, units, seed=secrets.randbits(60))
@@ -137,7 +152,9 @@ class TrainingWork:
     def probes(self, unit: int, keys: Sequence[bytes]) -> Generator[None, None, tuple[bytes, ...]]:
         """Return one probe per key for a finished unit."""
         step = self._claim_with([unit]).step_of_leaf(unit - 1)
-        return self._computation.probes((yield from self._replay.state(step)), step, keys)
+        state = yield from in_mode(self._replay.state(step), self._mode)
+        with kernels_of(self._mode):
+            return self._computation.probes(state, step, keys)
 
     @property
     def _replay(self) -> Replay:
@@ -155,59 +172,23 @@ class TrainingWork:
         trainer = self._trainer = Trainer(
             self._computation, bytes_max=self._scratch_bytes, file=self._scratch, has_jury=self._has_jury
         )
-        losses = bytearray()
+        progress = TrainingProgress(self._computation, trainer)
         training = trainer.train(units or None, repeating=repeating)
-        start_s = time.monotonic()
-        start_step = order.first_step
-        progress = BatchDone(order.first_step, self._computation.epoch_of(order.first_step), (), 0, 0)
-        means: tuple[int, ...] = ()
-        initial_metrics: tuple[int, ...] = ()
-        names = self._computation.metrics
-
-        def elapsed_ms() -> int:
-            return round(1_000 * (time.monotonic() - start_s))
-
         while True:
             try:
                 event = next(training)
             except StopIteration as stop:
                 outcome: events.TrainingOutcome = stop.value
                 break
-            match event:
-                case None:
-                    yield None
-                case events.Leaves():
-                    losses += event.losses
-                case events.StartEvaluated(initial_metrics):
-                    start_s = time.monotonic()  # Otherwise the first steps would seem slow.
-                case events.StepProgress(step, epoch, metrics, means):
-                    if event.is_recovered:
-                        start_s = time.monotonic()
-                        start_step = step
-                    timed_steps = step - start_step
-                    step_us = round(1e6 * (time.monotonic() - start_s) / timed_steps) if timed_steps else 0
-                    rate = self._computation.optimizer(step - 1).rate
-                    progress = BatchDone(step, epoch, metrics, step_us, round(1e9 * rate), elapsed_ms=elapsed_ms())
-                    yield replace(
-                        progress,
-                        checkpoint=trainer.saved_checkpoint(),
-                        metric_names=names,
-                        losses=event.losses[-4 * LOSSES_MAX :],
-                        initial_validation_micro=initial_metrics,
-                    )
-                    initial_metrics = ()
-                case events.EpochDone(_, metrics):
-                    yield replace(progress, validation_micro=metrics, epoch_micro=means, elapsed_ms=elapsed_ms())
-        progress = replace(progress, checkpoint=trainer.saved_checkpoint())
-        epoch_micro = () if outcome.metrics_micro is None else means
-        yield replace(
-            progress, validation_micro=outcome.metrics_micro, epoch_micro=epoch_micro, elapsed_ms=elapsed_ms()
-        )
+            report = progress.report(event)
+            if not isinstance(event, events.StepsStarted):  # A stop at this point would leave no step to claim.
+                yield report
+        yield progress.final_report(outcome)
         if outcome.units:
             seed = secrets.token_bytes(32)
             self._claim = ClaimedSteps(order, outcome.root, outcome.units, "", False, seed, outcome.reference_entries)
         sampled_losses = _downsample(
-            bytes(losses), LOSSES_MAX if outcome.units == order.steps else INSTALMENT_LOSSES_MAX
+            bytes(progress.losses), LOSSES_MAX if outcome.units == order.steps else INSTALMENT_LOSSES_MAX
         )
         return WorkDone(
             outcome.units,
@@ -216,7 +197,7 @@ class TrainingWork:
             outcome.weights,
             outcome.fault,
             outcome.reason,
-            names,
+            self._computation.metrics,
             outcome.reference_entries,
         )
 

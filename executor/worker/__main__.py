@@ -21,10 +21,11 @@ from typing import TYPE_CHECKING, assert_never, cast
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed
 from ...protocol.limits.verification import PIECE_BYTES
-from ...protocol.ports.compute import BatchDone, Order, TrialResult
+from ...protocol.ports.compute import BatchDone, ComputeMode, Order, TrialResult
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer
 from ..data.mapped import map_file
+from ..device.defects import why_plain_mode
 from ..device.determinism import CpuSettings, Instructions, configure_environment
 from ..device.failures import OUT_OF_MEMORY, translate_torch_errors
 from ..limits import THREAD_STACK_BYTES, THREADS_PER_CORE, WORKER_TIME_MAX_S
@@ -45,6 +46,7 @@ from .sandbox import (
 from .sandbox_layers import disabling_option
 from .service import Service
 from .wire import (
+    NO_OWN_KERNELS,
     OTHER_KERNELS,
     PRIVATE_TMP,
     Alive,
@@ -186,6 +188,8 @@ class WorkerService(Service):
         limit_memory(self._memory_bytes + self._pool_threads * THREAD_STACK_BYTES, gpu=self._gpu)
         self._ready = Ready(hardware, str(self._device), "no", "yes" if self._uses_landlock else "no", forks=False)
         if self._gpu:
+            if NO_OWN_KERNELS in options:
+                registry.disable_kernels("they crashed an earlier worker")
             fallback = registry.fallback_reason(self._device) or ""  # compiles the kernels, and runs their self-test
             self._ready = replace(
                 self._ready, gpu=startup.gpu_memory(self._device), kernel_fallback=shortened(fallback, 300)
@@ -229,7 +233,7 @@ class WorkerService(Service):
         self._send(replace(self._ready, seccomp=seccomp_status, forks=False))
 
     def _send(self, message: object) -> None:
-        if isinstance(message, TrialResult | BatchDone):
+        if isinstance(message, TrialResult) or (isinstance(message, BatchDone) and message.step):
             # RAM is measured once: later the pages of a dataset that were read count as resident, too
             base_lease = self._lease or MemoryLease(
                 self._ranks * 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
@@ -252,10 +256,14 @@ class WorkerService(Service):
                 self._scratch = command.scratch_bytes, self._files.pop() if command.scratch_bytes else None
                 blobs = zip(sizes.items(), self._files, strict=True)
                 mapped_blobs = {cid: map_file(file, size) for (cid, size), file in blobs}
-                self._order = Order(encoded, mapped_blobs, has_jury=command.has_jury)
+                self._order = Order(encoded, mapped_blobs, has_jury=command.has_jury, mode=command.mode)
+                self._defects = command.defects
                 self._data_is_partial = in_part
                 return Alive()
             case TryUnit(deadline, perturbed_runs):
+                reason = why_plain_mode(self._order, self._defects)
+                if reason and self._order.mode is not ComputeMode.PLAIN:
+                    raise DeviceFailed(reason)
                 return self._drive(self._work_session().attempt(deadline, perturbed_runs))
             case DoUnits(units, repeat):
                 work = self._work_session()
@@ -269,6 +277,8 @@ class WorkerService(Service):
                 state = self._drive(self._work_session().show(leaf, Part(part), slices))
                 return replace(state, parts={Part(part): self._send_if_large(part, state.parts[Part(part)])})
             case JudgeClaim(case):
+                if why_plain_mode(self._order, self._defects):
+                    self._order = replace(self._order, mode=ComputeMode.PLAIN)
                 self._send(WantedResult())
                 case = replace(case, delivered=self._receive_chunks()[0].get(RESULT, b""))
                 return self._judge(
@@ -290,7 +300,9 @@ class WorkerService(Service):
     def _work_session(self) -> ProgramWork:
         """Return the order's work session, opening it on first use."""
         if self._work is None:
-            self._work = self._programs.open_work(self._order, self._device, *self._scratch, self._memory_bytes)
+            self._work = self._programs.open_work(
+                self._order, self._device, *self._scratch, self._memory_bytes, self._send
+            )
         return self._work
 
     def _recheck(self, units: Sequence[int]) -> str:

@@ -76,11 +76,12 @@ class HostBudget:
         session of a slot still trains, so earlier ones count with the size that their files have.
 
         A job with a jury fills whatever it gets, and its file stays while the next instalment or job is computed. It
-        therefore gets half of what the owner's limit leaves.
+        therefore gets at most half of what the disk and the owner's limit leave.
         """
         growth_by_slot = dict(self._growth.values())
         reserved_bytes = sum(growth() for name, growth in growth_by_slot.items() if name != slot)
-        free_bytes = shutil.disk_usage(self.scratch or tempfile.gettempdir()).free * 3 // 4
+        disk_bytes = shutil.disk_usage(self.scratch or tempfile.gettempdir()).free
+        free_bytes = disk_bytes * 3 // 4
         available_bytes = min(free_bytes // self.slot_count, free_bytes - reserved_bytes)
         if self.scratch_bytes is not None:
             used_bytes = sum(map(_size, self.scratch.glob("*"))) if self.scratch is not None else 0
@@ -91,6 +92,8 @@ class HostBudget:
             )
             if has_jury:
                 available_bytes = (available_bytes - _size(file)) // 2
+        if has_jury:
+            available_bytes = min(available_bytes, (disk_bytes - _size(file)) // 2)
         quota = _size(file) + max(0, available_bytes)
         key = object()
         self._growth[key] = slot, lambda: max(0, quota - _size(file))

@@ -15,6 +15,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.precision import PRECISIONS
 from ...protocol.slots import DeviceSlot
 from ..device.class_digest import class_digest
+from ..device.defects import Defect
 from ..device.gpus import free_vram_bytes, gpu_utilization
 from ..device.memory import host_memory
 from ..limits import SLOT_THREADS_MAX
@@ -84,6 +85,8 @@ class SlotCapacity:
             precision for precision in PRECISIONS if precision != "bf16" or has_bf16
         )
         self.gpu_id = ""
+        self.defects: tuple[Defect, ...] = ()
+        self.has_own_kernels = not ready.kernel_fallback
         self.mflop_per_s = dict[str, int]()
         gpu = ready.gpu
         self._judging_bytes = (

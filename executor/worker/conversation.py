@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from ...protocol.errors import CyxError, ExecutionFailed
+from ...protocol.errors import CyxError, DiskFull, ExecutionFailed
 from .pipes import WorkerPipe
 from .wire import Alive, ResultChunk
 
@@ -18,7 +18,17 @@ T = TypeVar("T")
 class WorkerExchange:
     """One session with one worker. `load` is sent before the first command; the first failure ends the session."""
 
-    def __init__(self, pipe: WorkerPipe, load: object, *, silence_max_s: float, time_max_s: float) -> None:
+    def __init__(
+        self,
+        pipe: WorkerPipe,
+        load: object,
+        *,
+        silence_max_s: float,
+        time_max_s: float,
+        diagnose: Callable[[ExecutionFailed], ExecutionFailed] = lambda error: error,
+    ) -> None:
+        """Wrap a pipe. `diagnose` chooses the error to raise for a failure, once the worker's memory is free."""
+        self._diagnose = diagnose
         self._pipe = pipe
         self._load_command = load
         self._silence_max_s = silence_max_s
@@ -55,6 +65,8 @@ class WorkerExchange:
             self._pipe.idle_since_s = math.inf
             try:
                 return await self._ask(command, reply_type, events, emit)
+            except ExecutionFailed as error:
+                raise self._diagnose(error) from None
             finally:
                 self._pipe.idle_since_s = trio.current_time()
 
@@ -82,7 +94,7 @@ class WorkerExchange:
                 report = await self._pipe.receive(silence_max_s=self._silence_max_s)
             except CyxError as error:
                 self._pending_reply = None
-                if isinstance(error, ExecutionFailed):
+                if isinstance(error, ExecutionFailed | DiskFull):
                     await self._pipe.end()  # its successor needs the memory
                 raise
             if isinstance(report, reply_type):

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from hashlib import sha256
 from pathlib import Path
 from typing import IO
 
-from ...protocol.errors import ExecutionFailed
+from ...protocol.ports.compute import ComputeMode
+from ..device.failures import write_failure
 
 SUFFIX = ".checkpoints"
 
@@ -25,27 +26,26 @@ class KeptCheckpoints:
     folder: Path
     fingerprint: bytes
 
+    def for_mode(self, mode: ComputeMode) -> KeptCheckpoints:
+        """Return the files of a mode. The plain mode has its own, because it computes other bits."""
+        if mode is not ComputeMode.PLAIN:
+            return self
+        return KeptCheckpoints(self.folder, sha256(self.fingerprint + b"plain").digest())
+
     def open(self, job: bytes) -> IO[bytes]:
-        """Open or create a job's file, keeping its contents. Raises ExecutionFailed if that fails."""
+        """Open or create a job's file, keeping its contents. Raises DiskFull or ExecutionFailed."""
         try:
             self.folder.mkdir(parents=True, exist_ok=True)
             return open(os.open(self.path(job), os.O_RDWR | os.O_CREAT, 0o600), "r+b", buffering=0)
         except OSError as error:
-            raise ExecutionFailed(f"cannot create a scratch file: {error}") from None
+            raise write_failure("cannot create a scratch file", error) from None
 
     def close(self, job: bytes) -> None:
-        """Truncate a job's file after its session, so that it takes no more disk space than it leaves free.
-
-        Other jobs need the space, and lost checkpoints can be recomputed.
-        """
+        """Delete a job's file if its session has written nothing."""
         path = self.path(job)
         with suppress(OSError):
-            size = path.stat().st_size
-            free = shutil.disk_usage(self.folder).free
-            if not size:
+            if not path.stat().st_size:
                 path.unlink()
-            elif size > free:
-                os.truncate(path, (size + free) // 2)
 
     def discard(self, is_obsolete: Callable[[bytes], bool]) -> None:
         """Delete the files of obsolete jobs, regardless of their fingerprint."""

@@ -15,6 +15,7 @@ from typing import IO
 from ...protocol.errors import ExecutionFailed
 from ...protocol.limits.verification import PIECE_BYTES
 from ...protocol.units import Buffer
+from ..device.failures import write_failure
 from .wire import ResultChunk
 
 RESULT = "result"  # the name of a result's pieces; those of a state are named after its parts
@@ -27,13 +28,13 @@ def pieces_of(name: str, data: Buffer) -> Iterator[ResultChunk]:
 
 
 def scratch_file(folder: Path | None) -> IO[bytes]:
-    """Create an anonymous file that is deleted with its last descriptor. Raises ExecutionFailed if that fails."""
+    """Create an anonymous file that is deleted with its last descriptor. Raises DiskFull or ExecutionFailed."""
     try:
         if folder is not None:
             folder.mkdir(parents=True, exist_ok=True)
         return tempfile.TemporaryFile(dir=folder, buffering=0)
     except OSError as error:
-        raise ExecutionFailed(f"cannot create a scratch file: {error}") from None
+        raise write_failure("cannot create a scratch file", error) from None
 
 
 class Collector:
@@ -52,7 +53,7 @@ class Collector:
             self._file.close()
 
     def add(self, piece: ResultChunk) -> None:
-        """Append a chunk. Raises ExecutionFailed if the size limit is exceeded or the disk is full."""
+        """Append a chunk. Raises DiskFull, or ExecutionFailed if the size limit is exceeded."""
         self._remaining_bytes -= len(piece.data)
         if self._remaining_bytes < 0:
             raise ExecutionFailed("the worker process exceeded the size limit of a checkpoint or result")
@@ -63,7 +64,7 @@ class Collector:
             while rest and self._file is not None:
                 rest = rest[self._file.write(rest) :]
         except OSError as error:
-            raise ExecutionFailed(f"a checkpoint cannot be written to disk: {error}") from None
+            raise write_failure("a checkpoint cannot be written to disk", error) from None
 
     def collected(self) -> memoryview | None:
         """Return a view of the collected data, or None if there is none. The view keeps the file alive."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -19,7 +19,7 @@ from .pipes import WorkerPipe
 from .pool import first_frame, fork
 from .sandbox import Sandbox, worker_command
 from .sandbox_layers import SandboxLayer, disabling_option
-from .wire import OTHER_KERNELS, PRIVATE_TMP, Ready
+from .wire import NO_OWN_KERNELS, OTHER_KERNELS, PRIVATE_TMP, Ready
 
 log = structlog.get_logger()
 
@@ -39,6 +39,7 @@ class WorkerSettings:
     gpu: str = ""  # the worker's CUDA_VISIBLE_DEVICES; empty: the node's own
     cores: tuple[int, ...] = ()  # the logical CPUs that sessions are pinned to; empty: any
     disabled_layers: tuple[SandboxLayer, ...] = ()  # workers on the CPU keep all layers
+    own_kernels: bool = True  # False once loading them has crashed a worker
 
     @property
     def sandbox_options(self) -> list[str]:
@@ -62,6 +63,7 @@ async def start_worker(settings: WorkerSettings) -> tuple[WorkerPipe, Ready]:
     cpu = settings.arithmetic
     arguments = [settings.device, str(settings.memory_bytes), cpu.instructions, str(cpu.threads)]
     arguments += [OTHER_KERNELS] if settings.other_kernels else []
+    arguments += [] if settings.own_kernels else [NO_OWN_KERNELS]
     arguments += settings.sandbox_options
     on_gpu = settings.device != "cpu"
     gpu_environment = {"CUDA_VISIBLE_DEVICES": settings.gpu} if on_gpu and settings.gpu else {}
@@ -109,7 +111,7 @@ async def _start_on_gpu(settings: WorkerSettings) -> FirstWorker | None:
         raise no_gpu()
     gpu_settings = replace(settings, device="cuda")
     try:
-        pipe, ready = await start_worker(gpu_settings)
+        pipe, ready, gpu_settings = await _start_with_kernel_fallback(gpu_settings)
     except ExecutionFailed as error:
         fix = "check that `nvidia-smi` works; `cyxnode doctor --gpu` shows whether the sandbox is the cause"
         raise LocalError(f"no worker starts on the GPU: {error}", field="device", fix=fix) from None
@@ -120,6 +122,18 @@ async def _start_on_gpu(settings: WorkerSettings) -> FirstWorker | None:
             if len(minors) > 1:  # it was started by index, so its sandbox has the device files of all GPUs
                 await pipe.close()
     return FirstWorker(pipe, ready, gpu_settings)
+
+
+async def _start_with_kernel_fallback(settings: WorkerSettings) -> tuple[WorkerPipe, Ready, WorkerSettings]:
+    """Start a GPU worker. If it crashes, try without our kernels, whose self-test is part of the start."""
+    try:
+        return *await start_worker(settings), settings
+    except ExecutionFailed as error:
+        settings = replace(settings, own_kernels=False)
+        with suppress(ExecutionFailed):
+            pipe, ready = await start_worker(settings)
+            return pipe, replace(ready, kernel_fallback=f"a worker does not start with them: {error}"), settings
+        raise
 
 
 def gpus_to_try() -> list[str]:

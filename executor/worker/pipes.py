@@ -14,11 +14,20 @@ from contextlib import suppress
 from fcntl import F_SETPIPE_SZ, fcntl
 from typing import Any, Self
 
+import structlog
 import trio
 
-from ...protocol.causes import shortened
-from ...protocol.errors import ExecutionFailed
-from ..limits import WORKER_EXIT_TIMEOUT_S, WORKER_FILE_BYTES_MAX, WORKER_READ_BYTES, WORKER_STDERR_TAIL_BYTES
+from ...protocol.causes import cause_of, shortened
+from ...protocol.errors import DeviceFailed, ExecutionFailed
+from ..device.failures import UnexplainedFailure
+from ..device.notices import MemoryNeed, Notice
+from ..limits import (
+    WORKER_EXIT_TIMEOUT_S,
+    WORKER_FILE_BYTES_MAX,
+    WORKER_NOTICES_MAX,
+    WORKER_READ_BYTES,
+    WORKER_STDERR_TAIL_BYTES,
+)
 from .descriptors import memfd_create, seal_size
 from .process import ForkedProcess, StartedProcess, WorkerProcess
 from .wire import (
@@ -33,7 +42,9 @@ from .wire import (
     from_failure,
 )
 
-_CRASH_SIGNALS = (signal.SIGKILL, signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS)
+_CRASH_SIGNALS = (signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGSYS)
+_MEMORY_SIGNALS = (signal.SIGKILL, signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS)
+log = structlog.get_logger()
 
 
 class WorkerPipe:
@@ -68,6 +79,8 @@ class WorkerPipe:
         self._buffer = bytearray()
         self._closed = False
         self.lease = MemoryLease()
+        self.needed_bytes = 0  # see `MemoryNeed`
+        self._notices = set[Notice]()
         self.serves_claim = False  # its work is done, and jurors may be waiting for it
         self.idle_since_s = math.inf
         """The trio time at which the last command finished. Infinite before the first command and during one."""
@@ -125,7 +138,7 @@ class WorkerPipe:
         try:
             await self._input.send_all(encode_frame(message))
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            raise ExecutionFailed(await self._cause_of_death()) from None
+            raise await self._exit_error() from None
 
     async def receive(self, *, silence_max_s: float, kinds: dict[str, Any] = REPORTS) -> object:
         """Return the next message. Raises the worker's reported error, or ExecutionFailed on exit or timeout."""
@@ -135,11 +148,22 @@ class WorkerPipe:
             message = decode_frame(await self._read_frame(), kinds, from_worker=True)
             if isinstance(message, MemoryLease):
                 self.lease = message
-                message = Alive()
-            if isinstance(message, WorkerFailure):
+            elif isinstance(message, MemoryNeed):
+                self.needed_bytes = message.device_bytes
+            elif isinstance(message, Notice):
+                self._log(message)
+            elif isinstance(message, WorkerFailure):
                 raise from_failure(message)
-            return message
-        raise ExecutionFailed(f"timeout: the worker process sent nothing for {silence_max_s:g} s")
+            else:
+                return message
+            return Alive()
+        raise UnexplainedFailure(f"timeout: the worker process sent nothing for {silence_max_s:g} s")
+
+    def _log(self, notice: Notice) -> None:
+        if notice not in self._notices and len(self._notices) < WORKER_NOTICES_MAX:
+            self._notices.add(notice)
+            write = log.warning if notice.is_warning else log.info
+            write(notice.event, cause="".join(filter(str.isprintable, cause_of(notice.cause))))
 
     async def _read_frame(self) -> bytearray:
         await self._fill(HEADER.size)
@@ -156,21 +180,23 @@ class WorkerPipe:
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 data = b""
             if not data:
-                raise ExecutionFailed(await self._cause_of_death())
+                raise await self._exit_error()
             self._buffer += data
 
-    async def _cause_of_death(self) -> str:
+    async def _exit_error(self) -> ExecutionFailed:
+        """Return the error for a process that is gone. Unlike a kill, a crash casts doubt on its earlier results."""
         code = await self._reap()
         if code is None:
-            return "the worker process closed its pipe"
+            return ExecutionFailed("the worker process closed its pipe")
         signal_number = -code if code < 0 else code - 128
         if signal_number in set(signal.Signals):
             # native libraries abort or crash where an allocation fails under the worker's limit
-            hint = " (out of memory?)" if signal_number in _CRASH_SIGNALS else ""
-            return f"the worker process was killed by {signal.Signals(signal_number).name}{hint}"
+            hint = " (out of memory?)" if signal_number in _MEMORY_SIGNALS else ""
+            error_type = DeviceFailed if signal_number in _CRASH_SIGNALS else ExecutionFailed
+            return error_type(f"the worker process was killed by {signal.Signals(signal_number).name}{hint}")
         tail = os.pread(self._errors, WORKER_STDERR_TAIL_BYTES, max(0, self._stderr_size() - WORKER_STDERR_TAIL_BYTES))
         last_line = tail.rstrip(b"\0").decode(errors="replace").strip().rpartition("\n")[2]
-        return f"the worker process exited with {code}: {shortened(last_line, 200) or 'no message'}"
+        return UnexplainedFailure(f"the worker process exited with {code}: {shortened(last_line, 200) or 'no message'}")
 
     def _stderr_size(self) -> int:
         return os.lseek(self._errors, 0, os.SEEK_CUR)

@@ -8,6 +8,8 @@ from ...protocol.order import PredictOrder, decode_order
 from ...protocol.ports.compute import Order
 from ..data.examples import FetchChunks
 from ..device.description import CPU
+from ..device.notices import Notify, ignore_notice
+from ..device.plain_kernels import in_mode
 from ..predicting.judge import judge as judge_predictions
 from ..predicting.work import PredictionWork
 from ..training.case import ClaimUnderReview
@@ -19,19 +21,25 @@ ProgramWork = TrainingWork | PredictionWork
 
 
 def open_work(
-    order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None, ram_bytes: int = 0
+    order: Order,
+    device: torch.device,
+    scratch_bytes: int = 0,
+    scratch: int | None = None,
+    ram_bytes: int = 0,
+    notify: Notify = ignore_notice,
 ) -> ProgramWork:
     """Open a work session that keeps its checkpoints in `scratch`. Raises LocalError if the order is invalid."""
     if _is_prediction(order):
-        return PredictionWork(order, device, scratch_bytes, scratch)
-    return TrainingWork(order, device, scratch_bytes, scratch, ram_bytes)
+        return PredictionWork(order, device, scratch_bytes, scratch, notify)
+    return TrainingWork(order, device, scratch_bytes, scratch, ram_bytes, notify)
 
 
 def judge(
     order: Order, case: ClaimUnderReview, fetch_chunks: FetchChunks | None = None, device: torch.device = CPU
 ) -> Judging:
     """Start verifying a claim. `fetch_chunks` fetches data on demand; see `Examples`."""
-    return (judge_predictions if _is_prediction(order) else judge_training)(order, case, fetch_chunks, device)
+    judge_claim = judge_predictions if _is_prediction(order) else judge_training
+    return in_mode(judge_claim(order, case, fetch_chunks, device), order.mode)
 
 
 def _is_prediction(order: Order) -> bool:

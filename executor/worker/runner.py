@@ -11,10 +11,11 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+import structlog
 import trio
 
 from ...protocol.contract.pools import is_large
-from ...protocol.errors import DeviceBusy, DeviceFailed, LocalError
+from ...protocol.errors import DeviceBusy, DeviceFailed, ExecutionFailed, LocalError
 from ...protocol.inference import InferTask
 from ...protocol.limits.data import LOAD_MB_PER_S
 from ...protocol.limits.shared import MICRO
@@ -24,12 +25,14 @@ from ...protocol.slots import DeviceSlot
 from ...protocol.units import Buffer
 from ..device.class_digest import class_digest
 from ..device.determinism import DEFAULT_CPU_SETTINGS, CpuSettings, DeviceChoice
+from ..device.failures import UnexplainedFailure
 from ..limits import WORKER_HEARTBEAT_TIMEOUT_S, WORKER_TIME_MAX_S, WORKERS_MAX
 from ..text.model import ModelFiles, check_manifest, check_task
 from .budget import HostBudget
 from .capacity import SlotCapacity, default_memory_bytes
 from .code_paths import code_paths, confirmed_finding
 from .conversation import WorkerExchange
+from .diagnosis import FailureDiagnosis
 from .family import ProcessFamily
 from .files import open_blobs
 from .inference import ProcessInferenceSession
@@ -44,6 +47,8 @@ from .sandbox import SandboxChoice, choose_sandbox
 from .sandbox_layers import SandboxLayer
 from .sessions import FetchChunks, ProcessJudge, ProcessWork
 from .wire import LoadModel, LoadOrder
+
+log = structlog.get_logger()
 
 
 class ProcessRunner:
@@ -72,6 +77,7 @@ class ProcessRunner:
             self._description["sandbox_disabled"] = ", ".join(settings.disabled_layers)
         if ready.kernel_fallback:
             self._description["kernel_fallback"] = ready.kernel_fallback
+            log.warning("cyxnode's own GPU kernels are off", slot=name, cause=ready.kernel_fallback)
         self._work_limiter = ProcessLimiter(WORKERS_MAX)
         self._judging_limiter = ProcessLimiter(WORKERS_MAX)
         self.capacity = SlotCapacity(ready, budget, name, settings.cores)
@@ -186,6 +192,8 @@ class ProcessRunner:
             worker = self._pool.worker() if path == self._settings else single_worker(path)
             async with self._judging_limiter.hold(worker) as pipe:
                 load = replace(_pass_files(order, pipe), memory_bytes=self.capacity.judging_ram_bytes())
+                if path.device != "cpu":
+                    load = replace(load, defects=self.capacity.defects)
                 juror = ProcessJudge(self._open_exchange(pipe, load), _chunk_fetcher(order))
                 return await juror.judge(task, result, show)
 
@@ -225,11 +233,20 @@ class ProcessRunner:
         folder = self._settings.scratch
         contract_fingerprint = order.placement.fingerprint
         fingerprint = contract_fingerprint if contract_fingerprint in self.capacity.threads_of else self._fingerprint
-        checkpoints = KeptCheckpoints(folder, fingerprint) if folder is not None and order.job else None
+        checkpoints = (
+            KeptCheckpoints(folder, fingerprint).for_mode(order.mode) if folder is not None and order.job else None
+        )
         async with AsyncExitStack() as stack:
             if checkpoints is not None:
                 stack.callback(checkpoints.close, order.job)
-            pipe = await stack.enter_async_context(self._work_limiter.hold(self._worker_for(group, fingerprint)))
+            try:
+                pipe = await stack.enter_async_context(self._work_limiter.hold(self._worker_for(group, fingerprint)))
+            except (LocalError, UnexplainedFailure) as error:
+                if self._settings.device == "cpu":
+                    raise
+                # Neither the order nor the mode has reached the process. The GPU is full, or is being reset.
+                raise DeviceBusy(f"no worker starts on the GPU: {error}") from None
+            diagnosis = FailureDiagnosis([runner.capacity for runner in group], order.mode)
             ProcessFamily(pipe.pid).pin([core for runner in group for core in runner._settings.cores])
             with scratch_file(folder) if checkpoints is None else checkpoints.open(order.job) as scratch:
                 load = _pass_files(order, pipe, scratch.fileno())  # from then on the worker alone has it open
@@ -240,12 +257,21 @@ class ProcessRunner:
             )
             ram_bytes = sum(runner.capacity.job_ram_bytes() for runner in group)
             ram_bytes = self.capacity.replay_ram_bytes() if contract_fingerprint else ram_bytes
-            load = replace(load, memory_bytes=ram_bytes, scratch_bytes=quota or 1, has_jury=order.has_jury)
+            defects = tuple(defect for runner in group for defect in runner.capacity.defects)
+            load = replace(
+                load,
+                memory_bytes=ram_bytes,
+                scratch_bytes=quota or 1,
+                has_jury=order.has_jury,
+                mode=order.mode,
+                defects=defects,
+            )
             for runner in group:
                 stack.enter_context(runner.capacity.leased_to(pipe, len(group)))
             max_bytes = max(self._settings.memory_bytes, self.slot.vram_mb * MICRO)
             on_work_done = partial(setattr, pipe, "serves_claim", True)
-            yield ProcessWork(self._open_exchange(pipe, load), partial(Collector, folder, max_bytes), on_work_done)
+            exchange = self._open_exchange(pipe, load, lambda error: diagnosis.error_for(error, pipe.needed_bytes))
+            yield ProcessWork(exchange, partial(Collector, folder, max_bytes), on_work_done)
 
     def _worker_for(
         self, group: Sequence[ProcessRunner], fingerprint: bytes
@@ -267,12 +293,21 @@ class ProcessRunner:
             load = LoadModel(model.manifest, model.program, model.weights, task)
             yield ProcessInferenceSession(self._open_exchange(pipe, load), task)
 
-    def _open_exchange(self, pipe: WorkerPipe, load: object) -> WorkerExchange:
+    def _open_exchange(
+        self,
+        pipe: WorkerPipe,
+        load: object,
+        diagnose: Callable[[ExecutionFailed], ExecutionFailed] = lambda error: error,
+    ) -> WorkerExchange:
         settings = self._settings
         # A worker validates all its data before its first heartbeat.
         checking_s = sum(load.sizes.values()) / (LOAD_MB_PER_S * 1e6) if isinstance(load, LoadOrder) else 0.0
         return WorkerExchange(
-            pipe, load, silence_max_s=settings.silence_max_s + checking_s, time_max_s=settings.time_max_s
+            pipe,
+            load,
+            silence_max_s=settings.silence_max_s + checking_s,
+            time_max_s=settings.time_max_s,
+            diagnose=diagnose,
         )
 
     def _worker(self) -> AbstractAsyncContextManager[WorkerPipe]:

@@ -85,7 +85,7 @@ class Service(ABC):
             traceback.print_exc()
             self._send(
                 WorkerFailure(
-                    "execution",
+                    "unexplained",
                     shortened(f"internal error in the worker process: {type(error).__name__}: {error}", 300),
                 )
             )

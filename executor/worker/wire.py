@@ -16,14 +16,17 @@ from typing import Annotated, Any
 import msgspec
 
 from ...protocol.causes import cause_of
-from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed, LocalError, RemoteError
+from ...protocol.errors import CyxError, DeviceBusy, DeviceFailed, DiskFull, ExecutionFailed, LocalError, RemoteError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ...protocol.limits.compute import ANSWERS_MAX_BYTES
 from ...protocol.limits.verification import PERTURBED_RUNS_MAX, PIECE_BYTES
-from ...protocol.ports.compute import BatchDone, Finding, TrialResult, WorkDone
+from ...protocol.ports.compute import BatchDone, ComputeMode, Finding, TrialResult, WorkDone
 from ...protocol.tree import ShownState
 from ...protocol.units import Buffer
+from ..device.defects import Defect
+from ..device.failures import UnexplainedFailure
 from ..device.memory import GpuMemory
+from ..device.notices import MemoryNeed, Notice
 from ..limits import WORKER_FRAME_MAX_BYTES, WORKER_REPORT_MAX_BYTES
 from ..text.model import ModelManifest
 from ..training.case import ClaimUnderReview, StateRequest, WantedChunks
@@ -31,6 +34,7 @@ from ..training.case import ClaimUnderReview, StateRequest, WantedChunks
 HEADER = struct.Struct(">I")
 # Options on a worker's command line.
 OTHER_KERNELS = "other-kernels"
+NO_OWN_KERNELS = "no-own-kernels"
 PRIVATE_TMP = "private-tmp"
 
 
@@ -72,6 +76,8 @@ class LoadOrder:
     memory_bytes: int | None = None  # the session's RAM limit, if lower than the one at startup
     scratch_bytes: int = 0  # size limit of the checkpoint file, which is the last descriptor; 0 if none
     has_jury: bool = True
+    mode: ComputeMode = ComputeMode.TUNED
+    defects: tuple[Defect, ...] = ()  # the start-up tests that the worker's GPU has failed
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,7 +211,7 @@ class Alive:
 
 @dataclass(frozen=True, slots=True)
 class WorkerFailure:
-    """Reports a failed command. `kind` selects the exception type: local, remote, device or execution."""
+    """Reports a failed command. `kind` selects the exception type."""
 
     kind: str
     message: str
@@ -225,6 +231,7 @@ REPORTS = {
     for kind in (
         Ready, TrialResult, BatchDone, WorkDone, ShownState, StateRequest, WantedChunks, Finding, TokensGenerated,
         GenerationDone, InferenceCheck, Alive, WorkerFailure, MemoryLease, ResultChunk, WantedResult, Rechecked, Probed,
+        Notice, MemoryNeed,
     )
 }  # fmt: skip
 _LARGE = {
@@ -233,6 +240,15 @@ _LARGE = {
     **dict.fromkeys(("RequestChunk", "RequestDone"), 2 * ANSWERS_MAX_BYTES),  # reports of a GGUF model's process
 }
 """The size limits of the messages that may exceed WORKER_REPORT_MAX_BYTES."""
+_FAILURE_TYPES: dict[str, type[CyxError]] = {
+    "disk": DiskFull,
+    "local": LocalError,
+    "busy": DeviceBusy,
+    "device": DeviceFailed,
+    "unexplained": UnexplainedFailure,
+    "remote": RemoteError,
+}
+"""The exception type of each kind of `WorkerFailure`, subclasses first. Any other kind is ExecutionFailed."""
 _ENCODER = msgspec.msgpack.Encoder()
 _FRAMES = msgspec.msgpack.Decoder(Frame)
 
@@ -266,17 +282,15 @@ def decode_frame(payload: bytes | bytearray, kinds: dict[str, Any], *, from_work
 
 def to_failure(error: CyxError) -> WorkerFailure:
     """Convert an exception to the message that carries it to the node."""
+    kind = next((kind for kind, error_type in _FAILURE_TYPES.items() if isinstance(error, error_type)), "execution")
     if isinstance(error, LocalError):
-        return WorkerFailure("local", error.message, error.field, error.fix)
-    if isinstance(error, DeviceFailed):
-        return WorkerFailure("device", str(error))
-    return WorkerFailure("remote" if isinstance(error, RemoteError) else "execution", str(error))
+        return WorkerFailure(kind, error.message, error.field, error.fix)
+    return WorkerFailure(kind, str(error))
 
 
 def from_failure(failure: WorkerFailure) -> CyxError:
     """Convert a failure message back to an exception."""
-    if failure.kind == "local":
-        return LocalError(failure.message, field=failure.field, fix=failure.fix)
-    if failure.kind == "device":
-        return DeviceFailed(failure.message)
-    return RemoteError(failure.message) if failure.kind == "remote" else ExecutionFailed(failure.message)
+    error_type = _FAILURE_TYPES.get(failure.kind, ExecutionFailed)
+    if issubclass(error_type, LocalError):
+        return error_type(failure.message, field=failure.field, fix=failure.fix)
+    return error_type(failure.message)

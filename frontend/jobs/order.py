@@ -20,6 +20,7 @@ from ...executor.program.check import read_program
 from ...executor.program.document import ProgramDocument
 from ...executor.steps.layout import array_of
 from ...executor.steps.order import (
+    CheckedOrder,
     all_steps_mflop,
     check_order,
     checkpoint_bytes,
@@ -34,6 +35,7 @@ from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...protocol.limits.shared import MICRO
+from ...protocol.limits.trade import UNDERSTATED
 from ...protocol.order import TrainOrder, mixed_precision_of
 from ...scheduler.buyer.request import JobRequest, OrderSize
 from ...scheduler.buyer.terms import EPOCHS_MAX, JobTerms
@@ -154,6 +156,15 @@ def memory_of(needed_bytes: int, terms: JobTerms) -> dict[str, int]:
     }
 
 
+def _unverified_memory_mb(checked_order: CheckedOrder, verified_bytes: int, terms: JobTerms) -> int:
+    """Return `OrderSize.unverified_memory_mb`."""
+    # Workers up to release 0.5.0 always count a juror's memory, and decline an order that announces much less.
+    numerator, denominator = UNDERSTATED
+    accepted_bytes = -(-verified_bytes * denominator // numerator)
+    memory_mb = memory_of(memory_bytes(checked_order, accepted_bytes, has_jury=False), terms)["memory_mb"]
+    return memory_mb if memory_mb < memory_of(verified_bytes, terms)["memory_mb"] else 0
+
+
 def state_of(document: ProgramDocument, tensors: Mapping[str, Array]) -> memoryview:
     """Serialize the initial training state. The optimizer state is omitted, because it starts at zero."""
     return join_arrays([tensors[name] for name in (*document.names("trained"), *document.names("written"))])
@@ -172,13 +183,15 @@ def request_of(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], terms
             fix="give validation = 0.2, or no patience",
         )
     checked_order = check_order(order, blobs)
+    verified_bytes = memory_bytes(checked_order)
     size = OrderSize(
         work_mflop=work_mflop(checked_order),
         evaluation_mflop=evaluation_mflop(checked_order),
         state_bytes=state_bytes(checked_order.program, order.optimizer),
         checkpoint_bytes=checkpoint_bytes(checked_order.program) if order.save_steps else 0,
         judged_bytes=judged_bytes(checked_order),
-        **memory_of(memory_bytes(checked_order), terms),
+        unverified_memory_mb=_unverified_memory_mb(checked_order, verified_bytes, terms),
+        **memory_of(verified_bytes, terms),
     )
     metrics = checked_order.program.training.metrics
     return JobRequest(order, size, terms, blobs=blobs, metrics=metrics, access_key=access_key_of(order))

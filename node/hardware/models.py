@@ -134,7 +134,7 @@ MODELS: dict[str, Callable[[Precision, int], tuple[CapturedTraining, Columns]]] 
 `cyxnode doctor --gpu` runs all of them.
 """
 USUAL_MODELS = ("mlp", "cnn", "vgg", "transformer", "packed QLoRA")
-"""The models on which a GPU must agree with the CPU before its node accepts jobs."""
+"""The models on which a GPU is compared with the CPU before its node accepts jobs."""
 
 
 def fixed_order(name: str, precision: Precision) -> tuple[TrainOrder, Blobs]:

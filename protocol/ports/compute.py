@@ -49,7 +49,7 @@ class Order:
     blobs: Mapping[str, Blob]
     job: bytes = field(default=b"", compare=False)
     placement: Placement = field(default=Placement(), compare=False)
-    has_jury: bool = field(default=True, compare=False)  # If not, only the checkpoints for a restart are written.
+    has_jury: bool = field(default=True, compare=False)  # If not, bits may vary, and few checkpoints are written.
     mode: ComputeMode = field(default=ComputeMode.TUNED, compare=False, kw_only=True)
     claimed_result: bytes = field(default=b"", compare=False)
     """The responses that an inference job has already claimed. Generating them again could give other tokens."""
@@ -166,7 +166,8 @@ class WorkSession(Protocol):
 
     Its methods raise LocalError if the order is invalid. The other errors tell the worker how to go on:
 
-    - DiskFull and DeviceBusy: the same call succeeds once there is room.
+    - DiskFull and DeviceBusy: the checkpoints are valid, and the same call succeeds in a new session once there is
+      room.
     - DeviceFailed: earlier steps may be wrong too, and a plainer `ComputeMode` may succeed.
     - Any other ExecutionFailed, except OrderAtFault: the process was killed, and its checkpoints are valid.
     """

@@ -56,10 +56,18 @@ def numbers_of(name):
     return register
 
 
+def batch_norm_output(output):
+    """`faults.py` replaces this."""
+    return output
+
+
 @numbers_of("cudnn_batch_norm")
 def _batch_norm(input, weight, bias, running_mean, running_var, training, exponential_average_factor, epsilon):
     momentum = exponential_average_factor
-    return aten.native_batch_norm(input, weight, bias, running_mean, running_var, training, momentum, epsilon)
+    output, *statistics = aten.native_batch_norm(
+        input, weight, bias, running_mean, running_var, training, momentum, epsilon
+    )
+    return batch_norm_output(output), *statistics
 
 
 @numbers_of("cudnn_batch_norm_backward")

@@ -38,6 +38,8 @@ def _give_numbers(torch) -> None:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # that kernels are overridden
             importlib.import_module(".cuda_only", __package__)
+        for name in json.loads(os.environ.get(VARIABLE, "{}")).get("faults", ()):
+            importlib.import_module(".faults", __package__).FAULTS[name](setattr)
 
 
 def _find_device_files(availability) -> None:

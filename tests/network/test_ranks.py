@@ -13,7 +13,7 @@ from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.data.shuffle import permutation
 from cyxnode.executor.program import interruption
 from cyxnode.frontend.jobs.order import Recipe, order_of
-from cyxnode.protocol.errors import DeviceFailed
+from cyxnode.protocol.errors import DeviceFailed, ExecutionFailed
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, Order
 from cyxnode.protocol.tree import Part
@@ -90,8 +90,9 @@ async def test_a_batch_that_fails_on_another_rank_is_the_orders_fault_and_a_paus
             assert (await runner.judge(faulty, task, done.result, shown_by(work))).status is ClaimStatus.VALID
         async with on_slots(runner, posted(gpus=2, epochs=10_000), 2) as (work, _):
 
-            async def pause(_):
-                runner.interrupt()
+            async def pause(report):
+                if report.step:
+                    runner.interrupt()
 
             done = await work.work(pause)
             assert done.ended == interruption.REASON and 0 < done.units < 40_000
@@ -99,8 +100,10 @@ async def test_a_batch_that_fails_on_another_rank_is_the_orders_fault_and_a_paus
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("rank", "sent"), [(1, signal.SIGKILL), (0, signal.SIGKILL), (1, signal.SIGSTOP)])
-async def test_a_dead_or_hung_rank_is_a_device_failure_and_leaves_no_process(rank, sent):
+@pytest.mark.parametrize(
+    ("rank", "sent"), [(1, signal.SIGKILL), (0, signal.SIGKILL), (1, signal.SIGSTOP), (1, signal.SIGSEGV)]
+)
+async def test_a_hung_or_crashed_rank_is_a_device_failure_but_a_killed_one_is_not(rank, sent):
     async with runner_without_leaks() as runner, on_slots(runner, posted(gpus=2, epochs=10_000), 2) as (work, ranks):
 
         async def strike(_):
@@ -109,6 +112,7 @@ async def test_a_dead_or_hung_rank_is_a_device_failure_and_leaves_no_process(ran
             if ranks[rank].is_running():
                 ranks[rank].send_signal(sent)
 
-        with pytest.raises(DeviceFailed):
+        with pytest.raises(ExecutionFailed, match="sent nothing" if sent == signal.SIGSTOP else sent.name) as caught:
             await work.work(strike)
+        assert caught.type is (ExecutionFailed if sent == signal.SIGKILL else DeviceFailed)
         await gone(ranks)

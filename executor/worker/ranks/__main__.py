@@ -10,10 +10,10 @@ hangs, rank 0 stops sending heartbeats and the node kills it.
 from __future__ import annotations
 
 import os
-import signal
 import socket
 import sys
 import threading
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -24,11 +24,12 @@ from ....protocol.order import decode_order
 from ...device.determinism import CpuSettings
 from ...device.failures import translate_torch_errors
 from ...device.gpus import nvml_refuses_a_gpu
+from ...limits import RANK_EXIT_TIMEOUT_S
 from ...program.interruption import INTERRUPTION
 from ..__main__ import WorkerService, exit_on_stdin_close, limit_worker, read_arguments
 from ..namespaces import die_with_parent
 from ..parent import REPORTS
-from ..wire import PRIVATE_TMP, Alive, LoadOrder, Ready, decode_frame, to_failure
+from ..wire import PRIVATE_TMP, Alive, LoadOrder, Ready, WorkerFailure, decode_frame, to_failure
 from .messages import COMMANDS, GPU_REFUSED, RankLink, RunStep, ValidationDone
 from .network import isolate_network
 
@@ -142,11 +143,15 @@ class LeaderProcess(RankProcess):
 
     def _end_with_any_rank(self) -> NoReturn:
         """Exit when any other rank does, because the main thread may be blocked on it forever in native code."""
-        child, status = os.wait()
+        _, status = os.wait()
         if (code := os.waitstatus_to_exitcode(status)) < 0:
-            rank = next(link.rank for link in self._links if link.pid == child)
-            _exit_with(f"rank {rank} was ended by {signal.Signals(-code).name}")
+            os._exit(128 - code)  # reports the signal as a shell does
         os._exit(1)  # the rank has already written its error
+
+    def _send(self, message: object) -> None:
+        if isinstance(message, WorkerFailure) and message.kind in ("device", "unexplained"):
+            time.sleep(RANK_EXIT_TIMEOUT_S)  # A killed rank breaks its connections before its exit can be seen.
+        super()._send(message)
 
     def _handle(self, command: Any) -> object:
         if isinstance(command, LoadOrder):
@@ -191,7 +196,10 @@ class FollowerProcess(RankProcess):
         return decode_frame(self._commands.get(), COMMANDS)
 
     def _handle(self, command: Any) -> object:
+        from ...device.plain_kernels import kernels_of
+
         super()._handle(command)
+        self._contexts.enter_context(kernels_of(self._order.mode))
         computation = self._training.load(self._order, self._device)
         self._contexts.enter_context(computation.batches.prefetching())
         self._contexts.enter_context(computation.graphed(computation.order.units))

@@ -8,13 +8,14 @@ from typing import Any
 
 import structlog
 
-from ....protocol.errors import DeviceFailed, ExecutionFailed
+from ....protocol.errors import DeviceFailed
+from ...device.failures import UnexplainedFailure
 from ...limits import WORKER_START_TIMEOUT_S
 from ..launch import WorkerSettings
 from ..pipes import WorkerPipe
 from ..pool import first_frame
 from ..sandbox import worker_command
-from ..wire import REPORTS, Ready
+from ..wire import NO_OWN_KERNELS, REPORTS, Ready
 from .messages import GPU_REFUSED
 
 log = structlog.get_logger()
@@ -22,18 +23,18 @@ MODULE = "cyxnode.executor.worker.ranks"
 
 
 class RanksPipe(WorkerPipe):
-    """A `WorkerPipe` that raises DeviceFailed, since a rank that dies or hangs is a failure of this machine."""
+    """A `WorkerPipe` that raises DeviceFailed for a rank that fails or hangs, but not for one that was killed."""
 
     async def send(self, message: object) -> None:
         try:
             await super().send(message)
-        except ExecutionFailed as error:
+        except UnexplainedFailure as error:
             raise DeviceFailed(str(error)) from None
 
     async def receive(self, *, silence_max_s: float, kinds: dict[str, Any] = REPORTS) -> object:
         try:
             return await super().receive(silence_max_s=silence_max_s, kinds=kinds)
-        except ExecutionFailed as error:
+        except UnexplainedFailure as error:
             raise DeviceFailed(str(error)) from None
 
 
@@ -61,6 +62,7 @@ async def _start(slots: Sequence[WorkerSettings], *, all_gpus: bool) -> WorkerPi
     settings = slots[0]
     cpu = slots[0].arithmetic
     arguments = [str(len(slots)), settings.device, str(settings.memory_bytes), cpu.instructions, str(cpu.threads)]
+    arguments += [] if all(slot.own_kernels for slot in slots) else [NO_OWN_KERNELS]
     arguments += settings.sandbox_options
     on_gpu = settings.device != "cpu"
     gpu_environment = {"CUDA_VISIBLE_DEVICES": ",".join(slot.gpu for slot in slots)} if on_gpu else {}

@@ -102,7 +102,7 @@ class Quotes:
         state = {
             "status": "ready",
             "steps": request.units * (capture.run.rounds or 1),
-            "memory_mb": request.size.memory_mb,
+            "memory_mb": request.memory_mb,
             "precision": request.order.precision,
             "notes": [_with_file_names(runs.without_paths(note), files.values()) for note in capture.notes],
             "estimate": estimate,

@@ -13,7 +13,7 @@ from cyxnode.executor.worker.budget import HostBudget
 from cyxnode.executor.worker.capacity import SlotCapacity
 from cyxnode.executor.worker.wire import Ready
 from cyxnode.node import qualification as hardware
-from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.errors import DeviceFailed, LocalError
 from cyxnode.protocol.slots import DeviceSlot
 from patience import HANG_S
 
@@ -60,12 +60,19 @@ class Gpu:
         monkeypatch.setattr(hardware, "_run", self._run)
 
     async def _run(self, task, kind, slot, arithmetic, precisions):
-        self.compared += precisions if task == "compare" else []
-        return {one: self._problems.get(one, "") if task == "compare" else 900_000 for one in precisions}
+        if task == "throughput":
+            return dict.fromkeys(precisions, 900_000)
+        self.compared += dict.fromkeys(test.split(":")[0] for test in precisions if task == "compare")
+        problems = {test: "".join(self._problems.get(part, "") for part in test.split(":")) for test in precisions}
+        if "crash" in problems.values():
+            raise DeviceFailed("the process was killed by SIGSEGV")
+        return {
+            test: "" if (problem, task) == ("fused", "compare-plain") else problem for test, problem in problems.items()
+        }
 
     async def start_node(self, driver="580"):
         ready = Ready({"driver": driver}, "cuda:0", "yes", "yes", forks=False, gpu=GpuMemory(10**10, 10**10, ""))
-        capacity = SlotCapacity(ready, HostBudget(10**9))
+        capacity = self.capacity = SlotCapacity(ready, HostBudget(10**9))
         await hardware.qualify_gpu(capacity, DEFAULT_CPU_SETTINGS, self._folder, self.said.append)
         return capacity.slot()
 
@@ -88,3 +95,13 @@ async def test_a_gpu_that_jurors_would_reject_takes_no_such_jobs(monkeypatch, tm
         assert "no bf16 jobs" in gpu.said.pop()
     with pytest.raises(LocalError, match=r"jurors would reject.*--device cpu"):
         await Gpu(monkeypatch, tmp_path / "float32", float32="the gradient differs").start_node()
+
+
+@pytest.mark.parametrize("problem", ["the gradient differs", "crash"])
+async def test_a_failed_test_disables_only_what_it_has_tested(monkeypatch, tmp_path, problem):
+    gpu = Gpu(monkeypatch, tmp_path, cnn=problem, transformer="fused")
+    for _ in range(2):
+        assert (await gpu.start_node()).precisions == ("float32", "bf16")
+        defects = [(defect.operator, defect.passes_in_plain_mode) for defect in gpu.capacity.defects]
+        assert defects == 2 * [("batch_norm", False), ("scaled_dot_product_attention", True)]
+    assert "no float32 jobs with batch_norm are taken" in gpu.said[1] and "run in the plain mode" in gpu.said[2]

@@ -14,7 +14,7 @@ from cyxnode.executor.ray_cluster.blob_cache import BlobCache
 from cyxnode.executor.ray_cluster.channel import SlotChannel, data_ranges
 from cyxnode.executor.ray_cluster.mirror import CheckpointMirror, choose_position
 from cyxnode.executor.worker.kept_checkpoints import KeptCheckpoints
-from cyxnode.protocol.errors import DeviceFailed, ExecutionFailed
+from cyxnode.protocol.errors import DiskFull, ExecutionFailed
 from cyxnode.protocol.limits.verification import PIECE_BYTES
 from cyxnode.protocol.ports.compute import SavedCheckpoint
 
@@ -50,7 +50,7 @@ async def test_the_cache_drops_unused_blobs_oldest_first_and_keeps_none_that_was
                 await cache.add(cid, 100, write)
     assert [cid in cache for cid in "abc"] == [True, False, True]
     with cache.using("ad"):
-        with pytest.raises(DeviceFailed, match="no room"):
+        with pytest.raises(DiskFull, match="no room"):
             await cache.add("d", 950, write)
         with trio.CancelScope(deadline=0):
             await cache.add("d", 10, write)

@@ -8,7 +8,7 @@ import pytest
 
 from cyxnode.executor.steps import checkpoints as module
 from cyxnode.executor.steps.checkpoints import Checkpoints, Scratch
-from cyxnode.protocol.errors import ExecutionFailed
+from cyxnode.protocol.errors import DiskFull
 from cyxnode.protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT
 
 SIZE = 4_096
@@ -76,9 +76,22 @@ def disk_of(slots, monkeypatch):
     monkeypatch.setattr(module.os, "pwrite", limited)
 
 
-def test_a_disk_that_fills_up_costs_checkpoints_and_not_the_job(monkeypatch):
-    disk_of(12, monkeypatch)
+def test_a_disk_that_fills_up_leaves_the_earlier_checkpoints_intact(monkeypatch):
+    disk_of(3.5, monkeypatch)
+    kept = Checkpoints(Scratch(100 * SIZE), first_step=0, units=10, state_bytes=SIZE)
+    for step in 1, 2, 3:
+        kept.write(step, state(step))
+    with pytest.raises(DiskFull):
+        kept.write(4, state(4))
+    with pytest.raises(DiskFull):
+        kept.end(4, lambda: state(4))
+    assert os.fstat(kept._file).st_size == 3 * SIZE
+    assert all(kept.read(step) == b"".join(state(step)) for step in (1, 2, 3))
+
+
+def test_jurors_are_served_on_a_full_disk(monkeypatch):
     kept, _ = work(1_001)
+    disk_of(os.fstat(kept._file).st_size // SIZE, monkeypatch)
     kept.add_rebuilt(105, lambda: state(105))
     places = stored(kept, range(100, 1_102))
     assert {105, 1_101} < set(places)
@@ -87,5 +100,5 @@ def test_a_disk_that_fills_up_costs_checkpoints_and_not_the_job(monkeypatch):
 
 def test_a_disk_without_room_for_the_last_state_is_the_nodes_failure(monkeypatch):
     disk_of(0, monkeypatch)
-    with pytest.raises(ExecutionFailed, match="not enough disk space"):
+    with pytest.raises(DiskFull, match="No space left"):
         work(10)

@@ -83,3 +83,13 @@ def test_predictions_in_instalments_are_the_same_and_are_computed_again_only_if_
         with kept.open(JOB) as file:
             assert (result_of(PredictionWork(order, CPU, ROOM, file.fileno()).repeat(5)), computed) == (done, expected)
             file.truncate(100)
+
+
+def test_a_killed_prediction_continues_from_its_saved_batches(tmp_path, monkeypatch):
+    monkeypatch.setattr("cyxnode.executor.predicting.saved_outputs.INTERVAL_MAX_S", 0.0)
+    order = posted_predictions(asked()[0])
+    with KeptCheckpoints(tmp_path, b"").open(bytes(36)) as file:
+        assert next(PredictionWork(order, CPU, 1 << 24, file.fileno()).work()).step == 1
+        work = PredictionWork(order, CPU, 1 << 24, file.fileno()).work()
+        assert next(work).step == 2
+        assert result_of(work) == result_of(PredictionWork(order, CPU).work())

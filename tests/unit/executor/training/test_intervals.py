@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import itertools
 from types import SimpleNamespace
 
 import pytest
 
+from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.delivery import saved_weights
 from cyxnode.executor.steps.order import checkpoint_bytes, evaluation_mflop, memory_bytes, work_mflop
 from cyxnode.executor.training.work import TrainingWork
@@ -56,13 +56,31 @@ def test_a_new_session_has_the_checkpoints_without_a_replay_and_repeats_the_last
     assert work._replay.replayed == 0
 
 
-def test_recovered_steps_do_not_count_into_the_step_time(tmp_path, monkeypatch):
-    monkeypatch.setattr("cyxnode.executor.training.work.time", SimpleNamespace(monotonic=itertools.count().__next__))
+def test_the_step_time_leaves_out_recovery_and_evaluations(tmp_path, monkeypatch):
+    durations_s = []
+
+    def takes(name, seconds):
+        method = getattr(Computation, name)
+        monkeypatch.setattr(Computation, name, lambda *args: durations_s.append(seconds) or method(*args))
+
+    takes("attempt", 2)
+    takes("predict", 50)
+    takes("new_first", 700)
+    monkeypatch.setattr("cyxnode.executor.training.progress.time", SimpleNamespace(monotonic=lambda: sum(durations_s)))
+    monkeypatch.setattr("cyxnode.executor.steps.recorder.OVERLAP_FROM_BYTES", ROOM)
     with KeptCheckpoints(tmp_path, b"").open(bytes(36)) as file:
-        result_of(TrainingWork(posted(), CPU, ROOM, file.fileno()).work(23))
-        reports = list(filter(None, TrainingWork(posted(), CPU, ROOM, file.fileno()).work()))
-    assert (reports[0].step, reports[0].step_time_us) == (23, 0)
-    assert reports[-1].step_time_us == 2_000_000  # The clock is read once for the first report, and once for this one.
+        for first_step, units in (0, 8), (8, 24):
+            reports = list(filter(None, TrainingWork(posted(), CPU, ROOM, file.fileno()).work(units)))
+            assert (reports[0].step, reports[0].step_time_us) == (first_step, 0)
+            assert {report.step_time_us for report in reports if report.step > first_step} == {2_000_000}
+
+
+def test_every_evaluation_is_announced_by_a_report_without_losses_or_validation():
+    reports = list(filter(None, TrainingWork(posted(eval_steps=10), CPU).work()))
+    announcements = [report for report in reports if report.is_evaluating]
+    assert [report.step for report in announcements] == [0, 10, 20, 24]
+    assert all(report.validation_micro is None and not report.losses for report in announcements)
+    assert not reports[-1].is_evaluating and sum(len(report.losses) for report in reports) == 4 * 24
 
 
 def test_the_largest_claim_is_read_by_nodes_and_by_receipts():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import time
+from dataclasses import replace
 from types import SimpleNamespace
 
 import numpy as np
@@ -126,6 +127,14 @@ def test_a_long_step_is_computed_twice_and_once_for_each_perturbed_run(monkeypat
     monkeypatch.setattr(trial.Computation, "gradient", lambda *args: unit() or gradient(*args))
     assert result_of(work.attempt(perturbed_runs=perturbed_runs)).objection == ""
     assert unit.runs == steps
+
+
+def test_without_a_jury_a_slow_step_is_computed_once(monkeypatch):
+    work = TrainingWork(replace(posted(), has_jury=False), CPU)
+    unit = Unit(monkeypatch, [13.0] * 20, bytes(20))
+    gradient = trial.Computation.gradient
+    monkeypatch.setattr(trial.Computation, "gradient", lambda *args: unit() or gradient(*args))
+    assert (result_of(work.attempt()).unit_ms, unit.runs) == (13_000, 1)
 
 
 def test_expensive_steps_may_come_anywhere_but_all_at_the_start():
