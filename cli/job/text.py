@@ -16,7 +16,7 @@ from ...client.requester.activity import JobActivity
 from ...client.requester.explanation import Explanation
 from ...client.requester.job_index import RESULTS
 from ...client.requester.progress import comparison_lines
-from ...client.requester.summary import JobPart, JobSummary, PhaseSpan, cost_rows
+from ...client.requester.summary import JobPart, JobSummary, PhaseSpan
 from ...common.text import aligned, elapsed_text, plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
 from ...protocol.units import base58, format_cyx
@@ -166,7 +166,9 @@ def explanation_lines(name: str, explanation: Explanation, now_ms: int, display:
         lines.append(f"then       {explanation.then}")
     lines.append(f"verdict    {explanation.verification}")
     lines += [f"declined   {cause}" for cause in explanation.causes]
-    lines += [f"{name:10} {text}" for name, text in cost_rows(explanation.money, display)]
+    lines += [f"{name:10} {text}" for name, text in explanation.money.rows if display.shows_prices]
+    if explanation.worker and not display.shows_prices:
+        lines.append(f"worker     {display.with_names(explanation.worker)}")
     lines += [f"you can    {text}" for text in explanation.advice]
     lines += [f"note       {text}" for text in explanation.notes]
     return [plain(line) for line in lines]

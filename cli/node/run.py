@@ -78,7 +78,8 @@ async def serve(
     options: NodeConfig, stop: trio.Event, adjust: AdjustSettings | None = None, *, fixed_stake: bool
 ) -> None:
     """Run the node until `stop` is set, and then leave the network."""
-    from ...node.provider import open_provider
+    from ...node.first_speed import measure_new_node
+    from ...node.provider import cpu_settings_of, open_provider
 
     notify = partial(_notify, options.as_json)
     process = NodeProcess(options.profile.identity()[1])
@@ -90,6 +91,8 @@ async def serve(
 
         if (provider := await start_with_gpu(start, process, stop)) is None:
             return
+        if options.simulated is None and not options.judge_only and not stop.is_set():
+            await measure_new_node(provider.node, cpu_settings_of(options))
         report_ready(options, provider, await _why_no_sales(provider.node))
         await stop.wait()
         await _leave(provider.node, process, notify)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from ...protocol.contract.accounts import Contract
 from ...protocol.evidence.verification import Verification
 from ...protocol.limits.trade import SILENT_WINNER_S, UNSOLD_AFTER_S
-from ...protocol.units import format_cyx
+from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase
@@ -60,6 +60,7 @@ class Explanation:
     money: Money = Money()  # noqa: RUF009 - frozen
     verification: Verification = field(default_factory=Verification)
     activity: JobActivity = field(default_factory=JobActivity)
+    worker: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,8 +105,9 @@ def explain(
         advice += tuple(hint for hint in dict.fromkeys(cause.advice for cause in causes) if hint not in advice)
     state = job_log.phase.value
     notes = _notes(job_log, now_ms)
+    worker = "" if job_log.bound is None else base58(job_log.bound.worker)
     explanation = replace(
-        explanation, money=job_log.account.money, verification=job_log.verification, activity=activity
+        explanation, worker=worker, money=job_log.account.money, verification=job_log.verification, activity=activity
     )
     return replace(explanation, state=state, since_ms=job_log.since_ms, causes=causes, advice=advice, notes=notes)
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from ...protocol import stored
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.footprint import launches_ms
 from ...protocol.contract.pools import precision_of
 from ...protocol.errors import DiskFull
@@ -24,6 +25,7 @@ from ...protocol.ports.machine import Clock, Journal
 from ...protocol.precision import PRECISIONS
 from ...protocol.slots import DeviceSlot, SlotKind
 from ...protocol.units import Precision
+from ..contract.step_timer import STALL_FACTOR, STALL_MIN_MS
 
 THROUGHPUT_KEY = b"sale/pace"
 MIN_OBSERVATION_MS = 10  # Shorter timings are too coarse to use.
@@ -61,6 +63,7 @@ class Throughput:
     device: SlotKind = "cpu"
     model: str = ""  # Distinguishes slots whose hardware differs from the main slot's.
     _records: dict[Precision, ThroughputRecord] = field(init=False)
+    _trials: BoundedDict[bytes, tuple[int, int]] = field(default_factory=lambda: BoundedDict(limits.QUEUED_JOBS_MAX))
 
     def __post_init__(self) -> None:
         raw_records = {precision: self.journal.get(self._key(precision)) for precision in PRECISIONS}
@@ -96,21 +99,22 @@ class Throughput:
     def observe_job(self, announce: Announce, units: int, took_ms: int, work_mflop: int = 0) -> None:
         """Move the estimate halfway towards the rate of a training job whose `units` took `took_ms` of wall time.
 
-        `work_mflop` overrides the announced total work if a better figure is known.
+        A trial gives the `work_mflop` that it has counted. A job that is far slower than its trial has slept.
         """
         precision = precision_of(announce.pool)
-        if precision is not None and announce.kind == "train" and units and took_ms >= MIN_OBSERVATION_MS:
-            observed = 1_000 * (work_mflop or announce.work_mflop) * units // (announce.units * took_ms)
-            measured = self.baseline(precision)
-            if launches_ms(announce.work_mflop, announce.units, self.device) * measured > 1_000 * announce.work_mflop:
-                return  # a GPU that waits for kernel launches shows nothing of its throughput
-            observed = max(
-                measured // limits.SPEED_CORRECTION_MAX, min(measured * limits.SPEED_CORRECTION_MAX, observed)
-            )
-            until_ms = self.clock.unix_ms() + round(1_000 * limits.SPEED_CORRECTION_TTL_S)
-            self._save(
-                precision, ThroughputRecord(measured, max(1, (self.current(precision) + observed) // 2), until_ms)
-            )
+        if work_mflop:
+            self._trials[announce.spec_hash] = work_mflop, took_ms
+        work_mflop, trial_ms = self._trials.get(announce.spec_hash, (announce.work_mflop, took_ms))
+        is_usable = MIN_OBSERVATION_MS <= took_ms <= STALL_MIN_MS + STALL_FACTOR * trial_ms * units
+        if precision is None or announce.kind != "train" or not units or not is_usable:
+            return
+        measured = self.baseline(precision)
+        if launches_ms(work_mflop, announce.units, self.device) * measured > 1_000 * work_mflop:
+            return  # a GPU that waits for kernel launches shows nothing of its throughput
+        observed = 1_000 * work_mflop * units // (announce.units * took_ms)
+        observed = max(measured // limits.SPEED_CORRECTION_MAX, min(measured * limits.SPEED_CORRECTION_MAX, observed))
+        until_ms = self.clock.unix_ms() + round(1_000 * limits.SPEED_CORRECTION_TTL_S)
+        self._save(precision, ThroughputRecord(measured, max(1, (self.current(precision) + observed) // 2), until_ms))
 
     def _save(self, precision: Precision, record: ThroughputRecord) -> None:
         self._records[precision] = record

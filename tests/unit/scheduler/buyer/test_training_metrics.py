@@ -47,7 +47,7 @@ async def test_all_names_reach_the_buyer_its_run_and_its_journal():
                 record.progressed(codec.decode(codec.encode(news), Progress, max_bytes=10_000))
     except StopIteration as ended:
         losses = struct.unpack("<24f", ended.value.losses)
-    measured = [news.metrics for news in heard if hasattr(news, "metrics")]
+    measured = [news.metrics for news in heard if hasattr(news, "metrics") and news.step]
     assert (measured[0].keys(), measured[-1].keys()) == (BATCH, BATCH | EPOCH | END)
     ends = [row for row in diary.rows if "epoch_loss" in row]
     assert [row["epoch_loss"] for row in ends] == pytest.approx(

@@ -17,7 +17,7 @@ from cyxnode.protocol.order import encode_order, order_hash
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.ports.compute import Order, TrialResult
 from cyxnode.scheduler.contract.events import Declined
-from cyxnode.scheduler.worker.quoting import Offer, objection, quote
+from cyxnode.scheduler.worker.quoting import Offer, objection, quote, too_slow
 from cyxnode.scheduler.worker.throughput import Throughput
 from cyxnode.simulation.workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.clock import VirtualClock
@@ -139,3 +139,9 @@ async def test_an_honest_workload_is_neither_understated_nor_overstated(name, st
         SimulatedCompute(hardware=hardware), Order(encode_order(wish.order), wish.blobs)
     ).attempt()
     assert_fits(wish, attempt)
+
+
+@pytest.mark.parametrize("step_mflop", [48_931])
+def test_a_fast_gpu_is_not_too_slow_for_the_launches_of_a_deep_model(step_mflop):
+    job = {"units": 1_500, "work_mflop": 1_500 * step_mflop}  # SmolLM2-135M launches 5,833 kernels in 134 ms
+    assert too_slow(announce(**job), answer(GPU, **job), TrialResult(134, 1, 0, "")) == ""

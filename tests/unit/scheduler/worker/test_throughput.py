@@ -74,3 +74,12 @@ def test_what_is_no_training_or_too_short_says_nothing() -> None:
     pace.observe_job(announce(kind="infer"), 1, 1)
     pace.observe_job(announce(), 0, 1)
     assert pace.mflop_per_s == 1_000
+
+
+def test_a_job_counts_with_the_work_of_its_trial_and_not_if_it_has_slept() -> None:
+    throughput = Throughput(MemoryJournal(), Clock(), 1_000)
+    unit_ms = attempt(2_000).unit_ms
+    throughput.observe_job(announce(), 1, unit_ms, WORK_MFLOP // 2)
+    for sleep_ms in (0, 8 * 3_600_000):
+        throughput.observe_job(announce(), UNITS, UNITS * unit_ms + sleep_ms)
+        assert throughput.mflop_per_s == 1_000
