@@ -36,7 +36,7 @@ from ..protocol.ports.hub import WeightHub
 from ..protocol.ports.ledger import Faucet
 from ..protocol.ports.machine import Journal
 from ..protocol.ports.members import PUBLIC
-from ..protocol.ports.transport import GossipMessage, GossipVerdict, Transport
+from ..protocol.ports.transport import GossipMessage, GossipValidator, GossipVerdict, Transport
 from ..protocol.units import base58
 from ..scheduler.buyer.log.costs import note_endpoint
 from ..scheduler.node import Ports
@@ -57,6 +57,7 @@ if TYPE_CHECKING:
 
     from ..scheduler.buyer.request import JobUpdate
     from ..scheduler.buyer.service import BuyerService
+    from ..scheduler.wire.network_time import NetworkTime
     from .account import Account
 
     ServiceOpener = Callable[[Callable[[JobUpdate], None]], AbstractAsyncContextManager[BuyerService]]
@@ -104,7 +105,13 @@ async def open_client(
             clock = SystemClock()
             store = file_store(programs.store_folder(programs.slot), store_quota(folder), clock, programs.other_stores)
             gate = gate_of(folder.parent, key.node_id, endpoints.program, is_buyer=True)
-            transport = _shared_transport(key, endpoints, journal, programs, (await ledger.config()).genesis, gate)
+            genesis = (await ledger.config()).genesis
+            gossip_clock: SystemClock | NetworkTime = clock  # The service's corrected time replaces it.
+
+            def validate(message: GossipMessage) -> GossipVerdict:
+                return check_gossip(message.data, genesis, TRADE_KINDS, gossip_clock.unix_ms())[0]
+
+            transport = _shared_transport(key, endpoints, journal, programs, genesis, gate, validate)
             ports = Ports(
                 key,
                 transport,
@@ -124,6 +131,7 @@ async def open_client(
                 open_requester(ports, endpoints.bootstrap, observe, min_jury) as service,
                 plain_nursery() as nursery,
             ):
+                gossip_clock = service.presence.wire.time
                 transport.jobs = lambda: _jobs_of(service)
                 nursery.start_soon(_poll_cancel_requests, service)
                 if follower is not None:
@@ -203,10 +211,8 @@ def _shared_transport(
     programs: ProgramFiles,
     genesis: bytes,
     gate: MemberGate | None,
+    validate: GossipValidator,
 ) -> SharedTransport:
-    def validate(message: GossipMessage) -> GossipVerdict:
-        return check_gossip(message.data, genesis, TRADE_KINDS, SystemClock().unix_ms())[0]
-
     sharing = Sharing(programs.folder, f"program-{programs.slot}", key.node_id + genesis, programs.host_lock)
     return SharedTransport(
         sharing, lambda port: libp2p_transport(key, endpoints, journal, port or endpoints.port, gate), validate

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -36,6 +36,8 @@ from ..protocol.ports.ledger import Ledger
 from ..protocol.ports.machine import Clock
 from ..protocol.units import JobId, NodeId, base58, parse_id
 from ..scheduler.peers.service import PresenceService
+from ..scheduler.wire.network_time import CLOCK_FIX
+from ..scheduler.wire.wire import Wire
 from .earnings import run_in_thread
 from .limits import (
     CHAIN_TIMEOUT_S,
@@ -186,7 +188,19 @@ class NetworkWatcher:
         peers = await survey_peers(presence, bootstrap or self.own_addresses, members, self._jurors)
         versions = {base58(node): version for node, version in presence.exchange.other_versions().items()}
         rows = with_releases(await self._rows(presence, peers), versions)
-        self._publish(rows, [*problems, *_peer_problems(peers, bootstrap)], tuple(release_warnings(rows, versions)))
+        if not cause and presence.wire.read_chain_time is None and presence.wire.time.problems():
+            await self._compare_clocks(presence.wire, rpc or DEFAULT_RPC, program)
+        clock_warnings = [
+            Diagnosis("clock", _sentence(problem), _sentence(CLOCK_FIX)) for problem in presence.wire.time.problems()
+        ]
+        warnings = *release_warnings(rows, versions), *clock_warnings
+        self._publish(rows, [*problems, *_peer_problems(peers, bootstrap)], warnings)
+
+    async def _compare_clocks(self, wire: Wire, url: str, program: bytes) -> None:
+        """Let the chain decide whose clock is wrong. An observer has no connection to it of its own."""
+        with suppress(CyxError), trio.move_on_after(CHAIN_TIMEOUT_S):
+            async with self._open_ledger(url, program) as ledger:
+                wire.time.compare(await ledger.unix_ms(), may_correct=wire.members.is_closed)
 
     def _publish(
         self, members: tuple[MemberRow, ...], problems: Sequence[Diagnosis], warnings: tuple[Diagnosis, ...] = ()
@@ -265,6 +279,10 @@ class NetworkWatcher:
         jurors = self._jurors.keys() if self._genesis else {member.node for member in members if member.staked}
         self._queues = await ask_providers(presence, members, self.own_queue) if presence.wire.members.has_list else ()
         return member_rows(members, online, jurors, is_connected=peers.answered)
+
+
+def _sentence(text: str) -> str:
+    return f"{text[0].upper()}{text[1:]}."
 
 
 def _peer_problems(peers: PeerSurvey, bootstrap: Sequence[str]) -> list[Diagnosis]:

@@ -139,6 +139,7 @@ async def open_provider(
         plain_nursery() as nursery,
     ):
         devices.share_with(node)
+        node.party.wire.time.disputed.set()  # A provider without peers would not notice its wrong clock otherwise.
         nursery.start_soon(
             report_reachability, as_measured_transport(ports.transport), notify, node.presence.announce_capability, port
         )

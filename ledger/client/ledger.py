@@ -169,6 +169,9 @@ class LedgerClient:
             self._memory.saw_slot(self._rpc.seen_slot)
         return b"" if account is None else decode_config(self._program_data(account)).genesis
 
+    async def unix_ms(self) -> int:
+        return 1_000 * (await self._rpc.time()).unix_s
+
     async def slot(self) -> int:
         self._slot_ms = await self._rpc.slot_ms()
         return await self._rpc.slot()

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ...client.network.admission import gate_of
+from ...client.network.admission import gate_of, stored_members
 from ...client.network.membership import joined_invite
 from ...client.profile import Profile, load_key, program_id
 from ...client.seeds import SeedSources, seeds
@@ -101,11 +101,14 @@ class Examination:
     def _gate(self, key: KeyPair) -> MemberGate | None:
         return gate_of(self.profile.home, key.node_id, program_id(self.profile.program), temporary=True)
 
+    def is_closed(self) -> bool:
+        return stored_members(self.profile.home, program_id(self.profile.program)).is_closed
+
     def checks(self) -> tuple[Check, ...]:
         """Return all checks in the order of the report. Raises LocalError if an option is invalid."""
         host, port = parse_listen(self.listen)
         chain = ChainChecks(self.open_rpc, program_id(self.profile.program), SystemClock(), self.node())
-        peers = PeerChecks(self.open_transport, SystemClock(), self.genesis, self.addresses, chain)
+        peers = PeerChecks(self.open_transport, SystemClock(), self.genesis, self.addresses, chain, self.is_closed)
         reach = ReachChecks(self.open_listening, self.addresses, self.listen, port)
         discovery = DhtCheck(self.open_transport, self.genesis, self.addresses)
         # Both checks bind the node's port, so they must not overlap.

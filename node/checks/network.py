@@ -5,7 +5,7 @@ The checks take any `HistoryRpc` and `Transport`, so they also run on a simulate
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from statistics import median
@@ -20,14 +20,14 @@ from ...protocol.causes import shortened
 from ...protocol.envelope.envelope import PROTOCOL_VERSION, Signed, open_any, open_as, seal
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
-from ...protocol.limits.presence import OBSERVER_FORGETS_MS
 from ...protocol.limits.shared import CAPABILITY_INTERVAL_MS, CLOCK_SKEW_MS
-from ...protocol.messages.presence import Capability, Heartbeat, PeersAnswer, PeersRequest
+from ...protocol.messages.presence import Capability, PeersAnswer, PeersRequest
 from ...protocol.ports.machine import Clock
 from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId, base58, format_cyx, format_sol
 from ...scheduler.peers.access import JOIN_FIX, MEMBERS_ONLY, is_members_only
 from ...scheduler.peers.versions import upgrade_advice, version_behind
+from ...scheduler.wire.network_time import CLOCK_FIX, NAMED_PEERS_MAX, author_time_ms, difference_text, peer_clock_text
 from ...scheduler.wire.wire import PEERS
 from .checkup import CheckResult, Level, failure, success, warning
 from .limits import RPC_SLOW_S
@@ -123,6 +123,8 @@ def _check_fee_balance(lamports: int, address: str) -> CheckResult:
 
 def _check_skew(ahead_ms: float, reference: str, *, is_conclusive: bool = True) -> CheckResult:
     text = f"this clock is {abs(ahead_ms) / 1000:.1f} s {'ahead of' if ahead_ms > 0 else 'behind'} {reference}"
+    if abs(ahead_ms) > CLOCK_SKEW_MS:
+        text = f"this clock is {difference_text(ahead_ms)} {reference}"
     fix = "synchronize the clock: sudo timedatectl set-ntp true"
     if not is_conclusive:
         fix = f"if this machine's time is wrong, {fix}"
@@ -140,6 +142,7 @@ class PeerChecks:
     genesis: Callable[[], AbstractAsyncContextManager[bytes]]
     addresses: Callable[[], tuple[str, ...]]
     chain: ChainChecks | None = None
+    is_closed: Callable[[], bool] = lambda: False  # A closed network corrects for a wrong clock.
 
     async def peers(self) -> Sequence[CheckResult]:
         """Report each bootstrap node's latency and version, the local clock's skew, and signs of a partition."""
@@ -157,6 +160,7 @@ class PeerChecks:
             by_node.setdefault(address.rpartition("/")[2], []).append(address)
         results: dict[str, CheckResult] = {}
         skews: list[float] = []
+        peers_ahead_ms: dict[NodeId, int] = {}
         records: list[Signed[msgspec.Struct]] = []
         async with self.genesis() as genesis, self.open_transport(key) as transport:
 
@@ -164,7 +168,9 @@ class PeerChecks:
                 peer = address.rpartition("/")[2]
                 count = len(by_node[peer])
                 name = address if count == 1 else f"the node {peer}, which has {count} addresses,"
-                results[address] = await self._query_peer(transport, key, genesis, address, name, skews, records)
+                results[address] = await self._query_peer(
+                    transport, key, genesis, address, name, skews, records, peers_ahead_ms
+                )
 
             async with trio.open_nursery() as nursery:
                 for address in addresses:
@@ -180,26 +186,28 @@ class PeerChecks:
                     "check that this machine can make outbound connections, and that the addresses are current",
                 )
             )
-        return [
-            *node_results,
-            *([_check_skew(median(skews), "the peers'")] if skews else await self._check_relayed_clocks(records)),
-            *check_partitions(records),
-        ]
+        clock_results = await self._check_provider_clocks(peers_ahead_ms)
+        if skews and not clock_results:
+            clock_results = [_check_skew(median(skews), "the peers'")]
+        return [*node_results, *clock_results, *check_partitions(records)]
 
-    async def _check_relayed_clocks(self, records: Sequence[Signed[msgspec.Struct]]) -> list[CheckResult]:
-        """Compare the local clock with the heartbeats that bootstrap nodes have passed on.
+    async def _check_provider_clocks(self, peers_ahead_ms: Mapping[NodeId, int]) -> list[CheckResult]:
+        """Name the wrong clock, if that of a provider is too far from ours.
 
-        Any peer can sign a wrong time, so this fails only if the chain's clock confirms the difference.
+        Any peer can sign a wrong time, so ours counts as wrong only if the chain's clock confirms the difference.
         """
-        times_ms = [record.message.sent_at_ms for record in records if isinstance(record.message, Heartbeat)]
-        if not times_ms or self.chain is None:
+        distant_peers = [peer for peer, ahead_ms in sorted(peers_ahead_ms.items()) if abs(ahead_ms) > CLOCK_SKEW_MS]
+        if not distant_peers or self.chain is None:
             return []
-        ahead_ms = _ahead_ms(self.clock.unix_ms(), round(median(times_ms)), OBSERVER_FORGETS_MS)
-        if abs(ahead_ms) <= CLOCK_SKEW_MS:
-            return []
-        chain_ahead_ms = await self.chain.clock_ahead_ms()
-        is_confirmed = abs(chain_ahead_ms) > CLOCK_SKEW_MS and (chain_ahead_ms > 0) == (ahead_ms > 0)
-        return [_check_skew(ahead_ms, "the peers'", is_conclusive=is_confirmed)]
+        ahead_ms = await self.chain.clock_ahead_ms()
+        if abs(ahead_ms) <= CLOCK_SKEW_MS or abs(ahead_ms + median(peers_ahead_ms.values())) > abs(ahead_ms) / 2:
+            named_peers = distant_peers[:NAMED_PEERS_MAX]
+            return [warning(peer_clock_text(peer, peers_ahead_ms[peer]), CLOCK_FIX) for peer in named_peers]
+        if self.is_closed():
+            return [
+                warning(f"this clock is {difference_text(ahead_ms)} the peers'; cyxnode corrects for it", CLOCK_FIX)
+            ]
+        return [_check_skew(ahead_ms, "the peers'")]
 
     async def _query_peer(
         self,
@@ -210,8 +218,9 @@ class PeerChecks:
         name: str,
         skews: list[float],
         records: list[Signed[msgspec.Struct]],
+        peers_ahead_ms: dict[NodeId, int],
     ) -> CheckResult:
-        """Query one address. Appends the peer's clock skew to `skews`, and the records that it sent to `records`."""
+        """Query one address, and add its clock skew, its records and their authors' clocks to the last arguments."""
         start_time = trio.current_time()
         node = None
         try:
@@ -230,6 +239,9 @@ class PeerChecks:
             return warning(shortened(f"{name} does not answer: {error or 'too slow'}", 300), fix)
         peer_records = [open_any(raw, genesis) for raw in answer.message.records]
         records += peer_records
+        for record, silent_ms in zip(peer_records, answer.message.silent_ms, strict=True):
+            if time_ms := author_time_ms(one.message for one in peer_records if one.sender == record.sender):
+                peers_ahead_ms[record.sender] = time_ms + silent_ms - self.clock.unix_ms()
         capability = _peer_capability(peer_records, node)
         node_count = len({record.sender for record in peer_records})
         text = f"{name} answered in {(trio.current_time() - start_time) * 1000:.0f} ms and knows {node_count} nodes"
@@ -248,10 +260,10 @@ def _peer_capability(records: Sequence[Signed[msgspec.Struct]], node: NodeId) ->
     return first if isinstance(first, Capability) else None
 
 
-def _ahead_ms(now_ms: int, sent_at_ms: int, max_age_ms: int = CAPABILITY_INTERVAL_MS) -> float:
+def _ahead_ms(now_ms: int, sent_at_ms: int) -> float:
     """Return a conservative estimate of how far the local clock is ahead of a peer's.
 
-    Even with equal clocks, the peer's record may be up to `max_age_ms` old.
+    Even with equal clocks, the peer's record may be up to CAPABILITY_INTERVAL_MS old.
     """
     ahead_ms = now_ms - sent_at_ms
-    return ahead_ms if ahead_ms < 0 else max(0, ahead_ms - max_age_ms)
+    return ahead_ms if ahead_ms < 0 else max(0, ahead_ms - CAPABILITY_INTERVAL_MS)

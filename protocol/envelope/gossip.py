@@ -9,7 +9,7 @@ versions never receive, and never reject, each other's gossip.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated
 
 import msgspec
@@ -28,6 +28,7 @@ from .envelope import PROTOCOL_VERSION, Envelope, Opener, Signed, open_any
 PRESENCE_KINDS: tuple[type[Message], ...] = (Heartbeat, Capability)
 TRADE_KINDS: tuple[type[Message], ...] = (Announce, NoBid, Bid, Award)
 STATUS_KINDS: tuple[type[Message], ...] = (Progress,)
+TIMED_KINDS = Heartbeat, Capability, Announce, Progress
 
 _FRAME_BYTES = 5  # upper bound of the encoding overhead of one record, and of the array itself
 _RECORDS = msgspec.msgpack.Decoder(Annotated[tuple[bytes, ...], Meta(min_length=1, max_length=GOSSIP_RECORDS_MAX)])
@@ -98,12 +99,17 @@ def claimed_sender(data: bytes) -> NodeId | None:
 
 
 def check_gossip(
-    data: bytes, genesis: bytes, kinds: tuple[type[Message], ...], now_ms: int, opener: Opener = open_any
+    data: bytes,
+    genesis: bytes,
+    kinds: tuple[type[Message], ...],
+    now_ms: int,
+    opener: Opener = open_any,
+    on_timestamp: Callable[[NodeId, int], None] = lambda author, sent_at_ms: None,
 ) -> tuple[GossipVerdict, tuple[Signed[msgspec.Struct], ...], str]:
     """Validate a message on a topic that carries `kinds`.
 
     Returns the verdict, the opened envelopes if it is ACCEPT, and the reason if it is not. A message is accepted only
-    if all of its records are.
+    if all of its records are. `on_timestamp` is called for each verified record that has one, even a late one.
     """
     ignore_reason = ""
     envelopes = list[Signed[msgspec.Struct]]()
@@ -112,6 +118,8 @@ def check_gossip(
             signed = opener(record, genesis)
             ignore_reason = _check_record(signed.message, kinds, now_ms) or ignore_reason
             envelopes.append(signed)
+            if isinstance(signed.message, TIMED_KINDS):
+                on_timestamp(signed.sender, signed.message.sent_at_ms)
     except RemoteError as error:
         # [REJECT] any invalid record: one author wrote them all, and the forwarder could have checked them
         return GossipVerdict.REJECT, (), str(error)

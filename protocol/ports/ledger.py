@@ -55,6 +55,9 @@ class Ledger(Protocol):
     async def genesis(self) -> bytes:
         """Return the current genesis hash of the chain. `config` has the hash that was read at startup."""
 
+    async def unix_ms(self) -> int:
+        """Return the time of the chain's clock, which counts whole seconds."""
+
     async def slot(self) -> int: ...
     async def purse(self, owner: NodeId) -> Purse | None: ...
     async def roll(self, pool: bytes) -> JurorRegistry:

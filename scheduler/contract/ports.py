@@ -50,6 +50,7 @@ class Ports:
         wire = Wire(
             self.transport, self.key, genesis, self.clock, self.opener, members=self.members, has_faucet=has_faucet
         )
+        wire.read_chain_time = self.ledger.unix_ms
         party = Party(wire, self.ledger, self.journal, self.randomness, nursery, programs=self.programs)
         return ContractStore(
             await open_watcher(party, on_event), DataService(wire, self.store, HubFetcher(self.hubs)), start_pruning

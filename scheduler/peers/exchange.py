@@ -23,6 +23,7 @@ from ...protocol.limits.shared import HEARTBEAT_INTERVAL_MS, PEERS_KNOWN_MAX, RE
 from ...protocol.messages.presence import Capability, Heartbeat, PeersAnswer, PeersRequest
 from ...protocol.units import NodeId, base58
 from ..presence.answers import duplicate_heartbeat_of, packed, select_members
+from ..wire.network_time import author_time_ms
 from ..wire.wire import PEERS
 from .access import JOIN_FIX, MEMBERS_ONLY, is_members_only
 from .sight import PeerView
@@ -64,6 +65,7 @@ class PeerExchange:
         attached_records = [wire.opener(raw, wire.genesis) for raw in (request.capability, request.heartbeat) if raw]
         peer_records = [record for record in attached_records if record.sender == peer]
         self._apply_records(peer, {peer: [(record, 0) for record in peer_records]})
+        self._observe_clock(peer, [record.message for record in peer_records])
         now_ms = wire.clock.monotonic_ms()
         presence.record_contact(peer)
         members = select_members(peer, request, presence.state.members, self.rotated)
@@ -108,6 +110,11 @@ class PeerExchange:
         for signed, _ in records_by_node.pop(wire.me, []):
             if isinstance(signed.message, Heartbeat):
                 self.presence.duplicate_guard.on_heartbeat(signed.message)
+        own_records: list[object] = [signed.message for signed, _ in records_by_node.get(peer, [])]
+        if (member := self.presence.state.members.get(peer)) is not None:  # Stored records were not opened again.
+            stored_records = {member.capability_raw: member.capability, member.heartbeat_raw: member.heartbeat}
+            own_records += [record for raw, record in stored_records.items() if raw in answer.message.records]
+        self._observe_clock(peer, own_records)
         self._apply_records(peer, records_by_node)
         self.presence.record_contact(peer)
         offer = self._capability_of(peer, records_by_node.get(peer, []))
@@ -116,6 +123,10 @@ class PeerExchange:
         elif self.presence.known_peers is not None:
             self.presence.known_peers.record_response(peer, offer.addresses, offer.execution_class)
         return True
+
+    def _observe_clock(self, peer: NodeId, own_records: Iterable[object]) -> None:
+        if (time_ms := author_time_ms(own_records)) is not None:
+            self.presence.wire.time.observe(peer, time_ms)
 
     async def release_of(self, node: NodeId) -> str:
         """Return the release that a provider runs, asking it if necessary. It is empty if the node does not say."""

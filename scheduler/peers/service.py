@@ -6,6 +6,8 @@ no shard, and learn about peers only through peer exchange.
 
 from __future__ import annotations
 
+import math
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +24,7 @@ from ...protocol.limits.shared import CAPABILITY_INTERVAL_MS, DEAD_AFTER_MS, GOS
 from ...protocol.messages.presence import Capability, Heartbeat
 from ..presence.cells import Cell, cell_of, coarser
 from ..presence.split import PartitionDetector
+from ..wire.network_time import CLOCK_FIX
 from ..wire.protocols import OFFERS
 from ..wire.wire import PEERS
 from .connections import Connections
@@ -68,7 +71,35 @@ class PresenceService(PeerView):
                 nursery.start_soon(self._refresh_staked, self.registered)
             nursery.start_soon(self.connections.keep_connected)
             nursery.start_soon(self._expire_members)
+            nursery.start_soon(self._watch_clock)
             task_status.started()
+
+    async def _watch_clock(self) -> None:
+        """Consult the chain's clock whenever ours is disputed, and report wrong clocks.
+
+        Any peer can dispute it, so both the reads and the warnings are rate-limited.
+        """
+        wire = self.wire
+        pause_s = limits.CLOCK_REVIEW_MIN_S
+        warned_at_s = dict[bool, float]()  # by whether the clock was being corrected for
+        while True:
+            await wire.time.disputed.wait()
+            wire.time.disputed = trio.Event()
+            previous_ms = wire.time.correction_ms
+            if wire.read_chain_time is not None:
+                with suppress(CyxError), trio.move_on_after(limits.CLOCK_READ_TIMEOUT_S):
+                    wire.time.compare(await wire.read_chain_time(), may_correct=wire.members.is_closed)
+            is_corrected = bool(wire.time.correction_ms)
+            if trio.current_time() >= warned_at_s.get(is_corrected, -math.inf) + limits.CLOCK_WARNING_INTERVAL_S:
+                for problem in wire.time.problems():
+                    log.warning(problem, fix=CLOCK_FIX)
+                    warned_at_s[is_corrected] = trio.current_time()
+            if abs(wire.time.correction_ms - previous_ms) > limits.CLOCK_TRUST_MS:
+                if self.offer is not None:
+                    await self._publish(self.fresh_record(), self._make_heartbeat())
+                await self._query_neighbours()  # Records that looked too old have been dropped.
+            await trio.sleep(pause_s)
+            pause_s = min(2 * pause_s, limits.CLOCK_REVIEW_MAX_S)
 
     async def _query_neighbours(self) -> None:
         neighbours = sorted(

@@ -10,7 +10,7 @@ import trio
 
 from ...protocol.errors import LocalError
 from ...protocol.limits.presence import CLOCK_TRUST_MS, DUPLICATE_CHECK_S, OBSERVER_FORGETS_MS, SPLIT_MEMORY_MS
-from ...protocol.limits.shared import CAPABILITY_INTERVAL_MS
+from ...protocol.limits.shared import CAPABILITY_INTERVAL_MS, CLOCK_SKEW_MS
 from ...protocol.messages.presence import Capability, Heartbeat
 from ...protocol.ports.machine import Randomness
 from ...protocol.units import NodeId, base58
@@ -23,6 +23,11 @@ from .model_details import ModelDetails, without_details
 
 RegistryReader = Callable[[bytes], Awaitable[tuple[frozenset[NodeId], int]]]
 log = structlog.get_logger()
+
+
+def _sent_at_ms(heartbeat: Heartbeat) -> int:
+    """Return a time no later than that of a heartbeat by its machine's own clock, which the sequence number follows."""
+    return min(heartbeat.sent_at_ms, heartbeat.sequence)
 
 
 @dataclass(slots=True)
@@ -46,8 +51,8 @@ class DuplicateGuard:
 
     def on_heartbeat(self, heartbeat: Heartbeat) -> None:
         """Handle a heartbeat signed with our key, ignoring our own and those sent before this process started."""
-        latest_ms = self.since_ms if self.other is None else self.other.sent_at_ms
-        if heartbeat.since_ms != self.since_ms and heartbeat.sent_at_ms > latest_ms:
+        latest_ms = self.since_ms if self.other is None else _sent_at_ms(self.other)
+        if heartbeat.since_ms != self.since_ms and _sent_at_ms(heartbeat) > latest_ms:
             self.other = heartbeat
             self._detected.set()
 
@@ -153,7 +158,9 @@ class PeerView:
         if node == self.wire.me or not isinstance(message, Heartbeat | Capability):
             return
         now_ms = self.wire.clock.monotonic_ms()
-        delay_ms = self.wire.clock.unix_ms() - message.sent_at_ms
+        delay_ms = self.wire.time.unix_ms() - message.sent_at_ms
+        if is_direct and self._was_set_back(node, message):
+            del self.state.members[node]
         # The clock lag of a new node is unknown, so assume the largest tolerated value.
         member = self.state.members.get(node) or Member(0, lag_ms=CLOCK_TRUST_MS)
         if isinstance(message, Capability):
@@ -167,6 +174,14 @@ class PeerView:
         if self.state.apply_record(node, message, raw, now_ms, delay_ms, reported_age_ms or 0):
             self._notify_change("NodeAppeared", node)
 
+    def _was_set_back(self, node: NodeId, record: Heartbeat | Capability) -> bool:
+        """Return whether a node has restarted after its fast clock was set, so that its sequence numbers fell."""
+        member = self.state.members.get(node)
+        if member is None or member.capability is None:
+            return False
+        latest_plausible_ms = self.wire.time.unix_ms() + CLOCK_SKEW_MS
+        return max(latest_plausible_ms, record.sequence + 2 * CAPABILITY_INTERVAL_MS) < member.capability.sequence
+
     def _notify_change(self, event: str, *nodes: NodeId) -> None:
         for node in nodes:
             log.info(event, peer=base58(node))
@@ -178,7 +193,7 @@ class PeerView:
         now_ms = self.wire.clock.unix_ms()
         record = self.offer(self._next_sequence(now_ms), now_ms)
         self.own_record = self.wire.seal(without_details(record))
-        self._record_at_ms = self.wire.clock.monotonic_ms()
+        self._record_at_ms = self.wire.time.unix_ms()
         self._record_activity = self.activity()
         return record
 
@@ -192,7 +207,8 @@ class PeerView:
 
     def fresh_record(self) -> bytes:
         """Return our signed capability record, rebuilt if it is outdated. It is empty if this node sells nothing."""
-        is_old = self.wire.clock.monotonic_ms() - self._record_at_ms >= CAPABILITY_INTERVAL_MS
+        # Peers read our time from it, so it also ages while the machine sleeps.
+        is_old = not 0 <= self.wire.time.unix_ms() - self._record_at_ms < CAPABILITY_INTERVAL_MS
         if self.offer is not None and (is_old or self.activity() != self._record_activity):
             self._make_record()
         return self.own_record

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from ...protocol.limits.presence import CLOCK_DRIFT_MS, CLOCK_TRUST_MS
-from ...protocol.limits.shared import DEAD_AFTER_MS, PEERS_KNOWN_MAX
+from ...protocol.limits.shared import CLOCK_SKEW_MS, DEAD_AFTER_MS, PEERS_KNOWN_MAX
 from ...protocol.messages.presence import Capability, Heartbeat
 from ...protocol.units import NodeId
 
@@ -99,7 +99,8 @@ class Presence:
                 return False
             member = self.members[node] = Member(sent_at_ms)
         member.seen_at_ms = max(member.seen_at_ms, sent_at_ms)
-        member.lag_ms = lag_ms
+        # A clock that is this far ahead will be corrected in one step, which must not look like silence.
+        member.lag_ms = lag_ms if lag_ms >= -CLOCK_SKEW_MS else CLOCK_TRUST_MS
         member.dead = now_ms - member.seen_at_ms >= DEAD_AFTER_MS
         if isinstance(record, Capability):
             member.capability = record

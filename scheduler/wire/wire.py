@@ -19,7 +19,7 @@ import trio
 
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.envelope.envelope import Opener, Signed, open_any, open_as, seal
-from ...protocol.envelope.gossip import bundles, check_gossip
+from ...protocol.envelope.gossip import TIMED_KINDS, bundles, check_gossip
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import NotReady, PeerUnreachable, Refusal, RemoteError
 from ...protocol.limits.shared import (
@@ -34,6 +34,7 @@ from ...protocol.ports.machine import Clock
 from ...protocol.ports.members import PUBLIC, Members
 from ...protocol.ports.transport import GossipMessage, GossipVerdict, Stream, Transport
 from ...protocol.units import NodeId, base58
+from .network_time import NetworkTime
 from .supervision import contained
 
 M = TypeVar("M", bound=msgspec.Struct)
@@ -61,7 +62,12 @@ class Wire:
     """Looks up a node's addresses. None if there is no peer exchange to query."""
     members: Members = field(default=PUBLIC, kw_only=True)
     has_faucet: bool = field(default=False, kw_only=True)
+    read_chain_time: Callable[[], Awaitable[int]] | None = field(default=None, kw_only=True)
+    time: NetworkTime = field(init=False)
     _pending: dict[str, list[bytes]] = field(default_factory=dict)  # Records waiting to be batched, by topic.
+
+    def __post_init__(self) -> None:
+        self.time = NetworkTime(self.clock)
 
     @property
     def me(self) -> NodeId:
@@ -72,7 +78,9 @@ class Wire:
         return NetworkPolicy(self.members, self.has_faucet)
 
     def seal(self, message: msgspec.Struct) -> bytes:
-        """Return `message` in an envelope signed with our key."""
+        """Return `message` in an envelope signed with our key. Gossip is dated in the network's time."""
+        if isinstance(message, TIMED_KINDS) and message.sent_at_ms and (correction_ms := self.time.correction_ms):
+            message = msgspec.structs.replace(message, sent_at_ms=message.sent_at_ms + correction_ms)
         return seal(self.key, self.genesis, message)
 
     async def publish(self, topic: str, message: msgspec.Struct) -> None:
@@ -184,8 +192,12 @@ class Wire:
         seen_digests = BoundedDict[bytes, None](GOSSIP_RECORDS_KNOWN_MAX)
 
         def validate(message: GossipMessage) -> GossipVerdict:
-            now_ms = self.clock.unix_ms()
-            verdict, records, reason = check_gossip(message.data, self.genesis, kinds, now_ms, self.opener)
+            def observe(author: NodeId, sent_at_ms: int) -> None:
+                if author == message.forwarder != self.me:
+                    self.time.observe(author, sent_at_ms)
+
+            now_ms = self.time.unix_ms()
+            verdict, records, reason = check_gossip(message.data, self.genesis, kinds, now_ms, self.opener, observe)
             if reason:
                 log.info("gossip dropped", topic=topic, peer=base58(message.forwarder), cause=reason)
             for signed in records:

@@ -10,6 +10,7 @@ from cyxnode.protocol.contract.accounts import Config, Contract, JurorRegistry, 
 from cyxnode.protocol.contract.instructions import CheckIn, Deposit, Instruction, Stake
 from cyxnode.protocol.errors import ChainRejected
 from cyxnode.protocol.units import JobId, Lamports, MicroCyx, NodeId
+from cyxnode.simulation.world.clock import VirtualClock
 
 from .program import SLOT_HASHES, Program, Refused, slot_hash
 
@@ -69,6 +70,10 @@ class ModelLedger:
 
     async def genesis(self) -> bytes:
         return self.chain.program.config.genesis
+
+    async def unix_ms(self) -> int:
+        await trio.lowlevel.checkpoint()
+        return VirtualClock().unix_ms()
 
     async def slot(self) -> int:
         await trio.lowlevel.checkpoint()

@@ -176,7 +176,7 @@ async def test_a_peer_of_another_version(autojump_clock: object, monkeypatch: py
 
 @pytest.mark.parametrize(
     ("ahead_of_peers_s", "ahead_of_chain_s", "expected"),
-    [(0, 300, []), (300, 0, [WARNING]), (300, 300, [FAILURE]), (-300, -300, [FAILURE])],
+    [(0, 300, []), (300, 0, [WARNING]), (300, 300, [FAILURE]), (-300, -300, [FAILURE]), (90, 90, [FAILURE])],
 )
 async def test_a_clock_fails_if_both_providers_and_chain_disagree_with_it(
     autojump_clock, ahead_of_peers_s, ahead_of_chain_s, expected
@@ -187,6 +187,17 @@ async def test_a_clock_fails_if_both_providers_and_chain_disagree_with_it(
         checks = peer_checks(world, *world.bootstrap, skew_ms=1000 * ahead_of_peers_s)
         checks = replace(checks, chain=chain_checks(world, skew_ms=1000 * ahead_of_chain_s))
         assert levels(await checks.peers()) == [OK, *expected]
+
+
+async def test_a_closed_network_corrects_for_the_clock_and_a_providers_is_named(autojump_clock):
+    async with open_world(PLAN) as world:
+        await add_nodes(world, 1)
+        await trio.sleep(70)
+        checks = replace(peer_checks(world, *world.bootstrap, skew_ms=10_800_000), is_closed=lambda: True)
+        _, ours = await replace(checks, chain=chain_checks(world, skew_ms=10_800_000)).peers()
+        _, theirs = await replace(checks, chain=chain_checks(world)).peers()
+    assert (ours.level, ours.text) == (WARNING, "this clock is 3.0 h ahead of the peers'; cyxnode corrects for it")
+    assert theirs.level is WARNING and "is about 3.0 h behind ours" in theirs.text
 
 
 async def test_peers_that_do_not_hear_one_another(autojump_clock: object) -> None:
