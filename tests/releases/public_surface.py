@@ -111,6 +111,20 @@ class Surface(dict):
             else:
                 self[entry] = {"kind": "attribute"}
 
+    def _add_run_settings(self, schemas):
+        """Add the defaults, ranges and aliases of the settings that flags, files, Python and HTTP share."""
+        for kind, schema in schemas.items():
+            self[f"run settings {kind}"] = {}
+            for name, setting in schema["properties"].items():
+                self[f"run settings {kind} > {name}"] = {
+                    "required": name in schema["required"],
+                    "same as": sorted(setting.get("x-aliases", ())),
+                    "min": setting.get("minimum"),
+                    "max": setting.get("maximum"),
+                    **({"choices": sorted(setting["enum"])} if "enum" in setting else {}),
+                    **(_default(setting["default"]) if "default" in setting else {}),
+                }
+
     def _add_routes(self):
         """The app is only inspected and never started, so it needs no network behind it."""
         app = gateway(MagicMock())
@@ -119,6 +133,8 @@ class Surface(dict):
         (describe,) = (route.endpoint for route in app.routes if route.path == "/openapi.json")
         openapi = json.loads(trio.run(describe, MagicMock()).body)
         for route in app.routes:
+            if route.path == "/v1/run_schemas":
+                self._add_run_settings(json.loads(trio.run(route.endpoint, MagicMock()).body))
             for method in set(route.methods or ["GET"]) - {"HEAD"}:
                 name = f"route {method} " + re.sub(r"\{.*?\}", "{}", route.path)
                 self[name] = {}

@@ -143,4 +143,6 @@ def test_the_receipts_of_every_release_get_a_verdict_and_match_their_weights(rel
         assert report["verification"]["verdict"] == (expected if document["paid"]["worker"] else "nothing paid")
         hashed_results += report["result_checked"]
     delivered_files = [path for path in tmp_path.glob("*.safetensors") if ".combined" not in path.name]
+    if release == "23177151":  # From this release on, completions are saved with the token ids that the hash covers.
+        delivered_files += tmp_path.glob("*.answers.json")
     assert hashed_results == len(delivered_files) > 0
