@@ -203,7 +203,12 @@ async def _run(
     """
     arguments = [task, slot.kind, cpu_settings.instructions, str(slot.threads), *precisions]
     command = [sys.executable, "-s", "-P", "-m", "cyxnode.node.hardware", *arguments]
-    environment = {**os.environ, **({"CUDA_VISIBLE_DEVICES": slot.gpu_id} if slot.gpu_id else {})}
+    # The allocator's settings count only at the start of a process, and a job's process has them too.
+    environment = {
+        **os.environ,
+        **cpu_settings.environment,
+        **({"CUDA_VISIBLE_DEVICES": slot.gpu_id} if slot.gpu_id else {}),
+    }
     with trio.move_on_after(TIMEOUTS_S[task]):
         process = await trio.run_process(
             command,

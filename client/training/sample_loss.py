@@ -12,8 +12,8 @@ from torch.nn.modules.batchnorm import _BatchNorm
 from ...executor.data.columns import Columns
 from ...executor.data.token_stream import TokenBatches
 from ...executor.program.check import CheckedGraph
+from ...executor.program.work import pass_mflop
 from ...executor.steps.layout import array_of
-from ...executor.steps.order import pass_mflop
 from ...frontend.capture.placeholders import is_shapes_only
 from ...frontend.capture.untouched import preserve_state
 from ...frontend.jobs.fitting import tensors_of

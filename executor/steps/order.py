@@ -26,26 +26,18 @@ from ..data.tensors import Array
 from ..data.token_blob import TokenBlob
 from ..limits import BATCH_COST_SPREAD_MAX
 from ..optimizers.registry import OPTIMIZERS
-from ..program.check import CheckedGraph, Program, read_program, tensor_bytes
+from ..program.check import Program, read_program, tensor_bytes
 from ..program.peak import ActivationBudget, peak_bytes
 from ..program.precision import program_in
 from ..program.variants import variant_graph
+from ..program.work import NODE_MFLOP, pass_mflop
 from .delivery import check_deliverable
 from .frozen import FrozenWeights, read_frozen
 from .optimizer_table import OptimizerTable, read_table
 from .unequal_steps import priced_mflop
 
-NODE_MFLOP = 0.25
-"""The fixed overhead of one operation's forward and backward pass, as equivalent MFLOP."""
 STEP_MFLOP = 4  # fixed overhead per step, for its batch, loss and Merkle leaf
 WEIGHT_FLOP = 40  # overhead per weight for the optimizer and hashing, which are memory-bound
-LARGE_FLOP = 16_000_000
-LARGE_SPEEDUP = 16
-"""The speedup of an operation's FLOPs beyond `LARGE_FLOP`, since large matrix products use the CPU fully.
-
-Steps of eleven models, from tabular ones to transformers, took between a third of and twice the time estimated from the
-machine's measured speed.
-"""
 STATES_IN_MEMORY = 2  # a juror holds the states before and after a step
 GRADIENTS_IN_MEMORY = 3  # a juror holds the worker's gradient, its own, and that of a perturbed run
 RANK_GRADIENTS_IN_MEMORY = 1  # with several ranks, also the running sum over the finished ranks
@@ -142,14 +134,6 @@ def _resident_bytes(checked: CheckedOrder) -> int:
 def steps_of(order: TrainOrder, batches_per_epoch: int) -> int:
     """Return the number of steps in all of the order's epochs."""
     return order.epochs * (batches_per_epoch // order.accumulation)
-
-
-def pass_mflop(checked_graph: CheckedGraph) -> float:
-    """Return the cost of one forward pass in MFLOP, adjusted to be proportional to its run time."""
-    small_flop = sum(min(cost, LARGE_FLOP) for cost in checked_graph.costs)
-    return (small_flop + (checked_graph.operations - small_flop) / LARGE_SPEEDUP) / MICRO + NODE_MFLOP / 3 * len(
-        checked_graph.graph.nodes
-    )
 
 
 def step_mflop(checked: CheckedOrder) -> NDArray[np.float64]:

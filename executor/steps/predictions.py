@@ -32,10 +32,11 @@ from ..program.precision import check_precision
 from ..program.probed_node import middle_activation
 from ..program.recompute import Tap
 from ..program.variants import Variant, variant_graph
+from ..program.work import pass_mflop
 from .batches import gather, upload
 from .frozen import FrozenWeights, read_frozen
 from .model import TORCH_ERRORS
-from .order import check_blobs, pass_mflop
+from .order import check_blobs
 from .projection import project
 
 OUTPUTS = "outputs"  # the name of the graph's output, and of the only tensor in the result

@@ -32,6 +32,7 @@ from ..judging.arithmetic import select_parts
 from ..judging.perturbation import REPETITIONS
 from ..judging.rule import can_be_judged, why_unverifiable
 from ..kernels.registry import kernels_for
+from ..program.work import computed_share, step_launches
 from ..steps.computation import Computation
 from ..steps.layout import bytes_of, hash_pieces
 from ..steps.model import State
@@ -150,7 +151,13 @@ def try_training(
     order = compute.order
     devices = 1 if compute.other_ranks is None else order.ranks
     result = TrialResult(0, compute.layout.state_bytes, work_mflop(checked), "", judged_bytes(checked))
-    result = replace(result, saved_bytes=len(order.saved_steps()) * checkpoint_bytes(checked.program))
+    program = checked.program
+    result = replace(
+        result,
+        saved_bytes=len(order.saved_steps()) * checkpoint_bytes(program),
+        computed_mflop=round(result.work_mflop * computed_share(program.document, program.evaluation)),
+        launches=0 if device == CPU else order.accumulation * step_launches(program.training),
+    )
     first_time: UnitTime | None = None
     first_gradient: dict[str, Tensor] = {}
 

@@ -12,7 +12,7 @@ from ...executor.data.columns import Columns
 from ...executor.data.scratch import in_pieces
 from ...executor.data.token_stream import NOT_PADDING, POSITIONS, SEQUENCE_IDS, TokenBatches
 from ...executor.program.fused import QUERIES_MAX
-from ...executor.steps.order import LARGE_SPEEDUP
+from ...executor.program.work import LARGE_SPEEDUP
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import LARGE_UNIT_MFLOP

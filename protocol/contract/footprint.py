@@ -10,12 +10,14 @@ from ..limits.shared import MICRO
 from ..limits.trade import (
     FETCH_MB_PER_S,
     FURTHER_RANK_PERCENT,
+    GPU_EAGER_LAUNCH_US,
     GPU_LAUNCH_US,
     GPU_LAUNCHES_MAX_MS,
     GPU_MFLOP_PER_LAUNCH,
     GPU_SMALL_MFLOP_PER_S,
     GPU_STEP_LAUNCHES_MAX,
     JUROR_COST_MICRO_PER_MB,
+    SLOWDOWN_MAX,
     STATES_JUDGED,
 )
 from ..limits.verification import CHECKPOINTS_MIN, REBUILT_KEPT, SLICED_FROM_BYTES, SLICED_STATES_JUDGED
@@ -37,6 +39,11 @@ def launches_ms(work_mflop: int, units: int, device: str) -> int:
     small_model_ms = min(1_000 * work_mflop // GPU_SMALL_MFLOP_PER_S, units * GPU_LAUNCHES_MAX_MS)
     launches = min(work_mflop // GPU_MFLOP_PER_LAUNCH, units * GPU_STEP_LAUNCHES_MAX)
     return max(small_model_ms, launches * GPU_LAUNCH_US // 1_000)
+
+
+def trial_unit_ms(limit_ms: int, launches: int) -> int:
+    """Return a unit's time limit in a trial, which has no CUDA graph. The cap keeps a crafted graph from lifting it."""
+    return max(limit_ms, min(launches * GPU_EAGER_LAUNCH_US // 1_000, SLOWDOWN_MAX * limit_ms))
 
 
 def computing_ms(work_mflop: int, units: int, mflop_per_s: int, device: str, ranks: int = 1) -> int:

@@ -67,6 +67,8 @@ class TrialResult:
     tokens: int = 0  # the maximum billable tokens
     memory_bytes: int = 0  # the peak that follows from the order; 0 if it is unknown
     saved_bytes: int = 0  # the total size of the checkpoints that the order asks for
+    computed_mflop: int = 0  # the part of `work_mflop` that takes time; 0 if it is unknown
+    launches: int = 0  # the GPU kernels of one unit, which a trial launches one by one
 
 
 @dataclass(frozen=True, slots=True)

@@ -290,7 +290,7 @@ def too_slow(announce: Announce, bid: Bid, trial: TrialResult, slowdown: float =
 
     A node that is only somewhat slower than estimated still honours its bid. `slowdown` widens that tolerance.
     """
-    if trial.unit_ms <= slowdown * unit_ms(announce, bid):
+    if trial.unit_ms <= slowdown * footprint.trial_unit_ms(unit_ms(announce, bid), trial.launches):
         return ""
     total_s = trial.unit_ms * announce.units / 1_000
     return f"the work would take {total_s:.0f} s on this node, but the bid was for {bid.work_ms / 1000:.0f} s"

@@ -54,7 +54,8 @@ async def run_trial(bidder: Bidder, award: AwardAudit, order: Order, nursery: tr
         if problem := overstated(award.announce, award.terms, attempt):
             raise Unfit(Reason.FEE, problem)
         if len(group) == 1:
-            bidder.throughput_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, attempt.work_mflop)
+            work_mflop = attempt.computed_mflop or attempt.work_mflop
+            bidder.throughput_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, work_mflop)
         if lease.is_conversation and len(bidder.leases.on(group[0])) > 1:
             return handle  # It is paid by the token, and its trial was slowed by the others on the slot.
         if problem := too_slow(award.announce, award.bid, attempt, serial_slowdown(group)):

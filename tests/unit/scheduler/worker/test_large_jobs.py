@@ -141,7 +141,8 @@ async def test_an_honest_workload_is_neither_understated_nor_overstated(name, st
     assert_fits(wish, attempt)
 
 
-@pytest.mark.parametrize("step_mflop", [48_931])
+@pytest.mark.parametrize("step_mflop", [48_931, 20_000])
 def test_a_fast_gpu_is_not_too_slow_for_the_launches_of_a_deep_model(step_mflop):
-    job = {"units": 1_500, "work_mflop": 1_500 * step_mflop}  # SmolLM2-135M launches 5,833 kernels in 134 ms
-    assert too_slow(announce(**job), answer(GPU, **job), TrialResult(134, 1, 0, "")) == ""
+    job = {"units": 1_500, "work_mflop": 1_500 * step_mflop}  # SmolLM2-135M launches 5,833 kernels in up to 257 ms
+    assert too_slow(announce(**job), answer(GPU, **job), TrialResult(257, 1, 0, "", launches=5_833)) == ""
+    assert too_slow(announce(**job), answer(GPU, **job), TrialResult(2_000, 1, 0, "", launches=10**6))
