@@ -10,6 +10,8 @@ from __future__ import annotations
 import importlib
 import sys
 import warnings
+from contextlib import suppress
+from pathlib import Path
 
 import click
 
@@ -150,13 +152,14 @@ def cli(ctx: click.Context, log_level: str, log_format: str, prices: bool) -> No
         request_prices(ctx)
     config = load_config(default_home())
     check_tables(config, COMMANDS)
+    ctx.ensure_object(dict)["home"] = default_home()
     follow_moves(default_home(), config.network.get("rpc", ""))
     name = ctx.invoked_subcommand
     if name is not None and (command := LazyGroup.get_command(ctx.command, ctx, name)) is not None:  # type: ignore[arg-type]
         ctx.default_map = {name: default_map(config, command, (name,))}
 
 
-def error_line(error: CyxError) -> str:
+def error_line(error: CyxError, home: Path | None = None) -> str:
     """Format an error as one line that says what is wrong and how to fix it."""
     if isinstance(error, TransactionUnknown | NotFinalYet):
         return f"error: {plain(str(error))}"
@@ -164,6 +167,9 @@ def error_line(error: CyxError) -> str:
         return f"error: rpc: {plain(str(error))}"
     if isinstance(error, RpcRefused):
         return f"error: rpc: {plain(str(error))} (fix: give --rpc the URL of an endpoint that serves this)"
+    if isinstance(error, ChainUnreachable) and home is not None and (outage := _group_outage(home, error)):
+        fix = "try again when it runs `cyxnode network run`; started jobs go on, and `cyxnode job checkpoint` works"
+        return f"error: rpc: {plain(outage)}: {plain(str(error))} (fix: {fix})"
     if isinstance(error, ChainUnreachable):
         fix = (
             "a private network's operator restarts it with `cyxnode network run`; otherwise run `cyxnode up --local`, "
@@ -171,6 +177,19 @@ def error_line(error: CyxError) -> str:
         )
         return f"error: rpc: {plain(str(error))} (fix: {fix})"
     return f"error: {plain(str(error))}"
+
+
+def _group_outage(home: Path, error: ChainUnreachable) -> str:
+    """Return whose PC is off, if the silent chain is that of the home's group."""
+    from ..client.config import load_config
+    from ..client.network.outage import joined_policy
+    from ..ledger.client.endpoint import origin
+
+    with suppress(CyxError):
+        rpc = load_config(home).network.get("rpc", "")
+        if (policy := joined_policy(home, rpc)).is_group and origin(rpc) in str(error):
+            return policy.chain_outage
+    return ""
 
 
 def usage_line(error: click.ClickException) -> str:
@@ -212,8 +231,9 @@ def main() -> None:
     tolerate_encoding(sys.stdout)
     tolerate_encoding(sys.stderr)
     warnings.formatwarning = _warning_line
+    invocation = dict[str, Path]()
     try:
-        code = cli.main(standalone_mode=False)
+        code = cli.main(standalone_mode=False, obj=invocation)
     except click.exceptions.Abort:
         sys.exit(130)
     except click.exceptions.NoArgsIsHelpError as error:
@@ -232,7 +252,7 @@ def main() -> None:
             cause = _incomplete_installation() or cause
         if not isinstance(cause, CyxError):
             raise
-        click.echo(error_line(cause), err=True)
+        click.echo(error_line(cause, invocation.get("home")), err=True)
         sys.exit(cause.exit_code)
     sys.exit(code if isinstance(code, int) else 0)
 

@@ -277,7 +277,9 @@ class NetworkWatcher:
         members = [member for member in roster.members if presence.cell.holds(NodeId(member.node))]
         # If the chain has not been read, fall back on the members last known to have stake.
         jurors = self._jurors.keys() if self._genesis else {member.node for member in members if member.staked}
-        self._queues = await ask_providers(presence, members, self.own_queue) if presence.wire.members.has_list else ()
+        self._queues = (
+            await ask_providers(presence, members, self.own_queue) if presence.wire.policy.queues_jobs else ()
+        )
         return member_rows(members, online, jurors, is_connected=peers.answered)
 
 

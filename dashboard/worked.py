@@ -112,14 +112,14 @@ class WorkedJobs:
             status = "waiting"
             reason = f"claim refused: {run.unpaid.reason}"
             waits_for = "its buyer to accept the refused claim or to give notice"
-        if run.turn.waits_to:
+        if run.turn.is_waiting:
             status = "waiting"
             reason = f"paused: {run.turn.pause_reason}" if run.turn.is_paused else "waiting for its turn"
             waits_for = "the end of the pause" if run.turn.is_paused else "a free slot"
-        if run.runner.is_moving:
+        elif run.status.state == "paused":
             status = "waiting"
-            reason = "moving to another slot"
-            waits_for = "another slot"
+            reason = run.status.cause
+            waits_for = f"the end of a pause: {reason}"
         return OpenContract(
             status=status, reason=reason, waits_for=waits_for, paid_units=contract.paid_units, claim=claim_row
         )

@@ -231,6 +231,7 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
 
         return respond
 
+    context.session.is_server = True
     orders = Orders(context.session, context.budgets)
     own_nodes = OwnNodes(context.session)
     runner = Runner(context.market, orders)

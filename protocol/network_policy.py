@@ -1,14 +1,16 @@
 """Names every rule that depends on the kind of network (docs/contracts.md, Groups and markets).
 
 A network with a closed member list and a faucet is a group: its members know each other, and its money is free. Every
-other network is a market, whose rules protect money from strangers.
+other network is a market, whose rules protect money from strangers. A few rules need only a list, or only a faucet.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
+from .limits import deal as limits
 from .ports.members import PUBLIC, Members
+from .units import NodeId
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +25,103 @@ class NetworkPolicy:
         return self.members.is_closed and self.has_faucet
 
     @property
+    def is_local(self) -> bool:
+        """Whether this is a group of one home, whose worker and jurors share one machine."""
+        return self.is_group and len(self.members.names()) == 1
+
+    # groups -----------------------------------------------------------------------------------------------------------
+
+    @property
     def shows_prices(self) -> bool:
         """Whether people see prices without asking for them."""
         return not self.is_group
+
+    @property
+    def ranks_by_price(self) -> bool:
+        """Whether price and track record choose the worker. Otherwise the earliest expected end does."""
+        return not self.is_group
+
+    @property
+    def limits_speed(self) -> bool:
+        """Whether a worker must keep the speed of its bid and of its pool, and end each step within a time limit."""
+        return not self.is_group
+
+    @property
+    def shuns_peers(self) -> bool:
+        """Whether a peer's failure in one job bars it from others for a while."""
+        return not self.is_group
+
+    @property
+    def guards_worker(self) -> bool:
+        """Whether a worker rechecks its own steps, withholds unpaid weights, and lets a jury override a pause."""
+        return not self.is_group
+
+    @property
+    def retry_delays_s(self) -> tuple[float, ...]:
+        """The waits after a job's consecutive failures. The last one is repeated."""
+        return limits.GROUP_RETRY_DELAYS_S if self.is_group else limits.RETRY_DELAYS_S
+
+    def computes_ahead(self, *, is_payment_held_up: bool) -> bool:
+        """Return whether a worker goes on although an instalment is not claimed yet, and may never be paid."""
+        return self.is_group or (self.has_faucet and is_payment_held_up)
+
+    def is_same_party(self, first: NodeId, second: NodeId) -> bool:
+        """Return whether two keys count as one. In a group, all keys of a home do."""
+        home = self.members.home_of(first) if self.is_group else None
+        return first == second or (home is not None and home == self.members.home_of(second))
+
+    # networks with a member list --------------------------------------------------------------------------------------
+
+    @property
+    def knows_members(self) -> bool:
+        """Whether homes have names, and buyers remember the providers that are switched off."""
+        return self.members.has_list
+
+    @property
+    def queues_jobs(self) -> bool:
+        """Whether a job may wait for a busy node. Strangers could take any number of turns, since keys are free."""
+        return self.members.has_list
+
+    @property
+    def waits_for_peers(self) -> bool:
+        """Whether slow transfers, slow steps and absent peers are waited for, instead of given up."""
+        return self.members.has_list
+
+    @property
+    def downloads_on_request(self) -> bool:
+        """Whether a node downloads a model because a peer will need it, before anything is paid."""
+        return self.members.has_list
+
+    @property
+    def lets_scripts_wait(self) -> bool:
+        """False on a network from before 0.5.0 that is still open, whose scripts expect their commands to end."""
+        return self.members.is_closed or not self.members.has_list
+
+    @property
+    def refused_open_s(self) -> int:
+        """How long a refused claim stays open, so that its buyer can accept it."""
+        return limits.REFUSED_OPEN_S if self.members.has_list else 0
+
+    # networks with a faucet -------------------------------------------------------------------------------------------
+
+    @property
+    def guards_deposits(self) -> bool:
+        """Whether an open claim's deposit is worth more than a quick shutdown or the rest of the job."""
+        return not (self.has_faucet or self.members.has_list)
+
+    @property
+    def cancels_by_notice(self) -> bool:
+        """Whether a cancellation goes on the chain. Nothing else keeps a worker from claiming the whole price."""
+        return not self.has_faucet
+
+    @property
+    def claim_repeats_max(self) -> int:
+        """How often a claim may be repeated for absent jurors. Each repeat costs a deposit."""
+        return limits.FAUCET_CLAIM_REPEATS_MAX if self.has_faucet else limits.CLAIM_REPEATS_MAX
+
+    @property
+    def chain_outage(self) -> str:
+        """Says that the chain does not answer, and whose PC runs it if it is a private one."""
+        if self.has_faucet and (founder := self.members.founder):
+            return f"{founder}'s PC, which runs the chain, is off or out of reach"
+        return "the chain is unreachable"

@@ -13,9 +13,10 @@ import structlog
 import trio
 
 from ..protocol.contract.accounts import Contract
+from ..protocol.contract.pools import is_large
 from ..protocol.errors import CyxError
 from ..protocol.limits.compute import OFFERS_POLL_S
-from ..protocol.limits.deal import LEAVING_S, RESTORE_CHECK_S, STAKE_RETRY_S
+from ..protocol.limits.deal import RESTORE_CHECK_S, STAKE_RETRY_S
 from ..protocol.messages.queue import QueueRequest
 from ..protocol.order import ConversationOrder, decode_order
 from ..protocol.pool_ids import model_pool
@@ -47,7 +48,8 @@ from .worker.conversation import ConversationWorker, open_worker, stored_convers
 from .worker.cooldown import BuyerCooldown
 from .worker.offers import NodeSettings, OfferSource
 from .worker.policy import WorkerPolicy
-from .worker.queue_bids import QueueBidder
+from .worker.queue import JobQueue
+from .worker.queue_bids import QueueBidder, suitable_slots
 from .worker.queue_listing import QueueListing
 from .worker.queued_contracts import QueuedContracts
 from .worker.session import SessionHandle
@@ -97,7 +99,7 @@ class Node:
         self.juror = Juror(chain, records, compute, JudgingCapacity(compute), settings.rate_micro_per_s)
         stake_keeper = StakeKeeper(party.ledger, settings.stake_grows and faucet is not None, faucet)
         self.registrar = JurorRegistrar(chain, self.juror.capacity, data.store, settings.judges_least)
-        self.offers = OfferSource(settings, data, serves_models=conversations is not None)
+        self.offers = OfferSource(settings, data, conversations is not None, lambda: self.worker.shortage())
         throughput = Throughput(party.journal, party.wire.clock, settings.mflop_per_s, main_slot(compute.slots).kind)
         self.bidder = self.offers.bidder = Bidder(
             party,
@@ -108,28 +110,35 @@ class Node:
             chain.config,
             self._is_live,
             stake_keeper.free,
+            settings.stake_grows,
+            settings.compute_mode,
         )
         cooldown = BuyerCooldown(party, settings.allowed_buyers)
         self.bidder.cooldown_s = cooldown.remaining_s
         policy = WorkerPolicy(
-            cooldown, faucet is not None, party.wire.members, self._is_outdated, settings.checkpoints_bytes
+            cooldown,
+            stake_keeper.free,
+            self._is_live,
+            self._is_outdated,
+            settings.checkpoints_bytes,
+            settings.compute_mode,
+            settings.stake_grows,
         )
-        self.worker = Worker(
-            chain, records, compute, policy, self.bidder.observe, self.bidder.leases, self._is_live, stake_keeper.free
+        self.queue = JobQueue(
+            records,
+            self.bidder.leases,
+            lambda: compute.slots,
+            self.offers.pause_reason,
+            partial(suitable_slots, self.bidder),
+            self.juror.needs_device,
+            conversations,
         )
-        self.queue = self.worker.queue
-        self.queue.pause_reason = self.offers.pause_reason
-        self.queue.is_juror_waiting = self.juror.needs_device
-        self.bidder.starts_small = self.worker.starts_small = settings.stake_grows
         self.queued = QueuedContracts(self.queue, self.bidder, self._run_contract)
+        self.worker: Worker = Worker(chain, records, compute, policy, self.queue, self.queued, self.bidder.observe)
         self.listing = QueueListing(party.wire, self.queue, self.queued, self.worker.runs)
         self.sharing = SlotSharing(self.queue, self.listing)
         self.bidder.sharing_obstacle = self.sharing.obstacle
-        if conversations is not None:
-            self.queue.give_way = conversations.give_way
         queue_bidder = QueueBidder(self.bidder, self.offers, self.queue, self.queued, self.listing)
-        self.queue.resumption_mb = self._resumption_mb
-        self.queue.suitable_slots = queue_bidder.suitable_slots
         self.bidder.respond_with_queue = queue_bidder.respond
         self.offers.queue_ends_at_ms = self.listing.ends_at_ms
         party.wire.serve(QUEUE, QueueRequest, self.listing.serve)
@@ -165,6 +174,8 @@ class Node:
         unverified_pools = {pool for offer in offers for pool in offer.pools if pool != offer.job_pool}
         # Release 0.4.0 may have left a registration there, and a juror who cannot verify holds up honest claims.
         self.registrar.leave({model_pool(offer.model) for offer in offers if offer.engine})
+        slots = [slot for slot in self.compute.slots if not slot.failure]
+        unverified_pools |= set(filter(is_large, pools)).difference(*map(self.bidder.juror_pools_of, slots))
         self.registrar.set_pools([pool for pool in pools if pool not in unverified_pools])
 
     async def _sell(self, pool: bytes, scope: trio.CancelScope) -> None:
@@ -179,10 +190,6 @@ class Node:
         if (capability := self.presence.alive().get(node)) is not None:
             return capability.disk_mb >= disk_mb
         return not self.presence.is_tracked(node, self.compute.pools[0])
-
-    def _resumption_mb(self, job: JobId) -> int:
-        run = self.worker.runs.get(job)
-        return run.contract.terms.memory_mb if run is not None and self.party.wire.members.has_list else 0
 
     def _is_outdated(self, node: NodeId) -> bool:
         capability = self.presence.alive().get(node)
@@ -238,19 +245,6 @@ class Node:
 
     # pausing and leaving --------------------------------------------------------------------------------------------
 
-    async def rest(self, reason: str) -> None:
-        """Stop accepting work until `offers.away` is cleared, and hand over running jobs.
-
-        This usually takes seconds.
-        """
-        self.offers.away = reason
-        self.worker.hand_over(reason)
-        async with plain_nursery() as nursery:
-            if self.conversations is not None:
-                nursery.start_soon(self.conversations.leave)
-            with trio.move_on_after(LEAVING_S):
-                await self.worker.wait_until_idle()
-
     def pause(self, paused: Mapping[str, str], hand_over: Collection[str]) -> None:
         """Stop accepting work on some slots, without blocking.
 
@@ -282,7 +276,7 @@ class Node:
         """
         reason = self.offers.away = "this node is shutting down"
         self.awards.abandon_trials([slot.name for slot in self.compute.slots])
-        if drain and not self.party.wire.members.has_list:
+        if drain and not self.party.policy.queues_jobs:
             self.worker.hand_over(reason)
         self.offers.is_leaving = True
         self.queued.interrupt_trials([slot.name for slot in self.compute.slots])
@@ -317,8 +311,10 @@ class Node:
             speeds = [
                 (f"{throughput.current(precision):.1e}", throughput.is_measured(precision)) for precision in PRECISIONS
             ]
+            slots = [slot for slot in self.compute.slots if not slot.failure]
+            pools = self.bidder.pools, set(map(self.bidder.juror_pools_of, slots))
             previous = snapshot
-            snapshot = (addresses, self.offers.public_models(), speeds, self.bidder.free_at_ms, self.bidder.pools)
+            snapshot = (addresses, self.offers.public_models(), speeds, self.bidder.free_at_ms, pools)
             if previous not in (None, snapshot):
                 self.update_pools()
                 await self.presence.announce_capability()
@@ -344,7 +340,7 @@ async def open_node(
         records = await ports.open_contracts(nursery)
         conversations = None if models is None else await open_worker(records.chain, models)
         node = Node(records, compute, settings, conversations, ports.faucet)
-        node.worker.is_audit = is_audit
+        node.worker.policy.is_audit = is_audit
         node.update_pools()
         await nursery.start(node.presence.run)
         nursery.start_soon(node.resume_contracts)

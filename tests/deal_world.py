@@ -196,7 +196,7 @@ class DealWorld:
             async with transport.run(), trio.open_nursery() as nursery:
                 records = await ports.open_contracts(nursery, lambda job, event: machine.events.append(event))
                 node = machine.node = Node(records, machine.compute, NodeSettings(stake=STAKE), None)
-                node.worker.is_live = lambda key, disk_mb: self[self.names((key,))[0]].scope is not None
+                node.worker.policy.is_live = lambda key, disk_mb: self[self.names((key,))[0]].scope is not None
                 self.configure(node)
                 machine.purchases = Purchases(records.chain, records)
                 machine.purchases.start()
@@ -277,8 +277,8 @@ def make_private(world: DealWorld) -> None:
 
     def configure(node: Node) -> None:
         if node.party.me == world["worker"].me:
-            node.party.wire.members = node.worker.policy.members = roster
-            node.worker.policy.has_faucet = True
+            node.party.wire.members = roster
+            node.party.wire.has_faucet = True
 
     world.configure = configure
     configure(world["worker"].node)

@@ -18,7 +18,6 @@ class AllMembers(PublicNetwork):
     """A member list on which every key is a home of its own."""
 
     has_list = True
-    is_closed = False
 
     def home_of(self, node):
         return node.hex()[:8]

@@ -95,6 +95,22 @@ def account_for(profile: Profile, bootstrap: SeedSources, job_log: JobLog) -> Ac
     return Account(replace(profile, program=program), bootstrap, policy=send_policy())
 
 
+def wait_for_chain(account: Account) -> None:
+    """Wait while the PC that runs a group's chain is off, and say whose it is."""
+    from ...client.network.outage import joined_policy
+    from ...client.requester.network_wait import wait_for_network
+    from ...client.world import SystemClock
+    from ...scheduler.buyer.terms import JobTerms
+
+    def report(_: str) -> None:
+        advice = "`cyxnode job checkpoint` saves the unverified weights meanwhile"
+        click.echo(f"waiting: {plain(policy.chain_outage)}; {advice}", err=True)
+
+    policy = joined_policy(account.profile.home, account.profile.rpc)
+    if policy.is_group:
+        trio.run(wait_for_network, account, JobTerms(), SystemClock(), report)
+
+
 def show_session(account: Account, work: Callable[[JobSession], Awaitable[T]], job_log: JobLog) -> T:
     """Run `work` in a job session and show its events on the terminal. Ctrl-C leaves the job running."""
     from ...client.limits import ID_SHOWN

@@ -8,10 +8,12 @@ import sys
 from typing import TYPE_CHECKING
 
 import click
+import trio
 
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
-from ...protocol.errors import LocalError
+from ...common.text import plain
+from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from .accounts import account_for, show_session
@@ -26,8 +28,8 @@ if TYPE_CHECKING:
 @profile_options("requester")
 @seed_options(IN_HOME)
 def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
-    """Cancel JOB_ID. The worker is paid for the work done so far. For a detached job, the command waits for
-    the partial result and saves it."""
+    """Cancel JOB_ID. The work done so far is kept and paid. For a detached job, the command saves the
+    partial result, or says what that waits for."""
     from ...client.programs import ProgramFiles
     from ...client.requester.job_index import open_job_index
 
@@ -48,12 +50,25 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
             "no `submit` of this job is running", field="job_id", fix="no action is needed: it costs nothing more"
         )
     if not running:
+        from ...client.network.outage import joined_policy
+        from ...client.requester.without_chain import cancel_job
+        from ...scheduler.buyer.pausing import JobPaused
 
         async def cancel_and_wait(session: JobSession) -> Result:
             await session.cancel(job_log.name)
             return await session.result(job_log.name)
 
-        result = show_session(account_for(profile, bootstrap, job_log), cancel_and_wait, job_log)
+        try:
+            result = show_session(account_for(profile, bootstrap, job_log), cancel_and_wait, job_log)
+        except JobPaused as pause:
+            return click.echo(plain(f"{job_log.name} {pause.message}; {pause.fix}"))
+        except ChainUnreachable as error:
+            policy = joined_policy(profile.home, profile.rpc)
+            if isinstance(error, RpcRefused) or not policy.is_group or job_log.job is None:
+                raise
+            trio.run(cancel_job, job_index.folder, job_log.job)
+            advice = f"`cyxnode job result {job_log.name}` fetches the computed work when it is back"
+            return click.echo(f"{job_log.name} is cancelled; {plain(policy.chain_outage)}, and {advice}")
         files = "".join(f"\n{label:13} {path}" for label, path in result.files.items())
         click.echo(f"{result.job} is {result.status}; it cost {result.money}{files}")
         if result.errors:

@@ -11,7 +11,8 @@ import trio
 
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
-from ...protocol.errors import LocalError
+from ...common.text import plain
+from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from .accounts import account_for
@@ -19,7 +20,7 @@ from .result import WITHOUT_RESULT
 
 if TYPE_CHECKING:
     from ...client.requester.checkpoint import Checkpoint
-    from ...protocol.units import Buffer
+    from ...protocol.units import Buffer, JobId
 
 UNITS = {"train": "steps", "predict": "batches"}
 
@@ -36,16 +37,24 @@ UNITS = {"train": "steps", "predict": "batches"}
 @seed_options(IN_HOME)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSources, as_json: bool) -> int:
-    """Save the weights (or predictions) of the last paid instalment of the running job JOB_ID. The job continues."""
+    """Save the weights (or predictions) of the last paid instalment of the running job JOB_ID. The job continues.
+    While a group's chain is off, or after its restore, you get the newest computed ones, unverified."""
+    from ...client.network.outage import joined_policy
     from ...client.requester.checkpoint import last_checkpoint
     from ...client.requester.job_index import open_job_index
     from ...client.requester.results import ensure_writable
     from ...client.requester.session import open_session
+    from ...client.requester.without_chain import fetch_checkpoint
+    from ...scheduler.buyer.log.phases import JobPhase
 
     with open_job_index(profile.home, profile.name) as job_index:
         job_log = job_index.find(job_id)
-    if job_log.ended or job_log.archived is not None:
-        raise LocalError(f"has ended: {job_log.phase.value}", field="job_id", fix=f"cyxnode job result {job_log.name}")
+    policy = joined_policy(profile.home, profile.rpc)
+    has_ended = LocalError(
+        f"has ended: {job_log.phase.value}", field="job_id", fix=f"cyxnode job result {job_log.name}"
+    )
+    if job_log.archived is not None or (job_log.ended and not (policy.is_group and job_log.phase is JobPhase.FAILED)):
+        raise has_ended
     if job_log.placed is None or job_log.placed.kind not in UNITS:
         fix = f"only training and prediction jobs have them; use cyxnode job result {job_log.name}"
         raise LocalError("has no checkpoints", field="job_id", fix=fix)
@@ -55,19 +64,29 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
         raise LocalError(f"{output} is a folder", field="output", fix="name a file, such as weights.safetensors")
     ensure_writable(output if adapter else output.parent)
 
-    async def fetch() -> Checkpoint | None:
-        async with open_session(account_for(profile, bootstrap, job_log)) as session:
-            return await last_checkpoint(session.service, job_log)
+    async def fetch(job: JobId) -> Checkpoint | None:
+        try:
+            async with open_session(account_for(profile, bootstrap, job_log)) as session:
+                return await last_checkpoint(session.service, job_log)
+        except ChainUnreachable as error:
+            if isinstance(error, RpcRefused) or not policy.is_group:
+                raise
+        click.echo(f"{plain(policy.chain_outage)}, so the worker is asked for what it has computed", err=True)
+        return await fetch_checkpoint(job_index.folder, job)
 
-    latest = None if job_log.job is None else trio.run(fetch)
+    latest = None if job_log.job is None else trio.run(fetch, job_log.job)
+    if latest is None and job_log.ended:
+        raise has_ended
     if latest is None:
         click.echo(f"no instalment is paid yet: see cyxnode job explain {job_log.name}", err=True)
         return WITHOUT_RESULT
     _save(latest.result, output, adapter)
     fields = {"job_id": job_log.name, "output": str(output), "units": latest.units, "units_total": latest.units_total}
-    click.echo(
-        json.dumps(fields) if as_json else f"saved {output}: after {latest.units} of {latest.units_total} {units}"
-    )
+    text = f"saved {output}: after {latest.units} of {latest.units_total} {units}"
+    if not latest.is_paid:
+        fields["unverified"] = True
+        text += "; unverified"
+    click.echo(json.dumps(fields) if as_json else text)
     return 0
 
 

@@ -53,16 +53,31 @@ def read_reports(job_index: JobIndex, job_logs: Sequence[JobLog], program: str |
     job_logs = [job_log for job_log in job_logs if needs_report(job_log) and not job_index.running(job_log)]
     cause = "the chain cannot be read" if job_index.chain_problem else "its worker could not be asked"
     reports = {job_log.number: JobActivity("unknown", cause) for job_log in job_logs}
-    if job_logs and not job_index.chain_problem and (folder / "key.json").is_file():
+    can_ask = job_logs and (not job_index.chain_problem or _is_group(job_index))
+    if can_ask and (folder / "key.json").is_file():
         program = program or base58(job_logs[0].jobs[-1].program)
         try:
             account = find_account(
                 home=folder.parent, name=folder.name, rpc=job_index.rpc, program=program, faucet=False
             )
-            trio.run(_ask_workers, account, job_logs, reports)
+            trio.run(_ask_without_chain if job_index.chain_problem else _ask_workers, account, job_logs, reports)
         except (CyxError, trio.TooSlowError) as error:
             click.echo(f"warning: a worker could not be asked: {plain(str(error)) or 'no answer'}", err=True)
     return reports
+
+
+def _is_group(job_index: JobIndex) -> bool:
+    from ...client.network.outage import joined_policy
+
+    return joined_policy(job_index.folder.parent, job_index.rpc).is_group
+
+
+async def _ask_without_chain(account: Account, job_logs: Sequence[JobLog], reports: dict[int, JobActivity]) -> None:
+    from ...client.network.outage import open_without_chain
+    from ...client.requester.worker_reports import ask_workers
+
+    async with open_without_chain(account.profile.home) as presence:
+        reports.update(await ask_workers(presence, job_logs))
 
 
 async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: dict[int, JobActivity]) -> None:

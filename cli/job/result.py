@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Mapping
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING
@@ -16,7 +17,7 @@ from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from ..submit.options import pin_option
-from .accounts import account_for, given_rpc, show_session, updated_job_index
+from .accounts import account_for, given_rpc, show_session, updated_job_index, wait_for_chain
 
 if TYPE_CHECKING:
     from ...client.requester.result import Result
@@ -83,6 +84,8 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
         reason = reason if job_log.ended else "its `submit` ended before it was announced: submit it again"
     elif not job_log.ended or job_log.phase is JobPhase.SETTLED or damage or "receipt" in files:
         account = account_for(profile, bootstrap, job_log)
+        if sys.stderr.isatty():
+            wait_for_chain(account)
         outcome = show_session(
             account, lambda session: session.result(job_log.name, pin=pin, fetch_again=True), job_log
         )

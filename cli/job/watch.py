@@ -94,7 +94,7 @@ def watch(
                 record(row)
 
     async def print_delays(wire: Wire, ledger: Ledger) -> None:
-        if wire.members.has_list and (contract := await ledger.contract(job)) is not None:
+        if wire.policy.queues_jobs and (contract := await ledger.contract(job)) is not None:
             async for stage in follow_delays(wire, contract):
                 view.observe(stage)
 

@@ -27,6 +27,7 @@ from ...protocol.units import base58, format_cyx
 from ..options.display import request_prices
 from ..options.paying import send_policy
 from ..options.serving import print_ready, run_with_graceful_stop
+from .chain_wait import wait_for_founder
 from .config import NodeConfig
 from .wsl import check_when_idle
 
@@ -55,7 +56,8 @@ def run(options: NodeConfig) -> None:
             forget_chosen_hours(folder)
         return settings
 
-    run_node(options, folder, partial(serve, options, adjust=adjust, fixed_stake=is_fixed))
+    if wait_for_founder(options):
+        run_node(options, folder, partial(serve, options, adjust=adjust, fixed_stake=is_fixed))
 
 
 def run_node(options: NodeConfig, folder: Path, main: Callable[[trio.Event], Awaitable[None]]) -> None:
@@ -112,7 +114,7 @@ async def _leave(node: Node, process: NodeProcess, notify: Callable[[str], None]
     drain_s = process.drain_s()
     action = "leaving the juror registries"
     if node.worker.runs:
-        hands_over = drain_s and not node.party.wire.members.has_list
+        hands_over = drain_s and not node.party.policy.queues_jobs
         action = "claiming the work in hand" if hands_over else "open contracts continue when the node is started again"
     notify(f"stopping within {LEAVING_S + drain_s:.0f} s: {action}; a second signal exits immediately")
     await node.leave(drain=bool(drain_s))

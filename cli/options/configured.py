@@ -81,6 +81,7 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
         assert isinstance(root.command, click.Group)
         check_tables(config, root.command.list_commands(root))
         ctx.default_map = default_map(config, ctx.command, path)
+        ctx.ensure_object(dict)["home"] = home
         follow_moves(home, config.network.get("rpc", ""))
     return value
 

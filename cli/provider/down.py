@@ -117,8 +117,7 @@ async def _settle(
         rpc = profile.rpc
         program = profile.program
         if local_chain_stopped:
-            rpc = (await stack.enter_async_context(local.open_local_chain(profile.home))).facts["url"]
-            program = None
+            rpc, program = await local.start_local_chain(stack, profile.home)
         ledger = (await stack.enter_async_context(open_wallet(rpc, program, key))).ledger
         await staking.leave_registries(ledger, pools)
         return await staking.report_stake(ledger, pools, await staking.withdraw_free(ledger) if unstake else 0)

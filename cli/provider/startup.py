@@ -29,12 +29,12 @@ from ...node.process import NodeProcess
 from ...node.provider import check_simulated, cpu_settings_of
 from ...node.saved_choices import SavedChoices
 from ...node.uplink import is_on_loopback
-from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import CyxError, DeviceFailed, LocalError, TransientError
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.slots import main_slot
 from ...protocol.units import MicroCyx, format_cyx
 from ..chain.session import open_wallet
+from ..node.chain_wait import wait_for_founder
 from ..node.run import run_node, serve
 from ..options.configured import config_for, file_values
 from ..options.display import current_display, request_prices
@@ -77,6 +77,8 @@ class Startup:
         self._require_link()
         if self.options.local:
             self._check_local()
+        elif not (self.options.service or wait_for_founder(self.options)):
+            return
         else:
             self._follow_network()
             self._choose_listen(self._peers())
@@ -228,7 +230,7 @@ class Startup:
 
     async def _serve_locally(self, stop: trio.Event) -> None:
         options = self.options
-        self.notify("starting the local network: a chain, a bootstrap node and three jurors")
+        self.notify("starting the local network")
         hardware = ["--device", options.device, "--instructions", options.instructions, "--sandbox", options.sandbox]
         hardware += [f"--disable-gpu-sandbox={layer}" for layer in options.disable_gpu_sandbox]
         if options.simulated is not None:
@@ -236,15 +238,15 @@ class Startup:
         async with local.open_local_network(options.profile.home, hardware) as network:
             self.options = replace(
                 options,
-                profile=replace(options.profile, rpc=network.rpc, program=None),
-                bootstrap=SeedSources(network.bootstrap),
+                profile=replace(options.profile, rpc=network["rpc"], program=network.get("program")),
+                bootstrap=SeedSources(tuple(network["bootstrap"])),
                 faucet=True,
-                min_jurors=options.min_jurors if self._is_chosen("min_jurors") else JURORS_MIN,
+                min_jurors=options.min_jurors if self._is_chosen("min_jurors") else network["min_jurors"],
                 stake=options.stake if self._is_chosen("stake") else LOCAL_STAKE,
                 listen=options.listen if self._is_chosen("listen") else ("127.0.0.1", 0),
             )
             self.saved.proposed["stake"] = format_cyx(LOCAL_STAKE)
-            self.notify(f"the local network is at {network.rpc}; commands of this home use it without further settings")
+            self.notify("the local network runs; commands of this home use it without further settings")
             staking.check_amount(await self._plan_stake(), bids=not options.judge_only)
             await self._serve(stop)
 

@@ -12,11 +12,11 @@ import click
 from click.core import ParameterSource
 
 from ...client.config import SAVED_FILE
-from ...client.network.membership import joined_invite
 from ...client.profile import identity_folder
 from ...common.options import options_from, unlisted
 from ...common.systemd import require_systemd
 from ...node.expected_gpu import DeviceRecord
+from ...node.network.local import other_network
 from ...node.network.starting import wait_until_ready
 from ...node.owner.chosen_hours import describe_override
 from ...node.process import NodeIsRunning, NodeProcess
@@ -81,7 +81,7 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
         report_invite_effect(ctx.meta.get(JOIN_RESULT))
         update_service(options)
         return
-    if "local" not in explicit_options and joined_invite(profile.home) is not None and saved.chosen.pop("local", False):
+    if "local" not in explicit_options and other_network(profile.home) is not None and saved.chosen.pop("local", False):
         options = replace(options, local=False)  # the home has joined a network since
         saved.proposed.pop("rate", None)  # that market has other prices
     if options.service:

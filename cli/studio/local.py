@@ -15,22 +15,21 @@ import trio
 
 from ...client.account import Account
 from ...client.config import load_config
-from ...client.local.processes import ChildFailed, ChildProcess, open_child, stop
+from ...client.local.processes import ChildProcess, stop
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.hints import extra_command
+from ...node.network import local
 from ...node.network.state import NetworkFolder
 from ...node.process import NodeProcess
 from ...protocol.errors import LocalError
 from ...scheduler.wire.supervision import plain_nursery
 
-NODES = {"node": ["--display-name", "Local worker"], "juror": ["--display-name", "Local juror", "--judge-only"]}
+NODES = {"node": ("--display-name", "Local worker"), "juror": local.JUROR_OPTIONS}
 """The options of each node, by identity. Only one sells, since two would offer the same GPU memory twice."""
-_CREATE = ["network", "create", "--name", "Local studio", "--host", "127.0.0.1", "--listen", "127.0.0.1", "--no-upnp"]
 _EXTRAS = (("peft", "finetune", "fine-tuning"), ("xllamacpp", "llama", "chat"))
 PREVIOUS_EXIT_WAIT_S = 30.0
 PROCESS_POLL_S = 1.0
-_FREE_PORTS = ["--rpc-port", "0", "--peer-port", "0"]
 
 
 @asynccontextmanager
@@ -40,13 +39,9 @@ async def open_local_network(profile: Profile, report: Callable[[str], None]) ->
     children = list[ChildProcess]()
     async with AsyncExitStack() as stack:
 
-        async def start(name: str, arguments: list[str]) -> ChildProcess:
-            children.append(await stack.enter_async_context(open_child(name, arguments, home, isolated=True)))
-            return children[-1]
-
         async def start_node(name: str) -> None:
-            arguments = ["run", "--name", name, "--listen", "127.0.0.1:0", "--allow-battery", *NODES[name]]
-            node = await start(name, arguments)
+            node = await local.start_node(stack, home, name, NODES[name])
+            children.append(node)
             report(f"{name} computes on {node.facts['device']}, sandbox {node.facts['sandbox']}")
             if problem := node.facts.get("gpu_problem"):
                 report(f"warning: {problem} (fix: {node.facts.get('gpu_fix', 'run `cyxnode doctor`')})")
@@ -56,11 +51,7 @@ async def open_local_network(profile: Profile, report: Callable[[str], None]) ->
             if find_spec(module) is None:
                 report(f"warning: {purpose} needs the extra {extra} (fix: {extra_command(extra)})")
         await _wait_until_stopped(home)
-        ports = [] if load_config(home).network else _FREE_PORTS
-        try:
-            await start("network", [*_CREATE, *ports])
-        except ChildFailed:  # Another program may have taken one of its ports since the last start.
-            await start("network", [*_CREATE, *_FREE_PORTS])
+        children.append(await local.start_group(stack, home, "Local studio"))
         async with plain_nursery() as nursery:
             for name in NODES:
                 nursery.start_soon(start_node, name)

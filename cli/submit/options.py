@@ -155,6 +155,10 @@ class SubmitOptions(AccountOptions):
         """Whether a person runs this command. A program, which reads --json without a terminal, gets an error soon."""
         return not self.as_json or sys.stderr.isatty()
 
+    @property
+    def is_script(self) -> bool:
+        return not (sys.stderr.isatty() or self.terms.get("wait"))
+
     def check_network(self) -> Self:
         """Raise for a wrong key, an unwritable folder or a missing network, before the job is prepared.
 

@@ -204,7 +204,7 @@ class Hosts:
         if not candidates:
             fix = "ask a node's owner to upgrade cyxnode"
             raise LocalError("nodes of release 0.4 serve only the models that their owners add", field="model", fix=fix)
-        if not self.service.party.wire.members.has_list:
+        if not self.service.party.policy.downloads_on_request:
             await self.service.funds.open_escrow()
         return candidates
 

@@ -81,7 +81,7 @@ async def _unserved_model(session: JobSession, name: AdapterName) -> HostedModel
         return await job_adapter(session, job_log, name)
     if await trio.to_thread.run_sync(os.path.exists, name.source):
         return _with_job(session, await trio.to_thread.run_sync(read_folder, name.text))
-    return hub_model(name.text) if session.service.party.wire.members.has_list else None
+    return hub_model(name.text) if session.service.party.policy.downloads_on_request else None
 
 
 def _is_adapter(name: AdapterName) -> bool:

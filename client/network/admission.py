@@ -58,7 +58,13 @@ def stored_members(home: Path, program: bytes) -> Members:
 
 def _stored_roster(home: Path, invite: Invite) -> Roster:
     genesis = parse_id(invite.genesis, field="genesis")
-    return Roster(genesis, signer_of(invite), stored_list(home, invite), starts_closed=bool(invite.token))
+    return Roster(
+        genesis,
+        signer_of(invite),
+        stored_list(home, invite),
+        starts_closed=bool(invite.token),
+        has_faucet=invite.faucet,
+    )
 
 
 async def follow_stored_list(home: Path, roster: Roster) -> None:

@@ -84,21 +84,25 @@ class NetworkLocator:
             self._ended_s = time.monotonic()
 
     def _peers(self) -> Peers:
-        """Return the peers to ask, most recently seen first."""
-        from ...ledger.identity_journal import read_journal
-        from ...ledger.journal import MemoryJournal
-        from ...scheduler.peers.known import PREFIX, KnownPeer, KnownPeers
-        from ..world import SystemClock
+        return dict(list({**known_addresses(self._home), **self._members}.items())[:PEERS_ASKED_MAX])
 
-        known_peers: list[KnownPeer] = []
-        for folder in self._home.glob("*/journal"):
-            copy = MemoryJournal()  # KnownPeers deletes what is out of date
-            # An identity's own commands report a damaged journal.
-            with suppress(LocalError), read_journal(folder) as journal:
-                for key, value in journal.items(PREFIX):
-                    copy.put(key, value)
-            known_peers += KnownPeers(copy, SystemClock()).latest()
-        peers: dict[NodeId, Sequence[str]] = {}
-        for peer in sorted(known_peers, key=lambda known_peer: -known_peer.seen_at_ms):
-            peers.setdefault(NodeId(peer.node), peer.addresses)
-        return dict(list({**peers, **self._members}.items())[:PEERS_ASKED_MAX])
+
+def known_addresses(home: Path) -> Peers:
+    """Return the peers that any identity of the home has met, most recently seen first."""
+    from ...ledger.identity_journal import read_journal
+    from ...ledger.journal import MemoryJournal
+    from ...scheduler.peers.known import PREFIX, KnownPeer, KnownPeers
+    from ..world import SystemClock
+
+    known_peers: list[KnownPeer] = []
+    for folder in home.glob("*/journal"):
+        copy = MemoryJournal()  # KnownPeers deletes what is out of date
+        # An identity's own commands report a damaged journal.
+        with suppress(LocalError), read_journal(folder) as journal:
+            for key, value in journal.items(PREFIX):
+                copy.put(key, value)
+        known_peers += KnownPeers(copy, SystemClock()).latest()
+    peers: dict[NodeId, Sequence[str]] = {}
+    for peer in sorted(known_peers, key=lambda known_peer: -known_peer.seen_at_ms):
+        peers.setdefault(NodeId(peer.node), peer.addresses)
+    return peers

@@ -25,6 +25,7 @@ JOINED_INVITE_FILE = "network.invite"
 SETTINGS_FILE = "network.toml"
 ADDRESSES_FILE = "network.addresses"
 TOKEN_FILE = "network.token"
+MEMBERSHIP_FILES = (SETTINGS_FILE, JOINED_INVITE_FILE, ADDRESSES_FILE, TOKEN_FILE, MEMBERS_FILE)
 OWN_ADDRESSES_FILE = "network/own.addresses"  # written by a network that runs in this home; never passed on
 _HEADER = "# Written by `cyxnode network join`. To override a setting, put it into config.toml.\n"
 
@@ -140,8 +141,7 @@ def _write(home: Path, name: str, content: bytes) -> None:
 
 def forget_membership(home: Path) -> bool:
     """Remove the membership files, and return whether any existed. Keys and journals are kept."""
-    names = (SETTINGS_FILE, JOINED_INVITE_FILE, ADDRESSES_FILE, TOKEN_FILE, MEMBERS_FILE)
-    paths = [path for name in names if (path := home / name).exists()]
+    paths = [path for name in MEMBERSHIP_FILES if (path := home / name).exists()]
     try:
         for path in paths:
             path.unlink()

@@ -11,6 +11,7 @@ from ...scheduler.buyer.terms import JobTerms
 from ..account import Account
 from ..compose import check_network
 from ..network.membership import is_url_of, joined_invite
+from ..network.outage import joined_policy
 
 
 async def wait_for_network(account: Account, terms: JobTerms, clock: Clock, report: Callable[[str], None]) -> int:
@@ -31,7 +32,7 @@ async def wait_for_network(account: Account, terms: JobTerms, clock: Clock, repo
             return ""
         except ChainUnreachable:
             start_by_ms = terms.start_by_ms
-            return "the network's chain does not answer (its PC may be switched off; see `cyxnode network status`)"
+            return joined_policy(profile.home, profile.rpc).chain_outage
         return ""
 
     if invite is not None and is_url_of(profile.home, invite, profile.rpc):

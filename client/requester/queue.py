@@ -81,10 +81,10 @@ async def read_queue(
     Offline providers are known from the juror registry and from the home's earlier surveys.
     """
     wire = presence.wire
-    if not wire.members.has_list:
+    if not wire.policy.queues_jobs:
         return NetworkQueue(wire.clock.unix_ms(), has_queue=False)
     jurors = dict[NodeId, int]()
-    problems = ["the chain cannot be reached, so no job can be submitted or paid"]
+    problems = [f"{wire.policy.chain_outage}, so no job can be submitted or paid"]
     if ledger is not None:
         with trio.move_on_after(CHAIN_SURVEY_TIMEOUT_S), suppress(CyxError):
             jurors = await read_jurors(ledger, wire.clock.unix_ms())

@@ -87,6 +87,7 @@ class JobSession:
     nursery: trio.Nursery
     folder: Path
     observe: Callable[[JobUpdate], None] | None = None
+    is_server: bool = field(default=False, kw_only=True)  # see `JobRun.is_in_server`
     opened_s: float = field(default_factory=trio.current_time)
     jobs: list[FollowedJob] = field(default_factory=list)
     statuses: Cache[int, JobSummary] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, STATUS_CACHE_TTL_S))
@@ -120,7 +121,7 @@ class JobSession:
         if not service.offers(quote.request) and (absence := await service.offline_fit(quote.request)) is not None:
             return Estimate(reason=absence.message)
         estimate = estimate_of(service, quote)
-        if is_program and service.party.wire.members.has_list and service.providers.online(quote.request):
+        if is_program and service.party.policy.queues_jobs and service.providers.online(quote.request):
             starts_in_s = await service.providers.starts_in_s(quote.request)
             return replace(estimate, starts_in_s=starts_in_s, is_paused=starts_in_s is None)
         return estimate
@@ -394,6 +395,7 @@ class JobSession:
         try:
             with job.scope, self.service.running(result_saver(results), on_event) as job.run:
                 job.run.keep_checkpoint = partial(keep_checkpoint, job.run.recorder, results)
+                job.run.is_in_server = self.is_server
                 job.run.recorder.sink = writer
                 if job.is_cancelled:
                     await job.run.cancel()

@@ -37,7 +37,7 @@ async def _ask_worker(
 ) -> None:
     wire = presence.wire
     try:
-        listing = await ask_queue(wire, worker) if wire.members.has_list and len(job_logs) > 1 else None
+        listing = await ask_queue(wire, worker) if wire.policy.queues_jobs and len(job_logs) > 1 else None
         for job_log in job_logs:
             answer = listing
             if answer is None or all(entry.job != job_log.job for entry in answer.entries):

@@ -121,7 +121,7 @@ class Market:
 
     async def _find_on_hub(self, name: str) -> ModelProviders | None:
         name, sellers = self._split_node(name)
-        if (model := hub_model(name)) is None or not self.service.party.wire.members.has_list:
+        if (model := hub_model(name)) is None or not self.service.party.policy.downloads_on_request:
             return None
         providers = self._hosted(model, sellers)
         if not providers.nodes:

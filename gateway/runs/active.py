@@ -180,7 +180,7 @@ class ActiveRun:
 
     def _begins_work(self, event: RunEvent) -> bool:
         """Return whether an event shows that a worker computes. Among members, a started contract may be queued."""
-        has_queue = self._session.service.party.wire.members.has_list
+        has_queue = self._session.service.party.policy.queues_jobs
         return isinstance(event, Measured) or _is_stage(event, RUNNING if has_queue else "started")
 
     @property

@@ -171,7 +171,9 @@ class Preparation:
             [self.buyer],
             job=adapter_job(upload.wire.me, adapter.weights),
             max_bytes=adapter.size,
-            min_bytes_per_s=QUEUED_UPLOAD_MIN_BYTES_PER_S if upload.wire.members.has_list else DATA_MIN_BYTES_PER_S,
+            min_bytes_per_s=QUEUED_UPLOAD_MIN_BYTES_PER_S
+            if upload.wire.policy.waits_for_peers
+            else DATA_MIN_BYTES_PER_S,
         )
         if size != adapter.size:
             raise LocalError(f"it has {size} bytes, but {adapter.size} were announced", field="adapter")

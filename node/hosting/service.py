@@ -109,12 +109,12 @@ class HostingService:
 
     async def _admit(self, buyer: NodeId, model: HubModel) -> Repository:
         """Return the model's repository if the owner's settings allow the request."""
-        may_download = self._mode == "all" or (self._mode == "auto" and self._members.has_list)
+        may_download = self._mode == "all" or (self._mode == "auto" and self._node.party.policy.downloads_on_request)
         if model.adapter is None and not may_download:
             raise LocalError("the node serves only the models that its owner has added", fix=_OWNER_FIX)
         if reason := self._resources.pause_reason():
             raise TransientError(reason)
-        if not self._members.has_list:
+        if not self._node.party.policy.downloads_on_request:
             purse = await self._node.party.ledger.purse(buyer)
             if purse is None or not purse.balance:
                 raise TransientError("the node prepares models only for buyers with an escrow balance")

@@ -1,52 +1,75 @@
-"""The network of `cyxnode up --local`: a chain, a bootstrap node and three jurors, as child processes.
+"""The group of one home that `cyxnode up --local` and `studio --local` run as child processes.
 
-They have a home of their own inside the user's, so the user's settings do not reach them, and their chain and keys
-stay there across restarts. While they run, the user's home has a `network.toml` that points every command to them.
+The network and the juror of `up --local` have a folder of their own inside the user's home, so the user's settings do
+not reach them, and their chain and keys stay there across restarts. The user's home is a member only while they run.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
-from urllib.parse import urlsplit
+from typing import Any
 
 from ...client.config import NETWORK_FILE, load_config
 from ...client.local.models import FOLDER as MODELS_FOLDER
-from ...client.local.network import DemoNetwork, start_nodes
-from ...client.local.processes import ChildProcess, open_child
-from ...client.network.invite import toml_lines
-from ...client.network.membership import joined_invite
+from ...client.local.processes import ChildFailed, ChildProcess, open_child
+from ...client.network.enrolment import HOME_KEY_FILE, home_key
+from ...client.network.invite import Invite
+from ...client.network.membership import MEMBERSHIP_FILES, forget_membership, joined_invite
+from ...client.profile import save_key
 from ...common.files import write_atomically
 from ...ledger.locks import FileLock
-from ...p2p.addresses import parse_address
-from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import LocalError
-from .ports import can_bind
+from ..legacy import local_market
 
 FOLDER = "local-network"
+JUROR_OPTIONS = ("--display-name", "Local juror", "--judge-only")
 _LOCK_FILE = "network.lock"
-_HEADER = "# Written by `cyxnode up --local`, and removed when it stops.\n"
+_FREE_PORTS = ("--rpc-port", "0", "--peer-port", "0")
+
+
+async def start_group(stack: AsyncExitStack, home: Path, name: str = "Local network") -> ChildProcess:
+    """Create or restart the private network in `home`, on its last ports if they are free."""
+    command = ["network", "create", "--name", name, "--host", "127.0.0.1", "--listen", "127.0.0.1", "--no-upnp"]
+    if load_config(home).network:
+        with suppress(ChildFailed):
+            return await stack.enter_async_context(open_child("network", command, home, isolated=True))
+    return await stack.enter_async_context(open_child("network", [*command, *_FREE_PORTS], home, isolated=True))
+
+
+async def start_node(stack: AsyncExitStack, home: Path, name: str, options: Sequence[str]) -> ChildProcess:
+    command = ["run", "--name", name, "--listen", "127.0.0.1:0", "--allow-battery", *options]
+    return await stack.enter_async_context(open_child(name, command, home, isolated=True))
+
+
+def other_network(home: Path) -> Invite | None:
+    """Return the invite of the network that the home has joined, unless that is its own local one."""
+    invite = joined_invite(home)
+    local_invite = joined_invite(home / FOLDER)
+    return None if invite and local_invite and invite.fingerprint == local_invite.fingerprint else invite
 
 
 def check_no_other_network(home: Path) -> None:
     """Raise LocalError if the home has joined a network, whose settings a local one would replace."""
-    if (invite := joined_invite(home)) is not None:
+    if (invite := other_network(home)) is not None:
         fix = "use another --home, or run `cyxnode network leave` first"
         raise LocalError(f'{home} belongs to the network "{invite.name}"', field="local", fix=fix)
 
 
-def open_local_chain(home: Path, port: int = 0) -> AbstractAsyncContextManager[ChildProcess]:
-    """Start only the local network's chain, without its bootstrap node and jurors."""
+async def start_local_chain(stack: AsyncExitStack, home: Path) -> tuple[str, str | None]:
+    """Start the home's local network without its nodes, and return its RPC URL and its program."""
     network_home = (home / FOLDER).absolute()
-    return open_child(
-        "chain", ["chain", "run", "--home", str(network_home), "--port", str(port)], network_home, isolated=True
-    )
+    if local_market.exists(network_home):
+        return await local_market.start_chain(stack, network_home), None
+    await start_group(stack, network_home)
+    settings = load_config(network_home).network
+    return settings["rpc"], settings["program"]
 
 
 @asynccontextmanager
-async def open_local_network(home: Path, juror_options: Sequence[str]) -> AsyncIterator[DemoNetwork]:
-    """Run the home's local network while the context is open, reusing its last ports if they are free."""
+async def open_local_network(home: Path, juror_options: Sequence[str]) -> AsyncIterator[dict[str, Any]]:
+    """Run the home's local network while the context is open, and yield the settings that its commands now use."""
     network_home = (home / FOLDER).absolute()
     network_home.mkdir(mode=0o700, parents=True, exist_ok=True)
     async with AsyncExitStack() as stack:
@@ -57,21 +80,18 @@ async def open_local_network(home: Path, juror_options: Sequence[str]) -> AsyncI
         stack.callback(lock.release)
         with suppress(FileExistsError):  # jurors can verify only the language models that they serve too
             (network_home / MODELS_FOLDER).symlink_to(Path("..") / MODELS_FOLDER)
-        chain_port, bootstrap_port = _last_ports(network_home)
-        rpc = (await stack.enter_async_context(open_local_chain(home, chain_port))).facts["url"]
-        (network_home / NETWORK_FILE).unlink(missing_ok=True)
-        common = ["--home", str(network_home), "--rpc", rpc]
-        arguments = ["bootstrap", "run", *common, "--listen", f"127.0.0.1:{bootstrap_port}"]
-        bootstrap = await stack.enter_async_context(open_child("bootstrap", arguments, network_home, isolated=True))
-        addresses = bootstrap.facts["addresses"]
-        settings = {"rpc": rpc, "bootstrap": addresses, "faucet": True, "min_jurors": JURORS_MIN}
-        text = (_HEADER + toml_lines(settings)).encode()
-        write_atomically(network_home / NETWORK_FILE, text)
-        options = {f"juror{number + 1}": [*common, "--judge-only", *juror_options] for number in range(JURORS_MIN)}
-        jurors = await start_nodes(stack, network_home, options)
-        write_atomically(home / NETWORK_FILE, text)
+        if local_market.exists(network_home):
+            await local_market.start(stack, network_home, juror_options)
+        else:
+            if not (network_home / HOME_KEY_FILE).exists():  # With one key, both folders are one member.
+                save_key(network_home / HOME_KEY_FILE, home_key(home))
+            await start_group(stack, network_home)
+            await start_node(stack, network_home, "juror", [*JUROR_OPTIONS, *juror_options])
         stack.callback(forget_local_settings, home)
-        yield DemoNetwork(network_home, rpc, tuple(addresses), {child.name: child.facts["node"] for child in jurors})
+        for name in reversed(MEMBERSHIP_FILES):
+            if (network_home / name).exists():
+                write_atomically(home / name, (network_home / name).read_bytes(), mode=0o600)
+        yield dict(load_config(network_home).network)
 
 
 def is_running(home: Path) -> bool:
@@ -80,22 +100,8 @@ def is_running(home: Path) -> bool:
 
 
 def forget_local_settings(home: Path) -> None:
-    """Remove the `network.toml` of a local network, but not one that joining has written since."""
-    path = home / NETWORK_FILE
-    with suppress(OSError):
-        if path.read_bytes().startswith(_HEADER.encode()):
-            path.unlink()
-
-
-def _last_ports(network_home: Path) -> tuple[int, int]:
-    """Return the previous ports of the chain and the bootstrap node, with 0 for a port that is now taken.
-
-    Reusing them lets a gateway or notebook that is still open reconnect.
-    """
-    settings = load_config(network_home).network
-    if not settings:
-        return 0, 0
-    chain = urlsplit(settings["rpc"]).port or 0
-    bootstrap = parse_address(settings["bootstrap"][0]).port
-    chain_is_free = can_bind("127.0.0.1", chain) and can_bind("127.0.0.1", chain + 1)  # the second is for websockets
-    return chain if chain_is_free else 0, bootstrap if can_bind("127.0.0.1", bootstrap) else 0
+    """End the home's membership of its local network, but not that of a network which it has joined since."""
+    with suppress(OSError, LocalError):
+        is_in_local_group = joined_invite(home) is not None and other_network(home) is None
+        if is_in_local_group or (home / NETWORK_FILE).read_bytes().startswith(local_market.HEADER.encode()):
+            forget_membership(home)

@@ -13,8 +13,13 @@ NOT_VERIFIED: Final = "not verified"
 NOTHING_PAID: Final = "nothing paid"
 Verdict = Literal["undecided", "pending", "approved by jurors", "not verified", "nothing paid"]
 
-Basis = Literal["jurors", "buyer", "no jury", "unknown"]
-_REASONS = {"buyer": "accepted by the buyer", "no jury": "sold without a jury", "unknown": "not on record"}
+Basis = Literal["jurors", "buyer", "no jury", "unknown", "worker's home", "own home"]
+_REASONS = {
+    "buyer": "accepted by the buyer",
+    "no jury": "sold without a jury",
+    "unknown": "not on record",
+    "worker's home": "checked only by the worker's own home",
+}
 _UNIT_NAMES = {"train": ("step", "steps"), "predict": ("batch", "batches")}
 _RANGES_SHOWN = 4
 
@@ -24,7 +29,8 @@ class PaidUnits:
     """Consecutive units of a job that were paid on the same basis."""
 
     basis: Basis
-    """What released the payment: the approvals of `jurors`, the signature of the `buyer`, or terms with `no jury`."""
+    """What released the payment: the approvals of `jurors`, the signature of the `buyer`, or terms with `no jury`.
+    In a group, the jurors may all be of the `worker's home`, which counts only if it is the buyer's `own home`."""
     first_unit: int = 0
     """The number of the job's units before these."""
     units: int = 0
@@ -66,7 +72,7 @@ def verification_of(
 ) -> Verification:
     """Decide the verdict on a job of this `kind` from its payments, which are given oldest first."""
     ranges = _merged(paid)
-    unverified = tuple(entry for entry in ranges if entry.basis != "jurors")
+    unverified = tuple(entry for entry in ranges if entry.basis not in ("jurors", "own home"))
     failures = tuple(failed_claims)
     verdict: Verdict
     if jury is False and len(unverified) == len(ranges):
@@ -78,6 +84,7 @@ def verification_of(
     elif ended and ranges:
         verdict = VERIFIED
         detail = "jurors checked a sample of every paid claim"
+        detail += "; the worker and its jurors are your own nodes" * all(entry.basis == "own home" for entry in ranges)
     elif ended:
         verdict = NOTHING_PAID
         detail = "the job ended without a paid claim"

@@ -25,9 +25,11 @@ CONTRACT_CACHE_S = 0.4  # cache lifetime of a contract for peers' requests, so t
 CONTRACTS_KNOWN_MAX = 1_024  # entries in that cache
 
 # the worker
-MOVES_MAX = 4  # how often a computation may move to another slot after losing its machine
 SLOT_WAIT_S = 120.0  # wait for a compatible slot, before restarting on other hardware or giving up
-WORK_TRIES = 2  # the worker gives up after this many crashed computations
+FAILURES_MAX = 3  # failures without progress after which a compute mode is given up
+RETRY_DELAYS_S = (0.0, 0.0, 5.0, 15.0)  # waits after a job's consecutive failures, while another worker could take over
+GROUP_RETRY_DELAYS_S = (0.0, 5.0, 60.0, 300.0)  # those waits in a group, where the machine gets time to recover
+SHORTAGE_BACKOFF_S = (5.0, 120.0)  # initial and maximum wait for disk space or memory
 ALIVE_INTERVAL_S = 10.0  # interval between keepalives from worker to buyer
 PROGRESS_MIN_INTERVAL_S = 0.5  # minimum interval between progress reports
 MOMENTS_MAX = 64  # samples per progress report; beyond that, every second epoch is omitted
@@ -50,7 +52,7 @@ STEPS_RECHECKED = 2  # maximum steps that a worker rechecks before it claims
 LEAVING_S = 60.0  # how long a stopping node waits for the jurors of its open claims
 PAUSE_SAVE_S = 45.0  # a session that has not saved its checkpoint this long after a pause is ended without it
 TURN_IDLE_S = 15.0  # a contract that has not used its slots for this long gives them to the next job
-assert TURN_IDLE_S > CLAIM_RETRY_S, "a job would lose its slots before it computes ahead of missing jurors"
+CLAIM_POLL_S = 1.0  # interval at which a contract that keeps the device for a claim checks for a chain outage
 STOPPED_TURN_WAIT_S = 1.0  # a cancelled job that gets no slot within this time closes without its unclaimed steps
 RELEASE_POLL_S = 0.1  # interval between checks whether the sessions have ended, before a sleep or a shutdown
 EVICTED_S = 24 * 3_600  # how long a worker declines a job that its owner has evicted

@@ -117,6 +117,5 @@ QUEUED_UPLOAD_MIN_BYTES_PER_S = 5_000  # a slower upload counts as stalled
 ARRIVING_S = 10.0  # how long a slot waits for a job that is just arriving, before a later job may pass it
 QUEUE_READ_S = 30.0  # interval of the one chain request that looks for notices on all queued contracts
 QUEUE_RESTORE_S = 5.0  # time after a restart in which interrupted jobs can take their slots back
-QUEUED_TRIAL_DELAYS_S = (10.0, 50.0)  # waits before repeating a trial that failed because of this machine
 HARDWARE_GONE_S = 86_400.0  # running time without suitable slots after which a queued job is closed
 START_RESEND_S = 120.0  # interval at which an unconfirmed start is sent again while its award is valid

@@ -28,9 +28,11 @@ class Roster:
         *,
         signing_key: KeyPair | None = None,
         starts_closed: bool = False,
+        has_faucet: bool = False,
     ) -> None:
         self.genesis = genesis
         self.signer = signer
+        self.has_faucet = has_faucet
         self.signed: SignedList | None = None
         self.listeners: list[Callable[[SignedList], None]] = []
         self._signing_key = signing_key
@@ -47,6 +49,10 @@ class Roster:
     @property
     def is_closed(self) -> bool:
         return self._starts_closed if self.signed is None else self.signed.content.closed
+
+    @property
+    def founder(self) -> str | None:
+        return next(iter(self.names()), None)  # It is enrolled first, and cannot be removed.
 
     def admits(self, node: NodeId) -> bool:
         return not self.is_closed or node in self._homes or node in self._vouched or node == self.signer

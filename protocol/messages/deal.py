@@ -187,6 +187,18 @@ class Claimed(JobMessage, frozen=True):
     former_opinions: Annotated[tuple[Evidence, ...], Meta(max_length=7)] = ()  # only for claims before release 0.4.0
 
 
+class ComputedRequest(JobMessage, frozen=True):
+    """In a group, the buyer's home asks the worker for its newest result, paid or not. The answer is a Computed."""
+
+
+class Computed(JobMessage, frozen=True):
+    """The result after a contract's first `units`. Nothing binds the worker to claim this very result."""
+
+    units: Leaf
+    result: CidText
+    result_bytes: UInt53
+
+
 class Summons(JobMessage, frozen=True):
     """The worker asks a juror to verify the open claim. The answer is a stream of Looking, and at last an Opinion."""
 

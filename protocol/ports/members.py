@@ -18,6 +18,14 @@ class Members(Protocol):
     def is_closed(self) -> bool:
         """Whether only the homes on the member list may take part."""
 
+    @property
+    def has_faucet(self) -> bool:
+        """Whether the network's invite promises free test money, even if this process takes none."""
+
+    @property
+    def founder(self) -> str | None:
+        """The name of the home that runs the network, or None if it is unknown."""
+
     def admits(self, node: NodeId) -> bool:
         """Return whether `node` may take part. Only a closed list refuses any key."""
 
@@ -36,6 +44,8 @@ class PublicNetwork:
 
     has_list = False
     is_closed = False
+    has_faucet = False
+    founder = None
 
     def admits(self, node: NodeId) -> bool:
         return True

@@ -24,6 +24,7 @@ from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR, RESULTS_KEPT_S
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Announce
+from ...protocol.network_policy import NetworkPolicy
 from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.machine import Clock, Journal
 from ...protocol.ports.members import PUBLIC, Members
@@ -203,7 +204,7 @@ class Bookkeeper:
 
     def _due_slot(self, contract: Contract, waits: Waits) -> float:
         """Return when an open contract gets notice or is closed. A job may wait at a member for any time."""
-        may_wait = self.members.has_list and contract.terms.instalment
+        may_wait = NetworkPolicy(self.members).waits_for_peers and contract.terms.instalment
         return closable_from(contract, waits) or (math.inf if may_wait else abandoned_from(contract, waits))
 
     async def _waits_for_jurors(self, contract: Contract, slot: int) -> bool:

@@ -36,15 +36,15 @@ from .job_ending import JobEnding
 from .job_sale import JobSeller
 from .jury import JuryChoice
 from .leaving import after_leaving, late_decline
-from .log.delays import NO_PROVIDER
+from .log.delays import NO_PROVIDER, Delay
 from .log.job_log import JobLog
 from .log.phases import JobPhase
 from .log.waits import STOPPED, WAIT_OVER, Wait
 from .metrics_reader import MetricsReader
 from .named_nodes import absence_text
-from .patience import TIMED_OUT, is_patient, start_limit
+from .patience import TIMED_OUT, ends_as_in_0_4, is_patient, start_limit
 from .pausing import JobPaused as JobPaused
-from .pausing import ask_buyer, pause, wait_for_jurors_s
+from .pausing import JobStopped, ask_buyer, cancel_pending, pause, wait_for_jurors_s
 from .plan import JobPlan, forget_plan, read_plan, write_plan
 from .providers import Providers
 from .purchase.awake import AwakeClock
@@ -80,6 +80,7 @@ class JobRun:
     turns: SaleTurns
     wait_for_provider: Callable[[JobRequest, Callable[[str], None]], Awaitable[JobRequest]]
     keep_checkpoint: KeepCheckpoint | None = None  # see `JobRules`
+    is_in_server: bool = False  # Whether this process stays anyway, so that it follows a cancelled job to its end.
     handed_over: trio.Event = field(default_factory=trio.Event)  # Set once the job no longer needs this process.
     timeout: LocalError | None = None  # Set if the job was cancelled because of its `wait`.
     _plan: JobPlan | None = None  # None if no further contract can be bought.
@@ -213,7 +214,7 @@ class JobRun:
     @property
     def _is_patient(self) -> bool:
         plan = self._plan
-        return plan is not None and not plan.cause and is_patient(plan.request.terms, self.sales.party.wire.members)
+        return plan is not None and not plan.cause and is_patient(plan.request.terms, self.sales.party.policy)
 
     async def _waits_after(self, unsold: Unsold) -> bool:
         """If an auction has failed only because the providers are busy or gone, wait for one and return True."""
@@ -262,6 +263,10 @@ class JobRun:
                 if self._was_evicted and not await self._has_successor(current.contract):
                     return await self._end_unsold(Unsold("none that fits it is online"))
                 current = None
+        except JobStopped as error:
+            if not self._ends_as_in_0_4:
+                raise
+            return await self._ending.end_early(self._plan, "failed", error.message)
         except ContractUndone as error:
             if isinstance(current, Purchase) and current.work is not None:
                 await self._ending.save(current.work.result)
@@ -491,13 +496,23 @@ class JobRun:
             has_free_worker,
             self._seller.promised_delay or job_log.delay,
             self.recorder.set_delay,
-            waits_for_holders=self._is_at_terminal and members.has_list,
+            waits_for_holders=self._is_at_terminal and self.sales.party.policy.waits_for_peers,
+            waits_after_refusal=not self._ends_as_in_0_4,
+            on_cancel_held_up=self._leave_cancelled,
         )
         purchase = self.purchases.follow(contract, self.save, rules)
         if self._seller.cancelled:  # The worker started before the cancellation took effect.
             self.purchases.records.update(contract.job, cancelled=True)
         self._seller.cancelled = self.purchases.records.of(contract.job).cancelled
         return purchase
+
+    def _leave_cancelled(self, obstacle: Wait | Delay) -> None:
+        if not (self.is_in_server or "stopped early" in self.recorder.job_log.stages):
+            raise cancel_pending(self.recorder.job_log.name, obstacle)
+
+    @property
+    def _ends_as_in_0_4(self) -> bool:
+        return self._plan is not None and ends_as_in_0_4(self._plan.request.terms, self.sales.party.policy)
 
     @property
     def _store(self) -> Store:

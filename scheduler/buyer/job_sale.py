@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import trio
 
@@ -14,11 +14,13 @@ from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.queue import QueueEntry
 from ...protocol.order import ProgramOrder, encode_order
 from ..contract.events import Bound, Kept, Named, Sent, clipped
+from ..contract.funding import FaucetEmpty
 from ..wire.supervision import plain_nursery
 from .auction.auction import Sold, Unsold
 from .auction.sale import Sale, Sales
 from .funds import Funds
 from .log.delays import Delay
+from .patience import ends_as_in_0_4, is_patient
 from .providers import Providers
 from .purchase.purchases import Purchases
 from .purchase.queue_watch import delay_of
@@ -40,6 +42,7 @@ class JobSeller:
     cancelled: bool = False
     promised_delay: Delay | None = None  # What the latest winner has bid, if it queues its jobs.
     _sale: Sale | None = None
+    _funding_wait: trio.CancelScope = field(default_factory=trio.CancelScope)
 
     @property
     def is_selling(self) -> bool:
@@ -48,6 +51,7 @@ class JobSeller:
     def cancel(self) -> None:
         """Cancel the current auction and all later ones."""
         self.cancelled = True
+        self._funding_wait.cancel()
         if self._sale is not None:
             self._sale.cancel()
 
@@ -63,11 +67,24 @@ class JobSeller:
                 store.keep(cid, until_ms)
 
     async def _fund(self, quote: Quote) -> None:
-        if await self.funds.cover(self.recorder.job_log.number, quote):
-            self.recorder.stage("deposited", "the escrow balance now covers the price and fees")
+        terms = quote.request.terms
+        policy = self.sales.party.policy
+        while not self.cancelled:
+            try:
+                if await self.funds.cover(self.recorder.job_log.number, quote):
+                    self.recorder.stage("deposited", "the escrow balance now covers the price and fees")
+                return
+            except FaucetEmpty as error:
+                if terms.is_script or not (policy.is_group and is_patient(terms, policy)):
+                    raise
+                self.recorder.stage("waiting", f"for the network's faucet: {error}")
+            with trio.move_on_after(limits.FAUCET_RETRY_S) as self._funding_wait:
+                await trio.sleep_forever()
 
     def can_queue(self, quote: Quote) -> bool:
-        return self.sales.party.wire.members.has_list and isinstance(quote.request.order, ProgramOrder)
+        policy = self.sales.party.policy
+        may_wait = policy.queues_jobs and not ends_as_in_0_4(quote.request.terms, policy)
+        return may_wait and isinstance(quote.request.order, ProgramOrder)
 
     async def sell(self, quote: Quote, *, may_queue: bool = False, is_patient: bool = False) -> Sold | Unsold:
         """Run one auction under a new contract number, and return its outcome."""
@@ -87,6 +104,8 @@ class JobSeller:
             self.recorder.stage("not verified", quote.jury.warning)
         elif quote.jury is not None and quote.jury.ready_slot:
             await self._wait_for_expiry(quote.jury.ready_slot)
+        if quote.jury is not None and quote.jury.min_jury and quote.jury.obstacle:
+            self.recorder.warn(quote.jury.obstacle)
         upload = UploadMeter(self.recorder, quote.request.data_bytes - quote.request.hub_bytes)
         self._sale = Sale(
             self.sales, announce, encoded, self.recorder.emit, sellers, upload.add, may_queue, is_patient, backlogs_ms

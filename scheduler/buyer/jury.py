@@ -16,12 +16,14 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.job import ABSENT_JURORS_WAIT_S, JURORS_ASKED_AGAIN_S, JURORS_ASKED_MAX, JURORS_ASKED_S
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.presence import Capability
-from ...protocol.order import ProgramOrder
-from ...protocol.units import NodeId
+from ...protocol.order import ProgramOrder, is_readable_by_0_4
+from ...protocol.units import NodeId, base58
 from ..peers.service import PresenceService
 from ..wire.party import Party
 from ..wire.supervision import plain_nursery
 from .auction.sellers import Sellers
+from .named_nodes import IDS_SHOWN_MAX
+from .queues import slot_count
 from .request import JobRequest
 
 
@@ -39,6 +41,7 @@ class JuryChoice:
     ready_slot: int = 0  # If not 0, a claim of work that starts before this slot could draw too many of those.
     is_decided: bool = False  # Whether an earlier award has fixed the choice, whoever is online now.
     occupied: int = 0  # Live members that could verify the job, but have left the registry for a pause or a game.
+    obstacle: str = ""  # Why jurors that are online cannot verify this job.
 
     @staticmethod
     def decided(min_jury: int) -> JuryChoice:
@@ -62,6 +65,8 @@ class JuryChoice:
             return "the job was ordered without a jury"
         if self.is_decided:
             return "the job continues without a jury"
+        if self.obstacle:
+            return self.obstacle
         if self.occupied and not self.min_jury:
             providers = "1 provider is" if self.occupied == 1 else f"{self.occupied} providers are"
             return f"no juror is available now, because {providers} paused or short of free memory"
@@ -113,6 +118,10 @@ def choose_jury(
     return replace(jury, min_jury=0, workers=frozenset((online_workers or online) if could_judge_others else ()))
 
 
+def _can_read(offer: Capability, request: JobRequest) -> bool:
+    return is_readable_by_0_4(request.order) or not offer.version.startswith("0.4.")
+
+
 def _earliest_claim_ms(request: JobRequest, workers: Mapping[NodeId, Capability]) -> int:
     """Return a lower bound on the time until the first claim.
 
@@ -156,6 +165,10 @@ class JuryFinder:
             return JuryChoice(0, 0, 0, is_waived=True)
         if request.kind == "converse" or (self.network_min >= JURORS_MIN and not request.terms.min_jurors):
             return None
+        gpus = [offer for offer in workers.values() if offer.device == "cuda"]
+        is_crowded = gpus and all(slot_count(gpu) == 1 and gpu.memory_mb < 2 * request.juror_memory_mb for gpu in gpus)
+        if is_crowded and self.party.policy.is_local and not self.least(request):
+            return JuryChoice(0, 0, 0, obstacle="the job does not fit the GPU twice, for its worker and for a juror")
         possible_workers = workers.keys() or request.terms.sellers.only
         return await self._choose(request, self.least(request), possible_workers, _earliest_claim_ms(request, workers))
 
@@ -192,7 +205,9 @@ class JuryFinder:
             await self._wait_for_answer(node, timeout_s)
             silent.discard(node)
             offer = self.presence.alive().get(node)
-            if offer is None or offer.disk_mb >= fetch_mb:  # The worker applies the same disk check.
+            if offer is None or (
+                offer.disk_mb >= fetch_mb and _can_read(offer, request)
+            ):  # The worker checks both too.
                 online.add(node)
             if not JuryChoice(min_jury, len(online) - 1, len(candidates) - 1).missing:
                 scope.cancel()
@@ -212,7 +227,9 @@ class JuryFinder:
         if self.network_min:  # On a cluster, a registration outlasts its node by up to an hour.
             registered |= eligible_at_claim
         choice = choose_jury(min_jury, registered, online, workers, absent=len(eligible_at_claim - registered))
-        choice = replace(choice, occupied=self._count_occupied(request, capable))
+        choice = replace(
+            choice, occupied=self._count_occupied(request, capable), obstacle=self._name_outdated(request, capable)
+        )
         if choice.missing or choice.awaits_expiry:
             self._silent_until_s |= dict.fromkeys(silent, trio.current_time() + JURORS_ASKED_S)
         if choice.awaits_expiry and not choice.missing:
@@ -221,10 +238,19 @@ class JuryFinder:
             return replace(choice, ready_slot=slot + wait_slots)
         return choice
 
+    def _name_outdated(self, request: JobRequest, jurors: Set[NodeId]) -> str:
+        members = self.party.wire.members
+        nodes = [
+            node for node, offer in self.presence.alive().items() if node in jurors and not _can_read(offer, request)
+        ]
+        names = ", ".join(sorted({members.home_of(node) or base58(node)[:8] for node in nodes})[:IDS_SHOWN_MAX])
+        return names and f"the node of {names} runs release 0.4.0, and cannot verify this job until it is updated"
+
     def _count_occupied(self, request: JobRequest, jurors: Set[NodeId]) -> int:
         """Count the live members that have the hardware for a job, and are missing from a jury that they could form."""
-        if not (self.party.wire.members.has_list and isinstance(request.order, ProgramOrder)):
+        if not (self.party.policy.knows_members and isinstance(request.order, ProgramOrder)):
             return 0
+        request = request.with_terms(any_speed=False)
         alive = self.presence.alive().items()
         nodes = {node for node, offer in alive if all(need.is_met(offer) for need in request.requirements)}
         return len(nodes - jurors) if len(nodes) > 1 else 0

@@ -88,7 +88,7 @@ class NodeDirectory:
         for node in sorted(candidates)[:IDS_SHOWN_MAX]:
             member = self.members.home_of(node)
             labels.append(base58(node) + (f" of member {member!r}" if member else ""))
-        forms = "MEMBER, MEMBER/NODE or an id" if self.members.has_list else "an id"
+        forms = "MEMBER, MEMBER/NODE or an id" if self.members.names() else "an id"
         return LocalError(f"{text!r} {cause}", field="node", fix=f"give {forms}; it matches {', '.join(labels)}")
 
 

@@ -11,8 +11,8 @@ import trio
 from ...common.text import duration_text
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.limits.job import PROVIDER_POLL_S
+from ...protocol.network_policy import NetworkPolicy
 from ...protocol.ports.machine import Clock
-from ...protocol.ports.members import Members
 from ..wire.supervision import plain_nursery
 from .log.job_log import JobLog
 from .log.phases import JobPhase
@@ -24,9 +24,16 @@ TIMED_OUT = "timed out"  # The stage of a job that is being cancelled because of
 _FIX = "give a longer wait, or see who is online and busy with `cyxnode queue`"
 
 
-def is_patient(terms: JobTerms, members: Members) -> bool:
+def ends_as_in_0_4(terms: JobTerms, policy: NetworkPolicy) -> bool:
+    """Return whether a job waits neither for a provider, nor in a queue, nor for its buyer's decision."""
+    return terms.is_script and not (terms.wait_s or policy.lets_scripts_wait)
+
+
+def is_patient(terms: JobTerms, policy: NetworkPolicy) -> bool:
     """Return whether a job waits for a provider that is offline, or that is busy and cannot queue it."""
-    return bool(terms.wait_s) or (terms.waits_for_provider and members.has_list)
+    return bool(terms.wait_s) or (
+        terms.waits_for_provider and policy.waits_for_peers and not ends_as_in_0_4(terms, policy)
+    )
 
 
 def with_deadline(terms: JobTerms, clock: Clock) -> JobTerms:
@@ -71,7 +78,7 @@ async def _wait_until_overdue(recorder: JobRecorder, purchases: Purchases, deadl
         purchase = None if job_log.job is None else purchases.running.get(job_log.job)
         if purchase is None and job_log.phase in (JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED):
             return "no provider has taken it"
-        if purchase is not None and purchases.chain.party.wire.members.has_list:
+        if purchase is not None and purchases.chain.party.policy.queues_jobs:
             is_online = await purchase.queue.refresh()
             delay = purchase.queue.delay
             is_open = not (await purchase.followed.refresh()).closed

@@ -7,6 +7,7 @@ from ...protocol.limits.job import RESALE_TIMEOUT_S
 from ...protocol.messages.trade import Reason
 from .auction.auction import Unsold
 from .jury import JuryChoice
+from .log.delays import Delay
 from .log.waits import NO_JURY_TO_SELL, WAIT_OVER, Wait
 from .recorder import JobRecorder
 
@@ -36,6 +37,14 @@ def ask_buyer(recorder: JobRecorder, wait: Wait) -> JobStopped:
     """Log that a job needs its buyer's decision, and return the error that lists the choices."""
     recorder.stage(wait.stage, wait.detail)
     return JobStopped(wait.cause, field="job", fix="; or ".join(wait.choices(recorder.job_log.name)))
+
+
+def cancel_pending(job: str, obstacle: Wait | Delay) -> JobPaused:
+    """Return the error for a cancelled job whose computed work cannot be claimed yet."""
+    is_wait = isinstance(obstacle, Wait)
+    cause = obstacle.cause if isinstance(obstacle, Wait) else f"it is {obstacle.state} ({obstacle.detail})"
+    fix = f"take it unverified with cyxnode job accept {job}, or " * is_wait + f"run cyxnode job result {job} later"
+    return JobPaused(f"is cancelled, and its worker keeps the computed work, but {cause}", field="job", fix=fix)
 
 
 def pause(recorder: JobRecorder, reason: str) -> JobPaused:

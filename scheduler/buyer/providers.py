@@ -52,7 +52,7 @@ class Providers:
 
     def remember(self) -> None:
         """Store the offers of the members that are online."""
-        if not self.party.wire.members.has_list:
+        if not self.party.policy.knows_members:
             return
         for node, offer in self.presence.alive(FLOAT32).items():
             if self.party.wire.members.home_of(node) is not None:
@@ -83,7 +83,7 @@ class Providers:
         sellers = request.terms.sellers
         alive = self.presence.alive()
         is_anybody_online = any(sellers.admit(node) and not offer.judge_only for node, offer in alive.items())
-        if not members.has_list:
+        if not self.party.policy.knows_members:
             return "" if is_anybody_online else NOBODY_ONLINE
         offers = {node: offer for node, offer in self.last_offers().items() if self._is_away(request, node)}
         nodes = {node for node, offer in offers.items() if _may_take(request, node, offer)}

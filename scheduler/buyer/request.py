@@ -9,7 +9,7 @@ from typing import Any, cast
 from msgspec import UNSET, UnsetType
 
 from ...protocol.contract.footprint import computing_ms, fetch_s, saving_price, upload_s
-from ...protocol.contract.pools import PROGRAM_POOLS
+from ...protocol.contract.pools import PROGRAM_POOLS, ProgramPool
 from ...protocol.contract.pricing import JobSize, price_with_fees
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.evidence.verification import Verification
@@ -197,7 +197,7 @@ class JobRequest:
             return ()
         needs = requirements(
             self.kind,
-            PROGRAM_POOLS[self.pool],
+            ProgramPool(self.order.precision) if self.terms.any_speed else PROGRAM_POOLS[self.pool],
             units=self.units,
             work_mflop=self.size.work_mflop,
             memory_mb=self.memory_mb,

@@ -24,7 +24,14 @@ from ...protocol.contract.money import earned
 from ...protocol.contract.pools import is_large
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
-from ...protocol.limits.job import CPU_PRICED_MAX_S, PRICE_MARGIN_DIVISOR, PRICE_POLL_S, PRICE_POLLS, PRICE_SPREAD
+from ...protocol.limits.job import (
+    CPU_PRICED_MAX_S,
+    GROUP_RATE_SPREAD,
+    PRICE_MARGIN_DIVISOR,
+    PRICE_POLL_S,
+    PRICE_POLLS,
+    PRICE_SPREAD,
+)
 from ...protocol.limits.trade import (
     IGNORED_S,
     REFERENCE_GPU_MFLOP_PER_S,
@@ -73,6 +80,11 @@ from .terms import JobTerms
 
 PRIVATE_OFFERS_MAX = 1_024
 log = structlog.get_logger()
+
+
+def _has_plausible_rate(offer: Capability) -> bool:
+    reference_rate = REFERENCE_GPU_MICRO_PER_S if offer.device == "cuda" else REFERENCE_MICRO_PER_S
+    return offer.rate_micro_per_s <= GROUP_RATE_SPREAD * reference_rate
 
 
 async def _discard_result(result: bytes | memoryview) -> None:
@@ -268,7 +280,7 @@ class BuyerService:
             return quote.with_jury(await self.juries.keep(quote.request, self.offers(quote.request)))
         request = self._without_optional_jury(quote).request
         workers = self.offers(request)
-        if self.party.wire.members.has_list:  # A paused worker leaves the registry, and a juror must not pass for it.
+        if self.party.policy.knows_members:  # A paused worker leaves the registry, and a juror must not pass for it.
             price_limit = quote.price_limit or self.quoted(request).price_limit
             sellers = self.providers.online(request).items()
             workers = {node: offer for node, offer in sellers if request.price_at(offer) <= price_limit} or workers
@@ -300,8 +312,8 @@ class BuyerService:
         """Return a quote based on the prices of the live nodes, excluding those in `but`.
 
         Without a budget, the price limit is a margin above the highest live price. Prices above PRICE_SPREAD times the
-        median are ignored, since a single node could name any price. If a GPU fits, CPUs that would take hours are
-        ignored too. Jurors' fees are based on the median price.
+        median are ignored, since a single node could name any price; a group ignores only implausible rates. If a GPU
+        fits, CPUs that would take hours are ignored too. Jurors' fees are based on the median price.
         """
         quote = Quote.of(job)
         request = quote.request
@@ -317,6 +329,8 @@ class BuyerService:
             ]
         prices = [request.price_at(offer) for offer in priced_offers]
         highest = max(price for price in prices if price <= PRICE_SPREAD * median_low(prices))
+        if isinstance(request.order, ProgramOrder) and not self.party.policy.ranks_by_price:
+            highest = max(map(request.price_at, filter(_has_plausible_rate, priced_offers)), default=highest)
         limit = quote.price_limit or MicroCyx(highest + highest // PRICE_MARGIN_DIVISOR)
         # the escrow has to cover the fees of the slowest worker's instalments, but only of one that could win
         bidders = [offer for offer in offers if request.price_at(offer) <= limit] or priced_offers
@@ -413,7 +427,7 @@ class BuyerService:
         `report` is told why the job waits. Raises LocalError at the deadline, and if the job fits no member.
         """
         wire = self.party.wire
-        if not is_patient(request.terms, wire.members):
+        if not is_patient(request.terms, wire.policy):
             return request
         request = replace(request, terms=with_deadline(request.terms, wire.clock))
         quote = self._like_previous_job(Quote.of(request))
@@ -440,7 +454,7 @@ class BuyerService:
 
     async def offline_fit(self, request: JobRequest) -> LocalError | None:
         """Return the error for a job that fits no live node, but may fit a member that is switched off."""
-        if not (self.party.wire.members.has_list and self.presence.alive()):
+        if not (self.party.policy.knows_members and self.presence.alive()):
             return None
         absence = await self.providers.absence(request)
         if absence in ("", NOBODY_ONLINE):
@@ -469,7 +483,9 @@ class BuyerService:
         return await resolve_names(self.party, self.presence, sellers)
 
     async def resolved(self, request: JobRequest) -> JobRequest:
-        return request.with_terms(sellers=await self.resolve(request.terms.sellers))
+        return request.with_terms(
+            sellers=await self.resolve(request.terms.sellers), any_speed=not self.party.policy.limits_speed
+        )
 
     async def find_named(self, request: JobRequest) -> LocalError | None:
         """Look for the nodes to which a job is limited, and return an error if none of them is online."""

@@ -15,6 +15,10 @@ from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol
 FEES_KEPT_LAMPORTS = 1_000_000  # Left in the wallet for transaction fees.
 
 
+class FaucetEmpty(LocalError):
+    """The faucet has refused the missing funds. It gives more later, or the operator can grant them."""
+
+
 async def fill_purse(
     ledger: Ledger,
     field: str,
@@ -40,18 +44,20 @@ async def fill_purse(
         return ""
     address = base58(ledger.signer)
     advice = f"ask the network's operator for %s (`cyxnode network grant {address}`)"
+    error_type = LocalError
     if faucet is None:
         advice += "; on a local chain, add --faucet"
     elif needed > escrow_balance + wallet.micro_cyx or rent + FEES_KEPT_LAMPORTS > wallet.lamports:
         if refusal := await faucet(needed - escrow_balance):
             advice += f": {refusal.replace('%', '')}"
+            error_type = FaucetEmpty
         wallet = await ledger.wallet(ledger.signer)
     if needed > escrow_balance + wallet.micro_cyx:
         funds_text = f"the escrow balance and the wallet hold {format_cyx(escrow_balance + wallet.micro_cyx)} CYX"
         fix = f"use a smaller {field}, or {advice % 'CYX'}"
-        raise LocalError(f"{error_prefix} {format_cyx(needed)} CYX, {funds_text}", field=field, fix=fix)
+        raise error_type(f"{error_prefix} {format_cyx(needed)} CYX, {funds_text}", field=field, fix=fix)
     if rent and rent + FEES_KEPT_LAMPORTS > wallet.lamports:
-        raise LocalError(
+        raise error_type(
             f"a contract needs {format_sol(rent)} SOL, most of which is refunded; the wallet holds "
             f"{format_sol(wallet.lamports)} SOL",
             field="wallet",

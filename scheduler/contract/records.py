@@ -31,15 +31,18 @@ from ...protocol.messages.deal import (
     Claimed,
     ClaimFile,
     ClaimRequest,
+    Computed,
+    ComputedRequest,
     OrderAnswer,
     OrderRequest,
 )
 from ...protocol.order import TrainOrder, decode_order
+from ...protocol.ports.compute import ComputeMode
 from ...protocol.ports.machine import Blobs
 from ...protocol.tree import PartHashes
 from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..data.service import DataService
-from ..wire.protocols import CLAIM_FILE, JUDGED_ORDER
+from ..wire.protocols import CLAIM_FILE, COMPUTED, JUDGED_ORDER
 from .instalments import digest_of, read_claim
 from .watcher import ContractWatcher
 
@@ -59,6 +62,8 @@ class StoredClaim(msgspec.Struct, frozen=True, kw_only=True):
     probes: tuple[bytes, ...] = ()
     """A juror stores its own probe. The worker stores the expected probe of each juror, in jury order."""
     acceptance: bytes = b""  # The buyer's signature, if it pays the claim in place of approvals.
+    mode: ComputeMode = ComputeMode.TUNED  # Worker only: the mode in which a replay gives the same bits.
+    total_units: int = 0  # Worker only: the contract's units up to the end of this claim; 0 before release 0.6.0.
 
     @property
     def digest(self) -> bytes:
@@ -100,6 +105,7 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     evaluations: tuple[tuple[int, ...], ...] = ()
     fingerprint: bytes = b""  # Worker only: the hardware fingerprint of the job's device slot.
     slot_count: int = 1  # The number of slots that compute the job together.
+    mode: ComputeMode = ComputeMode.TUNED  # Worker only: the mode in which the job continues.
     contract: Contract | None = None  # Buyer only: the last state read from the chain.
     cancelled: bool = False
     closed: bool = False  # Whether the buyer has processed the contract's outcome.
@@ -120,6 +126,12 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     def all_claims(self) -> tuple[StoredClaim, ...]:
         """All stored claims, including one in the format from before release 0.4.0."""
         return self.claims or ((StoredClaim(file=self.file),) if self.file else ())
+
+    @property
+    def newest_claim(self) -> StoredClaim | None:
+        """The furthest instalment that this worker has computed, paid or not."""
+        counted_claims = (entry for entry in self.claims if entry.total_units)
+        return max(counted_claims, key=lambda entry: entry.total_units, default=None)
 
     def find(self, digest: bytes) -> StoredClaim | None:
         return next((entry for entry in self.all_claims if entry.digest == digest), None)
@@ -192,6 +204,7 @@ class ContractStore:
         self.data.is_unpaid_output = self._is_unpaid_output
         self.chain.party.wire.serve(JUDGED_ORDER, OrderRequest, self._serve_order)
         self.chain.party.wire.serve(CLAIM_FILE, ClaimRequest, self._serve_claim)
+        self.chain.party.wire.serve(COMPUTED, ComputedRequest, self._serve_computed)
 
     def _reserve_weights(self) -> None:
         """Protect the hub files of open contracts after a restart. The most complete models get their space first."""
@@ -443,6 +456,8 @@ class ContractStore:
         record = self.get(job)
         if record is not None and node in self.expected_jurors.get(job, ()) and cid in record.frozen_weights:
             return not cid.startswith(GATED) or any(cid == file.cid for file in record.hub_files)
+        if (newest_claim := self._claim_to_preview(record, node)) is not None and cid == newest_claim.claim.result:
+            return True
         if record is None or not await self._is_participant(job, record, node):
             return False
         if cid.startswith(GATED):
@@ -460,6 +475,19 @@ class ContractStore:
             if cid in stored_claim.blobs and await self._may_fetch_claim(job, record, stored_claim, node):
                 return True
         return False
+
+    def _claim_to_preview(self, record: StoredContract | None, node: NodeId) -> StoredClaim | None:
+        """Return the claim whose result the buyer's home may fetch in a group, without a payment or the chain."""
+        policy = self.chain.party.policy
+        if record is None or policy.guards_worker or not policy.is_same_party(node, NodeId(record.requester)):
+            return None
+        return record.newest_claim
+
+    async def _serve_computed(self, signed: Signed[ComputedRequest]) -> Computed:
+        job = JobId(signed.message.job)
+        if (stored_claim := self._claim_to_preview(self.get(job), signed.sender)) is None:
+            raise Refusal("this node has no computed instalment of this job for you", peer=signed.sender)
+        return Computed(job, stored_claim.total_units, stored_claim.claim.result, stored_claim.claim.result_bytes)
 
     async def _serve_order(self, signed: Signed[OrderRequest]) -> OrderAnswer:
         job = JobId(signed.message.job)

@@ -7,6 +7,7 @@ chain are retried indefinitely. Deadlines are measured in slots, so they do not 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
@@ -57,6 +58,7 @@ class ContractWatcher:
     config: Config
     emit: EventCallback
     released: Callable[[JobId], Contract | None] = lambda job: None
+    is_unreachable: bool = False  # Whether the latest request has failed.
     _jobs_in_outage: BoundedDict[JobId, None] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
     _readings: BoundedDict[JobId, _Reading] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
 
@@ -110,16 +112,22 @@ class ContractWatcher:
             try:
                 result = await method(*arguments)
             except TransientError as error:
+                self.is_unreachable = True
                 if job not in self._jobs_in_outage:
                     self._jobs_in_outage[job] = None
-                    self.warn(job, f"the chain is unreachable: {error}")
+                    self.warn(job, f"{self.party.policy.chain_outage}: {error}")
                 await trio.sleep(delay_s)
             else:
+                self.is_unreachable = False
                 if job in self._jobs_in_outage:
                     del self._jobs_in_outage[job]
                     self.reached(job, "chain back", "the chain is reachable again")
                 return result
         raise AssertionError("unreachable")
+
+    def unless_unreachable(self) -> AbstractContextManager[trio.CancelScope]:
+        """Return a scope that gives up on optional reads, instead of waiting for the end of an outage."""
+        return trio.move_on_after(limits.CHAIN_BACKOFF_S[0] if self.is_unreachable else limits.CLAIM_RETRY_S)
 
     async def slot(self, job: JobId = NO_JOB) -> int:
         return await self.ask(self.party.ledger.slot, job=job)

@@ -188,7 +188,7 @@ class BlobSource:
         elif (buyer := buyer_source.get()) is not None and buyer[0] == self.node:
             self.min_bytes_per_s = buyer[1]
             self.is_last_resort = True
-        if self.wire.members.has_list:
+        if self.wire.policy.waits_for_peers:
             self.min_bytes_per_s = min(self.min_bytes_per_s, UPLOAD_MIN_BYTES_PER_S)
 
     @property
@@ -220,7 +220,7 @@ class BlobSource:
         except _Failed as error:
             # Reset the failure count if the source made progress before it failed.
             self._failures = 1 if self._chunks_received >= RANGE_CHUNKS else self._failures + 1
-            if self.wire.members.has_list and self._chunks_received >= RANGE_CHUNKS:
+            if self.wire.policy.waits_for_peers and self._chunks_received >= RANGE_CHUNKS:
                 self._reconnect_until_s = trio.current_time() + RECONNECT_S
             if error.cause is FetchCause.SLOW:
                 self._behind_s = 0.0

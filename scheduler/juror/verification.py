@@ -19,7 +19,7 @@ from ...protocol.contract.accounts import NO_DIGEST, Contract, OpenClaim
 from ...protocol.contract.draw import drawn_units
 from ...protocol.contract.pricing import max_judging_s
 from ...protocol.contract.statements import approval_message
-from ...protocol.errors import CyxError, RemoteError
+from ...protocol.errors import CyxError, NotReady, RemoteError
 from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.limits.deal import HISTORY_MAX_BYTES, VERIFICATION_MAX_S
 from ...protocol.limits.shared import MICRO
@@ -90,7 +90,7 @@ class Verification:
         chain = self.records.chain
         judging_s = terms.judging_slots * chain.slot_s
         timeout_s = min(VERIFICATION_MAX_S, 2 * judging_s)
-        if chain.party.wire.members.has_list:
+        if chain.party.policy.waits_for_peers:
             timeout_s = max(timeout_s, slowest_download_s(terms))
         finding = Finding(ClaimStatus.UNAVAILABLE, f"timeout: the claim was not provided within {timeout_s:.0f} s")
         chain.party.counts["verifications_started"] += 1
@@ -136,7 +136,7 @@ class Verification:
     async def _fetch_weights(self, reservation: Hashable, instalment: instalments.ClaimedOrder) -> None:
         """Download the hub files under a time limit of their own, because a worker cannot speed up our line."""
         data = self.records.data
-        has_members = data.wire.members.has_list
+        has_members = data.wire.policy.waits_for_peers
         peers = data.hub_peers((self.contract.worker, *self.contract.signers), self.job)
         timeout = self.postponement.timeout
         remaining_s = timeout.deadline - trio.current_time()
@@ -199,10 +199,14 @@ class Verification:
         if history is not UNSET:
             blob = await self.records.view_output(contract, history, sources[:1], HISTORY_MAX_BYTES)
         try:
+            decoded_order = decode_order(encoded)
+        except RemoteError as error:  # It may be of a later release, so this juror counts as absent.
+            raise NotReady(f"mismatch of releases: {error} (fix: update cyxnode on the juror)") from None
+        try:
             claim = instalments.read_claim(self.summons.file)
             paid_claims = instalments.read_history(blob, contract.result)
             earlier = [instalments.read_claim(entry.file) for entry in paid_claims]
-            order = instalments.claimed_order(decode_order(encoded))
+            order = instalments.claimed_order(decoded_order)
             instalment = instalments.instalment_order(order, contract.paid_units, earlier[-1] if earlier else None)
         except RemoteError as error:
             raise _Invalid(str(error)) from None

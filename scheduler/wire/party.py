@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 import trio
 
+from ...protocol.network_policy import NetworkPolicy
 from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.machine import Journal, Randomness
 from ...protocol.ports.programs import Programs, SingleProgram
@@ -25,6 +26,10 @@ class Party:
     nursery: trio.Nursery
     counts: Counter[str] = field(default_factory=Counter)  # Event counts since startup, for metrics.
     programs: Programs = field(default_factory=SingleProgram)
+
+    @property
+    def policy(self) -> NetworkPolicy:
+        return self.wire.policy
 
     @property
     def me(self) -> NodeId:

@@ -14,6 +14,7 @@ SHOW_REST = "/cyx/1/show-rest"  # Release 0.4.0 cannot read a ShowRequest with a
 CANCEL = "/cyx/1/cancel"
 UNPAID = "/cyx/1/unpaid"
 ACCEPT = "/cyx/1/accept"
+COMPUTED = "/cyx/1/computed"
 METRICS = "/cyx/1/metrics"
 QUEUE = "/cyx/1/queue"
 HOSTING = "/cyx/1/hosting"
@@ -25,6 +26,6 @@ JUDGED_ORDER = "/cyx/1/judged-order"
 CLAIM_FILE = "/cyx/1/claim-file"
 # Served by jurors.
 SUMMONS = "/cyx/1/summons"
-SUMMONS_AFTER_ACCEPTANCE = "/cyx/1/summons-after-acceptance"  # Release 0.4.0 would refuse such a claim's history.
+SUMMONS_AFTER_ACCEPTANCE = "/cyx/1/summons-after-acceptance"  # Release 0.4.0 would refuse the history or the order.
 SHOW_AGAIN = "/cyx/1/show-again"
 PREFETCH = "/cyx/1/prefetch"

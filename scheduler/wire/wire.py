@@ -75,7 +75,7 @@ class Wire:
 
     @property
     def policy(self) -> NetworkPolicy:
-        return NetworkPolicy(self.members, self.has_faucet)
+        return NetworkPolicy(self.members, self.has_faucet or self.members.has_faucet)
 
     def seal(self, message: msgspec.Struct) -> bytes:
         """Return `message` in an envelope signed with our key. Gossip is dated in the network's time."""

@@ -24,10 +24,12 @@ import trio
 
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import Contract
+from ...protocol.contract.pools import precision_of
 from ...protocol.envelope.envelope import Signed, open_as
 from ...protocol.envelope.gossip import trade_topic
 from ...protocol.errors import (
     DeviceFailed,
+    DiskFull,
     ExecutionFailed,
     LocalError,
     Refusal,
@@ -53,7 +55,7 @@ from ...protocol.limits.trade import (
 )
 from ...protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ...protocol.order import AnyOrder, ConversationOrder, decode_order
-from ...protocol.ports.compute import Order
+from ...protocol.ports.compute import ComputeMode, Order
 from ...protocol.ports.hub import HubFailed
 from ...protocol.units import JobId, base58
 from ..contract.instalments import pool_of_order
@@ -66,6 +68,7 @@ from ..wire.wire import Wire
 from .bidding import Bidder
 from .contract_start import start_contract
 from .evictions import check_not_evicted
+from .faults import Faults, is_device_error
 from .quoting import Unfit
 from .session import SessionHandle
 from .trial import run_trial
@@ -187,15 +190,28 @@ class AwardHandler:
         order = await self._fetch(award)
         check_not_evicted(self.bidder.party, award.requester, order.encoded)
         try:
-            async with plain_nursery() as nursery:
-                await self._run_trial_and_contract(award, order, nursery)
-                nursery.cancel_scope.cancel()
+            await self._run_in_first_working_mode(award, order)
+        except DiskFull as error:
+            raise Unfit(Reason.DISK, str(error)) from None
         except LocalError as error:
             raise Unfit(Reason.ORDER, str(error), blamed=True) from None
         except (ExecutionFailed, TransientError) as error:  # For example, this machine ran out of memory.
             # A conversation's trial uses our own model and prompt, so the buyer cannot be at fault.
             is_our_fault = award.announce.kind == "converse" or isinstance(error, DeviceFailed | TransientError)
             raise Unfit(Reason.DRAINING if is_our_fault else Reason.ORDER, str(error)) from None
+
+    async def _run_in_first_working_mode(self, award: AwardAudit, order: Order) -> None:
+        """Repeat a trial after a device error, but without a wait, since the buyer has other bids."""
+        faults = Faults(award.job, self.bidder.compute_mode)
+        while True:
+            try:
+                async with plain_nursery() as nursery:
+                    await self._run_trial_and_contract(award, replace(order, mode=faults.mode), nursery)
+                    return nursery.cancel_scope.cancel()
+            except DeviceFailed as error:
+                if faults.mode is ComputeMode.PLAIN or not (is_device_error(error) and precision_of(award.terms.pool)):
+                    raise
+                faults.record(error, self.bidder.party.policy)
 
     async def _fetch(self, award: AwardAudit) -> Order:
         """Download the order, and return with the job's slots leased.

@@ -32,7 +32,7 @@ from ...protocol.limits import trade as limits
 from ...protocol.limits.deal import LEAVING_S
 from ...protocol.limits.shared import AMOUNT_MAX, SLOT_MS
 from ...protocol.messages.trade import Announce, Bid, NoBid, Reason
-from ...protocol.ports.compute import Compute
+from ...protocol.ports.compute import Compute, ComputeMode
 from ...protocol.precision import PRECISIONS
 from ...protocol.slots import DeviceSlot, SlotKind, main_slot
 from ...protocol.units import JobId, JobKind, MicroCyx, NodeId, Precision, base58, format_cyx
@@ -94,6 +94,7 @@ class Bidder:
     is_live: IsLive = lambda node, disk_mb: True
     free_stake: FreeStake = fixed_stake
     starts_small: bool = False  # see `Situation`
+    compute_mode: ComputeMode = ComputeMode.TUNED  # The mode of each job's first trial.
     ignored: defaultdict[JobKind, IgnoreList] = field(default_factory=lambda: defaultdict(IgnoreList))
     """Buyers whose orders differed from their announces, or whose awards failed.
 
@@ -162,6 +163,11 @@ class Bidder:
         return throughput
 
     def pools_of(self, slot: DeviceSlot) -> tuple[bytes, ...]:
+        if self.party.policy.limits_speed:
+            return self.juror_pools_of(slot)
+        return tuple(key for key, pool in PROGRAM_POOLS.items() if pool.precision in slot.precisions)
+
+    def juror_pools_of(self, slot: DeviceSlot) -> tuple[bytes, ...]:
         throughput = self.throughput_of(slot)
         return pools_for(
             {precision: throughput.baseline(precision) for precision in PRECISIONS if precision in slot.precisions}
@@ -411,7 +417,7 @@ class Bidder:
         if purse is None:
             return []
         own_purse = await self._purse(self.party.me)
-        ignored_s = self.ignored[announce.kind].remaining_s(buyer, self.now_ms())
+        ignored_s = self.ignored[announce.kind].remaining_s(buyer, self.now_ms()) * self.party.policy.shuns_peers
         for max_age_s in (
             REGISTRY_FRESH_S,
             limits.CHAIN_REREAD_S,

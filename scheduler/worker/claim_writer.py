@@ -23,7 +23,8 @@ from ...protocol.tree import STATE
 from ...protocol.units import Buffer
 from ..contract.instalments import needs_state, saved_leaves, units_charged
 from ..contract.records import ContractStore, StoredClaim
-from .runner import Instalment, InstalmentRunner
+from .backlog import Instalment
+from .runner import InstalmentRunner
 
 
 def note_evaluation(records: ContractStore, instalment: Instalment, step: int, metrics_micro: tuple[int, ...]) -> None:
@@ -44,7 +45,6 @@ async def write_claim(
     runner: InstalmentRunner,
     terms: Terms,
     instalment: Instalment,
-    previous: StoredClaim | None,
     done: WorkDone,
     report: WorkReport,
 ) -> StoredClaim:
@@ -63,37 +63,32 @@ async def write_claim(
     # A job's first claim also has step 0, which older buyers skip. If the claim is full, only the metrics log has it.
     steps = range(order.before + 1 if order.before else 0, order.before + done.units + 1)
     evaluations = tuple(row for row in records.of(job).evaluations if row[0] in steps)[-EVALUATIONS_MAX:]
-
-    def build_claim(state: str | UnsetType = UNSET, saved: tuple[str, ...] = ()) -> ClaimFile:
-        return ClaimFile(
-            spec_hash=terms.spec_hash,
-            units=done.units,
-            root=done.root,
-            losses=done.losses,
-            result=result,
-            charged=units_charged(terms, instalment.done, order, done.units, done.result, fault=done.fault),
-            result_bytes=len(done.result),
-            ended=shortened(done.ended),
-            report=encoded,
-            report_signature=signature,
-            previous=UNSET if previous is None else previous.digest,
-            state=state,
-            reference_entries=done.reference_entries if isinstance(order, TrainOrder) else UNSET,
-            fault="order" if done.fault else UNSET,
-            by_step=ByStep(saved, evaluations) if saved or evaluations else UNSET,
-        )
-
     state: str | UnsetType = UNSET
     if needs_state(order, done.units, fault=done.fault):
-        parts = await runner.ask(instalment, build_claim(), partial(_last_state, done.units))
+        parts = await runner.ask(partial(_last_state, done.units))
         state = await store.put(_chunks(parts), until_ms=records.kept_until_ms())
     saved = []
     for leaf in saved_leaves(order, done.units):
-        parts = await runner.ask(instalment, build_claim(), partial(_saved_weights, leaf))
+        parts = await runner.ask(partial(_saved_weights, leaf))
         saved.append(await store.put(_chunks(parts), until_ms=records.kept_until_ms()))
-    stored_claim = StoredClaim(file=codec.encode(build_claim(state, tuple(saved))))
-    records.hold(job, stored_claim)
-    return stored_claim
+    claim = ClaimFile(
+        spec_hash=terms.spec_hash,
+        units=done.units,
+        root=done.root,
+        losses=done.losses,
+        result=result,
+        charged=units_charged(terms, instalment.done, order, done.units, done.result, fault=done.fault),
+        result_bytes=len(done.result),
+        ended=shortened(done.ended),
+        report=encoded,
+        report_signature=signature,
+        previous=UNSET if instalment.previous is None else instalment.previous.digest,
+        state=state,
+        reference_entries=done.reference_entries if isinstance(order, TrainOrder) else UNSET,
+        fault="order" if done.fault else UNSET,
+        by_step=ByStep(tuple(saved), evaluations) if saved or evaluations else UNSET,
+    )
+    return StoredClaim(file=codec.encode(claim))
 
 
 async def _last_state(leaf: int, session: WorkSession) -> list[Buffer]:

@@ -1,8 +1,10 @@
-"""Gets a computed instalment paid: rechecks it, submits the claim, has a jury selected, and submits the approvals."""
+"""Gets a contract's computed instalments paid, the oldest first. This side waits for the chain and the jurors."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 
 import trio
@@ -12,271 +14,383 @@ from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.draw import approvals_needed, can_seat
 from ...protocol.contract.instructions import Accept, Claim, Close, Instruction, Judge, Seat
-from ...protocol.contract.money import may_claim
-from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.contract.money import break_even_units, claim_price, may_claim
+from ...protocol.errors import DiskFull, LocalError
 from ...protocol.limits import deal as limits
+from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S
 from ...protocol.messages.deal import Approval, PaymentState
+from ...protocol.order import is_readable_by_0_4
 from ...protocol.slots import device_text, main_slot
-from ...protocol.units import JobId, NodeId, base58
-from ..contract.instalments import ClaimedOrder
-from ..contract.instalments import is_last as is_last_claim
+from ...protocol.units import NodeId, base58, format_cyx
 from ..contract.records import ContractStore, StoredClaim
-from ..contract.stake import FreeStake
 from ..contract.watcher import FollowedContract, backoff, log
 from ..wire.protocols import SUMMONS, SUMMONS_AFTER_ACCEPTANCE
-from ..wire.supervision import plain_nursery
-from .device_turn import GiveUp
+from .backlog import Backlog, GiveUp
+from .changes import Changes
+from .device_turn import DeviceTurn
 from .evidence import ClaimEvidence
-from .jurors import IsLive
 from .policy import WorkerPolicy
 from .readiness import funding, registered_jurors, why_no_jury
-from .runner import Instalment, InstalmentRunner
-from .self_checks import RecheckPlan, plan_rechecks
+from .runner import InstalmentRunner
+from .self_checks import RecheckPlan, plan_rechecks, recheck
 from .signatures import SignatureCollector
 from .unpaid import ClaimRefusal, UnpaidWork
 
-WorkAhead = Callable[[ClaimEvidence, Instalment, StoredClaim], Awaitable[None]]
-"""A task that runs while a claim is being verified."""
 OUTDATED_JURORS = (
-    "mismatch of releases: jurors that run 0.4.0 cannot verify the steps after an accepted instalment "
-    "(fix: ask their owners to update cyxnode)"
+    "mismatch of releases: jurors that run 0.4.0 cannot verify this job (fix: ask their owners to update cyxnode)"
 )
 
 
-class ClaimRefused(GiveUp):
-    """The open claim is refused, so only the buyer's signature can pay it before `closes_at_ms`."""
+class ClaimStage(Enum):
+    """How far the oldest unpaid instalment is. The device is needed only in DUE and DRAWN.
 
-    def __init__(self, refusal: ClaimRefusal) -> None:
-        super().__init__(refusal.reason)
-        self.closes_at_ms = refusal.closes_at_ms
+    IDLE -> CHECKING -> DUE -> SENDING -> DRAWN -> WAITING (for the verdicts) -> IDLE
+               '-> WAITING (for jurors or funds) -> DUE
+    """
+
+    IDLE = auto()
+    CHECKING = auto()  # The chain is asked for the jurors and the funds.
+    DUE = auto()  # The claim is sent as soon as the device is ours.
+    SENDING = auto()
+    DRAWN = auto()  # The jury is selected, and the states that it needs are not on disk yet.
+    WAITING = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceRequest:
+    """Work that a claim asks of the contract's loop, which repeats it until it succeeds."""
+
+    work: Callable[[], Awaitable[None]]
+    next_stage: ClaimStage
 
 
 class ClaimSender:
-    """Submits one contract's claims, one at a time. An `audit` queries all jurors and submits no approvals."""
+    """Submits one contract's claims. A decoy's claim `is_audit`: all jurors are asked, and it is never paid."""
 
     def __init__(
         self,
         records: ContractStore,
-        runner: InstalmentRunner,
         followed: FollowedContract,
+        backlog: Backlog,
         unpaid: UnpaidWork,
+        runner: InstalmentRunner,
+        turn: DeviceTurn,
         policy: WorkerPolicy,
-        order: ClaimedOrder,
-        is_live: IsLive,
-        free_stake: FreeStake,
-        *,
-        audit: bool,
+        changes: Changes,
     ) -> None:
+        self.job = followed.contract.job
         self._chain = records.chain
+        self._party = records.chain.party
         self._records = records
-        self._runner = runner
         self._followed = followed
+        self._backlog = backlog
         self._unpaid = unpaid
+        self._runner = runner
+        self._turn = turn
         self._policy = policy
-        self._order = order
-        self._is_live = is_live
-        self._free_stake = free_stake
-        self._audit = audit
+        self._changes = changes
+        self.is_audit = policy.is_audit(records.of(self.job).order)
+        self.stage = ClaimStage.IDLE
+        self._stage_began_s = trio.current_time()
+        self.request: DeviceRequest | None = None
         self.evidence: ClaimEvidence | None = None  # The evidence that jurors may currently fetch.
-        self.suspended = False  # Set during shutdown, to prevent further claims.
         self.opinions: tuple[bytes, ...] = ()  # The jurors' signed opinions on the last failed claim.
 
     @property
     def contract(self) -> Contract:
-        """The contract's state at the latest read."""
         return self._followed.contract
 
     @property
-    def job(self) -> JobId:
-        return self.contract.job
+    def is_held_up(self) -> bool:
+        return self._unpaid.state != "working" or self._chain.is_unreachable
 
-    def find_claim(self, digest: bytes) -> StoredClaim:
-        if (stored_claim := self._records.of(self.job).find(digest)) is None:
-            raise GiveUp("this node has no record of its own claim")
+    def is_about_to_ask(self) -> bool:
+        """Return whether the loop should keep the device as it is, because a request may come within seconds."""
+        is_recent = trio.current_time() - self._stage_began_s < limits.TURN_IDLE_S
+        if not self.contract.terms.min_jury or self.request is not None or self.stage is ClaimStage.WAITING:
+            return False
+        if self._turn.is_paused:
+            return is_recent and self.stage is ClaimStage.SENDING
+        if self.stage is ClaimStage.IDLE:
+            return bool(self._backlog.claims())
+        return is_recent or not self._chain.is_unreachable
+
+    async def serve(self, request: DeviceRequest) -> None:
+        """Carry out a request. The loop calls this once it has the device."""
+        await request.work()
+        if request is self.request:
+            self._enter(request.next_stage)
+
+    def plan_rechecks(self, units: int) -> RecheckPlan:
+        """Return how many units the worker rechecks itself. An audit has none, since its claim is meant to fail."""
+        if self.is_audit or not self._party.policy.guards_worker:
+            return RecheckPlan()
+        return plan_rechecks(self.contract.terms, units, self._chain.config, self._chain.slot_s)
+
+    def _enter(self, stage: ClaimStage, request: DeviceRequest | None = None) -> None:
+        self.stage = stage
+        self._stage_began_s = trio.current_time()
+        self.request = request
+        self._changes.notify()
+
+    async def run(self) -> None:
+        """Return when the whole order is paid. Raise GiveUp or a CyxError if the contract must end before that."""
+        while (stored_claim := await self._wait_for_instalment()) is not None:
+            try:
+                self._enter(ClaimStage.CHECKING)
+                self._backlog.drop_superseded()
+                await self._have_paid(await self._backlog.with_history(stored_claim))
+                self._backlog.drop_superseded()
+            except DiskFull as error:
+                self._report_wait("no funds", f"the worker is waiting for disk space: {error}")
+                await trio.sleep(limits.CLAIM_RETRY_S)
+            finally:
+                self.evidence = None
+
+    async def _wait_for_instalment(self) -> StoredClaim | None:
+        """Return the oldest unpaid claim once there is one, or None if no payment is left."""
+        backlog = self._backlog
+        if self.contract.claim is not None:
+            return backlog.find(self.contract.claim.digest)
+        self._enter(ClaimStage.IDLE)
+        await self._changes.until(
+            lambda: not may_claim(self.contract) or backlog.claims() or backlog.next_to_compute() is None
+        )
+        contract = self.contract
+        if contract.closed:
+            return None
+        if (paid_claim := backlog.paid_claim()) is not None and backlog.is_last(contract.paid_units, paid_claim):
+            return None
+        if not (claims := backlog.claims()):
+            raise GiveUp(backlog.stop_reason or (paid_claim and paid_claim.claim.ended))
+        stored_claim = claims[min(claims)]
+        claim = stored_claim.claim
+        if claim.charged < break_even_units(contract.terms) and not backlog.is_last(min(claims), stored_claim):
+            price = format_cyx(claim_price(contract.terms, contract.paid_units, claim.charged))
+            raise GiveUp(f"{backlog.stop_reason or claim.ended}; {price} CYX of finished work would not pay its jurors")
         return stored_claim
 
-    def recheck_plan(self, stored_claim: StoredClaim) -> RecheckPlan:
-        """Return how many units the worker rechecks itself. An audit has none, since its claim is meant to fail."""
-        if self._audit:
-            return RecheckPlan()
-        return plan_rechecks(self.contract.terms, stored_claim.claim.charged, self._chain.config, self._chain.slot_s)
+    async def _have_paid(self, stored_claim: StoredClaim) -> None:
+        """Get an instalment paid by its jury or by the buyer's signature, whichever comes first."""
+        units = self.contract.paid_units + stored_claim.claim.charged
+        is_last = self._backlog.is_last(units, stored_claim)
+        if not self._unpaid.acceptance(units):
+            with self._unpaid.until_accepted(units):
+                if self.contract.claim is None:
+                    await self._send(stored_claim)
+                while self.contract.claim is not None and (failure := await self._have_approved(is_last=is_last)):
+                    await self._repeat(stored_claim, failure)
+        if self._unpaid.acceptance(units) and units in self._backlog.claims():
+            await self._pay_accepted(self._backlog.claims()[units], units, is_last=is_last)
 
-    def _can_show(self, stored_claim: StoredClaim) -> bool:
-        """Return whether a claim's states are in a session that may be used now."""
-        return self._runner.has_states_of(stored_claim.claim) and not self._runner.turn.is_paused
+    # claiming ---------------------------------------------------------------------------------------------------------
 
-    async def recheck(self, instalment: Instalment, stored_claim: StoredClaim, units: Sequence[int]) -> None:
-        """Recompute `units` with different kernels, and raise GiveUp if the results disagree.
-
-        Jurors would reject such work, which would cost the deposit and give them the result for free.
-        """
-        if not units and self._can_show(stored_claim):
-            return
-        if reason := await self._runner.ask(instalment, stored_claim.claim, lambda session: session.recheck(units)):
-            raise GiveUp(f"jurors could not approve the work: {reason}")
-
-    async def send(
-        self, instalment: Instalment, stored_claim: StoredClaim, while_waiting: Callable[[], Awaitable[None]]
-    ) -> None:
-        """Submit a claim, or repeat the open one, as soon as it can succeed. `while_waiting` may use the device."""
-        chain = self._chain
+    async def _send(self, stored_claim: StoredClaim) -> None:
+        """Submit a claim, or repeat the open one, as soon as it can succeed."""
         number = self.contract.claims + 1
         units = stored_claim.claim.charged
-        self.evidence = None
-        if not self.contract.terms.min_jury:
+        has_jury = bool(self.contract.terms.min_jury)
+        delays_s = backoff(limits.CHAIN_BACKOFF_S)
+
+        def is_pending() -> bool:  # An unconfirmed transaction may land at any time.
+            is_stored = self._records.of(self.job).find(stored_claim.digest) is not None
+            return is_stored and self.contract.claims < number and not self.contract.closed
+
+        if not has_jury:
             self._records.hold(self.job, replace(stored_claim, number=number))
-        for delay_s in backoff(limits.CHAIN_BACKOFF_S):
-            if self.contract.claims >= number or self.contract.closed:
-                break
-            self._runner.turn.set_serves_jury(False)
-            if (stake_instructions := await self._prepare(number, units)) is None:
-                await self._wait_until_ready(number, units, while_waiting)
+        while is_pending():
+            if (stake_instructions := await self._check(number, units, needs_jury=has_jury)) is None:
                 continue
-            if not self._can_show(stored_claim):  # The jury will ask for these states.
-                await self.recheck(instalment, stored_claim, ())
+            checked_s = trio.current_time()
+            if has_jury:
+                self._enter(ClaimStage.DUE, DeviceRequest(partial(self._test_replay, stored_claim), ClaimStage.SENDING))
+                await self._changes.until(lambda: self.request is None or not is_pending())
+            if not is_pending() or trio.current_time() - checked_s > limits.CLAIM_RETRY_S:
                 continue
-            self._runner.turn.set_serves_jury(bool(self.contract.terms.min_jury))
-            chain.party.counts["claims_sent"] += await chain.send(
-                self.job, *stake_instructions, Claim(self.job, number, units, stored_claim.digest)
-            )
+            claim = Claim(self.job, number, units, stored_claim.digest)
+            self._party.counts["claims_sent"] += await self._chain.send(self.job, *stake_instructions, claim)
             if (await self._followed.refresh()).claims < number:
-                await trio.sleep(delay_s)
+                await trio.sleep(next(delays_s))
                 await self._followed.refresh()
 
-    async def _prepare(self, number: int, units: int, *, needs_jury: bool = True) -> list[Instruction] | None:
-        """Return the instructions that must precede a claim, or report why it has to wait and return None."""
-        stake_instructions, obstacle = await funding(self._chain, self.contract, units, self._free_stake)
+    async def _test_replay(self, stored_claim: StoredClaim) -> None:
+        """Restore a claim's states before it is sent, if a restart, a fault or another job could prevent that.
+
+        Otherwise they are restored after the draw, since a juror on the same GPU leaves while the model is loaded.
+        """
+        if stored_claim.claim.root not in self._runner.reproducible_roots or not self._party.policy.queues_jobs:
+            await self._runner.restore(self._backlog.next_to_claim(), stored_claim)
+
+    async def _check(self, number: int, units: int, *, needs_jury: bool) -> list[Instruction] | None:
+        """Return the instructions that must precede a claim. If it has to wait, say why, and return None later."""
+        stake_instructions, obstacle = await funding(self._chain, self.contract, units, self._policy.free_stake)
         state: PaymentState = "no funds" if obstacle else "no jurors"
         if needs_jury and not obstacle:
             obstacle = await self._why_no_jury()
-        has_landed = self.contract.claims >= number  # An unconfirmed transaction may land at any time.
+        has_landed = self.contract.claims >= number
         if not (has_landed or may_claim(self.contract)):
             raise GiveUp("the buyer gave notice")
         if has_landed or not obstacle:
             self._unpaid.set_state("working")
-            return None if self.suspended and not has_landed else stake_instructions
-        if self._unpaid.set_state(state, f"the worker waits to claim: {obstacle}"):
-            self._chain.reached(self.job, "waiting to claim", obstacle)
+            return stake_instructions
+        if self.stage is ClaimStage.WAITING:
+            self._turn.is_handing_over = False  # Hours later, the claim must not disturb the owner.
+        self._report_wait(state, obstacle)
+        await trio.sleep(limits.CLAIM_RETRY_S)
         return None
 
-    async def _wait_until_ready(self, number: int, units: int, while_waiting: Callable[[], Awaitable[None]]) -> None:
-        """Wait until a claim can be made. That may take hours, so its session is closed after the first retry."""
-        await trio.sleep(limits.CLAIM_RETRY_S)
-        if await self._prepare(number, units) is not None:
-            return
-        self._runner.turn.is_handing_over = False  # Hours later, the claim must not disturb the owner.
-        await self._runner.close()
-        async with plain_nursery() as nursery:
-            nursery.start_soon(while_waiting)
-            while True:
-                await trio.sleep(limits.CLAIM_RETRY_S)
-                if await self._prepare(number, units) is not None:
-                    break
-            nursery.cancel_scope.cancel()
+    def _report_wait(self, state: PaymentState, obstacle: str) -> None:
+        if self.stage is not ClaimStage.WAITING:
+            self._enter(ClaimStage.WAITING)
+        if self._unpaid.set_state(state, f"the worker waits to claim: {obstacle}"):
+            self._chain.reached(self.job, "waiting to claim", obstacle)
+
+    @property
+    def _needs_updated_jurors(self) -> bool:
+        return self._unpaid.follows_acceptance or not is_readable_by_0_4(self._backlog.order)
 
     async def _why_no_jury(self) -> str:
         def can_verify(node: NodeId, disk_mb: int) -> bool:
-            return self._is_live(node, disk_mb) and not self._policy.is_outdated(node)
+            return self._policy.is_live(node, disk_mb) and not self._policy.is_outdated(node)
 
-        if obstacle := await why_no_jury(self._chain, self.contract, self._is_live):
+        if obstacle := await why_no_jury(self._chain, self.contract, self._policy.is_live):
             return obstacle
-        if self._unpaid.follows_acceptance and await why_no_jury(self._chain, self.contract, can_verify):
-            return OUTDATED_JURORS
-        return ""
+        is_outdated = self._needs_updated_jurors and await why_no_jury(self._chain, self.contract, can_verify)
+        return OUTDATED_JURORS if is_outdated else ""
 
-    async def pay_accepted(self, instalment: Instalment, digest: bytes, signature: bytes) -> None:
-        """Get an instalment paid by the buyer's signature, which needs neither jurors nor the device.
+    async def _pay_accepted(self, stored_claim: StoredClaim, units: int, *, is_last: bool) -> None:
+        """Get an instalment paid by the buyer's signature for `units`, which needs neither jurors nor the device.
 
         The signature alone would record no result, so the same transaction makes the claim unless that is open.
         """
         self.evidence = None
         self.opinions = ()
+        self._enter(ClaimStage.WAITING)
         self._unpaid.set_state("working")
-        stored_claim = self.find_claim(digest)
-        units = stored_claim.claim.charged
-        is_last = is_last_claim(self._order, instalment.done, stored_claim.claim)
+        signature = self._unpaid.acceptance(units)
+        digest = stored_claim.digest
+        charged = stored_claim.claim.charged
         if stored_claim.approvals:  # The jurors were faster, and their approvals may be on their way to the chain.
             return await self._submit(stored_claim.approvals, is_last=is_last)
-        for delay_s in backoff(limits.CHAIN_BACKOFF_S):
-            contract = await self._followed.refresh()
-            if contract.closed or contract.result == digest:
-                return
+        delays_s = backoff(limits.CHAIN_BACKOFF_S)
+        while (contract := await self._followed.refresh()).result != digest and not contract.closed:
             number = contract.claims + (contract.claim is None)
-            instructions: list[Instruction] = [Accept(self.job, instalment.done + units, signature)]
+            instructions: list[Instruction] = [Accept(self.job, units, signature), *[Close(self.job)] * is_last]
             if contract.claim is None:
-                if (stake_instructions := await self._prepare(number, units, needs_jury=False)) is None:
-                    await trio.sleep(limits.CLAIM_RETRY_S)
+                if (stake_instructions := await self._check(number, charged, needs_jury=False)) is None:
                     continue
-                instructions = [*stake_instructions, Claim(self.job, number, units, digest), *instructions]
+                instructions = [*stake_instructions, Claim(self.job, number, charged, digest), *instructions]
             self._records.hold(self.job, replace(stored_claim, number=number, acceptance=signature))
-            is_confirmed = await self._chain.send(self.job, *instructions, *([Close(self.job)] if is_last else []))
-            self._chain.party.counts["claims_sent"] += is_confirmed and contract.claim is None
-            if (await self._followed.refresh()).result == digest:
-                return
-            await trio.sleep(delay_s)
+            is_confirmed = await self._chain.send(self.job, *instructions)
+            self._party.counts["claims_sent"] += is_confirmed and contract.claim is None
+            if (await self._followed.refresh()).result != digest:
+                await trio.sleep(next(delays_s))
 
-    async def have_approved(self, instalment: Instalment, work_ahead: WorkAhead) -> str:
-        """Take the open claim through jury selection, verification and payment, while `work_ahead` runs.
+    # the open claim ---------------------------------------------------------------------------------------------------
 
-        Returns an empty string on success, or else why the claim needs a new jury. Raises ClaimRefused, or GiveUp if
-        the claim fails for another reason.
-        """
+    async def _have_approved(self, *, is_last: bool) -> str:
+        """Take the open claim through jury selection, verification and payment. Return why it failed, if it did."""
         if (refusal := self._unpaid.refusal) is not None and refusal.closes_at_ms:  # from before a restart
-            raise self._refused(refusal)
+            return refusal.reason
+        self._enter(ClaimStage.SENDING)
         if not await self._seat():
             raise GiveUp("no jury could be seated in time")
         contract = self.contract
-        claim = self.contract.claim
+        claim = contract.claim
         assert claim is not None
-        stored_claim = self.find_claim(claim.digest)
-        is_last = is_last_claim(self._order, instalment.done, stored_claim.claim)
+        stored_claim = self._backlog.find(claim.digest)
         needed = approvals_needed(len(claim.jury), contract.terms.quorum)
         if stored_claim.number == claim.number and len(stored_claim.approvals) >= needed:  # collected before a restart
             await self._submit(stored_claim.approvals[:needed], is_last=is_last)
             return ""
-        evidence = ClaimEvidence(self._records, self._runner, instalment, stored_claim, claim)
-        if not evidence.was_shown:
-            try:
-                await self._recheck_drawn(
-                    instalment, stored_claim, evidence.drawn[: self.recheck_plan(stored_claim).after_draw]
-                )
-            except GiveUp as error:
-                raise self._refused(self._refusal(claim.digest, str(error), ())) from None
-        self.evidence = evidence
+        instalment = self._backlog.next_to_claim()
+        evidence = ClaimEvidence(self._records, self._runner, instalment, stored_claim, claim, self._changes)
+        self.evidence = evidence if evidence.was_shown else None
+        if evidence.is_saved:
+            self._enter(ClaimStage.WAITING)
+        else:
+            self._enter(ClaimStage.DRAWN, DeviceRequest(partial(self._show, evidence), ClaimStage.WAITING))
+            await self._changes.until(lambda: self.request is None or (self.evidence and evidence.is_available()))
+        if self.evidence is None:
+            return "the worker's own recheck failed"
         collector = SignatureCollector(
             self._chain,
             contract,
             stored_claim,
             evidence.probes,
-            partial(self._on_jury_change, claim.digest),
-            asks_all=self._audit,
-            protocol=SUMMONS_AFTER_ACCEPTANCE if self._unpaid.follows_acceptance else SUMMONS,
-            postponed_max_s=limits.POSTPONED_MAX_S if self._policy.members.has_list else 0.0,
+            self._on_jury_change,
+            asks_all=self.is_audit,
+            protocol=SUMMONS_AFTER_ACCEPTANCE if self._needs_updated_jurors else SUMMONS,
         )
-        async with plain_nursery() as nursery:
-            nursery.start_soon(work_ahead, evidence, instalment, stored_claim)
-            if approvals := await collector.collect(self._is_judging_over, lambda: not evidence.is_lost):
-                await self._submit(approvals, is_last=is_last)
-            if not approvals or is_last:
-                nursery.cancel_scope.cancel()
+        approvals = await collector.collect(self._is_judging_over, evidence.is_available)
         self.opinions = () if approvals else collector.envelopes
         if approvals:
+            await self._submit(approvals, is_last=is_last)
             return ""
-        if (refusal := self._unpaid.refusal) is not None:
-            raise self._refused(refusal)
-        if self._audit or evidence.is_lost:
+        if self.is_audit:
             raise GiveUp(collector.failure)
         is_nobody_absent = not collector.absent and len(collector.opinions) == len(claim.jury)
         if is_nobody_absent and collector.undecided <= await registered_jurors(self._chain, contract):
-            # An order that crashes these jurors would do the same to a new jury.
-            raise self._refused(self._refusal(claim.digest, collector.failure, collector.envelopes))
+            self._note_refusal(collector.failure, collector.envelopes)  # The order would crash a new jury too.
         return collector.failure
 
-    def _on_jury_change(self, digest: bytes, collector: SignatureCollector) -> None:
-        if self._audit:
+    async def _show(self, evidence: ClaimEvidence) -> None:
+        """Recheck the drawn steps, and serve the jury from the session until their states are on disk."""
+        await self._runner.restore(self._backlog.next_to_claim(), evidence.stored_claim)
+        if self.evidence is None:
+            count = self.plan_rechecks(evidence.stored_claim.claim.charged).after_draw
+            try:
+                await recheck(self._runner, evidence.drawn[:count])
+            except GiveUp as error:
+                return self._note_refusal(str(error), ())
+        self.evidence = evidence
+        self._changes.notify()
+        await evidence.compute_probes()
+        delay_s = 0.0 if self._backlog.next_to_compute() else DRAWN_SAVED_AFTER_S  # Fast jurors need no copies.
+        while not evidence.is_saved:
+            with trio.move_on_after(delay_s):
+                await self._changes.until(lambda: self._turn.pause_reason or not evidence.is_available())
+            delay_s = limits.CLAIM_RETRY_S
+            try:
+                await evidence.save()
+            except DiskFull:  # The session stays, since the payment is what frees the disk.
+                if self._turn.pause_reason:
+                    raise
+
+    async def _repeat(self, stored_claim: StoredClaim, failure: str) -> None:
+        """Ask for a new jury in place of absent jurors. Raise GiveUp after a refusal, or at the limit of repeats."""
+        self.evidence = None
+        self._enter(ClaimStage.WAITING)
+        if (refusal := self._unpaid.refusal) is not None:
+            await self._keep_open(refusal)
+            raise GiveUp(refusal.reason)
+        paid_claim = self._backlog.paid_claim()
+        repeats = self.contract.claims - (0 if paid_claim is None else paid_claim.number) - 1
+        if repeats >= self._party.policy.claim_repeats_max or not may_claim(self.contract):
+            raise GiveUp(failure)
+        self._chain.warn(self.job, f"repeating the claim for a new jury: {failure}")
+        await self._send(stored_claim)
+
+    async def _keep_open(self, refusal: ClaimRefusal) -> None:
+        """Make a refusal final, and give the buyer time to accept the claim unless it gives notice."""
+        clock = self._party.wire.clock
+        if not refusal.closes_at_ms:
+            self._policy.cooldown.begin(self.contract.requester)
+            refusal = replace(refusal, closes_at_ms=clock.unix_ms() + 1_000 * self._party.policy.refused_open_s)
+            self._unpaid.set_refusal(refusal)
+        self.opinions = refusal.opinions
+        log.warning("claim refused", job=base58(self.job), peer=base58(self.contract.requester), cause=refusal.reason)
+        while clock.unix_ms() < refusal.closes_at_ms and not (self.contract.notice_slot or self.contract.closed):
+            if self._unpaid.set_state("refused", refusal.reason, refusal.opinions):
+                self._chain.reached(self.job, "claim refused", refusal.reason)
+            with self._changes.interrupting():
+                await trio.sleep(limits.CONTRACT_READ_S[1])  # Timers stand still while the machine is suspended.
+
+    def _on_jury_change(self, collector: SignatureCollector) -> None:
+        if self.is_audit:
             return
         if collector.refusers:
-            self._unpaid.set_refusal(self._refusal(digest, collector.failure, collector.envelopes))
+            self._note_refusal(collector.failure, collector.envelopes)
         if not collector.lacks_jurors:
             self._unpaid.set_state("working")
             return
@@ -284,41 +398,13 @@ class ClaimSender:
         if self._unpaid.set_state("no jurors", f"the claim waits for its jurors: {missing}"):
             self._chain.reached(self.job, "waiting for jurors", missing)
 
-    def _refusal(self, digest: bytes, reason: str, opinions: tuple[bytes, ...]) -> ClaimRefusal:
+    def _note_refusal(self, reason: str, opinions: tuple[bytes, ...]) -> None:
         device = shortened(device_text(main_slot(self._runner.slots() or self._runner.compute.slots)))
-        return ClaimRefusal(digest, shortened(f"{reason}; worker's device: {device}"), device, opinions)
+        if (claim := self.contract.claim) is not None:
+            reason = shortened(f"{reason}; worker's device: {device}")
+            self._unpaid.set_refusal(ClaimRefusal(claim.digest, reason, device, opinions))
 
-    def _refused(self, refusal: ClaimRefusal) -> ClaimRefused:
-        """Make the open claim's refusal final, report it, and return the exception to raise."""
-        if not refusal.closes_at_ms:
-            self._policy.cooldown.begin(self.contract.requester)
-            now_ms = self._chain.party.wire.clock.unix_ms()
-            refusal = replace(refusal, closes_at_ms=now_ms + 1_000 * self._policy.refused_open_s)
-            self._unpaid.set_refusal(refusal)
-        self.evidence = None
-        self.opinions = refusal.opinions
-        log.warning("claim refused", job=base58(self.job), peer=base58(self.contract.requester), cause=refusal.reason)
-        return ClaimRefused(refusal)
-
-    async def _recheck_drawn(self, instalment: Instalment, stored_claim: StoredClaim, units: Sequence[int]) -> None:
-        """Recheck the sampled units, retrying until the verification period ends.
-
-        Closing the contract would forfeit the deposit, so the device gets that long to recover, and the operator to
-        restart the node on the claim's hardware.
-        """
-        for delay_s in backoff(limits.JUROR_BACKOFF_S):
-            try:
-                return await self.recheck(instalment, stored_claim, units)
-            except (ExecutionFailed, LocalError) as error:
-                remaining_s = await self._judging_left_s()
-                if self._runner.turn.pause_reason:  # The owner's programs may have taken the device's memory.
-                    remaining_s = delay_s
-                if not remaining_s:
-                    raise
-                self._chain.warn(self.job, f"the open claim cannot be shown: {error}")
-                await trio.sleep(remaining_s if isinstance(error, LocalError) else min(delay_s, remaining_s))
-
-    async def _judging_left_s(self) -> float:
+    async def judging_left_s(self) -> float:
         slot = await self._chain.slot(self.job)
         claim = self.contract.claim
         deadline_slot = 0 if claim is None else claim.slot + self.contract.terms.judging_slots
@@ -347,27 +433,22 @@ class ClaimSender:
         Waiting is free but repeating a claim is not, so the wait continues past the verification period until a new
         jury is likely to succeed.
         """
-        if self._runner.turn.is_paused:
+        if self._turn.is_paused or (self.evidence is not None and not self.evidence.is_available()):
             return False
-        if self.suspended or await self._judging_left_s() or not may_claim(self.contract):
-            return False
-        return not await self._why_no_jury()
+        return not await self.judging_left_s() and may_claim(self.contract) and not await self._why_no_jury()
 
     async def _submit(self, approvals: tuple[Approval, ...], *, is_last: bool) -> None:
         """Submit the approvals, after storing them for the history that the next claim needs."""
         if (claim := self.contract.claim) is None:
             return
+        self._enter(ClaimStage.WAITING)
         try:
-            self._records.hold(
-                self.job, replace(self.find_claim(claim.digest), number=claim.number, approvals=approvals)
-            )
-        except LocalError as error:  # the buyer gets them from the signers
+            stored_claim = self._backlog.find(claim.digest)
+            self._records.hold(self.job, replace(stored_claim, number=claim.number, approvals=approvals))
+        except LocalError as error:  # The buyer gets them from the signers.
+            if not (is_last or self._party.policy.guards_deposits):
+                raise
             self._chain.warn(self.job, f"closing after this claim: {error}")
             is_last = True
-        judge: list[Instruction] = [
-            Judge(self.job, tuple((NodeId(approval.juror), approval.signature) for approval in approvals))
-        ]
-        await self._followed.commit(
-            *judge, *([Close(self.job)] if is_last else []), done=lambda contract: contract.claim is None
-        )
-        self.evidence = None
+        judge = Judge(self.job, tuple((NodeId(approval.juror), approval.signature) for approval in approvals))
+        await self._followed.commit(judge, *[Close(self.job)] * is_last, done=lambda contract: contract.claim is None)

@@ -1,95 +1,107 @@
-"""Carries out one contract by computing, claiming and collecting payment for each instalment.
+"""Carries out one contract. One loop owns the device, and never waits for the chain, the jurors or the buyer.
 
-The next instalment is computed while a claim is being verified. Each step follows from the chain and the stored record,
-so a restarted worker resumes on its own. The buyer receives reports but does not have to be online.
+Between instalments the loop serves a claim if one is due, and otherwise computes the next instalment. Beside it,
+`ClaimSender` has the computed instalments paid. A pause or a fault only ends the current step, and the loop then
+chooses again. Each choice follows from the chain and the stored record, so a restarted worker resumes on its own.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
 
 import trio
-from msgspec.structs import replace
 
-from ...protocol.contract.accounts import NO_DIGEST, Contract
-from ...protocol.contract.draw import drawn_units
+from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Close
-from ...protocol.contract.money import break_even_units, claim_price, first_claim_units, may_claim, next_claim_units
-from ...protocol.errors import ChainReset, CyxError, ExecutionFailed, LocalError
+from ...protocol.contract.money import first_claim_units
+from ...protocol.errors import ChainReset, CyxError, DiskFull, SlotLost
 from ...protocol.limits import deal as limits
-from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S
-from ...protocol.order import AnswerOrder, TrainOrder, decode_order
-from ...protocol.ports.compute import BatchDone, WorkDone
-from ...protocol.units import JobId, base58, format_cyx
-from ..contract import instalments
+from ...protocol.messages.queue import QueueState
+from ...protocol.order import AnswerOrder
+from ...protocol.ports.compute import Compute, ComputeMode
+from ...protocol.units import format_cyx
 from ..contract.events import ending
-from ..contract.records import ContractStore, StoredClaim
-from ..contract.stake import FreeStake
-from ..contract.watcher import FollowedContract, backoff, log
+from ..contract.watcher import FollowedContract
 from ..wire.supervision import plain_nursery
-from .backlog import why_backlog_is_full
-from .claim_writer import note_evaluation, write_claim
-from .claims import ClaimRefused, ClaimSender
-from .device_turn import GiveUp
-from .drawn_states import discard_drawn_states
-from .evidence import ClaimEvidence
-from .jurors import IsLive
-from .metering import WorkMeter
+from .backlog import Backlog, GiveUp, Instalment
+from .changes import Changes
+from .claims import ClaimSender, ClaimStage, DeviceRequest
+from .computation import Computation
+from .device_turn import DeviceTurn
+from .faults import Faults, is_device_error, is_fault
 from .metrics_log import MetricsLog
-from .overrun import wait_for_overrun
 from .policy import WorkerPolicy
-from .progress import NO_PROGRESS, ProgressReporter
-from .runner import Instalment, InstalmentRunner
-from .throughput import serial_slowdown
+from .progress import ProgressReporter
+from .queue import JobQueue
+from .runner import InstalmentRunner, NotReproduced, WorkPaused
+from .session import SessionHandle
 from .unpaid import UnpaidWork
+
+Step = Instalment | DeviceRequest
+NOTICE = "the buyer gave notice"
+REMOVED = "the buyer is no longer a member of the network"
+
+
+@dataclass(frozen=True, slots=True)
+class ContractStatus:
+    """What a contract is doing at its worker. The queue, the buyer and the owner's page all show this."""
+
+    state: QueueState
+    cause: str = ""
 
 
 class ContractRun:
-    """The worker's side of one contract.
-
-    `on_computed` is called with a unit count once the last unit is computed, and `before_instalment` may pass the slots
-    to another contract. An `audit` collects all jurors' opinions on the first claim, reports them to the buyer and is
-    never paid. With `starts_small`, the first claim is sized to the free stake, and earnings are staked until whole
-    instalments can be claimed.
-    """
+    """The worker's side of one contract. `nursery` owns its sessions, of which `session` is the trial's."""
 
     def __init__(
         self,
-        records: ContractStore,
-        runner: InstalmentRunner,
         contract: Contract,
-        is_live: IsLive,
-        on_computed: Callable[[int], None],
-        free_stake: FreeStake,
+        session: SessionHandle | None,
+        nursery: trio.Nursery,
+        compute: Compute,
+        queue: JobQueue,
         policy: WorkerPolicy,
-        before_instalment: Callable[[], Awaitable[None]],
-        *,
-        audit: bool = False,
-        starts_small: bool = False,
+        why_paused: Callable[[str], str],
+        on_computed: Callable[[int], None],
     ) -> None:
+        records = queue.records
+        self.job = contract.job
         self._chain = records.chain
-        self._records = records
-        self.runner = runner
-        self._on_computed = on_computed
+        self._party = records.chain.party
+        self._queue = queue
         self._policy = policy
-        self._before_instalment = before_instalment
-        self.turn = runner.turn
-        self._audit = audit
-        self._starts_small = starts_small
-        self._first_units = contract.terms.instalment
-        self._order = instalments.claimed_order(decode_order(records.of(contract.job).order))
-        self.followed = FollowedContract(self._chain, contract, self._on_change)
-        self.progress = ProgressReporter(self._chain, contract, self._order)
-        self._metrics_log = MetricsLog(self._chain.party.journal, contract.job)
-        self.unpaid = UnpaidWork(records, self.followed, self.progress)
-        self.claims = ClaimSender(
-            records, runner, self.followed, self.unpaid, policy, self._order, is_live, free_stake, audit=audit
-        )
-        self._stop_reason = "the buyer gave notice" if contract.notice_slot else ""
-        self._computing: Instalment | None = None
+        self._changes = Changes()
+        self._step: Step | None = None
+        self._step_scope = trio.CancelScope()
+        self._backlog_limit = ""  # Why the loop last refrained from computing ahead.
         self.is_closing = False  # The worker has given up, so an acceptance comes too late.
-        self.turn.stop_waiting(self._stop_reason)
+        self.followed = FollowedContract(self._chain, contract, self._on_change)
+        self.backlog = Backlog(records, self.followed)
+        mode = max(policy.compute_mode, records.of(self.job).mode if session is None else session.mode)
+        self.faults = Faults(self.job, ComputeMode.PLAIN if isinstance(self.backlog.order, AnswerOrder) else mode)
+        self.runner = InstalmentRunner(compute, nursery, queue, self.followed, self.faults, session)
+        self.turn = DeviceTurn(contract, self.runner, queue, why_paused)
+        self.progress = ProgressReporter(self._chain, contract, self.backlog.order)
+        self.unpaid = UnpaidWork(records, self.followed, self.backlog, self.progress, self._changes)
+        self.claims = ClaimSender(
+            records, self.followed, self.backlog, self.unpaid, self.runner, self.turn, policy, self._changes
+        )
+        self._computation = Computation(
+            records,
+            contract.terms,
+            self.backlog,
+            self.runner,
+            self.turn,
+            self.faults,
+            self.progress,
+            MetricsLog(self._party.journal, self.job),
+            self.claims.plan_rechecks,
+            on_computed,
+        )
+        self._stored_units = max(self.backlog.claims(), default=contract.paid_units)
 
     @property
     def contract(self) -> Contract:
@@ -97,401 +109,271 @@ class ContractRun:
         return self.followed.contract
 
     @property
-    def job(self) -> JobId:
-        return self.contract.job
-
-    @property
     def is_computing(self) -> bool:
-        return self._computing is not None
+        return isinstance(self._step, Instalment)
 
     @property
-    def can_pause(self) -> bool:
-        """Whether the job can continue after a pause. Responses have no checkpoints, and a stopped job is ending."""
-        return not (isinstance(self._order, AnswerOrder) or self._stop_reason)
+    def computed_units(self) -> int:
+        return max(self.progress.reached(), self._stored_units * self.backlog.order.units // self.contract.terms.units)
+
+    @property
+    def status(self) -> ContractStatus:
+        if self._step is not None and self.turn.is_frozen:
+            return ContractStatus("paused", self._queue.why_paused(self.runner.slots()))
+        if self._step is not None:
+            return ContractStatus("running", self._computation.activity if self.is_computing else "preparing a claim")
+        if self.faults.error is not None and not self.turn.is_paused:
+            return ContractStatus("paused", self.faults.reason)
+        if self.unpaid.state != "working":
+            return ContractStatus(self.unpaid.state, self.unpaid.reason)
+        if self.turn.is_waiting:
+            obstacle = self._queue.obstacle(self._queue.tickets[self.job])
+            return ContractStatus("paused" if obstacle else "queued", obstacle)
+        if self._chain.is_unreachable:
+            return ContractStatus("paused", f"the computed work waits, because {self._party.policy.chain_outage}")
+        return ContractStatus("verifying" if self.computed_units else "running")
 
     @property
     def needs_node(self) -> bool:
         """Whether a shutdown should wait for this contract, because it is about to be paid, saved or closed.
 
-        Missing jurors may stay away for hours, so they are waited for only if a deposit of real money is at risk.
+        Jurors and the chain may stay away for hours, so they are waited for only if real money is at risk.
         """
-        if self.runner.has_session or self.is_closing:
+        if self.runner.has_session or (self.contract.claim is not None and self._party.policy.guards_deposits):
             return True
-        if self.contract.claim is None:
-            return self.turn.is_handing_over and self.unpaid.state == "working"
-        is_money_free = self._policy.has_faucet or self._policy.members.has_list
-        return self.unpaid.state == "working" or not is_money_free
+        is_settling = self.contract.claim is not None or self.turn.is_handing_over
+        is_held_up = self.unpaid.state != "working" or (self.turn.is_paused and self.turn.is_waiting)
+        return (self.is_closing or (is_settling and not is_held_up)) and not self._chain.is_unreachable
+
+    def stop(self, reason: str, *, immediately: bool = False) -> None:
+        """Stop computing, claim the finished work, and close the contract."""
+        self._computation.stop(reason, immediately=immediately)
+        self.update()
 
     def hand_over(self, reason: str) -> None:
-        """Stop at once, claim the finished work even if the slots are paused, and close the contract."""
+        """Stop at once, and claim the finished work even if the slots are paused."""
         self.turn.is_handing_over = True
         self.stop(reason, immediately=True)
 
-    def stop(self, reason: str, *, immediately: bool = False) -> None:
-        """Claim the finished work and close the contract.
-
-        Unless `immediately` is set, the work first continues until its price covers the jurors' fees.
-        """
-        self._stop_reason = self._stop_reason or reason
-        self.turn.stop_waiting(self._stop_reason)
-        done = self.progress.reached() - self._computing.done if self._computing is not None else 0
-        if immediately or done >= break_even_units(self.contract.terms):
-            self.runner.stop()
+    def update(self) -> None:
+        """Make the contract react to a change, such as a pause."""
+        self._interrupt_if_due()
+        self._changes.notify()
 
     async def run(self) -> None:
         """Work until the contract is closed. Raise ChainReset if the chain was reset."""
         async with plain_nursery() as nursery:
             nursery.start_soon(self.followed.run)
             nursery.start_soon(self.progress.run)
-            nursery.start_soon(self.turn.release_when_idle)
             nursery.start_soon(self._work_and_close)
-            nursery.start_soon(self._close_if_undone)
+            nursery.start_soon(self._watch_network)
             await self.followed.until(lambda contract: False)
             nursery.cancel_scope.cancel()
-        await self._release_device()
-        self._drop_superseded()
+        await self._free_device()
+        self.runner.discard_checkpoints(lambda done: True)
         outcome = ending(self.contract)
-        self._chain.party.counts[f"jobs_ended/{outcome.ending}"] += 1
+        self._party.counts[f"jobs_ended/{outcome.ending}"] += 1
         self._chain.emit(self.job, outcome)
-
-    async def _release_device(self) -> None:
-        await self.runner.close()
-        self.turn.release()
-
-    async def _close_if_undone(self) -> None:
-        """Close a contract that a restore of the chain has rewound, since its earlier states are no longer stored."""
-        await self.followed.undone.wait()
-        await self.followed.commit(Close(self.job), done=lambda contract: False)
-
-    def _on_change(self, old: Contract, new: Contract) -> None:
-        if new.notice_slot and not old.notice_slot:
-            self.stop("the buyer gave notice")
-        if new.claims > old.claims or new.paid_units > old.paid_units:  # An unconfirmed claim may land in a pause.
-            self.turn.set_serves_jury(new.claim is not None)
-        if new.paid_units > old.paid_units:
-            self._discard_paid_checkpoints(new)
-            self.unpaid.set_refusal(None)
-            self.unpaid.set_state("working")
-            price = format_cyx(new.spent - old.spent)
-            self._chain.party.counts["claims_paid"] += 1
-            self._chain.reached(self.job, "claim paid", f"{new.paid_units} of {new.terms.units} units, {price} CYX")
-        if old.claim is not None and new.claim != old.claim and new.result != old.claim.digest:
-            self._chain.party.counts["claims_failed"] += new.claim is None or new.claims > old.claims
-        self.progress.announce_change()
 
     async def _work_and_close(self) -> None:
         try:
-            await self._work()
+            await self._size_first_instalment()
+            async with plain_nursery() as nursery:
+                nursery.start_soon(self._use_device)
+                nursery.start_soon(self._changes.until, self._interrupt_if_due)
+                await self.claims.run()
+                nursery.cancel_scope.cancel()
         except ChainReset:
             raise
         except (GiveUp, CyxError) as error:
             self.is_closing = True
-            self.claims.evidence = None
             self._chain.reached(self.job, "gave up", str(error))
+            if self._party.policy.queues_jobs:  # Its buyer may ask weeks later.
+                self._queue.record_ending(self.job, self.contract.requester, "node", str(error))
             await self.progress.explain(str(error), self.claims.opinions)
+        await self._free_device()
         await self.followed.commit(Close(self.job), done=lambda contract: False)
 
-    async def _work(self) -> None:
-        """Compute and claim instalments until all are paid.
+    async def _size_first_instalment(self) -> None:
+        terms = self.contract.terms
+        if self._policy.starts_small and terms.min_jury:
+            self.backlog.first_units = terms.instalment
+            with self._chain.unless_unreachable():
+                if (purse := await self._chain.ask(self._party.ledger.purse, self._party.me, job=self.job)) is not None:
+                    self.backlog.first_units = first_claim_units(terms, purse.free_stake, self._chain.config)
 
-        Raise GiveUp or a CyxError if the contract must end early.
-        """
-        if self._starts_small and self.contract.terms.min_jury and not self.contract.claims:
-            party = self._chain.party
-            if (purse := await self._chain.ask(party.ledger.purse, party.me, job=self.job)) is not None:
-                self._first_units = first_claim_units(self.contract.terms, purse.free_stake, self._chain.config)
-        while not self.contract.closed:
-            paid_claim = self._drop_superseded()
-            if paid_claim is not None and self._is_last(
-                self.contract.paid_units - paid_claim.claim.charged, paid_claim
-            ):
-                return
-            instalment = self._instalment(self.contract.paid_units, paid_claim)
-            if self.contract.claim is None:
-                stored_claim = await self._next_claim(instalment, paid_claim)
-                stored_claim = await self._with_history(stored_claim, paid_claim)
-            else:
-                stored_claim = self.claims.find_claim(self.contract.claim.digest)
-            units = instalment.done + stored_claim.claim.charged
-            if not self.unpaid.acceptance(units):
-                with self.unpaid.until_accepted(units):
-                    await self._have_verified(instalment, stored_claim, paid_claim)
-            if signature := self.unpaid.acceptance(units):
-                await self.runner.close()  # The acceptance may have interrupted a command of the session.
-                await self.claims.pay_accepted(instalment, stored_claim.digest, signature)
+    async def _watch_network(self) -> None:
+        """Cancel a removed buyer's job. Close a contract that a restore has rewound, whose earlier states are gone."""
+        while not self.followed.undone.is_set():
+            with trio.move_on_after(limits.CONTRACT_READ_S[1]):
+                await self.followed.undone.wait()
+            if not (self.backlog.stop_reason or self._party.wire.members.admits(self.contract.requester)):
+                self.stop(REMOVED, immediately=True)
+        await self.followed.commit(Close(self.job), done=lambda contract: False)
 
-    async def _have_verified(
-        self, instalment: Instalment, stored_claim: StoredClaim, paid_claim: StoredClaim | None
-    ) -> None:
-        """Get an instalment paid by a jury, and repeat its claim if jurors stay absent. Raise GiveUp if it fails."""
-        if self.contract.claim is None:
-            await self.claims.recheck(instalment, stored_claim, self._sample_recheck_units(stored_claim))
-            await self.claims.send(instalment, stored_claim, self._compute_backlog)
-        while self.contract.claim is not None:
-            self.turn.set_serves_jury(True)
+    def _on_change(self, old: Contract, new: Contract) -> None:
+        if new.notice_slot and not old.notice_slot:
+            self.stop(NOTICE)
+        if new.paid_units > old.paid_units:
+            self.runner.discard_checkpoints(lambda done: done < new.paid_units)
+            self.unpaid.set_refusal(None)
+            self.unpaid.set_state("working")
+            price = format_cyx(new.spent - old.spent)
+            self._party.counts["claims_paid"] += 1
+            self._chain.reached(self.job, "claim paid", f"{new.paid_units} of {new.terms.units} units, {price} CYX")
+        if old.claim is not None and new.claim != old.claim and new.result != old.claim.digest:
+            self._party.counts["claims_failed"] += new.claim is None or new.claims > old.claims
+        self.progress.announce_change()
+        self.update()
+
+    # the loop ---------------------------------------------------------------------------------------------------------
+
+    async def _use_device(self) -> None:
+        while True:
+            with self._changes.interrupting() as wait:
+                step = await self._wait_for_step()
+            if wait.cancel_called or step is None:
+                continue
+            began_s = trio.current_time()
             try:
-                failure = await self.claims.have_approved(instalment, self._work_ahead)
-            except ClaimRefused as refusal:
-                await self._keep_open(refusal)
-                raise
-            if not failure:
-                return
-            repeats = self.contract.claims - (0 if paid_claim is None else paid_claim.number) - 1
-            if repeats >= self._policy.max_repeats or not may_claim(self.contract):
-                raise GiveUp(failure)
-            self._chain.warn(self.job, f"repeating the claim for a new jury: {failure}")
-            await self.claims.send(instalment, stored_claim, self._compute_backlog)
+                await self._run_step(step)
+            except (GiveUp, CyxError) as error:
+                await self.runner.close()
+                await self._recover(step, error, trio.current_time() - began_s)
+            self.update()
 
-    async def _keep_open(self, refusal: ClaimRefused) -> None:
-        """Give the buyer time to accept a refused claim, unless it gives notice. Other jobs get the device."""
-        clock = self._chain.party.wire.clock
-        if clock.unix_ms() >= refusal.closes_at_ms:
-            return
-        self._chain.reached(self.job, "claim refused", str(refusal))
-        self.unpaid.set_state("refused", str(refusal), self.claims.opinions)
-        self.turn.set_serves_jury(False)
-        await self._release_device()
-        while clock.unix_ms() < refusal.closes_at_ms:
-            with trio.move_on_after(limits.CONTRACT_READ_S[1]):  # Timers stand still while the machine is suspended.
-                await self.followed.until(lambda contract: contract.notice_slot)
-                return
-
-    # instalments ----------------------------------------------------------------------------------------------------
-
-    def _drop_superseded(self) -> StoredClaim | None:
-        """Delete the data that the last paid claim supersedes, and return that claim while the contract is open."""
-        contract = self.contract
-        store = self._records.data.store
-        if contract.claim is None:
-            discard_drawn_states(self._chain.party.journal, store, self.job)
-        self._discard_paid_checkpoints(contract)
-        self._records.drop_superseded(self.job, contract.result, *([contract.claim.digest] if contract.claim else []))
-        if contract.result == NO_DIGEST or contract.closed:
+    async def _wait_for_step(self) -> Step | None:
+        """Choose the next use of the device and wait for the turn. Return None if the choice must be made again."""
+        if self.claims.is_about_to_ask():
+            await trio.sleep(limits.CLAIM_POLL_S)
             return None
-        return self.claims.find_claim(contract.result)
+        if (step := self.claims.request or self._next_instalment()) is None:
+            await self._rest()
+            return None
+        has_fault = self.faults.error is not None
+        is_claim = isinstance(step, DeviceRequest)
+        is_optional = not is_claim and self.backlog.stop_reason and not self.turn.is_handing_over
+        with trio.move_on_after(limits.STOPPED_TURN_WAIT_S if is_optional else math.inf):
+            if has_fault and (self._is_claim_urgent or not self.turn.is_paused):
+                await trio.sleep_until(self.faults.retry_at_s)
+            if self._is_claim_urgent:
+                self.turn.take_out_of_turn()
+            else:
+                gives_way = not (is_claim or self.backlog.has_unfinished) and self._queue.is_wanted(self.turn.slots)
+                await self.turn.take(for_claim=is_claim, queues_again=has_fault or gives_way)
+            return step
+        self._drop_unfinished(self.backlog.stop_reason)
+        return None
 
-    def _discard_paid_checkpoints(self, contract: Contract) -> None:
-        self.runner.compute.discard_checkpoints(
-            lambda name: (
-                name[:32] == self.job and (contract.closed or int.from_bytes(name[32:], "big") < contract.paid_units)
-            )
-        )
+    def _next_instalment(self) -> Instalment | None:
+        """Return the instalment to compute now. One may always be computed while the one before it is verified."""
+        unpaid_count = len(self.backlog.claims())
+        instalment = self.backlog.next_to_compute()
+        if instalment is None or self.unpaid.state == "refused" or (unpaid_count and self.claims.is_audit):
+            return None
+        if unpaid_count <= (self.contract.claim is not None):
+            return instalment
+        if not self._party.policy.computes_ahead(is_payment_held_up=self.claims.is_held_up):
+            return None
+        limit = self.backlog.why_full(self._policy.checkpoints_bytes // max(1, len(self._queue.slots())))
+        if limit and limit != self._backlog_limit:
+            self._chain.warn(self.job, f"computing stops until the next payment: {limit}")
+        self._backlog_limit = limit
+        return None if limit else instalment
 
-    def _instalment(self, done: int, previous: StoredClaim | None) -> Instalment:
-        order = instalments.instalment_order(self._order, done, None if previous is None else previous.claim)
-        terms = self.contract.terms
-        units = self._first_units
-        if previous is not None:
-            next_units = next_claim_units(terms, previous.claim.units, self._chain.config)
-            units = next_units if self._starts_small and terms.min_jury else terms.instalment
-        units = order.units if isinstance(order, AnswerOrder) else min(order.units, units)
-        return Instalment(self.job, done, order, units)
-
-    def _is_last(self, done: int, stored_claim: StoredClaim) -> bool:
-        return instalments.is_last(self._order, done, stored_claim.claim)
-
-    def _claim_after(self, previous: StoredClaim | None) -> StoredClaim | None:
-        """Return the stored claim that follows `previous`, if it has already been computed."""
-        digest = NO_DIGEST if previous is None else previous.digest
-        return next(
-            (
-                candidate
-                for candidate in self._records.of(self.job).claims
-                if (candidate.claim.previous or NO_DIGEST) == digest
-            ),
-            None,
-        )
-
-    def _end_reason(self, previous: StoredClaim | None) -> str:
-        """Return the reason not to start an instalment after `previous`, or an empty string.
-
-        The first instalment always starts, so that even a stopped job has a result.
-        """
-        return "" if previous is None else self._stop_reason or previous.claim.ended
-
-    async def _next_claim(self, instalment: Instalment, paid_claim: StoredClaim | None) -> StoredClaim:
-        """Return the next claim, computing it if necessary.
-
-        Raise GiveUp if it is not allowed or would not cover the fees.
-        """
-        if not may_claim(self.contract):
-            raise GiveUp("the buyer gave notice")
-        if (stored_claim := self._claim_after(paid_claim)) is None:
-            if reason := self._end_reason(paid_claim):
-                raise GiveUp(reason)
-            stored_claim = await self._compute(instalment, paid_claim)
-        terms = self.contract.terms
-        claim = stored_claim.claim
-        if claim.charged < break_even_units(terms) and not self._is_last(instalment.done, stored_claim):
-            price = format_cyx(claim_price(terms, instalment.done, claim.charged))
-            raise GiveUp(f"{self._stop_reason or claim.ended}; {price} CYX of finished work would not pay its jurors")
-        return stored_claim
-
-    async def _compute(self, instalment: Instalment, previous: StoredClaim | None) -> StoredClaim:
-        meter = WorkMeter(self.runner.slots)
-        if previous is not None:
-            await self._before_instalment()
-        done = await self.turn.use("compute", lambda: self._compute_until_paused(instalment, meter))
-        total = instalment.done + done.units
-        self._chain.reached(self.job, "worked", f"{total} units; {done.ended or 'the instalment is done'}")
-        log.info("computed", job=base58(self.job), units=total)
-        if done.ended or total == self._order.units:
-            self._on_computed(0 if previous is not None or self.turn.was_interrupted else done.units)
-            if not self.turn.has_queue:  # A new job's bid allows for this session's memory. A queued job's does not.
-                self.turn.release()
-        if not done.units:
-            raise GiveUp(self._stop_reason or done.ended)
-        if self._records.of(self.job).fingerprint != self.runner.placement.fingerprint:  # the job has moved
-            self._records.update(self.job, fingerprint=self.runner.placement.fingerprint)
-        report = meter.report(self._order, done, self.progress.final_micro(done, total))
-        terms = self.contract.terms
-        with self.turn.in_use():
-            return await write_claim(self._records, self.runner, terms, instalment, previous, done, report)
-
-    async def _compute_until_paused(self, instalment: Instalment, meter: WorkMeter) -> WorkDone:
-        """Continue an instalment from its checkpoints. Only the time in this call counts as the job's."""
-        terms = self.contract.terms
-        earlier_progress = self.progress.latest  # It lies within this instalment if that was interrupted.
-
-        async def emit(event: BatchDone) -> None:
-            self._report(instalment, event)
-            if self._stop_reason and not self.runner.stopped:
-                self.stop(self._stop_reason)
-
-        async def stop_at_overrun() -> None:
-            def reached() -> int:  # Loading, moving, the owner's rules and conversations cause no overrun.
-                is_loading = self.runner.is_moving or self.progress.latest is earlier_progress
-                is_held_up = self.turn.is_frozen or self.runner.is_pausing or self.turn.is_shared
-                return 0 if is_loading or is_held_up else max(0, self.progress.reached() - instalment.done)
-
-            unit_s = max(1.0, terms.work_slots * self._chain.slot_s) / terms.units
-            unit_s *= serial_slowdown(self.runner.slots())
-            is_stream = isinstance(self._order, TrainOrder) and self._order.data_format == "token_stream"
-            cause = await wait_for_overrun(
-                unit_s, instalment.units, reached, self.progress.evaluated_units, has_long_steps=is_stream
-            )
-            if self._policy.members.has_list:  # The cause may be a game, and closing would strand a detached job.
-                return self._chain.warn(self.job, f"{cause}; `cyxnode evict` would end the job")
-            self._chain.warn(self.job, f"stopping early: {cause}")
-            self.stop(cause, immediately=True)
-
-        self._computing = instalment
-        self.progress.begin_instalment()
-        try:
-            async with plain_nursery() as nursery:
-                nursery.start_soon(meter.run)
-                if not isinstance(self._order, AnswerOrder):  # answers are paid by the token, and differ in length
-                    nursery.start_soon(stop_at_overrun)
-                done = await self.runner.work(instalment, emit)
-                nursery.cancel_scope.cancel()
-        finally:
-            self._computing = None
-            self._metrics_log.flush()
-        return done
-
-    def _report(self, instalment: Instalment, event: BatchDone) -> None:
-        if initial_metrics := event.initial_validation_micro:
-            # In a progress report, the early stopping of older buyers would take step 0 for the first epoch.
-            self._metrics_log.add(replace(NO_PROGRESS, validation_micro=initial_metrics), b"", 0)
-            note_evaluation(self._records, instalment, 0, initial_metrics)
-        note_evaluation(self._records, instalment, event.step, event.validation_micro or ())
-        self.progress.emit(event)
-        if event.metrics_micro:
-            self._metrics_log.add(self.progress.latest, event.losses, self.progress.step_time_us)
-
-    async def _with_history(self, stored_claim: StoredClaim, paid_claim: StoredClaim | None) -> StoredClaim:
-        """Attach the history of paid claims, which the jurors and the buyer need, to a new claim."""
-        if paid_claim is None or stored_claim.history:
-            return stored_claim
-        store = self._records.data_of(self.job, self.contract.requester).blobs
-        previous = paid_claim.claim.previous or NO_DIGEST
-        earlier = instalments.read_history(
-            (paid_claim.history and await store.view(paid_claim.history)) or b"", previous
-        )
-        approvals = tuple(approval for approval in paid_claim.approvals if approval.juror in self.contract.signers)
-        history = instalments.encode_history((*earlier, replace(paid_claim, approvals=approvals).approved))
-        if len(history) > limits.HISTORY_MAX_BYTES:
-            raise GiveUp("the contract has too many claims")
-        stored_claim = replace(stored_claim, history=await store.put(history, until_ms=self._records.kept_until_ms()))
-        self._records.hold(self.job, stored_claim)
-        return stored_claim
-
-    def _sample_recheck_units(self, stored_claim: StoredClaim) -> tuple[int, ...]:
-        count = self.claims.recheck_plan(stored_claim).before_claim
-        return drawn_units(self._chain.party.randomness.bytes(32), self.job, stored_claim.claim.units, count)
-
-    # while a claim is judged ------------------------------------------------------------------------------------------
-
-    async def _work_ahead(self, evidence: ClaimEvidence, instalment: Instalment, stored_claim: StoredClaim) -> None:
-        """Save the open claim's evidence to free the device, and then compute the next instalment."""
-        is_ending = self._is_last(instalment.done, stored_claim) or self._end_reason(stored_claim)
-
-        async def save_evidence() -> None:
-            await evidence.probes()
-            with trio.move_on_after(DRAWN_SAVED_AFTER_S if is_ending else 0):
-                await self.turn.wait_for_pause()
-            await self._save_evidence(evidence)
-
-        await self._until_paid(instalment, save_evidence)
-        self.turn.set_serves_jury(False)
+    async def _rest(self) -> None:
+        """Free the device's memory, and also its slots unless they will be needed again soon."""
+        self.faults.error = None
         await self.runner.close()
-        if is_ending or self._end_reason(stored_claim):
+        has_more_work = self.backlog.next_to_compute() is not None and not self.turn.is_paused
+        has_more_claims = len(self.backlog.claims()) > 1 and self.contract.claim is not None and not self.turn.is_paused
+        if (has_more_work or has_more_claims) and not self.claims.is_held_up:
+            await trio.sleep(limits.TURN_IDLE_S)
+        if self._party.policy.queues_jobs or not has_more_work:  # Otherwise a new job would make this one late.
             self.turn.release()
-        elif not (self._claim_after(stored_claim) or self._audit):
-            try:
-                await self._compute(
-                    self._instalment(instalment.done + stored_claim.claim.units, stored_claim), stored_claim
-                )
-            except (GiveUp, CyxError) as error:  # This failure must not prevent payment of the open claim.
-                self._stop_reason = self._stop_reason or str(error)
-        await self._until_paid(instalment, self._compute_backlog)
+        await trio.sleep(limits.CONTRACT_READ_S[1] if has_more_work else math.inf)  # The disk may have room by then.
 
-    async def _until_paid(self, instalment: Instalment, task: Callable[[], Awaitable[None]]) -> None:
-        """Run a task until it ends or the instalment is paid."""
-
-        async def cancel_when_paid() -> None:
-            await self.followed.until(lambda contract: contract.paid_units > instalment.done)
-            nursery.cancel_scope.cancel()
-
-        async with plain_nursery() as nursery:
-            nursery.start_soon(cancel_when_paid)
-            await task()
-            nursery.cancel_scope.cancel()
-
-    async def _compute_backlog(self) -> None:
-        """Compute further instalments while jurors are missing, if the network's money is free.
-
-        This is cancelled when the next claim needs the device. The interrupted instalment resumes from its checkpoints.
-        """
-        while self._policy.has_faucet and not self._audit:
-            await self.unpaid.wait_for_state("no jurors")
-            if not (backlog := self.unpaid.claims()):
+    async def _run_step(self, step: Step) -> None:
+        self._step = step
+        try:
+            with trio.CancelScope() as self._step_scope, suppress(WorkPaused):
+                await (self._computation.compute(step) if isinstance(step, Instalment) else self.claims.serve(step))
+                self.faults.error = None
                 return
-            done = max(backlog)
-            newest = backlog[done]
-            if self._is_last(done - newest.claim.charged, newest) or self._end_reason(newest):
-                return await self._release_device()
-            claims = [stored_claim.claim for stored_claim in backlog.values()]
-            data = self._records.data_of(self.job, self.contract.requester)
-            share_bytes = self._policy.checkpoints_bytes // max(1, len(self.runner.compute.slots))
-            try:
-                if obstacle := why_backlog_is_full(self._order.kind, claims, data, share_bytes):
-                    raise GiveUp(obstacle)
-                await self._compute(self._instalment(done, newest), newest)
-            except (GiveUp, CyxError) as error:  # The instalment is tried again when it is next in line.
-                return self._chain.warn(self.job, f"computing stops until jurors return: {error}")
-            finally:
-                with trio.CancelScope(shield=True):
-                    await self.runner.close()
+            await self.runner.close()  # It may be in the middle of a command.
+        finally:
+            self._step = None
 
-    async def _save_evidence(self, evidence: ClaimEvidence) -> None:
-        """Copy the evidence to disk, retrying after device failures.
+    @property
+    def _is_claim_urgent(self) -> bool:
+        """Whether jurors need the device, so that neither a pause nor another job may keep it from them."""
+        is_in_turn = self.turn.holds_device and self.faults.error is None
+        return self.claims.stage is ClaimStage.DRAWN and (is_in_turn or self._party.policy.guards_worker)
 
-        If the disk is full this waits until it is cancelled, and the session keeps serving the jury.
-        """
-        for delay_s in backoff(limits.JUROR_BACKOFF_S):
-            try:
-                return await evidence.save()
-            except (ExecutionFailed, LocalError) as error:
-                self._chain.warn(self.job, f"the checkpoints selected for verification are not stored: {error}")
-                await trio.sleep(math.inf if isinstance(error, LocalError) else delay_s)
+    def _interrupt_if_due(self) -> None:
+        """End the current step if the owner or a jury needs the device, or if nobody waits for the step any more."""
+        if self.is_computing:
+            is_due = self.turn.is_paused or self.claims.stage is ClaimStage.DRAWN or self.unpaid.state == "refused"
+        else:
+            is_due = self._step is not self.claims.request or (self.turn.is_paused and not self._is_claim_urgent)
+        if is_due:
+            deadline = trio.current_time() + (limits.PAUSE_SAVE_S if self.runner.pause() else 0)
+            self._step_scope.deadline = min(self._step_scope.deadline, deadline)
+
+    async def _free_device(self) -> None:
+        await self.runner.close()
+        self.turn.release()
+
+    # faults -----------------------------------------------------------------------------------------------------------
+
+    async def _recover(self, step: Step, error: Exception, worked_s: float) -> None:
+        """Prepare the retry of a failed step. Work that cannot succeed is dropped, and the rest is still claimed."""
+        if isinstance(step, Instalment) and (self.faults.is_exhausted or not is_fault(error)):
+            return self._drop_unfinished(str(error))
+        earlier_mode = self.faults.mode
+        is_new_fault = self.faults.error is None
+        self.faults.record(error, self._party.policy)
+        self.turn.was_interrupted = True
+        if is_new_fault or not self.faults.shortage:
+            self._chain.warn(self.job, self.faults.reason)
+            self.progress.report_fault(self.faults.reason)
+        if is_device_error(error):
+            self.runner.reproducible_roots.clear()
+        if isinstance(step, DeviceRequest):
+            return await self._recover_claim(error)
+        if is_device_error(error) or earlier_mode < self.faults.mode == ComputeMode.PLAIN:
+            self.runner.discard_checkpoints(lambda done: done == step.done)
+        if self.faults.is_exhausted:
+            self.faults.error = None
+            self.backlog.has_unfinished = bool(self._computation.completed_units)
+            self.stop(str(error))
+        elif is_new_fault and isinstance(error, SlotLost):
+            self.faults.retry_at_s = 0.0
+            await self._wait_for_equal_slot(worked_s)
+
+    async def _recover_claim(self, error: Exception) -> None:
+        """An open claim has its judging time to be replayed. Other work that cannot be replayed is computed again."""
+        if self.faults.is_exhausted and not self.faults.shortage:
+            with self._chain.unless_unreachable():
+                if not await self.claims.judging_left_s():
+                    raise GiveUp(str(error))
+        is_lost = isinstance(error, NotReproduced) or (is_device_error(error) and self.faults.mode is ComputeMode.PLAIN)
+        if is_lost and self.contract.claim is None and not self.backlog.stop_reason:
+            with suppress(DiskFull):
+                self.backlog.drop_unpaid()
+                self.runner.discard_checkpoints(lambda done: True)
+                self.claims.request = None
+
+    def _drop_unfinished(self, reason: str) -> None:
+        self.backlog.has_unfinished = False
+        self.stop(reason)
+
+    async def _wait_for_equal_slot(self, worked_s: float) -> None:
+        """Wait for hardware that can use the checkpoints, but no longer than a restart on other hardware would cost."""
+        began_s = trio.current_time()
+        while not self.backlog.stop_reason:
+            slots = [slot for slot in self._queue.slots() if not slot.failure]
+            is_over = trio.current_time() - began_s >= min(limits.SLOT_WAIT_S, worked_s if slots else math.inf)
+            if is_over or any(slot.reproduces(self.runner.placement.fingerprint) for slot in slots):
+                return
+            await trio.sleep(limits.PROGRESS_MIN_INTERVAL_S)

@@ -12,14 +12,17 @@ from msgspec.structs import replace
 from ...protocol.contract.accounts import OpenClaim
 from ...protocol.contract.draw import drawn_units
 from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.limits.deal import SLOT_WAIT_S
 from ...protocol.limits.verification import SHOWS_UNTHROTTLED
 from ...protocol.order import TrainOrder
 from ...protocol.probe import probe_key
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import NodeId
 from ..contract.records import ContractStore, StoredClaim
+from .backlog import Instalment
+from .changes import Changes
 from .drawn_states import DrawnStates, drawn_parts
-from .runner import Instalment, InstalmentRunner
+from .runner import InstalmentRunner
 
 
 class ClaimEvidence:
@@ -36,63 +39,53 @@ class ClaimEvidence:
         instalment: Instalment,
         stored_claim: StoredClaim,
         claim: OpenClaim,
+        changes: Changes,
     ) -> None:
         self._records = records
         self._runner = runner
-        self._instalment = instalment
-        self._stored_claim = stored_claim
+        self._job = instalment.job
+        self._changes = changes
+        self.stored_claim = stored_claim
         self._open_claim = claim
         self._claim = stored_claim.claim
         self.drawn = drawn_units(claim.seed, instalment.job, self._claim.units)
         self._parts = drawn_parts(self.drawn, self._claim.units) if isinstance(instalment.order, TrainOrder) else []
         self._copies = DrawnStates(records.chain.party.journal, records.data.store, instalment.job, claim.digest)
+        self.was_shown = stored_claim.number == claim.number  # An earlier process has rechecked and served it.
         self._probes: Sequence[bytes] | None = stored_claim.probes if self.was_shown else None
-        self._probe_lock = trio.Lock()
-        self.is_lost = False  # the device has failed before the states were copied
+        self.is_saved = self.was_shown and all(self._copies.has(leaf, part) for leaf, part in self._parts)
         self._request_counts = Counter[NodeId]()
         self._throttled_until_s = dict[NodeId, float]()
 
-    @property
-    def was_shown(self) -> bool:
-        """Whether an earlier process already rechecked this claim and began serving its evidence."""
-        return self._stored_claim.number == self._open_claim.number
+    def is_available(self) -> bool:
+        """Return whether jurors would get their states now."""
+        return self.is_saved or self._runner.root == self._claim.root
 
     async def probes(self) -> Sequence[bytes]:
-        """Return each juror's expected probe in jury order, or an empty sequence if the device fails."""
-        async with self._probe_lock:
-            if self._probes is None:
-                keys = [
-                    probe_key(self._open_claim.seed, self._open_claim.digest, juror) for juror in self._open_claim.jury
-                ]
-                unit = self.drawn[0]
-                self._probes = ()
-                with suppress(ExecutionFailed, LocalError):
-                    self._probes = await self._runner.ask(
-                        self._instalment, self._claim, lambda session: session.probes(unit, keys)
-                    )
-                    stored_claim = replace(
-                        self._stored_claim, number=self._open_claim.number, approvals=(), probes=tuple(self._probes)
-                    )
-                    self._records.hold(self._instalment.job, stored_claim)
-            return self._probes
+        """Return each juror's expected probe in jury order, or an empty sequence if the device has failed."""
+        await self._changes.until(lambda: self._probes is not None)
+        return self._probes or ()
+
+    async def compute_probes(self) -> None:
+        if self._probes is not None:
+            return
+        claim = self._open_claim
+        keys = [probe_key(claim.seed, claim.digest, juror) for juror in claim.jury]
+        probes = tuple[bytes, ...]()
+        with suppress(ExecutionFailed, LocalError):
+            probes = await self._runner.ask(lambda session: session.probes(self.drawn[0], keys))
+            self._records.hold(self._job, replace(self.stored_claim, number=claim.number, approvals=(), probes=probes))
+        self._probes = probes
+        self._changes.notify()
 
     async def save(self) -> None:
-        """Copy the sampled states to disk, so that serving the jury no longer needs the device.
-
-        Raises ExecutionFailed, or LocalError if the disk is full.
-        """
+        """Copy the sampled states to disk, so that serving the jury no longer needs the device."""
 
         async def copy(leaf: int, part: Part) -> ShownState:
-            state = await self._runner.ask(self._instalment, self._claim, lambda session: session.copy(leaf, part))
-            self.is_lost = False
-            return state
+            return await self._runner.ask(lambda session: session.copy(leaf, part))
 
-        await self.probes()
-        try:
-            await self._copies.save(self._parts, copy, self._records.kept_until_ms())
-        except ExecutionFailed:
-            self.is_lost = True
-            raise
+        await self._copies.save(self._parts, copy, self._records.kept_until_ms())
+        self.is_saved = True
 
     async def show_to(self, requester: NodeId, leaf: int, part: Part, slices: bytes) -> ShownState | None:
         """Return part of a sampled state for a juror, or None if that part was not sampled.
@@ -106,11 +99,13 @@ class ClaimEvidence:
         self._request_counts[requester] += 1
         began_s = trio.current_time()
         try:
-            if self._copies.has(leaf, part):
-                return await self._copies.show(leaf, part, slices)
-            return await self._runner.ask(
-                self._instalment, self._claim, lambda session: session.show(leaf, part, slices)
-            )
+            if not self._copies.has(leaf, part) and self._runner.root == self._claim.root:
+                with suppress(ExecutionFailed):
+                    return await self._runner.ask(lambda session: session.show(leaf, part, slices), self._claim.root)
+                self._changes.notify()
+            with trio.move_on_after(SLOT_WAIT_S):  # The loop replaces a session that has failed.
+                await self._changes.until(lambda: self.is_saved or self._copies.has(leaf, part))
+            return await self._copies.show(leaf, part, slices)
         finally:
             if self._request_counts[requester] > SHOWS_UNTHROTTLED:
                 self._throttled_until_s[requester] = trio.current_time() + 3 * (trio.current_time() - began_s)

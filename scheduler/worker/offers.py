@@ -48,6 +48,7 @@ class OfferSource:
     settings: NodeSettings
     data: DataService
     serves_models: bool
+    shortage: Callable[[], str]  # Returns why a job waits for disk or memory. The node does not bid meanwhile.
     bidder: Bidder = field(init=False)
     away: str = ""  # The reason why the node accepts no work, or empty if it does.
     finishing: str = ""  # The reason why the node only finishes the jobs that have begun.
@@ -72,7 +73,7 @@ class OfferSource:
             kinds=frozenset(("train", "predict") if precision else ("infer", *(("converse",) if model else ()))),
             memory_mb=min(member.memory_mb for member in group) if precision else slot.judging_mb,
             disk_mb=self._disk_for(group),
-            away=self.pause_reason(group),
+            away=self.pause_reason(group) or self.shortage(),
             mflop_per_s=self.bidder.throughput_of(slot).current(precision) if precision else REFERENCE_MFLOP_PER_S,
             rate_micro_per_s=self.settings.rate_micro_per_s,
             region=self.settings.region,
@@ -94,7 +95,7 @@ class OfferSource:
             memory_mb=min(slot.idle_memory_mb for slot in group),
             host_memory_mb=group[0].idle_ram_mb,
             disk_mb=min(self.disk_at_turn_mb + queued_mb, self._disk_share_mb(group)),
-            away=self.away if self.is_leaving else "",
+            away=self.away if self.is_leaving else self.shortage(),
         )
 
     @property

@@ -1,32 +1,24 @@
-"""The rules of a worker that depend on its network and its owner."""
+"""What a node's contracts need to know of its owner's settings and of the other nodes."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ...protocol.limits import deal as limits
-from ...protocol.ports.members import Members
+from ...protocol.ports.compute import ComputeMode
 from ...protocol.units import NodeId
+from ..contract.stake import FreeStake
 from .cooldown import BuyerCooldown
+from .jurors import IsLive
 
 
 @dataclass(slots=True)
 class WorkerPolicy:
-    """Decides how much a worker risks while jurors are missing, and what it does after a refusal."""
-
     cooldown: BuyerCooldown
-    has_faucet: bool
-    members: Members
-    is_outdated: Callable[[NodeId], bool]  # Whether a node runs release 0.4.0, which cannot read an accepted claim.
+    free_stake: FreeStake
+    is_live: IsLive
+    is_outdated: Callable[[NodeId], bool]  # Whether a node runs release 0.4.0.
     checkpoints_bytes: int  # The owner's disk limit for the checkpoints of all slots, or 0 for no limit.
-
-    @property
-    def max_repeats(self) -> int:
-        """How often a claim may be repeated for absent jurors. Each repeat costs a deposit."""
-        return limits.FAUCET_CLAIM_REPEATS_MAX if self.has_faucet else limits.CLAIM_REPEATS_MAX
-
-    @property
-    def refused_open_s(self) -> int:
-        """How long a refused claim stays open, so that its buyer can accept it."""
-        return limits.REFUSED_OPEN_S if self.members.has_list else 0
+    compute_mode: ComputeMode
+    starts_small: bool  # Whether the first claim is sized to the free stake, and later ones grow with the earnings.
+    is_audit: Callable[[bytes], bool] = lambda order: False  # Whether an encoded order is one of the operator's decoys.

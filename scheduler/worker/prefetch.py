@@ -23,7 +23,7 @@ async def request_prefetches(records: ContractStore, contract: Contract) -> None
     """
     wire = records.chain.party.wire
     job = contract.job
-    if not (wire.members.has_list and contract.terms.min_jury and records.of(job).frozen_weights):
+    if not (wire.policy.downloads_on_request and contract.terms.min_jury and records.of(job).frozen_weights):
         return
     request = wire.seal(PrefetchRequest(job=job))
     try:

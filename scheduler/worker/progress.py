@@ -48,7 +48,6 @@ class ProgressReporter:
     order: ClaimedOrder
     metric_names: tuple[str, ...] = ()  # Set after the first training step.
     is_buyer_following: bool = False  # Whether the buyer was there for the latest report.
-    is_evaluating: bool = False
     _latest: Moment = NO_PROGRESS  # The job's overall progress, including earlier contracts.
     _delivered: Moment = NO_PROGRESS  # The latest progress that the buyer received.
     _timer: StepTimer = field(default_factory=StepTimer)
@@ -56,6 +55,7 @@ class ProgressReporter:
     _epoch_ends: list[Moment] = field(default_factory=list)  # Epoch ends not yet delivered to the buyer.
     _evaluation: Moment | None = None  # The latest evaluation, until it is published to watchers.
     _explanation: Update | None = None  # Why the contract waits.
+    _fault: Update | None = None
     _is_explained: bool = True  # Whether the buyer's current process has presumably received that.
     _progressed: trio.Event = field(default_factory=trio.Event)
     _changed: trio.Event = field(default_factory=trio.Event)
@@ -80,7 +80,6 @@ class ProgressReporter:
             epoch_micro=event.epoch_micro or UNSET,
             elapsed_ms=_clamp(self._earlier_ms + event.elapsed_ms) or UNSET,
         )
-        self.is_evaluating = event.is_evaluating
         self._timer.add(event)
         self.metric_names = self.metric_names or event.metric_names
         if event.validation_micro is not None:  # A later report for the same step replaces the earlier one.
@@ -160,7 +159,7 @@ class ProgressReporter:
             self.is_buyer_following = isinstance(error, NotReady)
         else:
             self.is_buyer_following = True
-            if self._explanation is not None and not self._is_explained:
+            if (self._explanation or self._fault) and not self._is_explained:
                 self.announce_change()
             self._delivered = latest
             self._epoch_ends = [moment for moment in self._epoch_ends if moment not in epoch_ends]
@@ -174,13 +173,19 @@ class ProgressReporter:
         self._explanation = Update(self.contract.job, shortened(reason), opinions) if reason else None
         self.announce_change()
 
+    def report_fault(self, reason: str) -> None:
+        """Tell the buyer once what has interrupted the work, now or when it is back."""
+        self._fault = Update(self.contract.job, shortened(reason))
+        self.announce_change()
+
     async def _report_changes(self) -> None:
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
             self._is_explained = True
             try:
-                await self._send_update(self._explanation or Update(self.contract.job))
+                await self._send_update(self._fault or self._explanation or Update(self.contract.job))
+                self._fault = None
             except TransientError:
                 self._is_explained = False
 

@@ -9,17 +9,20 @@ from dataclasses import dataclass, field
 
 import trio
 
+from ...protocol.causes import shortened
 from ...protocol.contract.footprint import disk_mb
 from ...protocol.errors import LocalError
 from ...protocol.limits import trade as limits
 from ...protocol.limits.conversation import RESPONSE_GRACE_S
 from ...protocol.messages.queue import QueueEnding
 from ...protocol.messages.trade import Announce
+from ...protocol.network_policy import NetworkPolicy
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import JobId, NodeId, base58
 from ..contract.records import ContractStore
 from ..contract.watcher import NO_JOB
 from ..wire.supervision import supervised
+from .conversation import ConversationWorker
 from .leases import Group, Lease, Leases, slots_needed
 from .queue_store import QueueStore
 from .turn_order import Ticket, TurnOrder, WorkingPeriod, always_working
@@ -38,17 +41,14 @@ class JobQueue:
     records: ContractStore
     leases: Leases
     slots: Callable[[], Sequence[DeviceSlot]]
-    pause_reason: Callable[[Group], str] = lambda group: ""
-    suitable_slots: SlotFilter = lambda announce, work_ms, slots: slots
+    pause_reason: Callable[[Group], str]
+    suitable_slots: SlotFilter
+    is_juror_waiting: Callable[[], bool]  # Whether a verification needs the device.
+    conversations: ConversationWorker | None
     resumes_at_ms: Callable[[str], int | None] = lambda slot: None  # When a slot's pause ends, if that is known.
     working_period: WorkingPeriod = always_working
-    is_juror_waiting: Callable[[], bool] = lambda: False  # Whether a verification needs the device.
-    is_almost_ready: Callable[[JobId], bool] = lambda job: False  # Whether a job is about to wait for its turn.
-    close_unbegun: Callable[[JobId, QueueEnding, str], bool] = lambda job, ending, reason: False
-    give_way: Callable[[JobId, bool], bool] = lambda job, is_overdue: False  # see `ConversationWorker.give_way`
     is_waiting_for_memory: bool = False  # Whether a ready job only lacks free memory.
     finishing: str = ""  # A pause with this reason holds back only the jobs that have not begun.
-    resumption_mb: Callable[[JobId], int] = lambda job: 0  # The memory that a job needs to continue.
     is_restoring: bool = False  # After a restart, new jobs wait until the interrupted ones are back.
     tickets: dict[JobId, Ticket] = field(default_factory=dict)
     store: QueueStore = field(init=False)
@@ -63,29 +63,45 @@ class JobQueue:
         self.leases.on_release = self.dispatch
 
     @property
-    def has_waiting_jobs(self) -> bool:
-        """Whether a job is ready and waits for a slot."""
-        return bool(self._waiters)
+    def policy(self) -> NetworkPolicy:
+        return self.records.chain.party.policy
+
+    def is_wanted(self, names: Sequence[str]) -> bool:
+        """Return whether a claim or a verification waits for these slots, which takes minutes and not hours."""
+        slots = [slot for slot in self.slots() if slot.name in names]
+        has_claim = any(ticket.is_brief and self.candidates(ticket, slots)[0] for ticket in self.tickets.values())
+        return has_claim or (any(slot.kind == "cuda" for slot in slots) and self.is_juror_waiting())
+
+    def why_paused(self, slots: Sequence[DeviceSlot] = ()) -> str:
+        """Return why none of these slots (by default, of all) takes a job, or an empty string if one does."""
+        slots = sorted(slots or self.slots(), key=lambda slot: bool(slot.failure))
+        reasons = [slot.failure or self.pause_reason((slot,)) for slot in slots]
+        return shortened(reasons[0]) if reasons and all(reasons) else ""
+
+    def obstacle(self, ticket: Ticket) -> str:
+        """Return what a job waits for besides its turn, or an empty string."""
+        slots = self.candidates(ticket, self.slots())[0]
+        if self.lacks_memory(ticket, slots):
+            return f"other programs leave less than the {ticket.memory_mb} MB of memory that it needs"
+        return self.why_paused(slots)
 
     def home_of(self, buyer: NodeId) -> str:
         """Return the name under which a buyer takes turns. A key that the member list lacks is a home of its own."""
         return self.records.chain.party.wire.members.home_of(buyer) or base58(buyer)
 
-    def has_unbegun(self, job: JobId, buyer: NodeId) -> bool:
-        """Return whether a job of this buyer has not passed its trial yet."""
-        ticket = self.tickets.get(job)
-        return ticket is not None and ticket.announce is not None and ticket.buyer == buyer
-
     def new_ticket(self, job: JobId, buyer: NodeId, announce: Announce | None, work_ms: int = 0) -> Ticket:
         """Return a ticket behind all present ones, without adding it."""
         arrival = 1 + max((ticket.arrival for ticket in self.tickets.values()), default=0)
-        return Ticket(job, buyer, self.home_of(buyer), arrival, announce, work_ms, had_turn=announce is None)
+        memory_mb = 0 if announce is None else announce.memory_mb
+        return Ticket(job, buyer, self.home_of(buyer), arrival, announce, work_ms, announce is None, memory_mb)
 
-    async def wait_for_turn(self, job: JobId) -> None:
+    async def wait_for_turn(self, job: JobId, memory_mb: int = 0, *, is_brief: bool = False) -> None:
         """Return when a job holds its slots. A job without a ticket has begun earlier, and goes before all others."""
         while job not in self.leases.by_job:
             if job not in self.tickets:
                 self.tickets[job] = self.new_ticket(job, NodeId(self.records.of(job).requester), None)
+                self.tickets[job].memory_mb = memory_mb if self.policy.queues_jobs else 0
+                self.tickets[job].is_brief = is_brief
             event = self._waiters.setdefault(job, trio.Event())
             try:
                 self.dispatch()
@@ -108,7 +124,9 @@ class JobQueue:
         self.leases.release(job)
 
     def record_ending(self, job: JobId, buyer: NodeId, ending: QueueEnding, reason: str) -> None:
-        """Store why this node closes a contract, for a buyer that asks later."""
+        """Store why this node closes a contract, for a restart and for a buyer that asks later. The first stays."""
+        if self.store.ending(job) is not None:
+            return
         record = self.records.get(job)
         with suppress(LocalError):  # A full disk must not keep the contract open.
             self.store.save_ending(job, buyer, record.order if record else b"", ending, reason)
@@ -156,14 +174,14 @@ class JobQueue:
         now_s = trio.current_time()
         for job in self.leases.conversations(slots):
             self._grace_until_s[job] = earlier_grace.get(job, now_s + RESPONSE_GRACE_S)
-            if self.give_way(job, now_s >= self._grace_until_s[job]):
+            if self.conversations is not None and self.conversations.give_way(job, now_s >= self._grace_until_s[job]):
                 del self.leases.by_job[job]
 
     def _is_ready(self, ticket: Ticket) -> bool:
         job = ticket.job
         if self.finishing and ticket.announce is not None:
             return False
-        return job not in self.leases.by_job and (job in self._waiters or self.is_almost_ready(job))
+        return job not in self.leases.by_job and (job in self._waiters or ticket.is_almost_ready())
 
     def _best_group(self, ticket: Ticket, slots: Sequence[DeviceSlot], open_slots: set[str]) -> Group | None:
         """Return the slots that a job should take or wait for, or None if later jobs may pass it."""
@@ -190,7 +208,7 @@ class JobQueue:
         """Return whether a job need not wait for a slot's memory. One that has begun may hold some of it itself."""
         if ticket.announce is not None:
             return ticket.announce.memory_mb <= slot.memory_mb
-        return not slot.unshared_memory_mb < self.resumption_mb(ticket.job) <= slot.idle_memory_mb
+        return not slot.unshared_memory_mb < ticket.memory_mb <= slot.idle_memory_mb
 
     def _is_in_use(self, slot: DeviceSlot) -> bool:
         """Return whether this node's own work holds some of a slot's memory."""

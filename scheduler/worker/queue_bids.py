@@ -51,7 +51,7 @@ class QueueBidder:
         wire = self.bidder.party.wire
         announce = signed.message
         buyer = signed.sender
-        is_member = wire.members.has_list and wire.members.admits(buyer)
+        is_member = wire.policy.queues_jobs and wire.members.admits(buyer)
         if not is_member or announce.kind not in QUEUED_KINDS or repetition < state.next_queue_repetition:
             return False
         responses = await self._quotes(job, announce, buyer)
@@ -103,7 +103,7 @@ class QueueBidder:
         # An award is recognised by the start in its bid, so a renewed bid must differ.
         bid = replace(bid, starts_in_ms=min(COUNT_MAX, bid.starts_in_ms + wait_ms + renewals))
         position = turn.position if wait_ms else 0
-        return bid, QueueBid(job, wire.seal(bid), position, turn.start.known_ms, self.listing.pause_reason())
+        return bid, QueueBid(job, wire.seal(bid), position, turn.start.known_ms, self.queue.why_paused())
 
     async def admit(self, award: AwardAudit) -> None:
         """Queue an awarded job and carry it out. Raise Unfit if this node would no longer bid for it."""
@@ -138,26 +138,27 @@ class QueueBidder:
             return "the jobs in this node's queue need the rest of its disk"
         return ""
 
-    def suitable_slots(self, announce: Announce, work_ms: int, slots: Sequence[DeviceSlot]) -> list[DeviceSlot]:
-        """Implement `SlotFilter`. If no slot is as fast as the bid any more, the fastest ones are returned."""
-        precision = precision_of(announce.pool) or "float32"
 
-        def duration_ms(slot: DeviceSlot) -> int:
-            speed = self.bidder.throughput_of(slot).current(precision)
-            return computing_ms(announce.work_mflop, announce.units, speed, slot.kind, announce.ranks)
+def suitable_slots(bidder: Bidder, announce: Announce, work_ms: int, slots: Sequence[DeviceSlot]) -> list[DeviceSlot]:
+    """Implement `SlotFilter`. If no slot is as fast as the bid any more, the fastest ones are returned."""
+    precision = precision_of(announce.pool) or "float32"
 
-        def fits(slot: DeviceSlot) -> bool:
-            has_hardware = announce.device in ("", slot.kind) and announce.memory_mb <= slot.idle_memory_mb
-            return has_hardware and announce.pool in self.bidder.pools_of(slot)
+    def duration_ms(slot: DeviceSlot) -> int:
+        speed = bidder.throughput_of(slot).current(precision)
+        return computing_ms(announce.work_mflop, announce.units, speed, slot.kind, announce.ranks)
 
-        if len(self.bidder.compute.pools) > 1:  # Language models run on the first slot, so it is taken last.
-            slots = slots[::-1]
-        fitting_slots = sorted(filter(fits, slots), key=duration_ms)
-        groups = self.queue.leases.groups(fitting_slots, slots_needed(announce))
-        if not groups:
-            return []
-        limit_ms = SLOWER_SLOT_FACTOR * max(work_ms, min(duration_ms(group[0]) for group in groups))
-        return [slot for slot in fitting_slots if duration_ms(slot) <= limit_ms]
+    def fits(slot: DeviceSlot) -> bool:
+        has_hardware = announce.device in ("", slot.kind) and announce.memory_mb <= slot.idle_memory_mb
+        return has_hardware and announce.pool in bidder.pools_of(slot)
+
+    if len(bidder.compute.pools) > 1:  # Language models run on the first slot, so it is taken last.
+        slots = slots[::-1]
+    fitting_slots = sorted(filter(fits, slots), key=duration_ms)
+    groups = bidder.leases.groups(fitting_slots, slots_needed(announce))
+    if not groups:
+        return []
+    limit_ms = SLOWER_SLOT_FACTOR * max(work_ms, min(duration_ms(group[0]) for group in groups))
+    return [slot for slot in fitting_slots if duration_ms(slot) <= limit_ms]
 
 
 def _upload_mb(announce: Announce) -> int:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -43,39 +44,34 @@ class QueueListing:
         """Answer a member's request for the queue, or a buyer's for one of its own jobs."""
         members = self.wire.members
         if signed.message.job is None:
-            if not (members.has_list and members.admits(signed.sender)):
+            if not (self.wire.policy.queues_jobs and members.admits(signed.sender)):
                 raise Refusal("only the members of a private network can list a queue", peer=signed.sender)
             return self.report()
-        return self._list(self._entries_of(JobId(signed.message.job), signed.sender))
+        is_own = partial(self.wire.policy.is_same_party, signed.sender)
+        entries = self._entries_of(JobId(signed.message.job))
+        return self._list(tuple(entry for entry in entries if is_own(NodeId(entry.buyer))))
 
-    def _entries_of(self, job: JobId, buyer: NodeId) -> tuple[QueueEntry, ...]:
+    def _entries_of(self, job: JobId) -> Iterator[QueueEntry]:
         if (run := self.runs.get(job)) is not None and not run.contract.closed:
-            return (self._run_entry(run, self.expected_turns()),) if run.contract.requester == buyer else ()
-        if (ending := self.queue.store.ending(job)) is not None and ending.buyer == buyer:
-            return (
-                replace(self._entry(job, buyer, ending.kind, "closed"), reason=ending.reason, ending=ending.ending),
-            )
-        if (queued_job := self.queued.jobs.get(job)) is not None and queued_job.award.requester == buyer:
-            return (self._queued_entry(queued_job, self.expected_turns()),)
-        award = self.downloading_awards.get(job)
-        if award and award.requester == buyer and (download := self.queue.records.data.weights.progress(job)):
-            return (_with_download(self._entry(job, buyer, award.announce.kind, "downloading"), download),)
-        return ()
+            yield self._run_entry(run, self.expected_turns())
+        elif (ending := self.queue.store.ending(job)) is not None:
+            entry = self._entry(job, NodeId(ending.buyer), ending.kind, "closed")
+            yield replace(entry, reason=ending.reason, ending=ending.ending)
+        elif (queued_job := self.queued.jobs.get(job)) is not None:
+            yield self._queued_entry(queued_job, self.expected_turns())
+        elif (award := self.downloading_awards.get(job)) and (
+            download := self.queue.records.data.weights.progress(job)
+        ):
+            yield _with_download(self._entry(job, award.requester, award.announce.kind, "downloading"), download)
 
     def report(self) -> QueueList:
         """Return the whole queue."""
         return self._list(self.entries()[: limits.QUEUE_LISTED_MAX])
 
     def _list(self, entries: tuple[QueueEntry, ...]) -> QueueList:
-        reason = self.pause_reason()
+        reason = self.queue.why_paused()
         resumptions = [self._resumption(slot) for slot in self.queue.slots() if reason and not slot.failure]
         return QueueList(self.wire.clock.unix_ms(), entries, reason, min(resumptions).known_ms if resumptions else None)
-
-    def pause_reason(self, slots: Sequence[DeviceSlot] = ()) -> str:
-        """Return why none of these slots (by default, of all) takes a job, or an empty string if one does."""
-        slots = sorted(slots or self.queue.slots(), key=lambda slot: bool(slot.failure))
-        reasons = [slot.failure or self.queue.pause_reason((slot,)) for slot in slots]
-        return shortened(reasons[0]) if reasons and all(reasons) else ""
 
     def entries(self) -> tuple[QueueEntry, ...]:
         """Return the open jobs: those that hold a slot first, and those that wait for one last."""
@@ -97,44 +93,28 @@ class QueueListing:
         return QueueEntry(job, buyer, self.wire.members.home_of(buyer) or "", kind, state)
 
     def _run_entry(self, run: ContractRun, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
-        state: QueueState = "verifying"
-        reason = ""
-        if run.turn.is_frozen and run.is_computing:
-            state = "paused"
-            reason = self.queue.pause_reason(tuple(slot for slot in self.queue.slots() if slot.name in run.turn.slots))
-        elif run.job in self.queue.leases.by_job:
-            state = "running"
-        elif run.unpaid.state in ("no jurors", "no funds", "refused"):
-            state = run.unpaid.state
-            reason = run.unpaid.reason
-        elif (ticket := self.queue.tickets.get(run.job)) is not None:
-            reason = self.pause_reason(self._slots_of(ticket))
-            if self.queue.lacks_memory(ticket, self._slots_of(ticket)):
-                reason = "other programs use the memory that it needs"
-            state = "paused" if reason else "queued"
+        status = run.status
         order = run.progress.order
-        progress_ppm = min(MICRO, MICRO * (order.before + _units_done(run)) // (order.before + order.units))
-        entry = self._entry(run.job, run.contract.requester, order.kind, state)
-        return self._with_times(replace(entry, reason=shortened(reason), progress_ppm=progress_ppm), turns)
+        progress_ppm = min(MICRO, MICRO * (order.before + run.computed_units) // (order.before + order.units))
+        entry = self._entry(run.job, run.contract.requester, order.kind, status.state)
+        return self._with_times(replace(entry, reason=shortened(status.cause), progress_ppm=progress_ppm), turns)
 
     def _queued_entry(self, queued_job: QueuedJob, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
         award = queued_job.award
         entry = self._entry(award.job, award.requester, award.announce.kind, "queued")
-        if award.job in self.queue.leases.by_job:
-            entry = replace(entry, state="running")
+        if queued_job.faults.error is not None:
+            entry = replace(entry, reason=shortened(queued_job.faults.reason))
+        elif award.job in self.queue.leases.by_job:
+            entry = replace(entry, state="running", reason="trying the first step")
         elif queued_job.state == "uploading":
             entry = replace(entry, state="uploading")
         elif (download := self.queue.records.data.weights.progress(award.job)) is not None:
             entry = _with_download(entry, download)
-        elif self.queue.lacks_memory(queued_job.ticket, self._slots_of(queued_job.ticket)):
-            reason = f"other programs leave less than the {award.announce.memory_mb} MB of memory that it needs"
-            entry = replace(entry, waits_for="memory", reason=reason)
         else:
-            entry = replace(entry, reason=self.pause_reason(self._slots_of(queued_job.ticket)))
+            ticket = queued_job.ticket
+            lacks_memory = self.queue.lacks_memory(ticket, self.queue.candidates(ticket, self.queue.slots())[0])
+            entry = replace(entry, waits_for="memory" if lacks_memory else "", reason=self.queue.obstacle(ticket))
         return self._with_times(entry, turns)
-
-    def _slots_of(self, ticket: Ticket) -> Sequence[DeviceSlot]:
-        return self.queue.candidates(ticket, self.queue.slots())[0]
 
     def _with_times(self, entry: QueueEntry, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
         job = JobId(entry.job)
@@ -215,7 +195,7 @@ class QueueListing:
         units = run.progress.order.units
         bid_ms = 1_000 * run.contract.terms.work_slots * self.queue.records.chain.slot_s
         unit_ms = run.progress.step_time_us / 1_000 or bid_ms / units
-        return max(SHORTEST_REST_MS, round(unit_ms * (units - _units_done(run))))
+        return max(SHORTEST_REST_MS, round(unit_ms * (units - run.computed_units)))
 
     def _now(self) -> ExpectedTime:
         return ExpectedTime(self.wire.clock.unix_ms())
@@ -234,9 +214,3 @@ def _with_download(entry: QueueEntry, download: DownloadProgress) -> QueueEntry:
         waits_for=download.waits_for,
         reason=shortened(download.cause),
     )
-
-
-def _units_done(run: ContractRun) -> int:
-    """Return a contract's computed units. After a restart, only the paid ones are known until it computes again."""
-    paid_units = run.contract.paid_units * run.progress.order.units // run.contract.terms.units
-    return max(run.progress.reached(), paid_units)

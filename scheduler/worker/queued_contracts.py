@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Literal
 
 import trio
@@ -18,7 +19,7 @@ from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Close
 from ...protocol.contract.money import largest_deposit
-from ...protocol.errors import ChainReset, CyxError, LocalError, OrderAtFault
+from ...protocol.errors import ChainReset, CyxError, DiskFull, LocalError, OrderAtFault
 from ...protocol.evidence.ranking import MB, AwardAudit, audit
 from ...protocol.hub import HubFile
 from ...protocol.limits import trade as limits
@@ -39,6 +40,7 @@ from .awards import check_access, fetch
 from .bidding import Bidder
 from .contract_start import start_contract
 from .evictions import check_not_evicted
+from .faults import Faults
 from .queue import JobQueue, working_disk_mb
 from .queue_store import StoredJob
 from .quoting import Unfit
@@ -53,6 +55,8 @@ class QueuedJob:
 
     award: AwardAudit
     ticket: Ticket
+    faults: Faults
+    timeouts: int = 0  # How many trials were too slow.
     state: Literal["uploading", "downloading", "queued"] = "uploading"
     arriving_until_s: float = 0.0  # Later jobs do not pass this one before that time.
     last_fitted_s: float = field(default_factory=trio.current_time)  # When the node last had slots for it.
@@ -78,8 +82,6 @@ class QueuedContracts:
         self._is_watching = False
         self.jobs = dict[JobId, QueuedJob]()
         self.jobs_by_hub_mb = BoundedDict[int, JobId](limits.QUEUED_JOBS_MAX)  # The latest job of each model size.
-        queue.is_almost_ready = self._is_almost_ready
-        queue.close_unbegun = self.close
         self._restored_jobs = self._load()
         unfinished_jobs = (JobId(key.removeprefix(HOLDS_INPUTS)) for key, _ in self._party.journal.items(HOLDS_INPUTS))
         self.interrupted_jobs = [job for job in unfinished_jobs if job not in self.jobs]  # They began before a restart.
@@ -103,8 +105,7 @@ class QueuedContracts:
                 self.jobs[job].trial_scope.cancel()
 
     def _is_almost_ready(self, job: JobId) -> bool:
-        if (entry := self.jobs.get(job)) is None:
-            return False
+        entry = self.jobs[job]
         if entry.state == "uploading":
             return trio.current_time() < entry.arriving_until_s
         weights = self._records.data.weights
@@ -127,8 +128,9 @@ class QueuedContracts:
     def _add(self, award: AwardAudit) -> QueuedJob:
         work_ms = award.bid.work_ms - award.bid.upload_ms
         ticket = self._queue.new_ticket(award.job, award.requester, award.announce, work_ms)
+        ticket.is_almost_ready = partial(self._is_almost_ready, award.job)
         self._queue.tickets[award.job] = ticket
-        self.jobs[award.job] = QueuedJob(award, ticket)
+        self.jobs[award.job] = QueuedJob(award, ticket, Faults(award.job, self._bidder.compute_mode))
         return self.jobs[award.job]
 
     async def _store_order(self, entry: QueuedJob) -> None:
@@ -278,9 +280,8 @@ class QueuedContracts:
     # leaving the queue ----------------------------------------------------------------------------------------------
 
     async def _take_turn(self, entry: QueuedJob, followed: FollowedContract) -> None:
-        """Run the trial at the job's turn, and then the contract. A pause or a busy machine only delays the trial."""
+        """Run the trial at the job's turn, and then the contract. A pause or a fault only delays the trial."""
         job = entry.award.job
-        delays_s = list(limits.QUEUED_TRIAL_DELAYS_S)
         while job in self.jobs:
             await self._queue.wait_for_turn(job)
             with trio.CancelScope() as entry.trial_scope:
@@ -289,23 +290,35 @@ class QueuedContracts:
                         await self._try_and_engage(entry, followed, nursery)
                         nursery.cancel_scope.cancel()
                 except CyxError as error:
-                    if not delays_s or _ending_of(error, entry.award) == "order":
-                        raise
-                    self._chain.warn(job, f"the trial failed, and will be repeated: {error}")
-                    await trio.sleep(delays_s.pop(0))
+                    await self._wait_to_retry(entry, error)
             self._bidder.leave(job)
             await trio.lowlevel.checkpoint_if_cancelled()
+
+    async def _wait_to_retry(self, entry: QueuedJob, error: CyxError) -> None:
+        """Wait for the next trial after a failed one, or raise `error` if there will be none."""
+        policy = self._party.policy
+        if _ending_of(error, entry.award) == "order":
+            raise error
+        if isinstance(error, Unfit) and error.reason == Reason.SLOW and not policy.limits_speed:
+            entry.timeouts += 1
+            return self._chain.warn(entry.award.job, f"the trial is repeated with more time: {error}")
+        entry.faults.record(error, policy)
+        if entry.faults.is_exhausted:
+            raise error
+        await trio.sleep_until(entry.faults.retry_at_s)
 
     async def _try_and_engage(self, entry: QueuedJob, followed: FollowedContract, nursery: trio.Nursery) -> None:
         award = entry.award
         job = award.job
         bidder = self._bidder
-        self._close_if_unwanted(entry, await followed.refresh())
+        entry.faults.error = None
+        with self._chain.unless_unreachable():
+            self._close_if_unwanted(entry, await followed.refresh())
         data = self._records.data_of(job, award.requester)
         order = await gather_order(data, job, self._records.of(job).order, (award.requester,))
         if entry.ending or self._queue.pause_reason(bidder.group_of(job)):
             return
-        handle = await run_trial(bidder, award, order, nursery)
+        handle = await run_trial(bidder, award, replace(order, mode=entry.faults.mode), nursery, entry.timeouts)
         await trio.lowlevel.checkpoint_if_cancelled()
         self._queue.store.delete(job)
         del self.jobs[job]
@@ -333,5 +346,5 @@ def _ending_of(error: CyxError, award: AwardAudit) -> QueueEnding:
     if isinstance(error, Unfit):
         return "order" if error.reason in (Reason.ORDER, Reason.FEE) else "node"
     if isinstance(error, LocalError):
-        return "node" if isinstance(error, ChainReset) or error.field == "disk" else "order"
+        return "node" if isinstance(error, ChainReset | DiskFull) or error.field == "disk" else "order"
     return "order" if isinstance(error, OrderAtFault) else "node"

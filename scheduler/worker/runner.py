@@ -1,77 +1,91 @@
-"""Computes a contract's instalments, in one session at a time.
-
-A crashed session is replaced by one that reproduces the same bits from the checkpoints on disk, so a crash only costs
-time. A malicious order could crash every process at one of its last units, so the work before a crash is claimed.
-"""
+"""Holds a contract's compute session. A new session reproduces the same bits from the checkpoints on disk."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import TypeVar
 
 import trio
 
-from ...protocol.errors import ExecutionFailed, LocalError, SlotLost
-from ...protocol.limits.deal import MOVES_MAX, PROGRESS_MIN_INTERVAL_S, SLOT_WAIT_S, WORK_TRIES
+from ...protocol.errors import DeviceFailed, ExecutionFailed
 from ...protocol.messages.deal import ClaimFile
-from ...protocol.ports.compute import BatchDone, Compute, Order, WorkDone, WorkSession
-from ...protocol.slots import DeviceSlot, Placement
-from ...protocol.units import JobId, base58
-from ..contract.instalments import ClaimedOrder
-from ..contract.watcher import log
-from .device_turn import DeviceTurn, WorkPaused
+from ...protocol.order import AnswerOrder, encode_order
+from ...protocol.ports.compute import BatchDone, Compute, ComputeMode, WorkDone, WorkSession
+from ...protocol.slots import DeviceSlot, Placement, main_slot
+from ..contract.records import StoredClaim
+from ..contract.watcher import FollowedContract
+from ..data.service import gather_order
+from .backlog import Instalment
+from .faults import Faults
+from .queue import JobQueue
 from .session import SessionHandle, open_session
 
 T = TypeVar("T")
 SAME_HARDWARE = "restart with the GPU, driver, PyTorch, --device, --instructions and --threads of the claim"
 
 
-@dataclass(frozen=True, slots=True)
-class Instalment:
-    """The part of a contract after its first `done` units.
-
-    `order` extends to the end of the contract, but at most `units` of it are computed.
-    """
-
-    job: JobId
-    done: int
-    order: ClaimedOrder
-    units: int
-    claim: ClaimFile | None = None  # set while the states of this claim are restored
-
-    @property
-    def checkpoints(self) -> bytes:
-        """The name of this instalment's checkpoint file."""
-        return self.job + (self.done.to_bytes(4, "big") if self.done else b"")
+class WorkPaused(Exception):
+    """A session has stopped for a pause, and its checkpoints are on disk."""
 
 
-@dataclass(slots=True)
+class NotReproduced(DeviceFailed):
+    """A replay has given other bits than a stored claim has."""
+
+
 class InstalmentRunner:
-    """Runs instalments in compute sessions, and replaces sessions that fail.
+    """Computes and replays instalments, in one session at a time. It retries nothing: a failure ends the session.
 
-    `nursery` owns the sessions. `load` gathers an instalment's blobs, and `place` chooses the slots for a session.
-    `handle` is the current session, which is initially the trial's. `turn` must be set before the first use.
+    `nursery` owns the sessions. `handle` is the current one, which is initially the trial's.
     """
 
-    compute: Compute
-    nursery: trio.Nursery
-    load: Callable[[Instalment], Awaitable[Order]]
-    place: Callable[[], Placement]
-    placement: Placement = field(default_factory=Placement)  # The latest session's slots.
-    handle: SessionHandle | None = None
-    stopped: bool = False
-    is_moving: bool = False  # The job lost its machine, and no other has taken over yet.
-    turn: DeviceTurn = field(init=False)
-    is_pausing: bool = False  # The session is saving its checkpoint for a pause.
-    _is_working: bool = False  # The session has work in progress that is not on disk.
-    _completed_units: int = 0  # Completed units of the current instalment.
-    _root: bytes = b""  # The Merkle root of the states that the session holds.
-    _session_lock: trio.Lock = field(default_factory=trio.Lock)
+    def __init__(
+        self,
+        compute: Compute,
+        nursery: trio.Nursery,
+        queue: JobQueue,
+        followed: FollowedContract,
+        faults: Faults,
+        handle: SessionHandle | None,
+    ) -> None:
+        self.compute = compute
+        self._nursery = nursery
+        self._queue = queue
+        self._records = queue.records
+        self._followed = followed
+        self._job = followed.contract.job
+        self._faults = faults
+        self.handle = handle
+        self.placement = self.place()  # The latest session's slots.
+        self.stopped = False
+        self.is_pausing = False  # The session is saving its checkpoint for a pause.
+        self.reproducible_roots = set[bytes]()  # What this process has computed since the last device error.
+        self.root = b""  # The Merkle root of the states that the session holds.
+        self._is_working = False  # The session has work in progress that is not on disk.
+        self._session_lock = trio.Lock()
 
     def slots(self) -> list[DeviceSlot]:
         """Return the current state of the latest session's slots."""
         return [slot for slot in self.compute.slots if slot.name in self.placement.slots]
+
+    def place(self) -> Placement:
+        """Choose the slots for the next session. If none reproduces the job's bits, its instalment starts over."""
+        record = self._records.of(self._job)
+        lease = self._queue.leases.by_job.get(self._job)
+        slots = self.compute.slots
+        count = max(record.slot_count, len(lease.slots) if lease else 1)
+        placement = self._queue.leases.place(self._job, slots, record.fingerprint, count)
+        slot = next((slot for slot in slots if slot.name in placement.slots), main_slot(slots))
+        is_same_hardware = record.fingerprint and slot.reproduces(record.fingerprint)
+        return placement if is_same_hardware else Placement(placement.slots, slot.fingerprint)
+
+    def store_placement(self) -> None:
+        """Store the hardware and the mode with which the job must continue after a restart."""
+        record = self._records.of(self._job)
+        fingerprint = self.placement.fingerprint
+        count = max(record.slot_count, len(self.placement.slots))
+        if (record.fingerprint, record.slot_count, record.mode) != (fingerprint, count, self._faults.mode):
+            self._records.update(self._job, fingerprint=fingerprint, slot_count=count, mode=self._faults.mode)
 
     @property
     def has_session(self) -> bool:
@@ -88,173 +102,101 @@ class InstalmentRunner:
     def stop(self) -> None:
         """Stop computing permanently after the current unit."""
         self.stopped = True
-        if self.handle is not None:
+        if self._is_working and self.handle is not None:
             self.handle.session.stop()
 
     async def work(self, instalment: Instalment, emit: Callable[[BatchDone], Awaitable[None]]) -> WorkDone:
-        """Compute an instalment, or as much of it as succeeds. Call this within `turn.use`.
-
-        A crash in the first half is retried. After a later crash, only the units before it are reproduced and returned.
-        Raises LocalError if the order is invalid, and ExecutionFailed if no unit was completed.
-        """
+        """Continue an instalment from its checkpoints, until it is complete or stopped."""
 
         async def compute(session: WorkSession) -> WorkDone:
             if self.stopped:
                 session.stop()
-            await trio.lowlevel.checkpoint_if_cancelled()
             self._is_working = True
             try:
-                done = await session.work(on_batch, instalment.units)
+                done = await session.work(emit, instalment.units)
                 if not self.is_pausing:  # Even a complete instalment may have lost its validation to the pause.
                     return done
-            except ExecutionFailed as error:
+            except ExecutionFailed:
                 if not self.is_pausing:  # Before the machine sleeps, a session that is slow to pause is killed.
-                    if not isinstance(error, SlotLost):
-                        self.discard(instalment)  # a device that fails may have computed wrongly before
                     raise
             finally:
                 self._is_working = False
                 self.is_pausing = False
-            await self._close()
             raise WorkPaused
 
-        async def on_batch(event: BatchDone) -> None:
-            if self.is_pausing and event.validation_micro is not None:
-                return  # A session evaluates when it stops, which the buyer would take for the end of an epoch.
-            if self.is_moving:
-                self.is_moving = False
-                log.info("job moved", job=base58(instalment.job), slots=self.placement.slots, step=event.step)
-            self._completed_units = min(instalment.units, max(0, event.step - instalment.order.before))
-            await emit(event)
+        if self.handle is None or self.root:
+            await self._open(instalment, self._faults.mode)
+        self.store_placement()
+        return self._keep_root(await self.ask(compute))
 
+    async def repeat(self, instalment: Instalment, units: int) -> WorkDone:
+        """Compute only the first units of an instalment, without evaluations."""
+        await self._open(instalment, self._faults.mode)
+        return self._keep_root(await self.ask(lambda session: session.repeat(units)))
+
+    async def restore(self, instalment: Instalment, stored_claim: StoredClaim) -> None:
+        """Make the session hold a claim's states. Other hardware is tried too, since it may give the same bits."""
+        claim = stored_claim.claim
+        if self.root != claim.root:
+            await self._open(instalment, max(stored_claim.mode, min(self._faults.mode, ComputeMode.NO_GRAPHS)), claim)
+            if self._keep_root(await self.ask(lambda session: session.repeat(claim.units))).root != claim.root:
+                raise NotReproduced(f"this machine does not reproduce the claimed checkpoints (fix: {SAME_HARDWARE})")
+
+    async def ask(self, query: Callable[[WorkSession], Awaitable[T]], root: bytes = b"") -> T:
+        """Call `query` with the open session, which must hold the states with `root` if that is given."""
         async with self._session_lock:
-            self._completed_units = 0
+            if self.handle is None or root not in (b"", self.root):
+                raise ExecutionFailed("the job's process has ended")
             try:
-                return await self._run_with_retries(
-                    instalment, compute, lambda: 2 * self._completed_units < instalment.units, wait_for_slot=True
-                )
-            except ExecutionFailed as error:
-                if not self._completed_units:
-                    raise
-                done = await self._run_with_retries(instalment, lambda session: session.repeat(self._completed_units))
-                return replace(done, ended=str(error), fault=False)
-
-    def has_states_of(self, claim: ClaimFile) -> bool:
-        """Return whether the open session holds the states of `claim`."""
-        return self._root == claim.root
-
-    async def ask(self, instalment: Instalment, claim: ClaimFile, query: Callable[[WorkSession], Awaitable[T]]) -> T:
-        """Call `query` with a session that holds the claim's states, restoring them in a new session if necessary.
-
-        Raises ExecutionFailed, or LocalError if this machine does not reproduce the states.
-        """
-        return await self.turn.use("claim", lambda: self._ask(instalment, claim, query))
-
-    async def _ask(self, instalment: Instalment, claim: ClaimFile, query: Callable[[WorkSession], Awaitable[T]]) -> T:
-        async with self._session_lock:
-            for tries_left in reversed(range(WORK_TRIES)):
-                if not self.has_states_of(claim):
-                    await self._restore(instalment, claim)
-                assert self.handle is not None
-                try:
-                    return await query(self.handle.session)
-                except ExecutionFailed:
-                    await self._close()
-                    if not tries_left:
-                        raise
-        raise AssertionError("unreachable")
+                return await query(self.handle.session)
+            except ExecutionFailed:
+                await self._close()
+                raise
 
     async def close(self) -> None:
         """Free the device once pending calls have finished. The checkpoints stay on disk."""
         async with self._session_lock:
             await self._close()
 
-    def discard(self, instalment: Instalment) -> None:
-        """Delete an instalment's checkpoints."""
-        self.compute.discard_checkpoints(lambda name: name == instalment.checkpoints)
-
-    async def _restore(self, instalment: Instalment, claim: ClaimFile) -> None:
-        """Recompute a claim's states in a new session.
-
-        Different hardware is tried too, since it may give the same bits.
-        """
-        await self._close()
-        done = await self._run_with_retries(
-            replace(instalment, claim=claim), lambda session: session.repeat(claim.units)
+    def discard_checkpoints(self, is_obsolete: Callable[[int], bool]) -> None:
+        """Delete the checkpoints of some instalments. `is_obsolete` gets the units that lie before each."""
+        self.compute.discard_checkpoints(
+            lambda name: name[:32] == self._job and is_obsolete(int.from_bytes(name[32:], "big"))
         )
-        if done.root == claim.root:
-            return
-        await self._close()
-        raise LocalError("this machine does not reproduce the claimed checkpoints", field="device", fix=SAME_HARDWARE)
 
-    async def _run_with_retries(
-        self,
-        instalment: Instalment,
-        action: Callable[[WorkSession], Awaitable[WorkDone]],
-        should_retry: Callable[[], bool] = lambda: True,
-        *,
-        wait_for_slot: bool = False,
-    ) -> WorkDone:
-        """Run `action` in a session, and retry in a new session after a failure while `should_retry` returns True.
+    def _keep_root(self, done: WorkDone) -> WorkDone:
+        self.root = done.root
+        self.reproducible_roots.add(done.root)
+        return done
 
-        Losing a machine does not count as an attempt. With `wait_for_slot`, the retry then waits for a slot that can
-        use the checkpoints.
-        """
-        tries = 1
-        moves = 0
-        began_s = trio.current_time()
-        if self.handle is not None and self.handle.job != instalment.checkpoints:
+    async def _open(self, instalment: Instalment, mode: ComputeMode, claim: ClaimFile | None = None) -> None:
+        contract = self._followed.contract
+        data = self._records.data_of(self._job, contract.requester)
+        async with self._session_lock:
             await self._close()
-        while True:
-            try:
-                if self.handle is None:
-                    order = await self.load(instalment)
-                    self.placement = self.place()
-                    order = replace(order, job=instalment.checkpoints, placement=self.placement)
-                    self.handle = await open_session(self.nursery, self.compute, order)
-                self._root = b""
-                done = await action(self.handle.session)
-                self._root = done.root
-                self.is_moving = False
-                return done
-            except SlotLost:
-                await self._close()
-                self.is_moving = True
-                moves = moves + 1
-                if moves > MOVES_MAX:
-                    raise
-                if wait_for_slot and not await self._wait_for_slot(trio.current_time() - began_s):
-                    moves = MOVES_MAX
-            except ExecutionFailed:
-                await self._close()
-                if tries == WORK_TRIES or not should_retry():
-                    raise
-                tries += 1
-            except trio.Cancelled:  # the session is in the middle of a command
-                await self._close()
-                raise
+            await self._restore_weights()
+            sources = contract.requester, *contract.signers
+            order = await gather_order(data, self._job, encode_order(instalment.order), sources)
+            if isinstance(instalment.order, AnswerOrder) and claim is not None:
+                result = await data.view(claim.result, (), job=self._job, max_bytes=claim.result_bytes)
+                order = replace(order, claimed_result=bytes(result))
+            self.placement = self.place()
+            has_jury = bool(contract.terms.min_jury)
+            order = replace(order, job=instalment.checkpoints, placement=self.placement, has_jury=has_jury, mode=mode)
+            self.handle = await open_session(self._nursery, self.compute, order)
 
-    async def _wait_for_slot(self, worked_s: float) -> bool:
-        """Wait for a slot that reproduces the job's fingerprint, and return whether one appeared.
-
-        If the job could restart on other hardware, the wait is limited to `worked_s`, which is what a restart would
-        cost.
-        """
-        began_s = trio.current_time()
-        while True:
-            working_slots = [slot for slot in self.compute.slots if not slot.failure]
-            if any(slot.reproduces(self.placement.fingerprint) for slot in working_slots):
-                return True
-            if self.stopped or trio.current_time() - began_s >= min(
-                SLOT_WAIT_S, worked_s if working_slots else SLOT_WAIT_S
-            ):
-                return False
-            await trio.sleep(PROGRESS_MIN_INTERVAL_S)
+    async def _restore_weights(self) -> None:
+        """Download the job's hub files again if they are gone, and leave its slots to others meanwhile."""
+        weights = self._records.data.weights
+        while weights.progress(self._job) is not None:
+            self._queue.release(self._job)
+            await weights.fetch(self._job, self._records.of(self._job).hub_files)
+            await self._queue.wait_for_turn(self._job, self._followed.contract.terms.memory_mb)
 
     async def _close(self) -> None:
         handle = self.handle
         self.handle = None
-        self._root = b""
+        self.root = b""
         if handle is not None:
             with trio.CancelScope(shield=True):
                 await handle.close()

@@ -5,6 +5,7 @@ A refused claim costs its deposit and its pay. The checks cost steps too, so the
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from ...protocol.contract.accounts import Config, Terms
@@ -12,6 +13,8 @@ from ...protocol.contract.money import claim_price, deposit
 from ...protocol.limits.deal import RECHECKED_FROM_S, STEPS_RECHECKED
 from ...protocol.limits.trade import STEPS_CHECKED
 from ...protocol.limits.verification import PERTURBED_RUNS_MAX
+from .backlog import GiveUp
+from .runner import InstalmentRunner
 
 UNITS_PER_PERTURBED_RUN = 16
 """A perturbed run costs about three steps, once for the whole contract."""
@@ -49,6 +52,12 @@ def plan_rechecks(terms: Terms, claimed_units: int, config: Config, slot_s: floa
     total = max(1, min(max_rechecks, _units_at_risk(terms, claimed_units, config) // UNITS_PER_RECHECK))
     after_draw = total * STEPS_CHECKED // max_rechecks
     return RecheckPlan(total - after_draw, after_draw)
+
+
+async def recheck(runner: InstalmentRunner, units: Sequence[int]) -> None:
+    """Recompute some of the session's units with other kernels, and raise GiveUp if the results disagree."""
+    if units and (reason := await runner.ask(lambda session: session.recheck(units))):
+        raise GiveUp(f"jurors could not approve the work: {reason}")
 
 
 def _units_at_risk(terms: Terms, claimed_units: int, config: Config) -> int:

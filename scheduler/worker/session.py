@@ -8,16 +8,16 @@ from typing import Any
 import trio
 
 from ...protocol.errors import CyxError
-from ...protocol.ports.compute import Compute, Order, WorkSession
+from ...protocol.ports.compute import Compute, ComputeMode, Order, WorkSession
 from ..wire.supervision import plain_nursery
 
 
 @dataclass(slots=True)
 class SessionHandle:
-    """A handle to an open session. `job` is the id under which the session stores its checkpoints."""
+    """A handle to an open session."""
 
     session: WorkSession
-    job: bytes
+    mode: ComputeMode
     _scope: trio.CancelScope
     _closed: trio.Event = field(default_factory=trio.Event)
 
@@ -38,7 +38,7 @@ async def _hold(compute: Compute, order: Order, task_status: Any) -> None:
     try:
         with trio.CancelScope() as scope:
             async with plain_nursery(), compute.work(order) as session:
-                handle = SessionHandle(session, order.job, scope)
+                handle = SessionHandle(session, order.mode, scope)
                 task_status.started(handle)
                 await trio.sleep_forever()
     except CyxError:

@@ -12,7 +12,7 @@ from ...protocol.contract.statements import approval_message
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import CyxError, RemoteError
-from ...protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S, VERIFICATION_MAX_S
+from ...protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S, POSTPONED_MAX_S, VERIFICATION_MAX_S
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.messages.deal import Approval, Looking, Opinion, Summons
 from ...protocol.messages.fields import Message
@@ -34,7 +34,7 @@ class SignatureCollector:
 
     `probes` returns the expected probes in jury order. `opinions` holds each juror's latest response.
     `on_change` is called when a juror responds, fails or comes back. Jurors that postpone their verdict are awaited
-    for `postponed_max_s`, even after the judging time, because a new jury would cost the deposit.
+    among members, even after the judging time, because a new jury would cost the deposit.
     """
 
     def __init__(
@@ -47,7 +47,6 @@ class SignatureCollector:
         *,
         asks_all: bool = False,
         protocol: str = SUMMONS,
-        postponed_max_s: float = 0.0,
     ) -> None:
         assert contract.claim is not None
         self._chain = chain
@@ -56,7 +55,7 @@ class SignatureCollector:
         self._probes = probes
         self._on_change = on_change
         self._protocol = protocol
-        self._postponed_until_s = trio.current_time() + postponed_max_s
+        self._postponed_until_s = trio.current_time() + POSTPONED_MAX_S * chain.party.policy.waits_for_peers
         self._summons = Summons(contract.job, contract.claim.number, stored_claim.file, stored_claim.history or UNSET)
         # Before the first approval, summoning more jurors would not help: they would only share our uplink.
         slow_s = contract.terms.judging_slots * chain.slot_s
@@ -64,7 +63,7 @@ class SignatureCollector:
         self._tracker = QuorumTracker(contract.claim.jury, slow_s, paid_s, asks_all, contract.terms.quorum)
         # Late jurors may still be downloading. A new jury would cost a deposit, and would have to download too.
         self._max_wait_s = (
-            VERIFICATION_MAX_S if chain.party.wire.members.has_list else slowest_download_s(contract.terms)
+            VERIFICATION_MAX_S if chain.party.policy.waits_for_peers else slowest_download_s(contract.terms)
         )
         self._changed = trio.Event()
         self.opinions: dict[NodeId, Signed[Opinion]] = {}

@@ -59,7 +59,7 @@ class SlotSharing:
         # Another model could evict that of a batch of completions between two of its sessions.
         orders = [run.progress.order for run in runs]
         has_other_model = any(isinstance(order, AnswerOrder) and model_pool(order.model) != pool for order in orders)
-        if not self.listing.wire.members.has_list or has_other_model:
+        if not self.queue.policy.waits_for_peers or has_other_model:
             cause = f"another job is using the {device}"
         elif not self.model_fits(pool, None):
             work = "a training" if orders[0].kind == "train" else "another job"
@@ -75,8 +75,7 @@ class SlotSharing:
         for job, turn in sorted(self.listing.expected_turns().items(), key=lambda item: item[1].start):
             if slot.name not in turn.slots:
                 continue
-            announce = self.queue.tickets[job].announce
-            memory_mb = self.queue.resumption_mb(job) if announce is None else announce.memory_mb
+            memory_mb = self.queue.tickets[job].memory_mb
             if turn.start.at_ms > end.at_ms + SHORTEST_REST_MS or self.model_fits(pool, memory_mb):
                 break
             end = turn.end

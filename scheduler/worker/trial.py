@@ -29,15 +29,20 @@ from .throughput import serial_slowdown
 SETUP_MAX_MS = GPU_STARTS_IN_MS + RANKS_START_MS
 
 
-async def run_trial(bidder: Bidder, award: AwardAudit, order: Order, nursery: trio.Nursery) -> SessionHandle:
-    """Run the trial on the job's slots and return its session. Raise Unfit, or the error of the session."""
+async def run_trial(
+    bidder: Bidder, award: AwardAudit, order: Order, nursery: trio.Nursery, timeouts: int = 0
+) -> SessionHandle:
+    """Run the trial on the job's slots and return its session. Raise Unfit, or the error of the session.
+
+    Each of the earlier `timeouts` doubles the time limit.
+    """
     group = bidder.group_of(award.job)
     lease = bidder.active_leases[award.job]
     placement = Placement(lease.slots)
     order = replace(order, placement=placement, has_jury=bool(award.terms.min_jury))
     # After `attempt_ms` the buyer also awards the next bid, if there is one. Our award stays valid for longer.
     bid_without_wait = msgspec.structs.replace(award.bid, starts_in_ms=min(award.bid.starts_in_ms, SETUP_MAX_MS))
-    timeout_s = max(attempt_ms(award.announce, bid_without_wait) / 1_000, UNSOLD_AFTER_S)
+    timeout_s = max(attempt_ms(award.announce, bid_without_wait) / 1_000, UNSOLD_AFTER_S) * 2**timeouts
     with trio.CancelScope(deadline=trio.current_time() + timeout_s) as trial_scope:
         handle = await open_session(nursery, bidder.compute, order)
         earlier_leases = bidder.leases.before(award.job) if lease.is_conversation else []
@@ -58,7 +63,8 @@ async def run_trial(bidder: Bidder, award: AwardAudit, order: Order, nursery: tr
             bidder.throughput_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, work_mflop)
         if lease.is_conversation and len(bidder.leases.on(group[0])) > 1:
             return handle  # It is paid by the token, and its trial was slowed by the others on the slot.
-        if problem := too_slow(award.announce, award.bid, attempt, serial_slowdown(group)):
+        problem = too_slow(award.announce, award.bid, attempt, serial_slowdown(group))
+        if problem and bidder.party.policy.limits_speed:
             raise Unfit(Reason.SLOW, problem)
         return handle
     raise Unfit(Reason.SLOW, f"the first steps take more than {timeout_s:.0f} s on this node: the machine may be busy")

@@ -30,6 +30,9 @@ class Ticket:
     announce: Announce | None = None  # None for a job that has begun to compute.
     work_ms: int = 0  # The time for which the bid expects the job to hold its slots.
     had_turn: bool = False  # Such a job goes first, and does not use up another turn of its home.
+    memory_mb: int = 0  # The memory that a job needs to continue.
+    is_brief: bool = False  # The job needs the slots only for a claim, so others let it in between their instalments.
+    is_almost_ready: Callable[[], bool] = bool  # Whether the job is about to wait for its turn, so that none passes it.
 
 
 def in_submission_order(tickets: Iterable[Ticket]) -> list[Ticket]:
@@ -50,7 +53,7 @@ class TurnOrder:
         self._by_home = defaultdict[str, list[Ticket]](list)
         for ticket in in_submission_order(tickets):
             (self._interrupted if ticket.had_turn else self._by_home[ticket.home]).append(ticket)
-        self._interrupted.sort(key=lambda ticket: ticket.announce is not None)
+        self._interrupted.sort(key=lambda ticket: (ticket.announce is not None, not ticket.is_brief))
 
     def pop(self, is_ready: Callable[[Ticket], bool]) -> Ticket | None:
         """Remove an interrupted job, or else the oldest ready job of the home that was served longest ago."""

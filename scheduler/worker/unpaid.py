@@ -20,8 +20,10 @@ from ...protocol.errors import LocalError, Refusal
 from ...protocol.messages.deal import Acceptance, PaymentState, Unpaid, UnpaidInstalment
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId, base58
-from ..contract.records import ContractStore, StoredClaim
+from ..contract.records import ContractStore
 from ..contract.watcher import FollowedContract
+from .backlog import Backlog
+from .changes import Changes
 from .progress import ProgressReporter
 
 PREFIX = b"unpaid/"
@@ -63,34 +65,32 @@ def prune_unpaid_records(records: ContractStore) -> None:
 class UnpaidWork:
     """The instalments of one contract that are computed but not paid. `state` and `reason` say why they wait."""
 
-    def __init__(self, records: ContractStore, followed: FollowedContract, progress: ProgressReporter) -> None:
+    def __init__(
+        self,
+        records: ContractStore,
+        followed: FollowedContract,
+        backlog: Backlog,
+        progress: ProgressReporter,
+        changes: Changes,
+    ) -> None:
         self._records = records
         self._followed = followed
         self._progress = progress
         self._job = followed.contract.job
         self._journal = records.chain.party.journal
         self._record = read_unpaid_record(self._journal, self._job)
-        self._state_changed = trio.Event()
+        self._backlog = backlog
+        self._changes = changes
         self._verification = 0, trio.CancelScope()
         self.state: PaymentState = "working"
         self.reason = ""
-
-    def claims(self) -> dict[int, StoredClaim]:
-        """Return the unpaid claims, the oldest first, by the contract's paid units after each."""
-        contract = self._followed.contract
-        units = contract.paid_units
-        claims = {}
-        for stored_claim in self._records.of(self._job).claims_after(contract.result):
-            units += stored_claim.claim.charged
-            claims[units] = stored_claim
-        return claims
 
     def report(self) -> Unpaid:
         """Return the answer to the buyer's question about its unpaid instalments."""
         signatures = dict(self._record.acceptances)
         instalments = tuple(
             UnpaidInstalment(units, stored_claim.digest, units in signatures)
-            for units, stored_claim in self.claims().items()
+            for units, stored_claim in self._backlog.claims().items()
         )
         if (refusal := self.refusal) is not None and refusal.closes_at_ms:
             return refusal.report(self._job, instalments)
@@ -103,13 +103,8 @@ class UnpaidWork:
         self.state = state
         self.reason = reason
         self._progress.set_explanation(reason, opinions)
-        self._state_changed.set()
-        self._state_changed = trio.Event()
+        self._changes.notify()
         return True
-
-    async def wait_for_state(self, state: PaymentState) -> None:
-        while self.state != state:
-            await self._state_changed.wait()
 
     # refusals ---------------------------------------------------------------------------------------------------------
 
@@ -147,7 +142,7 @@ class UnpaidWork:
         contract = self._followed.contract
         if not contract.terms.min_jury:
             raise Refusal("this contract has no jury, so its claims are paid without a signature")
-        claims = self.claims()
+        claims = self._backlog.claims()
         signatures = dict(self._record.acceptances)
         for acceptance in acceptances:
             units = acceptance.units

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 
 import trio
@@ -14,60 +14,49 @@ from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import NotReady, Refusal
 from ...protocol.limits.deal import LEAVING_S, RELEASE_POLL_S
 from ...protocol.messages.deal import AcceptRequest, Cancel, Unpaid, UnpaidRequest
-from ...protocol.order import AnswerOrder, encode_order
+from ...protocol.order import AnswerOrder
 from ...protocol.ports.compute import Compute, Order
-from ...protocol.slots import Placement, main_slot
 from ...protocol.units import JobId, NodeId, base58
 from ..contract.records import ContractStore
-from ..contract.stake import FreeStake, fixed_stake
 from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import ContractWatcher, FollowedContract, log
-from ..data.service import ask_order, gather_order
+from ..data.service import ask_order
 from ..wire.protocols import ACCEPT, CANCEL, METRICS, SHOW, UNPAID
 from ..wire.supervision import plain_nursery, supervised
-from .contract_run import ContractRun
-from .device_turn import DeviceTurn
+from .contract_run import NOTICE, ContractRun
 from .drawn_states import discard_drawn_states
 from .evictions import EVICTED, remember_eviction
-from .jurors import IsLive
-from .leases import Leases
+from .faults import when_disk_has_room
 from .metrics_log import serve_metrics
 from .policy import WorkerPolicy
 from .prefetch import request_prefetches
 from .queue import JobQueue
-from .runner import Instalment, InstalmentRunner
+from .queued_contracts import QueuedContracts
 from .session import SessionHandle
 from .unpaid import prune_unpaid_records, read_unpaid_record
 
 PAUSED = "the worker's owner paused it"
+CANCELLED = "the buyer cancelled"
 
 
 @dataclass(slots=True)
 class Worker:
     """The service that runs a node's open contracts (`runs`).
 
-    `leases` is shared with the bidder, and `computed` tells it how many units a job has completed.
-    `is_audit` returns whether an encoded order is one of the operator's decoys.
+    `computed` tells the bidder how many units a job has completed without interruption.
     """
 
     chain: ContractWatcher
     records: ContractStore
     compute: Compute
     policy: WorkerPolicy
-    computed: Callable[[JobId, int], None] = lambda job, units: None
-    leases: Leases = field(default_factory=Leases)
-    is_live: IsLive = lambda node, disk_mb: True
-    free_stake: FreeStake = fixed_stake
-    starts_small: bool = False  # see `ContractRun`
-    is_audit: Callable[[bytes], bool] = lambda order: False
+    queue: JobQueue
+    queued: QueuedContracts
+    computed: Callable[[JobId, int], None]
     is_sleeping: bool = False  # The machine is about to sleep, so it could not serve the jurors of a hand-over.
     runs: dict[JobId, ContractRun] = field(default_factory=dict)
-    queue: JobQueue = field(init=False)
     _paused: Mapping[str, str] = field(default_factory=dict)
     _resuming: set[JobId] = field(default_factory=set)
-
-    def __post_init__(self) -> None:
-        self.queue = JobQueue(self.records, self.leases, lambda: self.compute.slots)
 
     def start(self) -> None:
         wire = self.chain.party.wire
@@ -79,7 +68,9 @@ class Worker:
 
     async def fulfil(self, contract: Contract, order: Order, session: SessionHandle | None = None) -> None:
         """Carry out a newly started contract, reusing the session of its trial."""
-        self.records.open(contract.job, contract.requester, contract.worker, order=order.encoded)
+        if not self.records.holds_inputs(contract.job):
+            parties = contract.requester, contract.worker
+            await when_disk_has_room(partial(self.records.open, contract.job, *parties, order=order.encoded))
         self.queue.take_now(contract.job)
         await self._run(contract, session)
 
@@ -115,8 +106,9 @@ class Worker:
             turn.is_frozen = any(name in frozen for name in turn.slots)
             turn.was_interrupted |= turn.is_frozen
             is_newly_paused = not turn.pause_reason and any(name in paused for name in turn.slots)
-            can_move = not turn.has_queue and run.progress.is_buyer_following and not self.is_sleeping
-            if is_newly_paused and turn.holds_device and (can_move or not run.can_pause):
+            can_move = not self.queue.policy.queues_jobs and run.progress.is_buyer_following and not self.is_sleeping
+            must_end = run.backlog.stop_reason or isinstance(run.backlog.order, AnswerOrder)  # It has no checkpoints.
+            if is_newly_paused and turn.holds_device and (can_move or must_end):
                 run.hand_over(PAUSED)
         self._set_paused(paused)
 
@@ -124,7 +116,7 @@ class Worker:
         if paused != self._paused:
             self._paused = paused
             for run in self.runs.values():
-                run.turn.update()
+                run.update()
 
     def hand_over(self, reason: str) -> None:
         """Stop all jobs that are not paused, claim their finished work, and close their contracts."""
@@ -136,7 +128,7 @@ class Worker:
         """End a running or queued job for the node's owner. Its finished work is claimed."""
         if (record := self.records.get(job)) is not None:
             remember_eviction(self.chain.party, record.requester, record.order)
-        if self.queue.close_unbegun(job, "evicted", EVICTED) or record is None:
+        if self.queued.close(job, "evicted", EVICTED) or record is None:
             return
         self.queue.record_ending(job, NodeId(record.requester), "evicted", EVICTED)
         if (run := self.runs.get(job)) is not None:
@@ -146,7 +138,7 @@ class Worker:
     def has_work(self) -> bool:
         """Whether a contract is computing, waits for a slot that is not paused, or is having a claim verified."""
         return any(
-            run.needs_node or (not run.turn.is_paused and (run.turn.holds_device or run.turn.waits_to))
+            run.needs_node or (not run.turn.is_paused and (run.turn.holds_device or run.turn.is_waiting))
             for run in self.runs.values()
         )
 
@@ -170,7 +162,6 @@ class Worker:
         The contracts stay open and continue after a restart. With `may_claim`, hand-overs are completed.
         """
         for run in self.runs.values():
-            run.claims.suspended = not may_claim
             run.turn.is_handing_over &= may_claim
         self._set_paused({slot.name: reason for slot in self.compute.slots})
         with trio.move_on_after(LEAVING_S):
@@ -203,98 +194,53 @@ class Worker:
 
     async def _run(self, contract: Contract, session: SessionHandle | None) -> None:
         job = contract.job
-
-        async def load(instalment: Instalment) -> Order:
-            await self._restore_weights(job)
-            sources = contract.requester, *run.contract.signers
-            data = self.records.data_of(job, contract.requester)
-            order = await gather_order(data, job, encode_order(instalment.order), sources)
-            if isinstance(instalment.order, AnswerOrder) and (claim := instalment.claim) is not None:
-                result = await data.view(claim.result, (), job=job, max_bytes=claim.result_bytes)
-                order = replace(order, claimed_result=bytes(result))
-            return replace(order, has_jury=bool(contract.terms.min_jury))
-
         try:
             async with plain_nursery() as nursery:
-                place = partial(self._place, job)
-                runner = InstalmentRunner(self.compute, nursery, load, place, place(), session)
-                has_queue = self.policy.members.has_list
-                runner.turn = DeviceTurn(job, runner, self.queue, self._why_paused, has_queue=has_queue)
-                if contract.claim is not None:
-                    runner.turn.lease_if_free()
-                audit = self.is_audit(self.records.of(job).order)
-                run = ContractRun(
-                    self.records,
-                    runner,
-                    contract,
-                    self.is_live,
-                    partial(self.computed, job),
-                    self.free_stake,
-                    self.policy,
-                    partial(self._let_claims_pass, runner),
-                    audit=audit,
-                    starts_small=self.starts_small,
+                on_computed = partial(self.computed, job)
+                run = self.runs[job] = ContractRun(
+                    contract, session, nursery, self.compute, self.queue, self.policy, self._why_paused, on_computed
                 )
-                self.runs[job] = run
                 self.records.data.weights.watch_jury(job, partial(self._waits_for_jurors, job))
                 nursery.start_soon(supervised, job, request_prefetches, self.records, contract)
-                if self.queue.store.ending(job) is not None:  # It was evicted before it was resumed.
-                    runner.turn.is_handing_over = True
-                    runner.stop()  # The session then returns the steps of its checkpoint.
+                self._apply_earlier_events(run)
                 await run.run()
                 nursery.cancel_scope.cancel()
         finally:
             self.runs.pop(job, None)
             self.queue.release(job)
-        self.records.open(job, contract.requester, contract.worker)  # Keep the result for a week from now.
-        self.records.drop_unpaid_outputs(run.contract)
-        self.records.release_inputs(lambda other_job: other_job == job)
+        await when_disk_has_room(partial(self._keep_only_result, run))
         await run.progress.report_end()
+
+    def _apply_earlier_events(self, run: ContractRun) -> None:
+        """Tell a resumed contract what happened before. A stopped session returns the steps of its checkpoint."""
+        ending = self.queue.store.ending(run.job)
+        if run.contract.claim is not None and self.queue.policy.guards_worker:
+            run.turn.take_out_of_turn()
+        if ending is not None and ending.ending == "evicted":
+            run.hand_over(ending.reason)
+        elif ending is not None or run.contract.notice_slot:
+            run.stop(ending.reason if ending else NOTICE, immediately=bool(run.computed_units))
+
+    def _keep_only_result(self, run: ContractRun) -> None:
+        """Keep a closed contract's result for a week from now, and let its inputs expire."""
+        run.backlog.drop_superseded()
+        self.records.open(run.job, run.contract.requester, run.contract.worker)
+        if self.queue.policy.guards_worker:
+            self.records.drop_unpaid_outputs(run.contract)
+        self.records.release_inputs(lambda job: job == run.job)
+
+    def shortage(self) -> str:
+        """Return why a job waits for disk space or memory, or an empty string."""
+        faults = [run.faults for run in self.runs.values()] + [entry.faults for entry in self.queued.jobs.values()]
+        return next((f"a job is {fault.shortage}" for fault in faults if fault.shortage), "")
 
     def _why_paused(self, slot: str) -> str:
         return self._paused.get(slot, "")
 
-    async def _let_claims_pass(self, runner: InstalmentRunner) -> None:
-        """Give a contract's slots to another one that needs them for a claim, which takes minutes and not hours."""
-
-        def is_needed() -> bool:
-            turns = (run.turn for run in self.runs.values() if run.turn.waits_to)
-            claiming_turns = (turn for turn in turns if turn.waits_to == "claim" or turn.is_handing_over)
-            return any(name in runner.turn.slots for turn in claiming_turns for name in turn.slots)
-
-        if is_needed():
-            await runner.close()
-            runner.turn.release()
-
     def _waits_for_jurors(self, job: JobId) -> bool:
-        if (run := self.runs.get(job)) is None or job in self.leases.by_job:
+        if (run := self.runs.get(job)) is None or job in self.queue.leases.by_job:
             return False
         return run.contract.claim is not None or run.unpaid.state == "no jurors"
-
-    async def _restore_weights(self, job: JobId) -> None:
-        """Download a begun contract's hub files again if they are gone, and leave its slots to others meanwhile."""
-        weights = self.records.data.weights
-        while weights.progress(job) is not None:
-            self.queue.release(job)
-            await weights.fetch(job, self.records.of(job).hub_files)
-            await self.queue.wait_for_turn(job)
-
-    def _place(self, job: JobId) -> Placement:
-        """Choose the slots for a contract's next session, using the fingerprint and slot count in its record.
-
-        If no slot reproduces the fingerprint, the instalment starts over on different hardware.
-        """
-        record = self.records.of(job)
-        lease = self.leases.by_job.get(job)
-        slots = self.compute.slots
-        count = max(record.slot_count, len(lease.slots) if lease else 1)
-        placement = self.leases.place(job, slots, record.fingerprint, count)
-        slot = next((slot for slot in slots if slot.name in placement.slots), main_slot(slots))
-        if record.fingerprint and slot.reproduces(record.fingerprint):
-            return placement
-        if not record.claims:  # Once there are claims, keep the fingerprint, since the original hardware may return.
-            self.records.update(job, fingerprint=slot.fingerprint, slot_count=count)
-        return Placement(placement.slots, slot.fingerprint)
 
     async def _state_lookup_for(self, requester: NodeId, job: JobId) -> StateLookup | None:
         run = self.runs.get(job)
@@ -304,20 +250,25 @@ class Worker:
         return partial(run.claims.evidence.show_to, requester)
 
     async def _handle_cancel(self, signed: Signed[Cancel]) -> None:
-        if self.queue.has_unbegun(JobId(signed.message.job), signed.sender):
-            self.queue.close_unbegun(JobId(signed.message.job), "cancelled", "the buyer cancelled")
-            return
-        run = self.runs.get(JobId(signed.message.job))
-        if run is None or run.contract.requester != signed.sender:
+        """Stop a job. The cancellation is stored, since no notice on the chain may follow it."""
+        job = JobId(signed.message.job)
+        entry = self.queued.jobs.get(job)
+        record = self.records.get(job) if self.records.holds_inputs(job) else None
+        buyer = entry.award.requester if entry else record and NodeId(record.requester)
+        if not (buyer and self.queue.policy.is_same_party(signed.sender, buyer)):
             raise Refusal("this node is not the worker of this buyer's contract", peer=signed.sender)
-        log.info("buyer cancels", job=base58(run.job))
-        run.stop("the buyer cancelled")
-        run.followed.hint()  # The buyer's notice is on its way.
+        self.queue.record_ending(job, buyer, "cancelled", CANCELLED)
+        self.queued.close(job, "cancelled", CANCELLED)
+        if (run := self.runs.get(job)) is not None:
+            if not run.backlog.stop_reason:
+                log.info("buyer cancels", job=base58(job))
+                run.stop(CANCELLED)
+            run.followed.hint()
 
     async def _handle_unpaid(self, signed: Signed[UnpaidRequest]) -> Unpaid:
         """List a contract's unpaid instalments. A refusal that ended the contract can still be read afterwards."""
         job = JobId(signed.message.job)
-        if self.queue.has_unbegun(job, signed.sender):
+        if job in self.queued.jobs and self.queued.jobs[job].award.requester == signed.sender:
             return Unpaid(job, "working")
         if (run := await self._run_of_buyer(job, signed.sender)) is not None:
             return run.unpaid.report()
@@ -329,7 +280,7 @@ class Worker:
         run = await self._run_of_buyer(JobId(signed.message.job), signed.sender)
         if run is None or run.is_closing:
             raise Refusal("the contract is closed", peer=signed.sender)
-        if self.is_audit(self.records.of(run.job).order):
+        if run.claims.is_audit:
             raise Refusal("a decoy is never paid", peer=signed.sender)
         run.unpaid.accept(signed.message.acceptances)
         return run.unpaid.report()

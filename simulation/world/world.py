@@ -292,7 +292,7 @@ class World:
                 open_node(peer.wrap_ports(timed_ports), self._compute(peer), peer.settings) as peer.node,
             ):
                 peer.records = peer.node.records
-                peer.node.worker.is_audit = peer.compute.decoys.__contains__
+                peer.node.worker.policy.is_audit = peer.compute.decoys.__contains__
                 self.trace.event("up", peer.name)
                 task_status.started()
                 await trio.sleep_forever()

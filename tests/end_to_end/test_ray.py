@@ -111,7 +111,7 @@ def test_jobs_are_placed_cancelled_and_survive_the_loss_of_a_machine(cluster) ->
     part, whole = (json.loads(Path(end["receipt"]).read_text())["units"] for end in ends)
     assert 0 < part["paid"] < part["all"] and whole["paid"] == whole["all"]
     assert all(end["paid"]["worker"] > 0 and end["verified_by"] for end in ends)
-    (move,) = events(log, "job moved")
+    (move,) = events(log, "job continues")
     copied = [one["step"] for one in events(log, "checkpoint copied") if one["job"] == moved]
     assert (move["job"], move["slots"]) == (moved, [f"{placed[cancelled]}/cpu0"]) and move["step"] >= copied[0]
     assert len(events(log, "started")) == 2, "the job has kept its contract"

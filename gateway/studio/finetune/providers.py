@@ -60,7 +60,7 @@ async def provider_fits(service: BuyerService, request: JobRequest) -> list[Prov
 
     async def find_start(node: NodeId) -> None:
         job = request.with_terms(sellers=Sellers(only=frozenset({node})))
-        has_queue = wire.members.has_list
+        has_queue = wire.policy.queues_jobs
         fits[node].starts_in_s = await service.providers.starts_in_s(job) if has_queue else service.starts_in_s(job)
 
     async with trio.open_nursery() as nursery:

@@ -415,7 +415,7 @@ class Auction:
             terms = replace(terms, last_slot=self.slot + self._longest_upload_ms // slot_ms)
         sellers = self.bidders.sellers
         selection = "chosen by the buyer" if sellers.only or sellers.has_preference else "the best remaining"
-        if self.bidders.best_must_wait and not (sellers.has_preference or self.bidders.announce.worth_micro_per_s):
+        if self.bidders.prefers_earliest_end and not (sellers.has_preference or len(sellers.only) == 1):
             selection = "the first to finish"
         rank_text = f"number {rank + 1}, and {selection}," if rank else "the best"
         price_text = f"{format_cyx(terms.price)} CYX for {bid.message.work_ms / 1_000:.0f} s of work"

@@ -56,6 +56,7 @@ class BidBook:
     ranking: list[BidEntry] = field(default_factory=list)  # the best first
     reading: set[NodeId] = field(default_factory=set)  # Bidders whose escrow account is being read.
     backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `queues.own_backlogs_ms`
+    ranks_by_price: bool = True  # see `NetworkPolicy`
 
     def add(self, bid: Signed[Bid], queue_bid: QueueBid | None = None) -> bool:
         """Add a node's first valid bid, and return whether it was added. A full book evicts a bid that cannot win."""
@@ -92,19 +93,21 @@ class BidBook:
         is_late = entry.bid.message.starts_in_ms > 1_000 * limits.STARTS_IN_MAX_S
         return is_late or bool(entry.queue_bid.position or self.backlogs_ms.get(entry.bid.sender))
 
+    @property
+    def prefers_earliest_end(self) -> bool:
+        """Whether the earliest end wins. A buyer's own value of time is part of the ranking, and decides instead.
+
+        It does on a market too if the best bid has to wait, or a whole sweep would queue at the cheapest node.
+        """
+        return not self.announce.worth_micro_per_s and (not self.ranks_by_price or self.best_must_wait)
+
     def _ends_in_ms(self, entry: BidEntry) -> int:
         bid = entry.bid.message
         return max(bid.starts_in_ms, self.backlogs_ms.get(entry.bid.sender, 0)) + bid.work_ms
 
     def _in_award_order(self) -> list[BidEntry]:
-        """Return the bids in award order, with the buyer's preferences applied.
-
-        If the best bid has to wait, the earliest end wins instead, or a whole sweep would queue at the cheapest node.
-        A buyer's own value of time is part of the ranking already.
-        """
-        entries = self.ranking
-        if self.best_must_wait and not self.announce.worth_micro_per_s:
-            entries = sorted(entries, key=self._ends_in_ms)
+        """Return the bids in award order, with the buyer's preferences applied."""
+        entries = sorted(self.ranking, key=self._ends_in_ms) if self.prefers_earliest_end else self.ranking
         if not self.sellers.has_preference:
             return entries
         return sorted(

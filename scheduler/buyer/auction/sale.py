@@ -6,6 +6,7 @@ During the auction, the order is served only to a node that presents an award. O
 
 from __future__ import annotations
 
+import dataclasses
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -292,8 +293,13 @@ class Sale:
         while True:
             self._changed = trio.Event()
             auction.cancelled = self._cancelled
-            auction.bidders.sellers = self.sellers.among(self.party.wire.members, auction.bidders.bids)
-            auction.ignored = self.sales.ignored.nodes(self._now_ms()) - self.sellers.last  # they rank last instead
+            sellers = self.sellers.among(self.party.wire.members, auction.bidders.bids)
+            ignored = self.sales.ignored.nodes(self._now_ms())
+            if not self.party.policy.shuns_peers:
+                sellers = dataclasses.replace(sellers, last=sellers.last | ignored, proven_first=False)
+            auction.bidders.sellers = sellers
+            auction.bidders.ranks_by_price = self.party.policy.ranks_by_price
+            auction.ignored = ignored - sellers.last  # They rank last instead.
             for effect in auction.advance(self._now_ms()):
                 match effect:
                     case PublishAnnounce(repetition):

@@ -45,8 +45,6 @@ class Sellers:
 
     def among(self, members: Members, bidders: Iterable[NodeId] = ()) -> Sellers:
         """Return sellers that also exclude all keys of the `failed` nodes' homes, and `bidders` that are no members."""
-        if not members.has_list:
-            return self
         homes = {home for node in self.failed if (home := members.home_of(node)) is not None}
         outsiders = {node for node in bidders if not members.admits(node)}
         return replace(self, but=self.but | outsiders, failed=self.failed.union(*map(members.keys_of, homes)))

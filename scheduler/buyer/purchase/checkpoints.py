@@ -66,8 +66,7 @@ class PaidWork:
             return PaidClaims(self.contract.job, self.contract.worker, order, self.claims)
         return None
 
-    @property
-    def payments(self) -> tuple[PaidUnits, ...]:
+    def payments(self, name_jury: Callable[[ApprovedClaim], Basis] = lambda claim: "jurors") -> tuple[PaidUnits, ...]:
         """The ranges of the job's units that this contract has paid, each with what released its payment."""
         first_unit = decode_order(self.order).before
         ranges = list[PaidUnits]()
@@ -79,6 +78,7 @@ class PaidWork:
                 basis = "no jury"
             elif claim is self.claims[-1] and self.contract.signers:
                 basis = "jurors"
+            basis = name_jury(claim) if basis == "jurors" else basis
             start = ranges.pop().first_unit if ranges and ranges[-1].basis == basis else first_unit
             first_unit += instalments.read_claim(claim.file).units
             ranges.append(PaidUnits(basis, start, first_unit - start))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 
 import structlog
 from msgspec.structs import replace
@@ -12,9 +13,12 @@ from ....protocol.contract.accounts import Contract
 from ....protocol.contract.draw import drawn_units
 from ....protocol.errors import CyxError
 from ....protocol.evidence.verification import Basis
+from ....protocol.messages.deal import ApprovedClaim
 from ....protocol.order import TrainOrder, decode_order
+from ....protocol.units import NodeId
 from ...contract import instalments
 from ...contract.records import ContractStore
+from ...contract.watcher import ContractWatcher
 from ..log.checks import ClaimCheck, read_checks, write_check
 from .checkpoints import PaidWork
 
@@ -48,6 +52,15 @@ def record_draw(records: ContractStore, contract: Contract) -> None:
         write_check(records.chain.party.journal, contract.job, claim.digest, check)
 
 
+def name_jury(chain: ContractWatcher, contract: Contract, claim: ApprovedClaim) -> Basis:
+    """Return whether a claim was approved by independent jurors, or only within its worker's home."""
+    is_workers = partial(chain.party.policy.is_same_party, contract.worker)
+    jurors = [NodeId(approval.juror) for approval in claim.approvals] or contract.signers
+    if not (jurors and all(map(is_workers, jurors))):
+        return "jurors"
+    return "own home" if is_workers(contract.requester) else "worker's home"
+
+
 @_logging_errors()
 def record_payments(records: ContractStore, work: PaidWork) -> None:
     """Store who approved each newly paid claim. The chain names the signers of the last claim only."""
@@ -56,7 +69,7 @@ def record_payments(records: ContractStore, work: PaidWork) -> None:
     if not isinstance(order, TrainOrder) or len(work.claims) > contract.claims:  # A padded history is not stored.
         return
     checks = read_checks(records.chain.party.journal, contract.job)
-    payments = work.payments
+    payments = work.payments()
     last_step = order.before
     for claim in work.claims:
         first_step = last_step + 1

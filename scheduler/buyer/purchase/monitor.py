@@ -45,11 +45,13 @@ class WorkerMonitor:
         """Record a message from the worker, which reports every few seconds."""
         self._last_message_s = trio.current_time()
 
-    async def ask_to_stop(self) -> None:
-        """Ask the worker directly to stop. This is faster than a notice, which it sees only at its next poll."""
+    async def ask_to_stop(self) -> bool:
+        """Ask the worker directly to stop, and return whether it has confirmed that."""
         wire = self.chain.party.wire
         with suppress(CyxError):
             await wire.deliver(self.worker, CANCEL, wire.seal(Cancel(job=self.job)), within_s=limits.REPORT_S)
+            return True
+        return False
 
     async def watch(
         self, get_contract: Callable[[], Contract], silent_s: float, on_timeout: Callable[[str, bool], None]

@@ -1,7 +1,7 @@
 """Supervises one contract for its buyer, from its start until it is closed.
 
-The buyer downloads each paid instalment. It gives notice if the user cancels, if the worker is silent and another could
-take over, or if the worker is late although jurors are available. It then closes the contract as soon as it may.
+The buyer downloads each paid instalment. It gives notice if the worker is silent and another could take over, or if the
+worker is late although jurors are available. It then closes the contract as soon as it may.
 Among members, it gives notice by itself only if another worker can start now and no computed instalment waits.
 
 The worker's payment never depends on the buyer. Each step follows from the chain and the stored record, so the buyer
@@ -14,6 +14,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 import trio
 
@@ -37,7 +38,7 @@ from ..log.delays import Delay
 from ..log.waits import REFUSED, WAIT_OVER, Wait
 from .awake import AwakeClock
 from .checkpoints import PaidWork, ResultLost, ResultUnavailable, Save, fetch_paid_work, holders
-from .claim_checks import record_draw, record_payments
+from .claim_checks import name_jury, record_draw, record_payments
 from .monitor import WorkerMonitor
 from .queue_watch import QueueWatch
 from .saved_states import KeepCheckpoint, prefetch_saved
@@ -69,6 +70,9 @@ class JobRules:
     delay: Delay | None = None  # the last one that is known
     on_delay: Callable[[Delay | None], None] = lambda delay: None
     waits_for_holders: bool = False  # Whether to wait for members that hold the result and are switched off.
+    waits_after_refusal: bool = True  # Whether a refused claim stays open for the buyer's decision.
+    on_cancel_held_up: Callable[[Wait | Delay], None] = lambda obstacle: None
+    """Is told why a cancelled job's computed work cannot be claimed now. It may raise, to stop following the job."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +114,7 @@ class Purchase:
             self._chain, contract.job, contract.worker, AwakeClock(self._chain.party.wire.clock)
         )
         self.queue = QueueWatch(self.monitor, rules.on_delay, rules.delay)
-        self._members = self._chain.party.wire.members
+        self._policy = self._chain.party.policy
         self._has_unpaid_work = rules.wait is not None
         self.work: PaidWork | None = None  # The latest paid work that was downloaded.
         self.outcome: Outcome | None = None
@@ -163,13 +167,25 @@ class Purchase:
         self.monitor.record_message()
         self.followed.hint()
 
+    @property
+    def _is_cancelled(self) -> bool:
+        return self._records.of(self.job).cancelled
+
+    async def cancel(self) -> None:
+        """Stop the job. A notice allows just one more claim, so with free money only a silent worker gets one."""
+        self._notice_cause = self._notice_cause or "cancelled"
+        if not self._policy.cancels_by_notice and await self.monitor.redial() and await self.monitor.ask_to_stop():
+            self._wait_changed.set()
+            return self.followed.hint()
+        await self.give_notice("cancelled")
+
     async def give_notice(self, cause: str) -> None:
         """Make the worker claim its finished work. Return once the notice is on the chain or the contract is closed."""
         self._notice_cause = self._notice_cause or cause
         async with plain_nursery() as nursery:
             nursery.start_soon(self.monitor.ask_to_stop)
             await self.followed.commit(Notice(self.job), done=lambda contract: contract.notice_slot)
-        if self._records.of(self.job).cancelled and self.awaits_first_turn and not self.contract.closed:
+        if self._is_cancelled and self.awaits_first_turn and not self.contract.closed:
             await self._leave_queue()
 
     @property
@@ -269,9 +285,19 @@ class Purchase:
                     self.opinions = signed_opinions(unpaid.opinions, genesis, self.job, self._jury)
                 if not self.contract.closed:
                     self._set_wait(reported_wait(unpaid, self.contract, genesis))
+                    await self._end_wait_if_unwanted()
             await trio.sleep(UNPAID_POLL_S[0])
             with trio.move_on_after(UNPAID_POLL_S[1]):
                 await self._wait_changed.wait()
+
+    async def _end_wait_if_unwanted(self) -> None:
+        if self._refusal and (self._is_cancelled or not self._rules.waits_after_refusal):
+            await self.give_notice(self._refusal)
+        elif self._is_cancelled and not self.contract.notice_slot and await self.monitor.ask_to_stop():
+            self._wait_changed.set()
+            is_resting = await self.queue.refresh() and self.queue.state != "running"
+            if is_resting and self._has_unpaid_work and (obstacle := self._wait or self.queue.delay):
+                self._rules.on_cancel_held_up(obstacle)
 
     def _set_wait(self, wait: Wait | None) -> None:
         if wait is not None:
@@ -317,8 +343,10 @@ class Purchase:
         return trio.current_time() >= self._excused_until_s
 
     async def _give_notice_when_due(self) -> None:
-        cause = "cancelled" if self._records.of(self.job).cancelled else ""
-        while not cause:
+        if self._is_cancelled:
+            await self.cancel()
+        cause = ""
+        while not (cause or self.contract.notice_slot):
             self._timeout_cause = ""
             await trio.sleep(limits.ALIVE_INTERVAL_S)
             if timeout_cause := self._timeout_cause:
@@ -326,7 +354,7 @@ class Purchase:
                     cause = timeout_cause
                 else:
                     explanation = "no other worker could take the job, so it waits for this one"
-                    if self._members.has_list and self._computed_work_waits:
+                    if self._policy.waits_for_peers and self._computed_work_waits:
                         explanation = "it has computed work that is not paid yet, so the job waits for it"
                     if self._wait is None or self._is_silent:
                         self._chain.reached(self.job, "waiting for worker", f"{timeout_cause}; {explanation}")
@@ -344,9 +372,11 @@ class Purchase:
 
     async def _should_replace(self) -> bool:
         """Return whether a silent or late worker gets notice."""
+        if self._is_cancelled and not self._computed_work_waits:
+            return True
         if not await self._may_replace():
             return False
-        if not (self._members.has_list and self._members.admits(self.contract.worker)):
+        if not (self._policy.waits_for_peers and self._policy.members.admits(self.contract.worker)):
             return True
         return not self._computed_work_waits and await self._rules.has_free_worker(self.contract, math.inf)
 
@@ -383,7 +413,8 @@ class Purchase:
             if (work := await self._fetch(contract.result)) is not None:
                 self.work = work
                 record_payments(self._records, work)
-                self._chain.emit(self.job, Reached("fetched", work.claim.result, paid=work.payments))
+                payments = work.payments(partial(name_jury, self._chain, work.contract))
+                self._chain.emit(self.job, Reached("fetched", work.claim.result, paid=payments))
                 if work.is_last:
                     return work
                 self._chain.reached(self.job, "checkpoint", units_text(self._kind, work.units, contract.terms))
@@ -413,7 +444,7 @@ class Purchase:
                     raise ResultUnavailable("the result is paid, but no node that holds it is still a member", self.job)
                 if await self.monitor.is_online():
                     missing = await self._missing_result_error(last_error)
-                    if not self._rules.waits_for_holders or self._records.of(self.job).cancelled:
+                    if not self._rules.waits_for_holders or self._is_cancelled:
                         raise missing
                     if isinstance(missing, ResultUnavailable):
                         if not was_offline:
@@ -434,7 +465,7 @@ class Purchase:
         return ResultUnavailable(f"the result is paid, but {', '.join(offline)} who may hold it are offline", self.job)
 
     async def _conclude(self, work: PaidWork | None) -> None:
-        if work is not None and (work.is_last or self._records.of(self.job).cancelled):
+        if work is not None and (work.is_last or self._is_cancelled):
             await self._save(work.result)
             outcome: Outcome = Delivered(work)
         else:
@@ -442,7 +473,7 @@ class Purchase:
             if self.contract.unpaid_claim and not (self._worker_reason or self._refusal or self.contract.notice_slot):
                 with suppress(RemoteError, TransientError):  # The claim may have been refused while we were offline.
                     self._worker_reason = (await ask_unpaid(self._chain, self.contract)).reason
-            elif self._members.has_list and not (self.contract.unpaid_claim or self.contract.notice_slot):
+            elif self._policy.queues_jobs and not (self.contract.unpaid_claim or self.contract.notice_slot):
                 await self._ask_why_closed()
             outcome = self._unfinished(work)
             self._chain.reached(self.job, "left", outcome.cause)
@@ -482,5 +513,7 @@ class Purchase:
                 is_unverifiable=True,
             )
         entry = self.queue.closed_entry
-        queue_ending = None if entry is None or has_failed or self.contract.notice_slot else entry.ending
+        queue_ending = (
+            None if entry is None or has_failed or self.contract.notice_slot or self._is_cancelled else entry.ending
+        )
         return Unfinished(work, cause, has_failed, ending=queue_ending, was_waiting=self.queue.delay is not None)

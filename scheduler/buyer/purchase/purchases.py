@@ -92,15 +92,15 @@ class Purchases:
             if slot > terms.last_slot + VOID_SLOTS:
                 return None
             # An award for a place in a queue can stay valid for hours.
-            if chain.party.wire.members.has_list and await chain.send(job, CancelAwards(terms.number)):
+            if chain.party.policy.queues_jobs and await chain.send(job, CancelAwards(terms.number)):
                 return None
             await trio.sleep(CONTRACT_READ_S[0])
 
     async def cancel(self, job: JobId) -> None:
-        """Give notice: the worker claims what it has done, which is paid if jurors approve it."""
+        """Make the worker claim what it has done, which is paid if jurors approve it."""
         if (purchase := self.running.get(job)) is not None:  # Otherwise the contract has just ended.
             self.records.update(job, cancelled=True)
-            await purchase.give_notice("cancelled")
+            await purchase.cancel()
 
     async def _run(self, purchase: Purchase) -> None:
         try:
@@ -121,7 +121,7 @@ class Purchases:
     async def _on_progress(self, signed: Signed[Progress]) -> None:
         purchase = self._purchase_for(signed, signed.message.job)
         purchase.monitor.record_message()
-        if self.chain.party.wire.members.has_list:
+        if self.chain.party.policy.queues_jobs:
             purchase.queue.on_progress(signed.message.moments[-1].step)
         self.chain.emit(purchase.job, signed.message)
 

@@ -40,6 +40,7 @@ class QueueWatch:
     monitor: WorkerMonitor
     on_delay: Callable[[Delay | None], None]
     delay: Delay | None = None
+    state: str = ""  # The latest that the worker has reported.
     has_computed: bool = False
     closed_entry: QueueEntry | None = None  # It says why the worker has closed the contract.
     _step: int = 0
@@ -77,7 +78,7 @@ class QueueWatch:
         for delay_s in backoff(QUEUE_POLL_S):
             await trio.sleep(delay_s)
             if trio.current_time() - self._step_s >= delay_s:
-                await self.refresh(is_trusted=self.monitor.chain.party.wire.members.has_list)
+                await self.refresh(is_trusted=self.monitor.chain.party.policy.waits_for_peers)
 
     async def refresh(self, *, is_trusted: bool = True) -> bool:
         """Ask the worker now, and return whether it knows the job. An untrusted answer is only shown."""
@@ -87,6 +88,7 @@ class QueueWatch:
         queue = await ask_queue(wire, monitor.worker, monitor.job)
         if queue is None or (entry := next((item for item in queue.entries if item.job == monitor.job), None)) is None:
             return False
+        self.state = entry.state
         if entry.state == "closed":
             self.closed_entry = entry
         elif step == self._step and not is_trusted:

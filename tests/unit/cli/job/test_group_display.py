@@ -6,6 +6,7 @@ import re
 from contextlib import closing
 
 import pytest
+from group_world import WEAK_MACHINE, open_group
 from rich.console import Console
 
 from chronicles import JOB, STATES, write
@@ -18,7 +19,6 @@ from cyxnode.client.requester.result import read_result
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.quote import Quote
-from group_world import WEAK_MACHINE, open_group
 from invite_world import SAMPLE, write_invite
 from node_world import MACHINE, wish
 

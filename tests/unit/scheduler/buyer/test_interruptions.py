@@ -231,7 +231,9 @@ async def test_a_rest_that_nobody_takes_leaves_the_job_open_until_it_is_cancelle
         laptop.submit(wish(LONG))
         await laptop.reaches("claimed")
         for peer in laptop.world.peers:
-            await peer.node.rest("its owner plays")
+            peer.node.offers.away = "its owner plays"
+            peer.node.worker.hand_over("its owner plays")
+            await peer.node.worker.wait_until_idle()
         paused = await laptop.result()
         assert isinstance(paused, JobPaused) and "of 1800 units are done and paid" in str(paused)
         assert not laptop.told.ended

@@ -62,7 +62,7 @@ async def test_a_limit_holds_over_all_contracts_when_the_rest_is_dearer(autojump
         laptop.submit(JOB.with_terms(**{limit: most}))
         await laptop.reaches("started")
         await trio.sleep(10)
-        await cheap.rest("its owner plays")
+        cheap.offers.away = "its owner plays"
         paused = await laptop.result()
         assert "are done and paid" in str(paused) and "too expensive" in str(paused)
         assert laptop.heard("left") == ["its owner plays"]

@@ -15,6 +15,7 @@ from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from cyxnode.scheduler.contract import instalments
+from cyxnode.scheduler.contract.records import StoredContract
 from cyxnode.scheduler.juror import verification
 from cyxnode.scheduler.wire.protocols import SUMMONS
 from cyxnode.scheduler.worker import claim_writer
@@ -41,6 +42,7 @@ async def refusal(world, **terms):
 )
 async def test_a_forged_claim_is_refused(autojump_clock, monkeypatch, forge, said):
     monkeypatch.setattr(claim_writer, "ClaimFile", lambda **claim: ClaimFile(**claim | forge(claim)))
+    monkeypatch.setattr(StoredContract, "claims_after", lambda record, digest: list(record.claims))
     async with open_deals(worker=SimulatedCompute(lies=Misbehavior(quits=8))) as world:
         reason, paid = await refusal(world)
         assert said in reason and not paid

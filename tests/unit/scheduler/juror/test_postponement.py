@@ -41,7 +41,6 @@ class GamingPc(SimulatedCompute):
 
 class MemberList(PublicNetwork):
     has_list = True
-    is_closed = False
 
 
 def pause(juror, is_taken):
@@ -58,7 +57,7 @@ def run_own_job(juror, is_taken):
 
 
 async def start_judging(world):
-    world["worker"].node.worker.policy.members = MemberList()
+    world["worker"].node.party.wire.members = MemberList()
     deal = await world.start(min_jury=1, follow=False, judging_slots=2_000)
     await trio.sleep(UNITS + 30)
     assert world["juror0"].compute.processes == 1
@@ -83,7 +82,7 @@ async def test_a_claim_waits_beyond_its_judging_time_for_a_taken_gpu(autojump_cl
 
 
 async def test_a_juror_cannot_postpone_a_claim_for_ever(autojump_clock, monkeypatch):
-    monkeypatch.setattr(limits, "POSTPONED_MAX_S", HOUR / 2)
+    monkeypatch.setattr("cyxnode.scheduler.worker.signatures.POSTPONED_MAX_S", HOUR / 2)
     async with open_deals(2, GamingPc) as world:
         deal = await start_judging(world)
         pause(world["juror0"], True)

@@ -101,7 +101,7 @@ async def test_two_nodes_that_verify_each_other_finish_with_room_for_one_model_e
             node = world[name].node
             file = hub.add()
             node.data.hub.hubs = [hub]
-            node.party.wire.members = node.worker.policy.members = AllMembers()
+            node.party.wire.members = AllMembers()
             node.data.store._inventory.quota_bytes = file.size * 3 // 2
             order = sample_order()
             order = Order(encode_order(replace(decode_order(order.encoded), hub=(file,))), order.blobs)

@@ -180,7 +180,8 @@ async def test_a_worker_that_is_paused_is_paid_for_what_it_has(autojump_clock):
     async with open_deals() as world:
         deal = await world.start(instalments=2)
         await trio.sleep(22)
-        await world["worker"].node.rest("its owner is back")
+        world["worker"].node.worker.hand_over("its owner is back")
+        await world["worker"].node.worker.wait_until_idle()
         assert deal.contract.closed and 15 < (units := deal.contract.paid_units) < 25
         outcome = await deal.outcome()
         assert isinstance(outcome, Unfinished) and (outcome.work.units, outcome.cause) == (units, "its owner is back")
@@ -224,7 +225,7 @@ async def test_a_full_disk_does_not_keep_approvals_from_being_submitted(autojump
 
 async def test_an_audit_reports_every_juror_and_is_never_paid(autojump_clock):
     async with open_deals(5, juror0=SimulatedCompute(says=fixed_verdict(ClaimStatus.VALID))) as world:
-        world["worker"].node.worker.is_audit = lambda order: True
+        world["worker"].node.worker.policy.is_audit = lambda order: True
         world["worker"].compute.lies = Misbehavior(false_share=1.0)
         deal = await world.start()
         await deal.until(lambda now: now.claim)

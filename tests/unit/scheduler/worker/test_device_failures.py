@@ -14,8 +14,8 @@ from failing_devices import FailingCompute
 
 @pytest.mark.parametrize(
     ("after", "for_s", "paid"),
-    [(4, 0, 30), (16, 0, 16), (4, math.inf, 0), (16, math.inf, 0)],
-    ids=["early: starts again", "late: claims what it reached", "early and for good", "late and for good"],
+    [(4, 0, 30), (16, 0, 30), (4, math.inf, 0), (16, math.inf, 0)],
+    ids=["early: starts again", "late: starts again", "early and for good", "late and for good"],
 )
 async def test_a_failure_in_mid_work(autojump_clock, after, for_s, paid):
     device = FailingCompute(fails_after=after, fails_for_s=for_s)

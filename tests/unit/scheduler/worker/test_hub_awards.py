@@ -42,7 +42,9 @@ async def seller_with_hub(market, hub, buyer, **settings):
     wire = seller.party.wire
     data = seller.awards.data = DataService(wire, memory_store(10**8, wire.clock), HubFetcher([hub]))
     await data.of_buyer(buyer.party.me).blobs.put(TRAIN, until_ms=2**50)
-    queue = SimpleNamespace(records=SimpleNamespace(data=data), store=SimpleNamespace(ending={}.get), slots=tuple)
+    queue = SimpleNamespace(
+        records=SimpleNamespace(data=data), store=SimpleNamespace(ending={}.get), slots=tuple, why_paused=str
+    )
     listing = QueueListing(wire, queue, SimpleNamespace(jobs={}), {}, seller.awards.downloads.awards)
     wire.serve(QUEUE, QueueRequest, listing.serve)
     return seller

@@ -10,7 +10,7 @@ import trio
 
 from cyxnode.executor.inprocess.simulated import SimulatedCompute
 from cyxnode.protocol.errors import SlotLost
-from cyxnode.protocol.limits.deal import MOVES_MAX
+from cyxnode.protocol.limits.deal import FAILURES_MAX
 from deal_world import PAY, open_deals
 
 
@@ -26,6 +26,8 @@ class RemoteSession:
             await emit(event)
             if self.cluster.lost_at and event.step >= self.cluster.lost_at[0]:
                 self.cluster.lost_at.pop(0)
+                if self.cluster.loses_checkpoints:
+                    self.cluster.checkpoints.clear()
                 self.cluster.lose()
 
         return await self.inner.work(forward, units)
@@ -44,6 +46,7 @@ class Cluster(SimulatedCompute):
     lost_at: list[int] = field(default_factory=list)
     lost_when_asked: bool = False
     away_s: float = 0.0
+    loses_checkpoints: bool = False
     losses: int = 0
     back_s: float = -float("inf")
 
@@ -76,10 +79,10 @@ async def test_all_work_is_paid_without_a_long_delay(autojump_clock, trouble):
 
 
 async def test_a_job_that_takes_down_every_machine_is_claimed_as_far_as_it_got(autojump_clock):
-    cluster = Cluster(lost_at=[3] * 100)
+    cluster = Cluster(lost_at=[3] * 100, loses_checkpoints=True)
     async with open_deals(worker=cluster) as world:
         contract = await (await world.start()).closed()
-        assert cluster.losses == MOVES_MAX + 1 and 0 < contract.paid_units < 30
+        assert cluster.losses == 3 * FAILURES_MAX and 0 < contract.paid_units < 30
         assert world["worker"].reached("gave up") == ["the machine is lost"]
 
 

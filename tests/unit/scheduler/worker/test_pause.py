@@ -263,6 +263,7 @@ async def test_a_job_that_waits_for_jurors_lends_its_slot_and_claims_between_the
         second = await world.start(sample_order(300), follow=False, instalments=3, **NO_JURY)
         await world.restart(*world.jurors)
         await first.until(is_seated)
+        await trio.sleep(1)
         assert second.contract.paid_units == 100 and worker.compute.sessions == 1
         await second.closed()
         await assert_undisturbed(first)

@@ -113,7 +113,7 @@ async def test_a_download_holds_no_slot_and_its_jobs_keep_their_order(autojump_c
 
 @pytest.mark.parametrize(
     ("errors", "ending"),
-    [([OrderAtFault("the loss is NaN")], "order"), ([DeviceFailed("the GPU is gone")] * 3, "node")],
+    [([OrderAtFault("the loss is NaN")], "order"), ([DeviceFailed("the GPU is gone")] * 5, "node")],
 )
 async def test_a_failed_trial_is_free_and_only_its_buyer_learns_why_after_a_restart(autojump_clock, errors, ending):
     async with shared_machine() as machine:

@@ -89,7 +89,7 @@ async def test_only_with_a_faucet_does_the_worker_compute_on_without_jurors(auto
         assert len(world["worker"].reached("worked")) == 5, "no instalment is computed twice"
 
 
-async def test_a_claim_does_not_wait_for_the_instalment_in_progress_when_jurors_return(autojump_clock):
+async def test_when_jurors_return_the_worker_claims_before_its_next_instalment(autojump_clock):
     async with open_deals() as world:
         make_private(world)
         world["worker"].compute.unit_s = 20
@@ -97,7 +97,10 @@ async def test_a_claim_does_not_wait_for_the_instalment_in_progress_when_jurors_
         world.kill(*world.jurors)
         await world.restart(*world.jurors, after_s=280)
         assert world["worker"].node.worker.runs[deal.job].is_computing
-        await deal.until(lambda contract: contract.claims, within_s=30)
+        await deal.until(lambda contract: contract.claims, within_s=130)
+        assert (
+            len(world["worker"].reached("worked")) == 2 and not world["worker"].node.worker.runs[deal.job].is_computing
+        )
         await deal.outcome()
         assert deal.saved == [deal.weights()] and world.gains("worker") == (PAY,)
 
@@ -231,7 +234,7 @@ async def test_an_accepted_refusal_is_paid_and_the_job_continues_when_its_slot_i
         await restart_worker(world)
         await trio.sleep(5)
         worker = world["worker"]
-        leases = worker.node.worker.leases.by_job
+        leases = worker.node.queue.leases.by_job
         assert not leases
         leases[b"another job"] = Lease((worker.compute.slots[0].name,))
         await accept(deal, 10)

@@ -1,0 +1,38 @@
+"""Says whose PC is off when a private chain does not answer, and reaches a job's worker meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from ...protocol.network_policy import NetworkPolicy
+from ...protocol.units import parse_id
+from ...scheduler.peers.service import PresenceService
+from .admission import stored_members
+from .locating import known_addresses
+from .membership import current_view, is_url_of, joined_invite
+from .observer import open_observer
+from .roster import KnownMember, load_roster
+from .survey import survey_peers
+
+
+def joined_policy(home: Path, rpc: str) -> NetworkPolicy:
+    """Return the rules of the network at `rpc` as the home has last seen them, without connecting."""
+    if (invite := joined_invite(home)) is None or not is_url_of(home, invite, rpc):
+        return NetworkPolicy()
+    return NetworkPolicy(stored_members(home, parse_id(invite.program, field="program")), invite.faucet)
+
+
+@asynccontextmanager
+async def open_without_chain(home: Path) -> AsyncIterator[PresenceService]:
+    """Connect to a group's members at their last known addresses, with a key that the home vouches for."""
+    invite = joined_invite(home)
+    assert invite is not None, "only a joined network is a group"
+    members = [member for member in load_roster(home).members if member.addresses]
+    for node, addresses in known_addresses(home).items():
+        members.append(KnownMember(node=node, last_seen_ms=0, addresses=tuple(addresses)))
+    genesis = parse_id(invite.genesis, field="genesis")
+    async with open_observer(home, genesis, parse_id(invite.program, field="program")) as presence:
+        await survey_peers(presence, current_view(home, invite).bootstrap, members, ())
+        yield presence
