@@ -213,7 +213,15 @@ class MachineAgent:
                     blobs[cid] = await _receive_partial(channel, file.fileno(), Path(file.name), header.sizes[cid])
                 else:
                     await self._cache.add(cid, header.sizes[cid], channel.receive_file)
-            yield Order(header.encoded, blobs, header.job, header.placement, header.has_jury, mode=header.mode)
+            yield Order(
+                header.encoded,
+                blobs,
+                header.job,
+                header.placement,
+                header.has_jury,
+                mode=header.mode,
+                limits_speed=header.limits_speed,
+            )
 
 
 async def _receive_partial(channel: SlotChannel, file: int, path: Path, size: int) -> BlobFile:

@@ -47,6 +47,7 @@ class OrderHeader:
     placement: Placement
     has_jury: bool = True
     mode: ComputeMode = ComputeMode.TUNED
+    limits_speed: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -111,7 +111,7 @@ async def open_remote_work(link: MachineLink, order: Order, fingerprint: bytes) 
         async with link.request(ReadCheckpoints(order.job, checkpoints.fingerprint, offset, size)) as channel:
             await channel.receive_file(file, target_offset - offset)
 
-    checkpoints = KeptCheckpoints(link.scratch, fingerprint).for_mode(order.mode)
+    checkpoints = KeptCheckpoints(link.scratch, fingerprint).for_mode(order.mode, order.limits_speed)
     mirror = CheckpointMirror(checkpoints, order.job, fetch, link.scratch_bytes)
     restore = bool(order.job) and order.job not in link.jobs
     with link.session() as session:
@@ -152,7 +152,9 @@ async def judge_remotely(
 def _header(order: Order) -> OrderHeader:
     sizes = {cid: len(blob) for cid, blob in order.blobs.items()}
     partial = frozenset(cid for cid, blob in order.blobs.items() if isinstance(blob, BlobFile) and blob.bring)
-    return OrderHeader(order.encoded, sizes, partial, order.job, order.placement, order.has_jury, order.mode)
+    return OrderHeader(
+        order.encoded, sizes, partial, order.job, order.placement, order.has_jury, order.mode, order.limits_speed
+    )
 
 
 async def _send_blobs(channel: SlotChannel, order: Order) -> None:

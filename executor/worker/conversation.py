@@ -38,6 +38,11 @@ class WorkerExchange:
         self._pending_reply: type | None = None
         """The type of the outstanding reply. If its caller was cancelled, the next request must drain it first."""
 
+    def allow_slow_steps(self) -> None:
+        """Give one step the time that a whole command has otherwise, and a command any time."""
+        self._silence_max_s = self._time_max_s
+        self._time_max_s = math.inf
+
     async def load(self) -> None:
         """Send the load command unless it was already sent. The first `ask` does this automatically."""
         if not self._loaded:

@@ -271,6 +271,8 @@ class ProcessRunner:
             max_bytes = max(self._settings.memory_bytes, self.slot.vram_mb * MICRO)
             on_work_done = partial(setattr, pipe, "serves_claim", True)
             exchange = self._open_exchange(pipe, load, lambda error: diagnosis.error_for(error, pipe.needed_bytes))
+            if not order.limits_speed:
+                exchange.allow_slow_steps()
             yield ProcessWork(exchange, partial(Collector, folder, max_bytes), on_work_done)
 
     def _worker_for(

@@ -51,6 +51,7 @@ class Order:
     placement: Placement = field(default=Placement(), compare=False)
     has_jury: bool = field(default=True, compare=False)  # If not, bits may vary, and few checkpoints are written.
     mode: ComputeMode = field(default=ComputeMode.TUNED, compare=False, kw_only=True)
+    limits_speed: bool = field(default=True, compare=False, kw_only=True)  # If not, only a day's silence is a hang.
     claimed_result: bytes = field(default=b"", compare=False)
     """The responses that an inference job has already claimed. Generating them again could give other tokens."""
 

@@ -181,8 +181,8 @@ class InstalmentRunner:
                 result = await data.view(claim.result, (), job=self._job, max_bytes=claim.result_bytes)
                 order = replace(order, claimed_result=bytes(result))
             self.placement = self.place()
-            has_jury = bool(contract.terms.min_jury)
-            order = replace(order, job=instalment.checkpoints, placement=self.placement, has_jury=has_jury, mode=mode)
+            order = replace(order, has_jury=bool(contract.terms.min_jury), limits_speed=self._queue.policy.limits_speed)
+            order = replace(order, job=instalment.checkpoints, placement=self.placement, mode=mode)
             self.handle = await open_session(self._nursery, self.compute, order)
 
     async def _restore_weights(self) -> None:

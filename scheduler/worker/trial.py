@@ -38,8 +38,9 @@ async def run_trial(
     """
     group = bidder.group_of(award.job)
     lease = bidder.active_leases[award.job]
+    limits_speed = bidder.party.policy.limits_speed
     placement = Placement(lease.slots)
-    order = replace(order, placement=placement, has_jury=bool(award.terms.min_jury))
+    order = replace(order, placement=placement, has_jury=bool(award.terms.min_jury), limits_speed=limits_speed)
     # After `attempt_ms` the buyer also awards the next bid, if there is one. Our award stays valid for longer.
     bid_without_wait = msgspec.structs.replace(award.bid, starts_in_ms=min(award.bid.starts_in_ms, SETUP_MAX_MS))
     timeout_s = max(attempt_ms(award.announce, bid_without_wait) / 1_000, UNSOLD_AFTER_S) * 2**timeouts
@@ -64,7 +65,7 @@ async def run_trial(
         if lease.is_conversation and len(bidder.leases.on(group[0])) > 1:
             return handle  # It is paid by the token, and its trial was slowed by the others on the slot.
         problem = too_slow(award.announce, award.bid, attempt, serial_slowdown(group))
-        if problem and bidder.party.policy.limits_speed:
+        if problem and limits_speed:
             raise Unfit(Reason.SLOW, problem)
         return handle
     raise Unfit(Reason.SLOW, f"the first steps take more than {timeout_s:.0f} s on this node: the machine may be busy")

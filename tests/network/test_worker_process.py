@@ -197,6 +197,13 @@ async def test_hung_worker_is_given_up() -> None:
 
 
 @pytest.mark.long
+async def test_an_order_without_a_speed_limit_outlasts_the_heartbeat_timeout() -> None:
+    order = replace(posted(), limits_speed=False)
+    async with runner_without_leaks(silence_max_s=0.0) as runner, runner.work(order) as session:
+        assert (await session.repeat(3)).units == 3
+
+
+@pytest.mark.long
 async def test_time_is_bounded_and_cancellation_leaves_nothing() -> None:
     async with runner_without_leaks(time_max_s=2.0) as runner:
         async with runner.work(long_order()) as session:
