@@ -32,10 +32,10 @@ async def wait_for_network(account: Account, terms: JobTerms, clock: Clock, repo
             return ""
         except ChainUnreachable:
             start_by_ms = terms.start_by_ms
-            return joined_policy(profile.home, profile.rpc).chain_outage
+            raise
         return ""
 
     if invite is not None and is_url_of(profile.home, invite, profile.rpc):
-        await wait_while(find_obstacle, terms, clock, report)
+        await wait_while(find_obstacle, terms, clock, report, joined_policy(profile.home, profile.rpc).chain_outage)
     await check_network(account)
     return start_by_ms

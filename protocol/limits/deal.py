@@ -47,6 +47,7 @@ FAUCET_CLAIM_REPEATS_MAX = 8  # that limit on a network whose faucet replaces th
 REFUSED_OPEN_S = 24 * 3_600  # how long a refused claim stays open on a members' network
 REFUSAL_COOLDOWN_S = 24 * 3_600  # how long a worker declines a buyer's verified jobs after a refused claim
 CLAIM_RETRY_S = 10.0  # interval between checks whether the jurors and the funds allow a claim
+JURY_CHECK_VALID_S = 2.0  # a claim that has waited longer for the device checks its jurors again
 RECHECKED_FROM_S = 60.0  # claims with less bid time are not rechecked, since the delay outweighs the risk
 STEPS_RECHECKED = 2  # maximum steps that a worker rechecks before it claims
 LEAVING_S = 60.0  # how long a stopping node waits for the jurors of its open claims

@@ -67,7 +67,8 @@ class Decisions:
         quote = plan.quote
         if same_workers:
             sellers = plan.request.terms.sellers
-            quote = quote.with_terms(sellers=replace(sellers, failed=frozenset(), last=sellers.last | sellers.failed))
+            last = sellers.last | sellers.failed if self.chain.party.policy.shuns_peers else sellers.last
+            quote = quote.with_terms(sellers=replace(sellers, failed=frozenset(), last=last))
         if no_jury:
             quote = quote.with_terms(no_jury=True, min_jurors=0).with_jury(JuryChoice.decided(0))
         write_plan(journal, job_log.number, replace(plan, quote=quote, failures_excused=len(plan.failed_contracts)))

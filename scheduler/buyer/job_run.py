@@ -313,6 +313,7 @@ class JobRun:
             quote = plan.quote
         else:
             quote = plan.quote.with_terms(sellers=after_leaving(plan.request.terms.sellers, contract, outcome))
+        is_at_fault = self.sales.party.policy.shuns_peers if outcome.has_failed_claim else not outcome.was_waiting
         if work is not None and work.state:
             self._ending.receipts.add(work)
             self._ending.fill_curve(work)
@@ -325,7 +326,7 @@ class JobRun:
             sellers = plan.request.terms.sellers
             if not self._has_paid_work:
                 quote = quote.with_terms(sellers=replace(sellers, but=sellers.but | {contract.worker}))
-        elif not self._seller.cancelled and (outcome.has_failed_claim or not outcome.was_waiting):
+        elif not self._seller.cancelled and is_at_fault:
             # Otherwise a cheap worker that never delivers would win our other jobs too.
             self.sales.ignored.ignore(contract.worker, self.recorder.clock.monotonic_ms())
         plan = replace(plan, was_evicted=outcome.ending == "evicted")

@@ -94,7 +94,11 @@ def _has_run(job_log: JobLog) -> bool:
 
 
 async def wait_while(
-    find_obstacle: Callable[[bool], Awaitable[str]], terms: JobTerms, clock: Clock, report: Callable[[str], None]
+    find_obstacle: Callable[[bool], Awaitable[str]],
+    terms: JobTerms,
+    clock: Clock,
+    report: Callable[[str], None],
+    chain_outage: str,
 ) -> None:
     """Wait until `find_obstacle`, which is told whether the job has waited yet, returns an empty string.
 
@@ -105,7 +109,7 @@ async def wait_while(
         try:
             obstacle = await find_obstacle(bool(reported_obstacle))
         except TransientError:  # The founder's machine may be switched off as well.
-            obstacle = "the network's chain is unreachable"
+            obstacle = chain_outage
         if not obstacle:
             return
         remaining_s = (terms.start_by_ms - clock.unix_ms()) / 1_000 if terms.start_by_ms else PROVIDER_POLL_S

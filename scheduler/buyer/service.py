@@ -433,12 +433,19 @@ class BuyerService:
         quote = self._like_previous_job(Quote.of(request))
         quote = replace(quote, request=await self.resolved(quote.request))
         if isinstance(request.order, ProgramOrder):
-            await wait_while(partial(self._obstacle, quote), quote.request.terms, wire.clock, report or log.warning)
+            await wait_while(
+                partial(self._obstacle, quote),
+                quote.request.terms,
+                wire.clock,
+                report or log.warning,
+                wire.policy.chain_outage,
+            )
         return request.with_terms(sellers=quote.request.terms.sellers)
 
     async def _obstacle(self, quote: Quote, has_waited: bool) -> str:
         """Return who must come online before a job can be sold, or an empty string."""
         request = self._without_optional_jury(quote).request
+        await self.party.ledger.slot()
         if has_waited or not self.providers.online(request) or not self.presence.exchange.is_fresh(FLOAT32):
             await self.presence.exchange.survey(FLOAT32)
             await find_named_nodes(self.presence, request.terms.sellers.only)

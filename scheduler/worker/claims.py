@@ -36,6 +36,7 @@ from .self_checks import RecheckPlan, plan_rechecks, recheck
 from .signatures import SignatureCollector
 from .unpaid import ClaimRefusal, UnpaidWork
 
+UNSEATED = "no jury could be seated in time"
 OUTDATED_JURORS = (
     "mismatch of releases: jurors that run 0.4.0 cannot verify this job (fix: ask their owners to update cyxnode)"
 )
@@ -205,7 +206,7 @@ class ClaimSender:
             if has_jury:
                 self._enter(ClaimStage.DUE, DeviceRequest(partial(self._test_replay, stored_claim), ClaimStage.SENDING))
                 await self._changes.until(lambda: self.request is None or not is_pending())
-            if not is_pending() or trio.current_time() - checked_s > limits.CLAIM_RETRY_S:
+            if not is_pending() or trio.current_time() - checked_s > limits.JURY_CHECK_VALID_S:
                 continue
             claim = Claim(self.job, number, units, stored_claim.digest)
             self._party.counts["claims_sent"] += await self._chain.send(self.job, *stake_instructions, claim)
@@ -294,7 +295,10 @@ class ClaimSender:
             return refusal.reason
         self._enter(ClaimStage.SENDING)
         if not await self._seat():
-            raise GiveUp("no jury could be seated in time")
+            if self._party.policy.guards_worker:
+                raise GiveUp(UNSEATED)
+            self._note_refusal(UNSEATED, ())  # Its buyer can still accept it.
+            return UNSEATED
         contract = self.contract
         claim = contract.claim
         assert claim is not None

@@ -122,7 +122,7 @@ class ContractRun:
             return ContractStatus("paused", self._queue.why_paused(self.runner.slots()))
         if self._step is not None:
             return ContractStatus("running", self._computation.activity if self.is_computing else "preparing a claim")
-        if self.faults.error is not None and not self.turn.is_paused:
+        if self.faults.error is not None and not self.turn.is_waiting:
             return ContractStatus("paused", self.faults.reason)
         if self.unpaid.state != "working":
             return ContractStatus(self.unpaid.state, self.unpaid.reason)

@@ -80,10 +80,12 @@ class JobQueue:
 
     def obstacle(self, ticket: Ticket) -> str:
         """Return what a job waits for besides its turn, or an empty string."""
-        slots = self.candidates(ticket, self.slots())[0]
-        if self.lacks_memory(ticket, slots):
+        if self.is_short_of_memory(ticket):
             return f"other programs leave less than the {ticket.memory_mb} MB of memory that it needs"
-        return self.why_paused(slots)
+        return self.why_paused(self.candidates(ticket, self.slots())[0])
+
+    def is_short_of_memory(self, ticket: Ticket) -> bool:
+        return self.lacks_memory(ticket, self.candidates(ticket, self.slots())[0])
 
     def home_of(self, buyer: NodeId) -> str:
         """Return the name under which a buyer takes turns. A key that the member list lacks is a home of its own."""

@@ -112,7 +112,7 @@ class QueueListing:
             entry = _with_download(entry, download)
         else:
             ticket = queued_job.ticket
-            lacks_memory = self.queue.lacks_memory(ticket, self.queue.candidates(ticket, self.queue.slots())[0])
+            lacks_memory = self.queue.is_short_of_memory(ticket)
             entry = replace(entry, waits_for="memory" if lacks_memory else "", reason=self.queue.obstacle(ticket))
         return self._with_times(entry, turns)
 

@@ -19,6 +19,8 @@ async def why_no_jury(chain: ContractWatcher, contract: Contract, is_live: IsLiv
     terms = contract.terms
     registry = await chain.ask(chain.party.ledger.roll, terms.pool, job=job)
     slot = await chain.slot(job)
+    if any(entry.since == slot for entry in registry.places):  # Only jurors from before a claim's slot are drawn.
+        await chain.wait_for_slot(job, slot + 1)
     count = count_jurors(registry, slot, terms, is_live, contract.requester, contract.worker)
     return "" if count.can_approve(terms) else f"{count}, and a jury needs {terms.min_jury}"
 

@@ -17,7 +17,7 @@ from ..contract.records import StoredClaim
 from ..contract.watcher import FollowedContract
 from ..data.service import gather_order
 from .backlog import Instalment
-from .faults import Faults
+from .faults import Faults, is_device_error
 from .queue import JobQueue
 from .session import SessionHandle, open_session
 
@@ -116,8 +116,8 @@ class InstalmentRunner:
                 done = await session.work(emit, instalment.units)
                 if not self.is_pausing:  # Even a complete instalment may have lost its validation to the pause.
                     return done
-            except ExecutionFailed:
-                if not self.is_pausing:  # Before the machine sleeps, a session that is slow to pause is killed.
+            except ExecutionFailed as error:  # Before the machine sleeps, a session that is slow to pause is killed.
+                if not self.is_pausing or is_device_error(error):
                     raise
             finally:
                 self._is_working = False

@@ -231,7 +231,11 @@ class Worker:
 
     def shortage(self) -> str:
         """Return why a job waits for disk space or memory, or an empty string."""
-        faults = [run.faults for run in self.runs.values()] + [entry.faults for entry in self.queued.jobs.values()]
+        for ticket in self.queue.tickets.values():
+            if ticket.job in self.runs and self.queue.is_short_of_memory(ticket):
+                return f"a job waits, because {self.queue.obstacle(ticket)}"
+        faults = [run.faults for run in self.runs.values() if not run.turn.is_waiting]
+        faults += [entry.faults for entry in self.queued.jobs.values()]
         return next((f"a job is {fault.shortage}" for fault in faults if fault.shortage), "")
 
     def _why_paused(self, slot: str) -> str:
