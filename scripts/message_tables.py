@@ -41,6 +41,8 @@ ROUTES: dict[str, str] = {
     "UnpaidRequest": f"`{protocols.UNPAID}`, buyer to worker",
     "AcceptRequest": f"`{protocols.ACCEPT}`, buyer to worker",
     "Unpaid": f"answer to `{protocols.UNPAID}` and `{protocols.ACCEPT}`",
+    "ComputedRequest": f"`{protocols.COMPUTED}`, buyer's home to worker",
+    "Computed": "answer to ComputedRequest",
     "Cancel": f"`{protocols.CANCEL}`, buyer to worker",
     "Update": f"`{protocols.UPDATE}`, worker to buyer",
     "ClaimRequest": f"`{protocols.CLAIM_FILE}`, buyer to worker or juror",

@@ -85,6 +85,8 @@ MESSAGES: tuple[Message, ...] = (
     deal.Shown(40_000, (run(4), run(5), run(6), run(7)), (run(8), run(9)), gradient=run(10), loss=run(11, 4)),
     deal.AcceptAnswer(job=JOB, units=1_000, signature=run(27, 64)),
     deal.UnpaidRequest(job=JOB),
+    deal.ComputedRequest(job=JOB),
+    deal.Computed(job=JOB, units=20, result=CID, result_bytes=4_096),
     deal.PrefetchRequest(job=JOB),
     deal.Unpaid(
         job=JOB, state="refused", reason="step 7 differs", opinions=(b"opinion",), closes_at_ms=NOW_MS,
