@@ -3,13 +3,9 @@
 import pytest
 import structlog
 import trio
-from solders.account import Account
-from solders.pubkey import Pubkey
 
+from chain_backups import back_up
 from cyxnode.executor.inprocess.simulated import simulated_order
-from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
-from cyxnode.ledger.runtime.addresses import SYSTEM_PROGRAM, TOKEN_PROGRAM
-from cyxnode.protocol.contract.restores import RESTORES_ADDRESS, Restore, encode_restores
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.simulation.world.world import STAKE
 from laptop_world import MACHINE, open_laptop
@@ -19,23 +15,6 @@ pytestmark = pytest.mark.slow
 
 def request(steps):
     return JobRequest.of_flat(*simulated_order(steps, data=b"rows"), work_mflop=250 * steps, state_bytes=300)
-
-
-def back_up(chain):
-    """Return a function that restores the accounts of the program and of CYX to their present state."""
-
-    def accounts():
-        return dict(chain.program_accounts(LOCAL_PROGRAM_ID) + chain.program_accounts(bytes(TOKEN_PROGRAM)))
-
-    def restore():
-        record = encode_restores([Restore(first_lost_slot, chain.slot, 0)])
-        backup[Pubkey(RESTORES_ADDRESS)] = Account(10**7, record, SYSTEM_PROGRAM)
-        for address in accounts() | backup:
-            chain._svm.set_account(address, backup.get(address, Account(0, b"", SYSTEM_PROGRAM)))
-
-    backup = accounts()
-    first_lost_slot = chain.slot
-    return restore
 
 
 @pytest.mark.parametrize("loss", ["contract", "latest claims"])

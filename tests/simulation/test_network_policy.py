@@ -1,0 +1,133 @@
+"""The rules for outdated jurors, local networks, slow workers, an empty faucet, restores and the scripts of 0.4.0."""
+
+from dataclasses import replace
+
+import pytest
+import trio
+from group_world import WEAK_MACHINE, open_group, until
+from msgspec import structs
+
+from chain_backups import back_up
+from cyxnode.client.requester.checkpoint import computed_checkpoint, last_checkpoint
+from cyxnode.executor.inprocess.simulated import fixed_verdict
+from cyxnode.protocol.errors import LocalError, RemoteError
+from cyxnode.protocol.limits.trade import LARGE_UNIT_MFLOP
+from cyxnode.protocol.ports.compute import ClaimStatus
+from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.worker.offers import OfferSource
+from cyxnode.simulation.plan import A100
+from cyxnode.simulation.world.owners import pause_node
+from cyxnode.simulation.world.world import REAL_BALANCE
+from node_world import MACHINE, wish
+
+pytestmark = pytest.mark.slow
+
+
+async def reopen(group):
+    """Give the network the open member list that an upgrade from 0.4.0 leaves."""
+    roster = group.world.founder.roster
+    roster.publish(structs.replace(roster.signed.content, closed=False))
+    await until(lambda: not any(peer.node.party.policy.is_group for peer in group.world.peers))
+
+
+async def test_a_juror_of_0_4_is_named_before_a_job_that_it_cannot_read(autojump_clock, monkeypatch):
+    def with_old_juror(source, *arguments):
+        offer = capability(source, *arguments)
+        return structs.replace(offer, version="0.4.0") if offer.rate_micro_per_s == WEAK_MACHINE.rate else offer
+
+    capability = OfferSource.capability
+    monkeypatch.setattr(OfferSource, "capability", with_old_juror)
+    finetuning = replace(wish(), order=structs.replace(wish().order, data_format="token_stream"))
+    async with open_group(MACHINE, WEAK_MACHINE) as (group, _, juror), group.command() as (service, _):
+        assert (await service.priced(wish())).jury.min_jury == 1
+        jury = (await service.priced(finetuning)).jury
+        assert not jury.min_jury and f"{juror.name} runs release 0.4.0" in jury.warning
+        with pytest.raises(LocalError, match=r"runs release 0\.4\.0"):
+            await service.priced(finetuning.with_terms(min_jurors=1))
+
+
+async def test_a_juror_that_cannot_read_an_order_is_absent_until_it_is_updated(autojump_clock, monkeypatch):
+    def refuse_new_field(encoded):
+        raise RemoteError("the order cannot be read: unknown field")
+
+    async with open_group(MACHINE, WEAK_MACHINE) as (group, _, juror):
+        with monkeypatch.context() as patch:
+            patch.setattr("cyxnode.scheduler.juror.verification.decode_order", refuse_new_field)
+            job = await group.detach(wish())
+            await until(lambda: job.entry.state == "no jurors", 60)
+            await group.shut_down(juror)
+        await trio.sleep(1)
+        await group.world.start(juror)
+        await job.assert_ends_by_itself()
+
+
+@pytest.mark.parametrize("home", ["buyer", "friend"])
+async def test_a_local_job_has_a_jury_only_if_it_fits_the_gpu_twice_or_demands_one(autojump_clock, home):
+    async with open_group(A100, A100, homes=("buyer", home)) as (group, pc, _), group.command() as (service, _):
+        half_mb = pc.compute.slots[0].judging_mb // 2
+        large_job = wish().with_size(memory_mb=half_mb + 1)
+        requests = wish().with_size(memory_mb=half_mb), large_job, large_job.with_terms(min_jurors=1)
+        assert [(await service.priced(request)).jury.min_jury for request in requests] == [1, home == "friend", 1]
+
+
+async def test_a_slow_member_works_in_a_large_pool_but_is_no_juror_there(autojump_clock):
+    async with open_group(MACHINE, MACHINE) as (group, pc, _):
+        job = await group.detach(wish(2).with_size(work_mflop=3 * LARGE_UNIT_MFLOP))
+        assert not (await group.world.ledger(pc.key).roll(job.request.pool)).places
+        await job.assert_ends_by_itself()
+
+
+async def test_the_default_budget_ignores_an_absurd_rate(autojump_clock):
+    machines = MACHINE, replace(MACHINE, rate=2_000_000), replace(MACHINE, rate=4_000_000)
+    async with open_group(*machines) as (group, *_), group.command() as (service, _):
+        quote = await service.priced(wish())
+        _, high_price, absurd_price = sorted(service.prices(quote.request))
+        assert high_price <= quote.price_limit < absurd_price
+
+
+async def test_a_person_waits_for_an_empty_faucet_and_a_script_does_not(autojump_clock):
+    async def refill_later(micro_cyx):
+        return await faucet(micro_cyx) if trio.current_time() > refilled_at_s else "today's quota is used"
+
+    request = wish().with_terms(budget=2 * REAL_BALANCE, waits_for_provider=True)
+    async with open_group() as (group, _), group.command() as (service, _):
+        faucet = service.funds.faucet
+        service.funds.faucet = refill_later
+        refilled_at_s = trio.current_time() + 30
+        with pytest.raises(LocalError, match="today's quota is used"):
+            await service.submit(request.with_terms(is_script=True))
+        assert (await service.submit(request)).phase is JobPhase.SETTLED
+        assert "for the network's faucet" in str(group.events)
+
+
+async def test_weights_whose_payment_a_restore_has_lost_go_to_their_buyer_alone(autojump_clock):
+    async with open_group(MACHINE, WEAK_MACHINE) as (group, _, other):
+        restore = back_up(group.world.cluster)
+        job = await group.detach(wish(200))
+        await until(lambda: job.contract.closed)
+        restore()
+        async with group.command() as (service, _):
+            checkpoint = await last_checkpoint(service, job.log)
+            assert (checkpoint.result, checkpoint.units, checkpoint.is_paid) == (job.weights_at(200), 200, False)
+            record = service.purchases.records.of(job.id)
+            assert await computed_checkpoint(other.node.data, job.id, record) is None
+            await reopen(group)
+            assert await computed_checkpoint(service.purchases.records.data, job.id, record) is None
+        group.auditor.violations.clear()  # A restore undoes payments.
+
+
+@pytest.mark.parametrize("obstacle", ["offline", "paused", "refused"])
+async def test_a_script_ends_on_a_network_that_is_still_open(autojump_clock, obstacle):
+    request = wish().with_terms(waits_for_provider=True, is_script=True, budget=10**7)
+    async with open_group(MACHINE, WEAK_MACHINE) as (group, *providers):
+        await reopen(group)
+        for provider in providers:
+            provider.compute.says = fixed_verdict(ClaimStatus.INVALID)
+            if obstacle == "paused":
+                pause_node(group.world, provider)
+            if obstacle == "offline":
+                await group.shut_down(provider)
+        async with group.command() as (service, _):
+            with trio.fail_after(150):
+                result = await service.submit(request)
+        assert result.phase is (JobPhase.FAILED if obstacle == "refused" else JobPhase.UNSOLD)
