@@ -54,11 +54,12 @@ def requirements(
     frozen_mb: int = 0,
     trained_mb: int = 0,
     requested_mb: int = 0,
+    slowdown: int = 1,
 ) -> Iterator[Requirement]:
     """Yield the requirements that a node's capability must meet for it to bid.
 
     The last three sizes only select the advice. They are the memory of the frozen and of the trained weights, and the
-    minimum that the user requested.
+    minimum that the user requested. A node may be `slowdown` times slower than its pool's jurors.
     """
 
     def throughput(node: Capability) -> int:
@@ -92,12 +93,13 @@ def requirements(
         memory_fix,
     )
     if pool.large:
+        min_speed = LARGE_POOL_MIN_MFLOP_PER_S // slowdown
         yield Requirement(
             "batch_size",
-            LARGE_POOL_MIN_MFLOP_PER_S,
+            min_speed,
             throughput,
             f"one step takes a CPU core about {work_mflop // (units * REFERENCE_MFLOP_PER_S):,} s, so the job needs "
-            f"nodes of {LARGE_POOL_MIN_MFLOP_PER_S:,} MFLOP/s (GPUs), and the fastest live node has {{:,}} MFLOP/s",
+            f"nodes of {min_speed:,} MFLOP/s (GPUs), and the fastest live node has {{:,}} MFLOP/s",
             lambda _: "use smaller steps (batch_size, accumulation, sequence length), or wait for GPU nodes",
             excess=work_mflop / (units * LARGE_UNIT_MFLOP),
         )

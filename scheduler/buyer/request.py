@@ -9,12 +9,13 @@ from typing import Any, cast
 from msgspec import UNSET, UnsetType
 
 from ...protocol.contract.footprint import computing_ms, fetch_s, saving_price, upload_s
-from ...protocol.contract.pools import PROGRAM_POOLS, ProgramPool
+from ...protocol.contract.pools import PROGRAM_POOLS
 from ...protocol.contract.pricing import JobSize, price_with_fees
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.evidence.verification import Verification
 from ...protocol.inference import max_billable_tokens
 from ...protocol.limits.shared import MICRO
+from ...protocol.limits.trade import SLOWEST
 from ...protocol.messages.presence import Capability
 from ...protocol.order import (
     AnswerOrder,
@@ -197,7 +198,7 @@ class JobRequest:
             return ()
         needs = requirements(
             self.kind,
-            ProgramPool(self.order.precision) if self.terms.any_speed else PROGRAM_POOLS[self.pool],
+            PROGRAM_POOLS[self.pool],
             units=self.units,
             work_mflop=self.size.work_mflop,
             memory_mb=self.memory_mb,
@@ -208,6 +209,7 @@ class JobRequest:
             frozen_mb=in_mb(self.hub_bytes + len(self.blobs.get(self.order.fixed or "", b""))),
             trained_mb=self.trained_memory_mb,
             requested_mb=self.terms.min_memory_mb,
+            slowdown=SLOWEST if self.terms.allows_slow_worker else 1,
         )
         return tuple(needs)
 

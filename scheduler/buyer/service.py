@@ -491,7 +491,7 @@ class BuyerService:
 
     async def resolved(self, request: JobRequest) -> JobRequest:
         return request.with_terms(
-            sellers=await self.resolve(request.terms.sellers), any_speed=not self.party.policy.limits_speed
+            sellers=await self.resolve(request.terms.sellers), allows_slow_worker=not self.party.policy.limits_speed
         )
 
     async def find_named(self, request: JobRequest) -> LocalError | None:

@@ -163,15 +163,12 @@ class Bidder:
         return throughput
 
     def pools_of(self, slot: DeviceSlot) -> tuple[bytes, ...]:
-        if self.party.policy.limits_speed:
-            return self.juror_pools_of(slot)
-        return tuple(key for key, pool in PROGRAM_POOLS.items() if pool.precision in slot.precisions)
+        """Return the pools in which a slot works. In a group, it need only be fast enough for a valid bid."""
+        return self.juror_pools_of(slot, 1 if self.party.policy.limits_speed else limits.SLOWEST)
 
-    def juror_pools_of(self, slot: DeviceSlot) -> tuple[bytes, ...]:
+    def juror_pools_of(self, slot: DeviceSlot, speedup: int = 1) -> tuple[bytes, ...]:
         throughput = self.throughput_of(slot)
-        return pools_for(
-            {precision: throughput.baseline(precision) for precision in PRECISIONS if precision in slot.precisions}
-        )
+        return pools_for({name: speedup * throughput.baseline(name) for name in PRECISIONS if name in slot.precisions})
 
     # slots ----------------------------------------------------------------------------------------------------------
 

@@ -11,7 +11,7 @@ from chain_backups import back_up
 from cyxnode.client.requester.checkpoint import computed_checkpoint, last_checkpoint
 from cyxnode.executor.inprocess.simulated import fixed_verdict
 from cyxnode.protocol.errors import LocalError, RemoteError
-from cyxnode.protocol.limits.trade import LARGE_UNIT_MFLOP
+from cyxnode.protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, LARGE_UNIT_MFLOP
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.worker.offers import OfferSource
@@ -71,7 +71,8 @@ async def test_a_local_job_has_a_jury_only_if_it_fits_the_gpu_twice_or_demands_o
 
 
 async def test_a_slow_member_works_in_a_large_pool_but_is_no_juror_there(autojump_clock):
-    async with open_group(MACHINE, MACHINE) as (group, pc, _):
+    old_gpu = replace(MACHINE, mflop_per_s=LARGE_POOL_MIN_MFLOP_PER_S // 2)
+    async with open_group(old_gpu, old_gpu) as (group, pc, _):
         job = await group.detach(wish(2).with_size(work_mflop=3 * LARGE_UNIT_MFLOP))
         assert not (await group.world.ledger(pc.key).roll(job.request.pool)).places
         await job.assert_ends_by_itself()
