@@ -456,13 +456,29 @@ def create_environment(folder: Path, chosen: str | None) -> str:
     if folder.exists() and not (folder / "pyvenv.cfg").exists() and (folder.is_file() or any(folder.iterdir())):
         raise InstallError(f"--venv: {folder} is not a virtual environment (fix: give a new or empty folder)")
     python = choose_python(chosen)
-    if _output([python, "-c", "import ensurepip, venv"]) is None:
+    has_ensurepip = _output([python, "-c", "import ensurepip"]) is not None
+    # Colab and Debian's plain Python lack ensurepip. From version 22.3 on, another pip can install pip instead.
+    if not has_ensurepip and "--python " not in (_output([sys.executable, "-m", "pip", "--help"]) or ""):
         command = "install Python from python.org"
         if sys.platform == "linux":
             command = system_install_command(f"python{_version(python)}-venv", "python3-pip", "python-pip")
         raise InstallError(f"{python} cannot create virtual environments (fix: {command})")
-    if subprocess.run([python, "-m", "venv", str(folder)], check=False).returncode:
+    venv_options = [] if has_ensurepip else ["--without-pip"]
+    if subprocess.run([python, "-m", "venv", *venv_options, str(folder)], check=False).returncode:
         raise InstallError(f"--venv: {folder} could not be created (fix: give a folder that you can write to)")
+    install_pip = [
+        sys.executable,
+        "-m",
+        "pip",
+        "--python",
+        interpreter,
+        "install",
+        "--quiet",
+        "--ignore-installed",
+        "pip",
+    ]
+    if not has_ensurepip and subprocess.run(install_pip, check=False).returncode:
+        raise InstallError(f"pip could not be installed into {folder} (fix: see its message above)")
     return interpreter
 
 

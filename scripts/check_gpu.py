@@ -2,7 +2,7 @@
 
     .venv/bin/python scripts/check_gpu.py [--out build/gpu-report.md] [--no-benchmark] [--device cpu]
 
-Exit code 0: all checks passed, or the machine has no GPU. 1: a check failed, or the GPU cannot be used.
+Exit code 0: no check failed, or the machine has no GPU. 1: a check failed, or the GPU cannot be used.
 `--device cpu` runs the same checks with the CPU in the GPU's place, which tries this script itself.
 """
 

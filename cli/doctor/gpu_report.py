@@ -41,7 +41,7 @@ def report_on_gpu(
     from ...node.hardware.examination import GpuExamination
 
     def show(result: GpuResult) -> None:
-        click.echo(f"{_verdict(result):6} {result.check}: {result.detail}", err=as_json)
+        click.echo(f"{_verdict(result):7} {result.check}: {result.detail}", err=as_json)
         _write(path, _markdown(examination))  # Write after every check, since a driver can crash this process.
 
     examination = GpuExamination(device, show)
@@ -49,12 +49,16 @@ def report_on_gpu(
     if further_checks is not None and examination.has_worker:
         trio.run(further_checks, examination)
     results = examination.results
-    passed = sum(result.passed for result in results)
-    click.echo(f"{passed} of {len(results)} checks passed" + (f"; the report is {path}" if path else ""), err=as_json)
+    verdicts = [result.passed for result in results]
+    not_run = verdicts.count(None)
+    summary = f"{verdicts.count(True)} of {len(results) - not_run} checks passed"
+    if not_run:
+        summary += f", and {not_run} more could not run"
+    click.echo(summary + (f"; the report is {path}" if path else ""), err=as_json)
     if as_json:
-        levels = {True: Level.OK, False: Level.FAILURE}
+        levels = {True: Level.OK, False: Level.FAILURE, None: Level.WARNING}
         click.echo(json.dumps([_json_row(result.check, levels[result.passed], result.detail) for result in results]))
-    return passed == len(results)
+    return False not in verdicts
 
 
 def _json_row(check: str, level: Level, text: str) -> dict[str, str]:
@@ -62,7 +66,7 @@ def _json_row(check: str, level: Level, text: str) -> dict[str, str]:
 
 
 def _verdict(result: GpuResult) -> str:
-    return "ok" if result.passed else "FAILED"
+    return {True: "ok", False: "FAILED", None: "skipped"}[result.passed]
 
 
 def _markdown(examination: GpuExamination) -> str:

@@ -64,8 +64,7 @@ async def open_child(
     except OSError as error:
         raise LocalError(f"{log}: {error.strerror}", field="home", fix="choose a writable --home") from None
     command = [sys.executable, "-m", "cyxnode.cli.main", "--log-level", log_level, "--log-format", "json"]
-    environment = {name: value for name, value in os.environ.items() if not (isolated and _sets_option(name))}
-    environment["CYXNODE_HOME"] = str(home)
+    environment = isolated_environment(home) if isolated else os.environ | {"CYXNODE_HOME": str(home)}
     with sink:
         process = subprocess.Popen(  # noqa: ASYNC220 - must be the main thread: a parent-death signal follows the thread
             [*command, *arguments, "--json", "--until-stdin-closes"],
@@ -80,6 +79,11 @@ async def open_child(
     finally:
         with trio.CancelScope(shield=True):
             await stop(process)
+
+
+def isolated_environment(home: Path) -> dict[str, str]:
+    """Return the environment for a command in `home`, without the variables that set options."""
+    return {name: value for name, value in os.environ.items() if not _sets_option(name)} | {"CYXNODE_HOME": str(home)}
 
 
 def _sets_option(variable: str) -> bool:

@@ -23,7 +23,7 @@ from .throughput import measure
 if TYPE_CHECKING:
     from .beside_peft import ExampleJob
 
-Outcome = tuple[bool, str]
+Outcome = tuple[bool | None, str]  # None if the check could not run
 LOSS_DIFFERENCE_MAX = 0.05  # the mean over all steps, as a share of PEFT's mean loss
 
 

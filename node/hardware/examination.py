@@ -31,7 +31,7 @@ class GpuResult:
     """One line of the report."""
 
     check: str
-    passed: bool
+    passed: bool | None  # None if the check could not run
     detail: str
 
 
@@ -82,7 +82,7 @@ class GpuExamination:
             if order is not None and isinstance(error, CyxError):
                 await self._diagnose(order)
 
-    def _add(self, name: str, passed: bool, detail: str) -> None:
+    def _add(self, name: str, passed: bool | None, detail: str) -> None:
         self.results.append(GpuResult(name, passed, detail))
         self._on_result(self.results[-1])
 
@@ -123,14 +123,14 @@ class GpuExamination:
     async def _check_example(self, runner: ProcessRunner, device: torch.device, precision: Precision) -> None:
         name = f"fine-tuning beside PEFT, NF4, {precision}"
         if not (find_spec("transformers") and find_spec("peft")):
-            self._add(name, False, f"not run: it needs transformers and peft (fix: {extra_command('finetune')})")
+            self._add(name, None, f"not run: it needs transformers and peft (fix: {extra_command('finetune')})")
             return
         from .beside_peft import example_job
 
         try:
             job = example_job(precision)
         except CyxError as error:
-            self._add(name, False, f"not run: {_first_line(error)}")
+            self._add(name, None, f"not run: {_first_line(error)}")
             return
         torch.cuda.empty_cache()  # the worker needs the memory that earlier checks have used
         await self.check(name, checks.example_beside_peft(runner, job, device), job.order)

@@ -62,7 +62,7 @@ def test_make_gpu_writes_a_report(device, monkeypatch, gpu_processes, tmp_path, 
         ("throughput, float32", "ok"),
         ("fine-tuning beside PEFT, NF4, float32", "ok"),
         ("fine-tuning judged by the CPU, NF4, float32", "ok"),
-        ("completion with llama.cpp", "FAILED"),
+        ("completion with llama.cpp", "skipped"),
     ]
     assert "the losses differ by 0.0%" in rows[-3][2]
     assert "the CPU build" in rows[-1][2] and "--llama cu1" in rows[-1][2]
@@ -92,8 +92,17 @@ def test_the_layers_that_stop_cuda_are_named_and_the_checks_go_on_without_them(
     assert "Error 304" in start["text"]
     options = " ".join(f"--disable-gpu-sandbox {layer}" for layer in layers)
     assert f"`cyxnode up {options}`, but then" in diagnosis["text"]
-    assert (sandbox["level"], kernels["level"], example["level"]) == ("failure", "ok", "failure")
+    assert (sandbox["level"], kernels["level"], example["level"]) == ("failure", "ok", "warning")
     assert "not run: it needs transformers" in example["text"]
+
+
+@pytest.mark.gpu
+def test_a_check_that_cannot_run_is_no_failure(device, monkeypatch, tmp_path):
+    monkeypatch.setattr(examination, "PRECISIONS", ())
+    monkeypatch.setattr(examination, "find_spec", lambda _: None)
+    result = run_doctor(tmp_path, "--gpu")
+    assert result.return_value == 0 and "FAILED" not in result.stdout
+    assert "2 of 2 checks passed, and 2 more could not run" in result.stdout
 
 
 @pytest.mark.gpu

@@ -312,3 +312,22 @@ def test_the_hint_for_an_extra_names_this_interpreter_and_the_real_packages():
 
 def test_markers_of_an_extra_survive():
     assert "nvidia-cuda-nvrtc>=13; (sys_platform == 'linux')" in install.requirements("cyxnode", "dev")
+
+
+@pytest.mark.slow
+def test_an_environment_gets_pip_without_ensurepip(tmp_path, monkeypatch):
+    (tmp_path / "ensurepip.py").write_text("raise ImportError")
+    with zipfile.ZipFile(tmp_path / "pip-99-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("pip/__main__.py", "print('pip 99')")
+        wheel.writestr("pip-99.dist-info/METADATA", "Metadata-Version: 2.1\nName: pip\nVersion: 99\n")
+        wheel.writestr("pip-99.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr("pip-99.dist-info/RECORD", "")
+    variables = {"PYTHONPATH": tmp_path, "PIP_CONFIG_FILE": os.devnull, "PIP_NO_INDEX": 1, "PIP_FIND_LINKS": tmp_path}
+    for name, value in variables.items():
+        monkeypatch.setenv(name, str(value))
+    python = install.create_environment(tmp_path / "env", None)
+    assert subprocess.check_output([python, "-m", "pip"], text=True) == "pip 99\n"
+
+    (tmp_path / "pip.py").write_text("raise ImportError")
+    with pytest.raises(InstallError, match="cannot create virtual environments"):
+        install.create_environment(tmp_path / "other", None)

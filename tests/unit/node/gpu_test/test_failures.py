@@ -1,0 +1,65 @@
+"""A GPU test that fails still writes its archive, and bad input gets one line."""
+
+import json
+from zipfile import ZipFile
+
+import pytest
+import trio
+
+from cyxnode.client.local.processes import ChildFailed
+from cyxnode.node.gpu_test.__main__ import main
+from cyxnode.node.gpu_test.archive import unpack_steps
+from cyxnode.node.gpu_test.run import GpuTest, advised_options
+from cyxnode.node.hardware.sandbox_diagnosis import advice_for
+
+
+async def test_a_hang_or_a_crash_is_archived_and_the_other_parts_run(autojump_clock, tmp_path, monkeypatch):
+    async def json_of(self, name, *arguments):
+        if name == "doctor":
+            return [{"check": "llama.cpp", "level": "warning", "text": "not run: it is missing"}]
+        if name == "order":
+            return self._order.touch()
+        raise ChildFailed("exit code -11")
+
+    async def hang(self, job_arguments):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(GpuTest, "_json_of", json_of)
+    monkeypatch.setattr(GpuTest, "_sell", hang)
+    assert not await GpuTest(tmp_path, tmp_path / "test.zip", 60).run([], True)
+    with ZipFile(tmp_path / "test.zip") as archive:
+        report = json.loads(archive.read("report.json"))
+        assert b"sale: FAILED\n  it did not end within 60 s" in archive.read("summary.txt")
+    assert report["doctor"]["passed"] and report["steps"] == {"passed": False, "error": "exit code -11"}
+
+
+@pytest.mark.parametrize(
+    ("command", "file", "error"),
+    [
+        ("run", "new.zip", "choose a GPU"),
+        ("judge", "missing.zip", "cannot be read"),
+        ("judge", "text.zip", "not a zip file"),
+        ("judge", "empty.zip", "has no recorded steps"),
+    ],
+)
+def test_bad_input_gets_one_line(command, file, error, tmp_path, capsys, monkeypatch):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
+    (tmp_path / "text.zip").write_text("text")
+    ZipFile(tmp_path / "empty.zip", "w").close()
+    assert main([command, str(tmp_path / file)]) == 2
+    (line,) = capsys.readouterr().err.splitlines()
+    assert error in line
+
+
+def test_only_the_steps_are_unpacked(tmp_path):
+    with ZipFile(tmp_path / "test.zip", "w") as archive:
+        for name in "step-0.gradient", "../other", "sitecustomize.py":
+            archive.writestr(name, "")
+    unpack_steps(tmp_path / "test.zip", tmp_path)
+    assert {path.name for path in tmp_path.iterdir()} == {"test.zip", "step-0.gradient"}
+
+
+def test_the_node_gets_the_options_that_the_doctor_advises():
+    options = advised_options(advice_for(["bubblewrap", "seccomp"]))
+    assert options == ["--disable-gpu-sandbox", "seccomp", "--sandbox", "none"]
+    assert advised_options(advice_for(None)) == []
