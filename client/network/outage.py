@@ -24,14 +24,18 @@ def joined_policy(home: Path, rpc: str) -> NetworkPolicy:
     return NetworkPolicy(stored_members(home, parse_id(invite.program, field="program")), invite.faucet)
 
 
+def peers_met(home: Path) -> list[KnownMember]:
+    """Return the peers that the home's jobs have met. Its roster has them only if it has ever run a survey."""
+    peers = known_addresses(home).items()
+    return [KnownMember(node=node, last_seen_ms=0, addresses=tuple(addresses)) for node, addresses in peers]
+
+
 @asynccontextmanager
 async def open_without_chain(home: Path) -> AsyncIterator[PresenceService]:
     """Connect to a group's members at their last known addresses, with a key that the home vouches for."""
     invite = joined_invite(home)
     assert invite is not None, "only a joined network is a group"
-    members = [member for member in load_roster(home).members if member.addresses]
-    for node, addresses in known_addresses(home).items():
-        members.append(KnownMember(node=node, last_seen_ms=0, addresses=tuple(addresses)))
+    members = [member for member in load_roster(home).members if member.addresses] + peers_met(home)
     genesis = parse_id(invite.genesis, field="genesis")
     async with open_observer(home, genesis, parse_id(invite.program, field="program")) as presence:
         await survey_peers(presence, current_view(home, invite).bootstrap, members, ())

@@ -21,6 +21,7 @@ from ...scheduler.wire.protocols import QUEUE
 from ...scheduler.wire.supervision import plain_nursery
 from ...scheduler.wire.wire import Wire
 from ..limits import CHAIN_SURVEY_TIMEOUT_S, QUEUE_TIMEOUT_S
+from ..network.outage import peers_met
 from ..network.roster import KnownMember, load_roster, remember
 from ..network.survey import heard_members, read_jurors, survey_peers
 from .activity import JobActivity, entry_activity, forecast_text, local_forecast, with_detail
@@ -90,7 +91,10 @@ async def read_queue(
             jurors = await read_jurors(ledger, wire.clock.unix_ms())
             problems.clear()
     roster = load_roster(home)
-    peers = await survey_peers(presence, bootstrap, roster.members if roster.genesis == wire.genesis else (), jurors)
+    members = list(roster.members if roster.genesis == wire.genesis else ())
+    if problems:  # The bootstrap node usually runs beside the chain.
+        members += await trio.to_thread.run_sync(peers_met, home)
+    peers = await survey_peers(presence, bootstrap, members, jurors)
     if not peers.answered:
         problems.append("no member answers, so either their machines are off or this one has no connection")
     registered = [KnownMember(node=node, last_seen_ms=at_ms, staked=True) for node, at_ms in jurors.items()]

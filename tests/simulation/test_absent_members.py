@@ -10,6 +10,8 @@ from cyxnode.scheduler.buyer.log.phases import JobPhase
 from group_world import STEP_S, WEAK_MACHINE, open_group, until
 from node_world import MACHINE, wish
 
+pytestmark = pytest.mark.slow
+
 SHORT_JOB = wish(800).with_terms(instalment_s=10)
 LONG_JOB = wish(8_000).with_terms(instalment_s=10)
 with_and_without_jury = pytest.mark.parametrize("jurors", [(), (WEAK_MACHINE,)], ids=["no jury", "jury"])

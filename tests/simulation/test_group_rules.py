@@ -14,6 +14,8 @@ from cyxnode.simulation.world.owners import pause_node, resume_node
 from group_world import WEAK_MACHINE, open_group, until
 from node_world import MACHINE, wish
 
+pytestmark = pytest.mark.slow
+
 FAST_AND_EXPENSIVE = replace(MACHINE, mflop_per_s=4 * MACHINE.mflop_per_s, rate=20 * MACHINE.rate)
 
 

@@ -14,6 +14,8 @@ from cyxnode.simulation.world.owners import pause_node, resume_node
 from group_world import STEP_S, WEAK_MACHINE, open_group, until
 from node_world import MACHINE, wish
 
+pytestmark = pytest.mark.slow
+
 TUNED, NO_GRAPHS, PLAIN = ComputeMode
 
 

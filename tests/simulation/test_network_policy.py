@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 import trio
-from group_world import WEAK_MACHINE, open_group, until
 from msgspec import structs
 
 from chain_backups import back_up
@@ -18,6 +17,7 @@ from cyxnode.scheduler.worker.offers import OfferSource
 from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.owners import pause_node
 from cyxnode.simulation.world.world import REAL_BALANCE
+from group_world import WEAK_MACHINE, open_group, until
 from node_world import MACHINE, wish
 
 pytestmark = pytest.mark.slow
