@@ -36,7 +36,6 @@ from .self_checks import RecheckPlan, plan_rechecks, recheck
 from .signatures import SignatureCollector
 from .unpaid import ClaimRefusal, UnpaidWork
 
-UNSEATED = "no jury could be seated in time"
 OUTDATED_JURORS = (
     "mismatch of releases: jurors that run 0.4.0 cannot verify this job (fix: ask their owners to update cyxnode)"
 )
@@ -93,6 +92,7 @@ class ClaimSender:
         self.is_audit = policy.is_audit(records.of(self.job).order)
         self.stage = ClaimStage.IDLE
         self._stage_began_s = trio.current_time()
+        self._verification = trio.CancelScope()
         self.request: DeviceRequest | None = None
         self.evidence: ClaimEvidence | None = None  # The evidence that jurors may currently fetch.
         self.opinions: tuple[bytes, ...] = ()  # The jurors' signed opinions on the last failed claim.
@@ -121,6 +121,13 @@ class ClaimSender:
         await request.work()
         if request is self.request:
             self._enter(request.next_stage)
+
+    def abandon(self, reason: str) -> None:
+        """Give up having a claim verified. In a group, an open one counts as refused, so its buyer can accept it."""
+        if self._party.policy.guards_worker or self.contract.claim is None:
+            raise GiveUp(reason)
+        self._note_refusal(reason, ())
+        self._verification.cancel()
 
     def plan_rechecks(self, units: int) -> RecheckPlan:
         """Return how many units the worker rechecks itself. An audit has none, since its claim is meant to fail."""
@@ -179,8 +186,12 @@ class ClaimSender:
             with self._unpaid.until_accepted(units):
                 if self.contract.claim is None:
                     await self._send(stored_claim)
-                while self.contract.claim is not None and (failure := await self._have_approved(is_last=is_last)):
-                    await self._repeat(stored_claim, failure)
+                while self.contract.claim is not None:
+                    failure = ""
+                    with trio.CancelScope() as self._verification:
+                        failure = await self._have_approved(is_last=is_last)
+                    if failure or self._unpaid.refusal:
+                        await self._repeat(stored_claim, failure)
         if self._unpaid.acceptance(units) and units in self._backlog.claims():
             await self._pay_accepted(self._backlog.claims()[units], units, is_last=is_last)
 
@@ -295,10 +306,8 @@ class ClaimSender:
             return refusal.reason
         self._enter(ClaimStage.SENDING)
         if not await self._seat():
-            if self._party.policy.guards_worker:
-                raise GiveUp(UNSEATED)
-            self._note_refusal(UNSEATED, ())  # Its buyer can still accept it.
-            return UNSEATED
+            self.abandon("no jury could be seated in time")
+            return ""
         contract = self.contract
         claim = contract.claim
         assert claim is not None

@@ -119,7 +119,7 @@ class Computation:
             note_evaluation(self.records, instalment, 0, initial_metrics)
         note_evaluation(self.records, instalment, event.step, event.validation_micro or ())
         self.progress.emit(event)
-        if event.metrics_micro:
+        if event.metrics_micro and not event.is_evaluating:
             self.metrics_log.add(self.progress.latest, event.losses, self.progress.step_time_us)
         if self.backlog.stop_reason and not self.runner.stopped:
             self.stop(self.backlog.stop_reason)

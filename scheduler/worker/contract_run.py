@@ -352,11 +352,12 @@ class ContractRun:
             await self._wait_for_equal_slot(worked_s)
 
     async def _recover_claim(self, error: Exception) -> None:
-        """An open claim has its judging time to be replayed. Other work that cannot be replayed is computed again."""
+        """Compute unclaimed work again if it cannot be replayed. On a market, an open claim has its judging time."""
         if self.faults.is_exhausted and not self.faults.shortage:
             with self._chain.unless_unreachable():
-                if not await self.claims.judging_left_s():
-                    raise GiveUp(str(error))
+                if not (self._party.policy.guards_worker and await self.claims.judging_left_s()):
+                    self.claims.abandon(str(error))
+                    self.faults.record_progress()  # The job goes on if its buyer accepts the claim.
         is_lost = isinstance(error, NotReproduced) or (is_device_error(error) and self.faults.mode is ComputeMode.PLAIN)
         if is_lost and self.contract.claim is None and not self.backlog.stop_reason:
             with suppress(DiskFull):

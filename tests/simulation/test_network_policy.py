@@ -8,8 +8,8 @@ from msgspec import structs
 
 from chain_backups import back_up
 from cyxnode.client.requester.checkpoint import computed_checkpoint, last_checkpoint
-from cyxnode.executor.inprocess.simulated import fixed_verdict
-from cyxnode.protocol.errors import LocalError, RemoteError
+from cyxnode.executor.inprocess.simulated import SimulatedWork, fixed_verdict
+from cyxnode.protocol.errors import DeviceFailed, LocalError, RemoteError
 from cyxnode.protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, LARGE_UNIT_MFLOP
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.buyer.log.phases import JobPhase
@@ -132,3 +132,17 @@ async def test_a_script_ends_on_a_network_that_is_still_open(autojump_clock, obs
             with trio.fail_after(150):
                 result = await service.submit(request)
         assert result.phase is (JobPhase.FAILED if obstacle == "refused" else JobPhase.UNSOLD)
+
+
+async def test_an_open_claim_that_cannot_be_replayed_can_still_be_accepted(autojump_clock, monkeypatch):
+    async def differ(*arguments):
+        raise DeviceFailed("the replay gives other bits")
+
+    monkeypatch.setattr(SimulatedWork, "copy", differ)
+    async with open_group(MACHINE, WEAK_MACHINE) as (group, _, _):
+        job = await group.detach(wish())
+        await until(lambda: job.entry.state == "refused", 900)
+        assert "the replay gives other bits" in job.entry.reason
+        async with group.command() as (service, _):
+            await service.decisions.accept(job.log)
+        await job.assert_ends_by_itself()
