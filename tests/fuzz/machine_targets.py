@@ -6,6 +6,7 @@ The machines are the real ones; only the socket below them is a script. See targ
 from __future__ import annotations
 
 from cyxnode.p2p.patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
+from cyxnode.protocol.network_policy import NetworkPolicy
 
 # isort: split
 
@@ -144,7 +145,7 @@ def blob(data: bytes) -> None:
     async def fetch() -> bytes:
         transport, clock = SimpleNamespace(open_stream=opened), VirtualClock()
         wire: Any = SimpleNamespace(transport=transport, me=key(1).node_id, clock=clock, find=find)
-        wire.members = SimpleNamespace(has_list=False)
+        wire.policy = NetworkPolicy()
         service = DataService(wire, memory_store(1 << 20, clock))
         return await service.fetch(CID, [PEER, HONEST], job=JOB, max_bytes=4096)
 

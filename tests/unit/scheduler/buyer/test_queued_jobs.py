@@ -293,7 +293,7 @@ async def test_the_estimated_start_follows_the_queue(autojump_clock):
 
 async def test_a_paused_gpu_gets_a_verified_job_if_the_only_juror_is_too_expensive_to_work(autojump_clock):
     async with open_laptop(1, replace(MACHINE, gpu=True), private=True) as laptop:
-        await add_nodes(laptop.world, 1, replace(MACHINE, rate=10 * MACHINE.rate))
+        await add_nodes(laptop.world, 1, replace(MACHINE, rate=200 * MACHINE.rate))
         pause(laptop.world.peers[0])
         await trio.sleep(40)
         result = await detach(laptop, wish())
