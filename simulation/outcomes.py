@@ -29,6 +29,7 @@ CAUSES_BY_PHRASE = {
     "too expensive": "the remaining providers cost more than its limit",
     "max_cost": "the remaining providers cost more than its limit",
     "disk space": "the providers' disks were full",
+    "free a provider's disk": "the providers' disks were full",
     "waiting for free memory": "other programs held the providers' memory",
     "the chain does not answer": "the founder was off",
     "no other worker accepts": "its worker left, and no other took the job",

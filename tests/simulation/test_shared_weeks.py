@@ -70,3 +70,11 @@ def test_a_command_waits_if_its_winner_is_switched_off_during_the_upload():
     absences = ([Absence("shutdown", 340, 1_000)], [])
     week = run_week(0, [Submission("cleo", 300, 1, HOUR_S, 0)], absences.__getitem__, real_intervals=False)
     assert (week["stranded"], week["violated"], week["jobs"]["verified"]) == ([], [], 1)
+
+
+def test_a_flawed_pc_trains_through_the_founders_night():
+    absences = ([], [Absence("shutdown", HOUR_S, 6 * HOUR_S)])
+    submissions = [Submission("cleo", 60, 1, 2 * HOUR_S, 0)]
+    week = run_week(0, submissions, absences.__getitem__, real_intervals=False, has_faults=True)
+    assert (week["stranded"], week["violated"], week["jobs"]["verified"]) == ([], [], 1)
+    assert week["gpu_seconds"]["idle"] < 0.05 * week["gpu_seconds"]["ready"]
