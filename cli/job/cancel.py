@@ -14,6 +14,7 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.text import plain
 from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused
+from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from .accounts import account_for, show_session
@@ -70,7 +71,8 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
             advice = f"`cyxnode job result {job_log.name}` fetches the computed work when it is back"
             return click.echo(f"{job_log.name} is cancelled; {plain(policy.chain_outage)}, and {advice}")
         files = "".join(f"\n{label:13} {path}" for label, path in result.files.items())
-        click.echo(f"{result.job} is {result.status}; it cost {result.money}{files}")
+        cost = f"; it cost {result.money}" if current_display().shows_prices else ""
+        click.echo(f"{result.job} is {result.status}{cost}{files}")
         if result.errors:
             raise result.errors[0]
         return

@@ -76,12 +76,13 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
     """Estimate a job from the offers of the nodes that the buyer currently knows."""
     request = quote.request
     jury = quote.jury
-    if not (offers := service.offers(request).values()):
+    nodes = {node: offer for node, offer in service.offers(request).items() if not offer.judge_only}
+    if not (offers := nodes.values()):
         if (shortfall := service.shortfall(request)) is not None:
             return no_fit(shortfall)
         if mismatch := service.presence.exchange.release_mismatch():
             return Estimate(reason=with_fix(*mismatch))
-        if not service.presence.alive():
+        if all(offer.judge_only for offer in service.presence.alive().values()):
             return Estimate(reason=NO_PROVIDER)
         fix = "compare the job's device, region and memory with `cyxnode market nodes`"
         return Estimate(reason=f"no known node meets the job's requirements (fix: {fix})")
@@ -94,8 +95,9 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
     estimate = Estimate(min(prices), max(prices), fees, min(costs), max(costs), budget, service.starts_in_s(request))
     display = Display(service.party.wire.policy).for_terms(request.terms)
     if display.policy.is_group:
-        nodes = service.offers(request).items()
-        providers = {f"{display.with_names(base58(node)[:8])}'s {hardware_text(offer)}" for node, offer in nodes}
+        providers = {
+            f"{display.with_names(base58(node)[:8])}'s {hardware_text(offer)}" for node, offer in nodes.items()
+        }
         estimate = replace(estimate, providers=tuple(sorted(providers)), shows_prices=display.shows_prices)
     if jury is not None and not jury.min_jury:
         estimate = replace(estimate, not_verified=jury.cause)

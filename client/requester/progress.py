@@ -166,9 +166,9 @@ class JobProgress:
             return [(delay.state, delay.detail)]
         if self._report is not None and self.is_working and not self._is_idle(now_s):
             return [(self.label, self.status(now_s))]
-        return [
-            (TASK if self._task else "waiting", f"{self.status(now_s)} ({duration_text(now_s - self._stage_s)} so far)")
-        ]
+        status = self.status(now_s)
+        label = TASK if status == self._task else "waiting"
+        return [(label, f"{status} ({duration_text(now_s - self._stage_s)} so far)")]
 
     @property
     def share(self) -> float:
@@ -252,6 +252,8 @@ class JobProgress:
         """Take a worker's answer. It is a sign of life, and the time of a task does not make the next step late."""
         if task != self._task:
             self._step_s = now_s
+            if task and ACTIVITIES[self.stage] == WORKING and not self.is_working:
+                self._line_s = self._stage_s = now_s
         if self.stage in ("", "waiting for worker"):
             self.stage = "started"
         self._task = task

@@ -131,7 +131,7 @@ class Quotes:
         # Nothing is awaited from here on, so only the first of two concurrent requests creates the run.
         if (run := _run_of(runs, quote_id)) is not None:
             return run
-        _check_still_holds(offer, self._offer(runs, spec, request, estimate))
+        _check_still_holds(offer, self._offer(runs, spec, request, estimate), has_price=estimate.shows_prices)
         terms: dict[str, Any] = {"max_cost": format_cyx(offer.cost_limit // capture.jobs)}
         if offer.is_verified and not self._session.service.juries.least(request):
             terms["min_jurors"] = 1
@@ -222,10 +222,11 @@ def _check_limits(spec: JobSpec, estimate: Estimate) -> None:
             raise LocalError("the spending limit is too low for every live provider", field=name, fix=fix)
 
 
-def _check_still_holds(offer: Offer, current: Offer) -> None:
+def _check_still_holds(offer: Offer, current: Offer, *, has_price: bool) -> None:
+    """Raise Refused if the offer has become worse. A group's quote promises no price, only its limit."""
     fix = "look at the new quote"
     if offer.is_verified and not current.is_verified:
         raise Refused(409, "the run would no longer be verified, so nothing was bought", fix=fix)
     for quoted_cost, cost in ((offer.cost_low, current.cost_low), (offer.cost_high, current.cost_high)):
-        if quoted_cost and 100 * cost > (100 + QUOTE_TOLERANCE_PERCENT) * quoted_cost:
+        if has_price and quoted_cost and 100 * cost > (100 + QUOTE_TOLERANCE_PERCENT) * quoted_cost:
             raise Refused(409, f"the cost has risen to {format_cyx(cost)} CYX, so nothing was bought", fix=fix)

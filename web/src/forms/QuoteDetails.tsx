@@ -20,6 +20,11 @@ function rangeText(bounds: number[], format: (value: number) => string): string 
   return [...new Set(bounds.map((bound) => format(bound)))].join(" – ");
 }
 
+function roughDuration(seconds: number): string {
+  const minutes = Math.round(seconds / 60);
+  return minutes >= 2 && minutes < 60 ? `${minutes} min` : formatDuration(seconds);
+}
+
 function startText(seconds: number | null): string {
   if (seconds === null) return "after a pause";
   return seconds ? `in ${formatDuration(seconds)}` : "now";
@@ -27,9 +32,7 @@ function startText(seconds: number | null): string {
 
 export function QuoteDetails({ quote, showsPrices }: { quote: ReadyQuote; showsPrices: boolean }) {
   const { estimate, refusal, notes } = quote;
-  const duration = estimate.reason
-    ? ""
-    : rangeText([estimate.duration_low_s, estimate.duration_high_s], formatDuration);
+  const duration = estimate.reason ? "" : rangeText([estimate.duration_low_s, estimate.duration_high_s], roughDuration);
   const facts = [
     ...(estimate.reason
       ? []
@@ -111,7 +114,7 @@ export function QuoteDetails({ quote, showsPrices }: { quote: ReadyQuote; showsP
 function prospectText(provider: Provider, showsPrices: boolean): string {
   if (provider.obstacle) return capitalized(provider.obstacle);
   if (!provider.is_online) return "Fits, but is offline";
-  const duration = rangeText(provider.duration_s ?? [], formatDuration);
+  const duration = rangeText(provider.duration_s ?? [], roughDuration);
   const cost = showsPrices ? ` · ${formatCyx(provider.cost_micro_cyx)}` : "";
   return `Fits · starts ${startText(provider.starts_in_s)} · ${duration}${cost}`;
 }

@@ -6,7 +6,7 @@ import re
 from contextlib import closing
 
 import pytest
-from group_world import WEAK_MACHINE, open_group
+from msgspec import structs
 from rich.console import Console
 
 from chronicles import JOB, STATES, write
@@ -19,6 +19,7 @@ from cyxnode.client.requester.result import read_result
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.quote import Quote
+from group_world import WEAK_MACHINE, open_group
 from invite_world import SAMPLE, write_invite
 from node_world import MACHINE, wish
 
@@ -68,3 +69,14 @@ async def test_a_whole_job_names_its_worker_and_no_money(autojump_clock, has_jur
         summary = "\n".join(last_lines(read_result(run.recorder.job_log, {}), display))
     assert "worker ann started" in log.getvalue() and "worker        ann" in summary
     assert not MONEY.search(estimate + log.getvalue() + summary)
+
+
+async def test_a_node_that_only_verifies_is_not_quoted(autojump_clock, monkeypatch):
+    async with (
+        open_group(MACHINE, WEAK_MACHINE, homes=("ann", "ben")) as (group, _, ben),
+        group.command() as (service, _),
+    ):
+        offers = dict(service.presence.alive())
+        offers[ben.node_id] = structs.replace(offers[ben.node_id], judge_only=True)
+        monkeypatch.setattr(type(service), "offers", lambda *_: offers)
+        assert estimate_of(service, Quote.of(wish(20))).providers == ("ann's CPU",)

@@ -36,7 +36,8 @@ class Buyer:
         self.recorder.stage("announced")
         self.recorder.emit(Bound(worker=JOB, price=1, deadline_ms=0))
         self.monitor = Mock(job=JOB)
-        self.monitor.chain.party.wire = SimpleNamespace(clock=self.clock, members=SimpleNamespace(has_list=has_list))
+        self.monitor.chain.party.wire.clock = self.clock
+        self.monitor.chain.party.policy.waits_for_peers = has_list
         self.monitor.chain.reached = lambda job, *stage: self.recorder.stage(*stage)
         self.watch = queue_watch.QueueWatch(self.monitor, self.recorder.set_delay)
         monkeypatch.setattr(queue_watch, "ask_queue", self.ask_queue)
