@@ -91,6 +91,8 @@ class PresenceService(PeerView):
                     wire.time.compare(await wire.read_chain_time(), may_correct=wire.members.is_closed)
             is_corrected = bool(wire.time.correction_ms)
             if trio.current_time() >= warned_at_s.get(is_corrected, -math.inf) + limits.CLOCK_WARNING_INTERVAL_S:
+                # A message also looks old if this process was stopped before reading it, so its author is asked again.
+                await self.exchange.ask_all(sorted(wire.time.wrong_peers().keys() & wire.transport.connected()))
                 for problem in wire.time.problems():
                     log.warning(problem, fix=CLOCK_FIX)
                     warned_at_s[is_corrected] = trio.current_time()

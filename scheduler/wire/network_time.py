@@ -91,15 +91,18 @@ class NetworkTime:
         self._is_corrected = is_wrong and may_correct and (chain_votes > 0 or self._is_corrected)
         self._chain_ahead_ms = chain_ahead_ms if is_wrong and (may_correct or chain_votes) else 0
 
+    def wrong_peers(self) -> dict[NodeId, int]:
+        """Return a few peers whose clocks are wrong, and how far each is ahead of the time that we use."""
+        wrong_peers = [
+            (peer, ahead_ms - self.correction_ms)
+            for peer, ahead_ms in sorted(self._peers_ahead_ms().items())
+            if abs(ahead_ms - self._chain_ahead_ms) > CLOCK_SKEW_MS
+        ]
+        return dict(wrong_peers[:NAMED_PEERS_MAX])
+
     def problems(self) -> list[str]:
         """Describe this machine's clock if it is wrong, and those of a few peers that are."""
-        peers_ahead_ms = self._peers_ahead_ms()
-        wrong_peers = {
-            peer: ahead_ms - self.correction_ms
-            for peer, ahead_ms in sorted(peers_ahead_ms.items())
-            if abs(ahead_ms - self._chain_ahead_ms) > CLOCK_SKEW_MS
-        }
-        texts = [peer_clock_text(peer, ahead_ms) for peer, ahead_ms in list(wrong_peers.items())[:NAMED_PEERS_MAX]]
+        texts = [peer_clock_text(peer, ahead_ms) for peer, ahead_ms in self.wrong_peers().items()]
         if not self._chain_ahead_ms:
             return texts
         effect = "cyxnode corrects for it" if self._is_corrected else "peers may ignore its messages"

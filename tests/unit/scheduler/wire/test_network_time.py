@@ -137,3 +137,12 @@ async def test_a_lying_peer_causes_few_chain_reads_and_one_warning(autojump_cloc
                 wire.time.observe(bytes([number]) * 32, number)
                 await trio.sleep(1)
         assert 0 < read.call_count <= 10 and warnings_in(logs).count("clock") == 1
+
+
+async def test_a_message_that_was_read_late_is_not_blamed_on_a_clock(autojump_clock):
+    async with network(0, 0) as world:
+        time = world.peers[0].node.party.wire.time
+        with capture_logs() as logs:
+            time.observe(world.peers[1].node_id, time.unix_ms() - 600_000)
+            await trio.sleep(5)
+    assert "clock" not in warnings_in(logs)
