@@ -144,7 +144,7 @@ class GpuTest:
 
     async def _sample_vram(self) -> None:
         while True:
-            gpus = await trio.to_thread.run_sync(read_gpus, abandon_on_cancel=True)
+            gpus = await trio.to_thread.run_sync(read_gpus)
             self._peak_vram_bytes = max([self._peak_vram_bytes, *(gpu.memory_used_bytes or 0 for gpu in gpus)])
             await trio.sleep(VRAM_SAMPLE_S)
 
