@@ -19,6 +19,7 @@ from ..client.config import load_config
 from ..client.network.admission import NotAMember
 from ..client.network.membership import joined_invite
 from ..client.network.observer import open_observer
+from ..client.network.outage import peers_met
 from ..client.network.roster import KnownMember, load_roster, remember
 from ..client.network.survey import PeerSurvey, heard_members, read_contracts, read_jurors, survey_peers
 from ..client.profile import DEFAULT_RPC, program_id
@@ -185,6 +186,8 @@ class NetworkWatcher:
             return self._publish((), problems)
         presence = self.presence or await self._observe(stack, genesis, program)
         members = roster.members if roster.genesis == genesis else ()
+        if cause and not members:
+            members = tuple(await trio.to_thread.run_sync(peers_met, self.home))
         peers = await survey_peers(presence, bootstrap or self.own_addresses, members, self._jurors)
         versions = {base58(node): version for node, version in presence.exchange.other_versions().items()}
         rows = with_releases(await self._rows(presence, peers), versions)

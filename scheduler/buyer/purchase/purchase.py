@@ -372,8 +372,8 @@ class Purchase:
 
     async def _should_replace(self) -> bool:
         """Return whether a silent or late worker gets notice."""
-        if self._is_cancelled and not self._computed_work_waits:
-            return True
+        if self._is_cancelled:
+            return self._is_silent or await self._jurors_had_time()
         if not await self._may_replace():
             return False
         if not (self._policy.waits_for_peers and self._policy.members.admits(self.contract.worker)):
