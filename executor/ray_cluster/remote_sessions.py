@@ -111,7 +111,7 @@ async def open_remote_work(link: MachineLink, order: Order, fingerprint: bytes) 
         async with link.request(ReadCheckpoints(order.job, checkpoints.fingerprint, offset, size)) as channel:
             await channel.receive_file(file, target_offset - offset)
 
-    checkpoints = KeptCheckpoints(link.scratch, fingerprint).for_mode(order.mode, order.limits_speed)
+    checkpoints = KeptCheckpoints(link.scratch, fingerprint).for_mode(order.mode)
     mirror = CheckpointMirror(checkpoints, order.job, fetch, link.scratch_bytes)
     restore = bool(order.job) and order.job not in link.jobs
     with link.session() as session:

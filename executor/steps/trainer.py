@@ -255,7 +255,7 @@ class Trainer:
             except (OrderAtFault, LocalError) as error:
                 notice = Notice("an evaluation was skipped", f"after step {step}, {error}")
                 break
-            yield
+            yield None
         self._computation.notify(notice)
         return ()
 
