@@ -509,6 +509,13 @@ TABLES = {
         ),
         Figure("False weights called not verified", "private_networks", "hostile/false_unverified", "{}"),
         Figure("Incomplete jobs without a known cause", "private_networks", "hostile/unexplained", "{}", at_most=0),
+        Figure(
+            "Runs with machine faults that violate an invariant",
+            "private_networks",
+            "faulty",
+            derive=derived.runs_with_violations,
+            at_most=0,
+        ),
     ],
     "sharing": [
         Figure(
@@ -521,6 +528,29 @@ TABLES = {
         Figure("The same, counting the loading of models", "shared_pcs", "idle_or_loading_share", PERCENT),
         Figure("Most jobs of one home ahead of a job", "shared_pcs", "most_jobs_of_one_home_ahead", "{}", at_most=1),
         Figure("Longest use of a GPU during a game", "shared_pcs", "longest_use_in_a_game_s", "{} s"),
+    ],
+    "faulty sharing": [
+        Figure("Jobs that fit and start", "shared_pcs_faults", "jobs", derive=derived.count_of("started", "fit")),
+        Figure(
+            "Started jobs that end with no second command",
+            "shared_pcs_faults",
+            "jobs",
+            derive=derived.count_of("ended", "started"),
+        ),
+        Figure(
+            "Time that a running node's free GPU idles with a ready job",
+            "shared_pcs_faults",
+            "idle_share",
+            PERCENT,
+            at_most=0.05,
+        ),
+        Figure("The same, counting the loading of models", "shared_pcs_faults", "idle_or_loading_share", PERCENT),
+        Figure(
+            "The same, counting instead a node that waits for the chain to start",
+            "shared_pcs_faults",
+            "idle_or_not_started_share",
+            PERCENT,
+        ),
     ],
     "simulation": [
         Figure(
