@@ -63,6 +63,7 @@ async def test_a_limit_holds_over_all_contracts_when_the_rest_is_dearer(autojump
         await laptop.reaches("started")
         await trio.sleep(10)
         cheap.offers.away = "its owner plays"
+        cheap.worker.hand_over("its owner plays")
         paused = await laptop.result()
         assert "are done and paid" in str(paused) and "too expensive" in str(paused)
         assert laptop.heard("left") == ["its owner plays"]
