@@ -36,6 +36,8 @@ async def wait_for_network(account: Account, terms: JobTerms, clock: Clock, repo
         return ""
 
     if invite is not None and is_url_of(profile.home, invite, profile.rpc):
-        await wait_while(find_obstacle, terms, clock, report, joined_policy(profile.home, profile.rpc).chain_outage)
+        policy = joined_policy(profile.home, profile.rpc)
+        hint = "" if policy.members.founder else " (its PC may be switched off; see `cyxnode network status`)"
+        await wait_while(find_obstacle, terms, clock, report, policy.chain_outage + hint)
     await check_network(account)
     return start_by_ms

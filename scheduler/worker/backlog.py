@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ...protocol.contract.accounts import NO_DIGEST
 from ...protocol.contract.footprint import disk_mb
-from ...protocol.contract.money import next_claim_units
+from ...protocol.contract.money import break_even_units, next_claim_units
 from ...protocol.limits.deal import HISTORY_MAX_BYTES, JUROR_DISK_MIN_BYTES, UNPAID_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT
@@ -53,6 +53,7 @@ class Backlog:
         self._followed = followed
         self._job = followed.contract.job
         self.order = instalments.claimed_order(decode_order(records.of(self._job).order))
+        self.min_units = break_even_units(followed.contract.terms)  # A shorter claim would not pay its jurors.
         self.first_units = 0  # If not 0, instalments begin with this length and grow with the stake.
         self.stop_reason = ""  # Why no further instalment begins.
         self.has_unfinished = True  # Whether an instalment has begun, as it may have before a restart.

@@ -14,7 +14,7 @@ from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.draw import approvals_needed, can_seat
 from ...protocol.contract.instructions import Accept, Claim, Close, Instruction, Judge, Seat
-from ...protocol.contract.money import break_even_units, claim_price, may_claim
+from ...protocol.contract.money import claim_price, may_claim
 from ...protocol.errors import DiskFull, LocalError
 from ...protocol.limits import deal as limits
 from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S
@@ -173,7 +173,7 @@ class ClaimSender:
             raise GiveUp(backlog.stop_reason or (paid_claim and paid_claim.claim.ended))
         stored_claim = claims[min(claims)]
         claim = stored_claim.claim
-        if claim.charged < break_even_units(contract.terms) and not backlog.is_last(min(claims), stored_claim):
+        if claim.charged < backlog.min_units and not backlog.is_last(min(claims), stored_claim):
             price = format_cyx(claim_price(contract.terms, contract.paid_units, claim.charged))
             raise GiveUp(f"{backlog.stop_reason or claim.ended}; {price} CYX of finished work would not pay its jurors")
         return stored_claim

@@ -10,7 +10,6 @@ from msgspec import structs
 
 from ...protocol.contract.accounts import Terms
 from ...protocol.contract.draw import drawn_units
-from ...protocol.contract.money import break_even_units
 from ...protocol.order import AnswerOrder, TrainOrder
 from ...protocol.ports.compute import BatchDone, WorkDone
 from ...protocol.units import base58
@@ -57,7 +56,7 @@ class Computation:
     def stop(self, reason: str, *, immediately: bool = False) -> None:
         """Begin no further instalment, and end this one: `immediately`, or once its price covers the jurors' fees."""
         self.backlog.stop_reason = self.backlog.stop_reason or reason
-        if immediately or self.completed_units >= break_even_units(self.terms):
+        if immediately or self.completed_units >= self.backlog.min_units:
             self.runner.stop()
 
     async def compute(self, instalment: Instalment) -> None:

@@ -25,7 +25,7 @@ from cyxnode.scheduler.buyer.purchase.monitor import WorkerMonitor
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.juror import turns
 from cyxnode.scheduler.juror.verification import Verification
-from cyxnode.scheduler.worker import contract_run, quorum, signatures, trial
+from cyxnode.scheduler.worker import backlog, quorum, signatures, trial
 from cyxnode.simulation import run
 from cyxnode.simulation.cheaters.recruiting import CHEATS
 from cyxnode.simulation.world import world
@@ -229,7 +229,7 @@ def test_a_buyer_cannot_close_a_contract_under_its_claim(monkeypatch):
 @pytest.mark.parametrize(
     ("cheat", "guard"),
     [
-        ("canceller", (contract_run, "break_even_units", lambda terms: 1)),
+        ("canceller", (backlog, "break_even_units", lambda terms: 1)),
         ("saboteur", (hash_chain, "_check_claim", lambda *_: _refuse())),
     ],
     ids=["canceller", "saboteur"],

@@ -88,11 +88,11 @@ async def test_an_updated_node_leaves_its_old_pool_and_declines_its_jobs(autojum
 
 
 async def test_a_claim_survives_a_restart_after_which_the_model_rounds_differently(autojump_clock, monkeypatch):
-    have_approved = ClaimSender.have_approved
+    have_approved = ClaimSender._have_approved
     send_worker, workers = trio.open_memory_channel(1)
 
-    async def hang_once(sender, *arguments):
-        monkeypatch.setattr(ClaimSender, "have_approved", have_approved)
+    async def hang_once(sender, **arguments):
+        monkeypatch.setattr(ClaimSender, "_have_approved", have_approved)
         await send_worker.send(sender.contract.worker)
         await trio.sleep_forever()
 
@@ -104,7 +104,7 @@ async def test_a_claim_survives_a_restart_after_which_the_model_rounds_different
         await trio.sleep(1)
         await network.add(name, talks=True)
 
-    monkeypatch.setattr(ClaimSender, "have_approved", hang_once)
+    monkeypatch.setattr(ClaimSender, "_have_approved", hang_once)
     async with talkers(serve=by_node(*[ENGINE] * 3), nodes=3, min_jurors=0) as network:
         network.world.nursery.start_soon(restart)
         result = await network.service.submit(await job_request(network))

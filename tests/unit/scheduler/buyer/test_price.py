@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.messages.presence import Capability
+from cyxnode.protocol.network_policy import NetworkPolicy
 from cyxnode.protocol.ports.members import PUBLIC
 from cyxnode.protocol.units import MicroCyx, NodeId
 from cyxnode.scheduler.buyer.jury import JuryFinder
@@ -23,7 +24,7 @@ CPU = Capability(
     mflop_per_s=5_000, region="", version="", addresses=(), disk_mb=1_000, uplink_kb_per_s=2_500,
 )  # fmt: skip
 
-PARTY = SimpleNamespace(wire=SimpleNamespace(members=PUBLIC))
+PARTY = SimpleNamespace(wire=SimpleNamespace(members=PUBLIC, policy=NetworkPolicy()), policy=NetworkPolicy())
 
 
 class Nodes:

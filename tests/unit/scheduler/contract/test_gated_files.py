@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from cyxnode.protocol import stored
 from cyxnode.protocol.hub import HubFile, HubTensor
+from cyxnode.protocol.network_policy import NetworkPolicy
 from cyxnode.protocol.order import decode_order, encode_order
 from cyxnode.scheduler.contract.records import PREFIX, ContractStore, StoredContract
 from sale_world import ORDER
@@ -25,7 +26,7 @@ FILE = HubFile(
 async def test_who_serves_a_gated_file(me, changes, served) -> None:
     order = replace(decode_order(ORDER), **changes)
     record = StoredContract(requester=BUYER, worker=WORKER, until_ms=0, order=encode_order(order), blobs=(FILE.cid,))
-    party = SimpleNamespace(me=me, journal={PREFIX + JOB: stored.encode(record)})
+    party = SimpleNamespace(me=me, policy=NetworkPolicy(), journal={PREFIX + JOB: stored.encode(record)})
 
     async def recent(job):
         return SimpleNamespace(claim=SimpleNamespace(jury=(JUROR,)))
