@@ -73,9 +73,9 @@ FURTHER_RANK_PERCENT = 85  # expected scaling efficiency of each additional slot
 GPU_STARTS_IN_MS = 15_000  # time to create a CUDA context and load its kernels
 GPU_SMALL_MFLOP_PER_S = 10_000  # estimated GPU throughput for small steps, which are bound by kernel launches
 GPU_LAUNCHES_MAX_MS = 10  # estimated maximum of that launch overhead per step of a small model
-GPU_MFLOP_PER_LAUNCH = 8  # work per kernel of a deep model, as counted for a LoRA of SmolLM2-135M on short chats
+GPU_MFLOP_PER_LAUNCH = 4  # least work per kernel of a deep model; a LoRA of SmolLM2-135M on short chats has 8
 GPU_STEP_LAUNCHES_MAX = 6_000  # a step with more work than that has larger kernels, and no more of them
-GPU_LAUNCH_US = 10  # estimated minimum time per kernel of such a model
+GPU_LAUNCH_US = 5  # estimated minimum time per kernel of such a model, within a CUDA graph
 GPU_EAGER_LAUNCH_US = 50  # time allowed per launch in a trial, which uses no CUDA graph
 # what judging costs a juror
 JUROR_COST_MICRO = 25_000  # base fee per claim

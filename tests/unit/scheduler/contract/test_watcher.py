@@ -10,6 +10,7 @@ from trio.testing import MockClock
 
 from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.protocol.limits.deal import CONTRACTS_KNOWN_MAX
+from cyxnode.protocol.network_policy import NetworkPolicy
 from cyxnode.protocol.units import JobId
 from cyxnode.scheduler.contract.watcher import ContractWatcher
 
@@ -23,7 +24,7 @@ class Away:
 
 
 async def test_jobs_that_strangers_name_while_the_chain_is_unanswered_are_forgotten(autojump_clock: MockClock) -> None:
-    party: Any = SimpleNamespace(ledger=Away())
+    party: Any = SimpleNamespace(ledger=Away(), policy=NetworkPolicy())
     watcher = ContractWatcher(party, party, lambda _job, _fact: None)
     for number in range(CONTRACTS_KNOWN_MAX + 8):
         with trio.move_on_after(0.1):
