@@ -15,6 +15,7 @@ from ...protocol.errors import CyxError
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from ...protocol.order import encode_order
 from ...scheduler.buyer.auction.sale import NUMBER_KEY
+from ...scheduler.buyer.pausing import JobPaused
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, OrderSize, Stage
 from ..plan import A100, MFLOP_PER_STEP, Plan, job_steps
@@ -23,7 +24,7 @@ from .answers import prompt_request
 from .interruptions import InterruptedJob, interruption_of
 from .limits import limited_request
 from .market_job import MarketJob
-from .user import attend
+from .user import attend, finish_cancellation
 from .world import Peer, World
 
 RESTART_S = 1.0
@@ -67,13 +68,21 @@ class SimulatedBuyer:
                 if self.world.plan.private:
                     nursery.start_soon(attend, self.world, self.peer, record)
                 try:
-                    record.result = await self._run(record)
+                    record.result = await self._run_to_end(record)
                 except CyxError as error:
                     record.error = str(error)
                     self.world.trace.event("job", f"{record.number} error {error}")
                 nursery.cancel_scope.cancel()
             numbers = range(previous_number + 1, self._last_number() + 1)
             record.contracts = tuple(job_id(self.peer.node_id, number) for number in numbers)
+
+    async def _run_to_end(self, record: MarketJob) -> JobResult:
+        try:
+            return await self._run(record)
+        except JobPaused:
+            if self.world.plan.private and (result := await finish_cancellation(self.peer, record)) is not None:
+                return result
+            raise
 
     async def _run(self, record: MarketJob) -> JobResult:
         service = self.peer.service

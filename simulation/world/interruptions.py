@@ -63,7 +63,7 @@ def interruption_of(plan: Plan, number: int) -> PlannedInterruption | None:
     return PlannedInterruption(kind, moment, after_s, paid_s + rng.uniform(5, 300))
 
 
-async def _discard_result(result: bytes | memoryview) -> None:
+async def discard_result(result: bytes | memoryview) -> None:
     """Discard the result, because the simulator reads it from the job's return value."""
 
 
@@ -158,7 +158,7 @@ class InterruptedJob:
             elif interruption.kind not in DETACHING_KINDS and (bound := run.recorder.job_log.bound) is not None:
                 self.world.nursery.start_soon(self._interrupt_worker, bound.worker, interruption)
 
-        with service.running(_discard_result, self._on_event) as run:
+        with service.running(discard_result, self._on_event) as run:
             service.party.nursery.start_soon(run_work, run)
             async with trio.open_nursery() as nursery:
                 if interruption is not None:

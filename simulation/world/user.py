@@ -10,8 +10,11 @@ import trio
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.limits.shared import SLOT_MS
 from ...scheduler.buyer.decisions import Decisions
-from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
 from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED
+from ...scheduler.buyer.pausing import JobPaused
+from ...scheduler.buyer.request import JobResult
+from .interruptions import RESUME_AFTER_S, RESUMES_MAX, discard_result
 from .market_job import MarketJob
 from .world import Peer, World, waits_of
 
@@ -47,6 +50,23 @@ async def attend(world: World, buyer: Peer, job: MarketJob) -> None:
             elif wait is not None and wait.stage == REFUSED:
                 job.second_command = wait.cause
                 await service.decisions.drop_refused_claim(job_log)
+
+
+async def finish_cancellation(buyer: Peer, job: MarketJob) -> JobResult | None:
+    """If the buyer's latest job is cancelled and its work waits, run `job accept` and `job result` as advised."""
+    service = buyer.service
+    assert service is not None
+    for _ in range(RESUMES_MAX):
+        job_log = read_job_log(buyer.journal, max(numbers_kept(buyer.journal)))
+        record = None if job_log is None or job_log.job is None else service.purchases.records.get(job_log.job)
+        if job_log is None or record is None or not record.cancelled:
+            break
+        with suppress(CyxError):
+            await _accept(service.decisions, job_log, job)
+        with suppress(JobPaused), service.running(discard_result) as run:
+            return await run.resume(job_log)
+        await trio.sleep(RESUME_AFTER_S)
+    return None
 
 
 async def _accept(decisions: Decisions, job_log: JobLog, job: MarketJob) -> None:
