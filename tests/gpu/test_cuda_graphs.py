@@ -117,7 +117,7 @@ def test_a_packed_qlora_that_recomputes_is_replayed_with_the_bits_of_an_eager_on
     checked = check_order(ready.order, {**ready.blobs, **weights})
     expected, recomputed, recompute = eager_root(checked, device), [], _Segment.recompute
     monkeypatch.setattr(_Segment, "recompute", lambda segment: recomputed.append(recompute(segment)))
-    monkeypatch.setattr(computation, "activation_budget", lambda checked, _: activation_budget(checked, 0))
+    monkeypatch.setattr(computation, "activation_budget", lambda checked, *_, **__: activation_budget(checked, 0))
     assert root(checked, device) == expected
     assert recomputed and (opened[0].fallback_reason, opened[0].replays) == ("", checked.order.units)
     compute = Computation(checked, device)
@@ -246,7 +246,7 @@ def test_the_host_never_queues_seconds_of_replays(device):
 @pytest.mark.parametrize("replays", [0, 5], ids=["in the capture", "between the batches of a step"])
 def test_a_pause_drops_the_step(device, opened, monkeypatch, replays):
     def pausing(*arguments):
-        if opened[-1].captures and opened[-1].replays == replays:
+        if opened and opened[-1].captures and opened[-1].replays == replays:
             INTERRUPTION.request()
         return real(*arguments)
 

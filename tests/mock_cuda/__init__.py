@@ -24,7 +24,8 @@ HERE = Path(__file__).parent
 DRIVER = HERE / "libcuda.so.1"
 VARIABLE = "MOCK_CUDA"
 """A JSON object with `card` and any fields of `Settings`, read when a process starts. `stopped_by` lists layers of
-the sandbox: the driver then needs something that each of them forbids. `faults` lists defects from faults.py."""
+the sandbox: the driver then needs something that each of them forbids. `faults` lists defects from faults.py.
+With `is_qualified`, a node skips its slow comparison with the CPU and its measurement."""
 
 DEVICE_SIDE_ASSERT, LAUNCH_FAILURE = 710, 719  # values of cudaError_t, for `Settings.failure`
 UNLIMITED = 2**62
@@ -144,8 +145,8 @@ def configure(**changes: object) -> None:
 def reset() -> None:
     """Return to the defaults, with what the environment changes of them."""
     chosen = json.loads(os.environ.get(VARIABLE, "{}"))
-    chosen.pop("stopped_by", None)
-    chosen.pop("faults", None)
+    for name in "stopped_by", "faults", "is_qualified":
+        chosen.pop(name, None)
     card = dict(zip(_CARD_FIELDS, CARDS[chosen.pop("card", "3060")], strict=True))
     configure(**_DEFAULTS | card | chosen)
 

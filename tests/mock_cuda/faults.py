@@ -84,7 +84,6 @@ FAULTS = {
     "bits vary": lambda patch: _change_fused_attention(patch, lambda factor: _with_noise(factor, 1e-6)),
     "bits vary after the trial": _bits_vary_after_the_trial,
     "batch norm is off": _batch_norm_is_off,
-    "batch norm crashes": lambda patch: patch(cuda_only, "batch_norm_output", _crash),
     "evaluation lacks memory": _evaluation_lacks_memory,
 }
 """Each function takes `setattr`, or `monkeypatch.setattr` within a test's own process."""

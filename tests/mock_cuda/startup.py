@@ -62,6 +62,14 @@ def _measure_small_layers(throughput) -> None:
         throughput.measure = patch.object(throughput, "GPU_SHAPE", throughput.CPU_SHAPE)(throughput.measure)
 
 
+def _skip_start_up_tests(qualification) -> None:
+    async def pass_all(task, value_type, capacity, cpu_settings, names):
+        return dict.fromkeys(names, 1_000 if task == "throughput" else "")
+
+    if json.loads(os.environ.get(VARIABLE, "{}")).get("is_qualified"):
+        qualification._run_on_gpu = pass_all
+
+
 def _need_unlimited_memory() -> None:
     if resource.getrlimit(resource.RLIMIT_DATA)[0] != resource.RLIM_INFINITY:
         raise OSError("the memory is limited")
@@ -96,6 +104,7 @@ _HOOKS = {
     "cyxnode.executor.worker.sandbox": _pass_settings_on,
     "cyxnode.executor.kernels.selftest": _skip_test_of_numbers,
     "cyxnode.node.hardware.throughput": _measure_small_layers,
+    "cyxnode.node.qualification": _skip_start_up_tests,
 }
 """All that the mock changes in other modules. It imports none of them: a node's own process must stay without torch."""
 
