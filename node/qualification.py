@@ -14,10 +14,10 @@ import structlog
 import trio
 
 from .. import __version__
-from ..executor.device.defects import Defect
 from ..executor.device.determinism import CpuSettings
 from ..executor.device.failures import is_out_of_memory
 from ..executor.worker.capacity import SlotCapacity
+from ..executor.worker.defects import Defect
 from ..executor.worker.runner import ProcessRunner
 from ..executor.worker.wire import NO_OWN_KERNELS
 from ..protocol.causes import cause_of_exit

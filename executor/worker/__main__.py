@@ -25,13 +25,13 @@ from ...protocol.ports.compute import BatchDone, ComputeMode, Order, TrialResult
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer
 from ..data.mapped import map_file
-from ..device.defects import why_plain_mode
 from ..device.determinism import CpuSettings, Instructions, configure_environment
 from ..device.failures import OUT_OF_MEMORY, translate_torch_errors
 from ..limits import THREAD_STACK_BYTES, THREADS_PER_CORE, WORKER_TIME_MAX_S
 from ..text.model import ModelFiles
 from ..training.case import WantedChunks
 from . import landlock, parent, seccomp
+from .defects import why_plain_mode
 from .large import RESULT, pieces_of
 from .sandbox import (
     GPU_FILES,

@@ -15,11 +15,11 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.precision import PRECISIONS
 from ...protocol.slots import DeviceSlot
 from ..device.class_digest import class_digest
-from ..device.defects import Defect
 from ..device.gpus import free_vram_bytes, gpu_utilization
 from ..device.memory import host_memory
 from ..limits import SLOT_THREADS_MAX
 from .budget import HostBudget
+from .defects import Defect
 from .family import ProcessFamily
 from .pipes import WorkerPipe
 from .resident_models import ModelVram, ResidentModels

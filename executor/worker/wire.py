@@ -23,13 +23,13 @@ from ...protocol.limits.verification import PERTURBED_RUNS_MAX, PIECE_BYTES
 from ...protocol.ports.compute import BatchDone, ComputeMode, Finding, TrialResult, WorkDone
 from ...protocol.tree import ShownState
 from ...protocol.units import Buffer
-from ..device.defects import Defect
 from ..device.failures import UnexplainedFailure
 from ..device.memory import GpuMemory
 from ..device.notices import MemoryNeed, Notice
 from ..limits import WORKER_FRAME_MAX_BYTES, WORKER_REPORT_MAX_BYTES
 from ..text.model import ModelManifest
 from ..training.case import ClaimUnderReview, StateRequest, WantedChunks
+from .defects import Defect
 
 HEADER = struct.Struct(">I")
 # Options on a worker's command line.

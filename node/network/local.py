@@ -21,7 +21,7 @@ from ...client.profile import save_key
 from ...common.files import write_atomically
 from ...ledger.locks import FileLock
 from ...protocol.errors import LocalError
-from ..legacy import local_market
+from . import local_market
 
 FOLDER = "local-network"
 JUROR_OPTIONS = ("--display-name", "Local juror", "--judge-only")

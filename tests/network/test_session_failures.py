@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cyxnode.executor.device.defects import Defect
+from cyxnode.executor.worker.defects import Defect
 from cyxnode.executor.worker.pipes import WorkerPipe
 from cyxnode.protocol.errors import DeviceFailed, DiskFull, ExecutionFailed
 from cyxnode.protocol.ports.compute import ComputeMode

@@ -14,7 +14,7 @@ from ...client.network.invite import toml_lines
 from ...common.files import write_atomically
 from ...p2p.addresses import parse_address
 from ...protocol.contract.draw import JURORS_MIN
-from ..network.ports import can_bind
+from .ports import can_bind
 
 HEADER = "# Written by `cyxnode up --local`, and removed when it stops.\n"
 
