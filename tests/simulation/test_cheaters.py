@@ -153,7 +153,8 @@ def test_bids_of_keys_without_stake_delay_no_job(monkeypatch):
     assert flooded.cost == fair.cost and flooded.seconds < fair.seconds + 15
     monkeypatch.setattr(bids, "_rejection_reason", lambda *_: "")
     unguarded = ONE.play(n1="bid-flooder")
-    assert not unguarded.has_result or unguarded.seconds > fair.seconds + 15
+    fair_start_s = fair.run.jobs[0].stages["started"]  # The end also varies with the steps that jurors draw.
+    assert not unguarded.has_result or unguarded.run.jobs[0].stages["started"] > fair_start_s + 15
 
 
 # jurors -------------------------------------------------------------------------------------------------------------
