@@ -22,6 +22,7 @@ TRADE_S = 2  # for the auction and the transactions
 # These costs are counted in steps of the job.
 TRIAL_STEPS_MIN = 3
 TRIAL_STEPS_MAX = 26
+GROUP_TRIAL_STEPS_MAX = 6
 CLAIM_STEPS = 10
 JUROR_STEPS = 10
 _computed_shares = BoundedDict[str, float](16)  # by the CID of a captured graph
@@ -45,7 +46,9 @@ def remaining_s(step: int, total: int, step_s: float, instalment_s: int | None) 
     return steps_s + step_s * verification_steps(total, max(1, steps_s / instalment_s))
 
 
-def duration_range_s(request: JobRequest, offer: Capability, live_nodes: int) -> tuple[int, int]:
+def duration_range_s(
+    request: JobRequest, offer: Capability, live_nodes: int, *, is_group: bool = False
+) -> tuple[int, int]:
     """Return the time from order to result on this node, with fast and with slow connections."""
     order = request.order
     work_mflop = round(request.size.work_mflop * _computed_share(request))
@@ -57,7 +60,9 @@ def duration_range_s(request: JobRequest, offer: Capability, live_nodes: int) ->
     verification_s = evidence_mb = 0.0
     if request.terms.min_jury:
         claims = request.billed_size.instalments(*request.times_ms(offer), request.terms.instalment_s)
-        trial_steps = min(max(TRIAL_STEPS_MIN, 2 + request.units // 5), TRIAL_STEPS_MAX)
+        trial_steps = min(
+            max(TRIAL_STEPS_MIN, 2 + request.units // 5), GROUP_TRIAL_STEPS_MAX if is_group else TRIAL_STEPS_MAX
+        )
         verification_s = step_s * verification_steps(request.units, claims)
         download_mb += in_mb(request.size.judged_bytes)
         majority = min(SIGNERS_MAX, max(request.terms.min_jury, live_nodes - 1) // 2 + 1)

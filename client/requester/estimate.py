@@ -104,7 +104,10 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
     if not isinstance(request.order, ProgramOrder):
         return estimate
     live_nodes = len(service.presence.alive())
-    durations = [seconds for offer in offers for seconds in duration_range_s(request, offer, live_nodes)]
+    is_group = service.party.wire.policy.is_group
+    durations = [
+        seconds for offer in offers for seconds in duration_range_s(request, offer, live_nodes, is_group=is_group)
+    ]
     return replace(estimate, duration_low_s=min(durations), duration_high_s=max(durations))
 
 

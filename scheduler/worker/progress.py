@@ -68,7 +68,7 @@ class ProgressReporter:
         """Record a finished batch, and wake the task that reports to the buyer."""
         units = self.order.before + self.order.units
         step = _clamp(event.step)
-        if self._latest is NO_PROGRESS:  # After resuming from a checkpoint, this is not step 1.
+        if step and not self._latest.step:  # After resuming from a checkpoint, this is not step 1.
             log.info("first progress", job=base58(self.contract.job), step=step)
         latest = self._latest = Moment(
             progress_ppm=MICRO * min(step, units) // units,

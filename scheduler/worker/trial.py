@@ -49,7 +49,8 @@ async def run_trial(
         earlier_leases = bidder.leases.before(award.job) if lease.is_conversation else []
         if any(earlier.model_pool == lease.model_pool for earlier in earlier_leases):
             return handle  # The model has had its trial. Another would delay its responses and evict a cached prompt.
-        attempt = await handle.session.attempt(perturbed_runs(award.terms, bidder.config))
+        runs = perturbed_runs(award.terms, bidder.config)
+        attempt = await handle.session.attempt(runs if bidder.party.policy.guards_worker else min(1, runs))
         trial_scope.deadline = math.inf
         if award.announce.pool not in bidder.pools:
             raise Unfit(Reason.DRAINING, "this node no longer serves the model")

@@ -54,7 +54,7 @@ async def provider_fits(service: BuyerService, request: JobRequest) -> list[Prov
         fit = ProviderFit(base58(node), member, offer.display_name, hardware, offer.memory_mb, node in alive, obstacle)
         if not obstacle:
             fit.cost_micro_cyx = request.cost_at(offer)
-            fit.duration_s = duration_range_s(request, offer, len(alive))
+            fit.duration_s = duration_range_s(request, offer, len(alive), is_group=wire.policy.is_group)
         fits[node] = fit
     nodes = sorted(fits, key=lambda node: _rank(fits[node]))[:OFFERS_LISTED_MAX]
 
