@@ -115,12 +115,13 @@ def show_session(account: Account, work: Callable[[JobSession], Awaitable[T]], j
     """Run `work` in a job session and show its events on the terminal. Ctrl-C leaves the job running."""
     from ...client.limits import ID_SHOWN
     from ...client.requester.session import open_session
+    from ...scheduler.wire.supervision import plain_nursery
     from ..submit.render import JobView
 
     async def run_with_view() -> T:
         view = JobView()
         view.progress.job = job_log.name[:ID_SHOWN]
-        async with view.live_display(), open_session(account, view.observe) as session:
+        async with plain_nursery(), view.live_display(), open_session(account, view.observe) as session:
             return await work(session)
 
     return trio.run(run_with_view)

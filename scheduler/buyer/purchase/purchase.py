@@ -36,6 +36,7 @@ from ...contract.watcher import FollowedContract, backoff
 from ...wire.supervision import plain_nursery
 from ..log.delays import Delay
 from ..log.waits import REFUSED, WAIT_OVER, Wait
+from ..pausing import JobPaused
 from .awake import AwakeClock
 from .checkpoints import PaidWork, ResultLost, ResultUnavailable, Save, fetch_paid_work, holders
 from .claim_checks import name_jury, record_draw, record_payments
@@ -233,6 +234,8 @@ class Purchase:
                         await self.give_notice("the work is done")
                         await self.ended.wait()
                     nursery.cancel_scope.cancel()
+        except JobPaused as pause:  # The job reports it to the user, so it needs no log entry.
+            self.failure = pause
         except CyxError as error:
             self.failure = error
             raise

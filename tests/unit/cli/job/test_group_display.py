@@ -20,9 +20,10 @@ from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.quote import Quote
 from group_world import WEAK_MACHINE, open_group
-from invite_world import SAMPLE, write_invite
+from invite_world import BOOTSTRAP, SAMPLE, write_invite
 from node_world import MACHINE, wish
 
+RPC = "http://127.0.0.1:1/invite/0123456789abcdef"
 MONEY = re.compile("CYX|price|cost|escrow|deposit|paid|bid")
 COMMANDS = [("job", "list"), ("job", "status", base58(JOB)), ("job", "explain", base58(JOB))]
 
@@ -30,8 +31,7 @@ COMMANDS = [("job", "list"), ("job", "status", base58(JOB)), ("job", "explain", 
 def join_and_buy(home, state, *, is_closed=True, faucet=True):
     with closing(open_buyer_journal(home / "requester" / "journal")) as journal:
         write(journal, STATES[state])
-    rpc = "http://127.0.0.1:1/invite/0123456789abcdef"
-    write_invite(home / JOINED_INVITE_FILE, SAMPLE, rpc=rpc, faucet=faucet, token="0123456789abcdef" * is_closed)
+    write_invite(home / JOINED_INVITE_FILE, SAMPLE, rpc=RPC, faucet=faucet, token="0123456789abcdef" * is_closed)
 
 
 @pytest.mark.parametrize("state", ["running", "settled"])
@@ -80,3 +80,16 @@ async def test_a_node_that_only_verifies_is_not_quoted(autojump_clock, monkeypat
         offers[ben.node_id] = structs.replace(offers[ben.node_id], judge_only=True)
         monkeypatch.setattr(type(service), "offers", lambda *_: offers)
         assert estimate_of(service, Quote.of(wish(20))).providers == ("ann's CPU",)
+
+
+def test_cancel_turns_to_the_worker_while_the_chain_is_off(command, home, monkeypatch):
+    join_and_buy(home, "running")
+    cancelled_jobs = []
+
+    async def cancel_job(folder, job):
+        cancelled_jobs.append(job)
+
+    monkeypatch.setattr("cyxnode.client.requester.without_chain.cancel_job", cancel_job)
+    outcome = command("job", "cancel", base58(JOB), "--rpc", RPC, "--bootstrap", BOOTSTRAP)
+    assert (outcome.code, cancelled_jobs) == (0, [JOB]), outcome.err
+    assert "is cancelled" in outcome.out and "job result" in outcome.out
