@@ -23,6 +23,7 @@ from ...node.saved_choices import SavedChoices
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError
 from ..chain.session import open_wallet
+from ..options.display import current_display
 from ..options.settings import profile_options
 
 
@@ -83,7 +84,10 @@ def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
         stake = report and report.to_json()
         click.echo(json.dumps({"stopped": record is not None, "service_removed": removed, "stake": stake}))
     elif report is not None:
-        click.echo("\n".join(stake_lines(report, time.time())))
+        if unstake or current_display().shows_prices:
+            click.echo("\n".join(stake_lines(report, time.time())))
+        if report.open_contracts:
+            click.echo(f"open contracts: {report.open_contracts}; `cyxnode up` continues them")
     if report is not None and report.undecided_claims:
         deposits = f"it loses {cyx(report.in_contracts)} of deposits if it stays away"
         text = f"{report.undecided_claims} of the node's claims are not approved yet; {deposits}"
@@ -104,8 +108,6 @@ def stake_lines(report: StakeReport, now_s: float) -> list[str]:
         )
     if report.in_contracts:
         lines.append(f"  {cyx(report.in_contracts)} of deposits unlock when their claims are approved")
-    if report.open_contracts:
-        lines.append(f"open contracts: {report.open_contracts}; `cyxnode up` continues them")
     return lines
 
 

@@ -18,6 +18,7 @@ from ...client.seeds import SeedSources, current_sources, seeds
 from ...common import wsl
 from ...common.links import lacks_address
 from ...common.systemd import is_service
+from ...ledger.client.routes import token_of
 from ...node.expected_gpu import DeviceRecord
 from ...node.network import local, staking
 from ...node.network.ports import reserved_port
@@ -195,8 +196,8 @@ class Startup:
             return
         if not options.faucet:
             staking.check_funds(plan)
-        # The default program exists only on private chains, whose money is worth nothing.
-        if current_display().shows_prices or program_id(options.profile.program) != program_id(None):
+        is_play_money = options.local or bool(token_of(options.profile.rpc))  # Only a private chain has a token.
+        if current_display().shows_prices or not is_play_money:
             confirm(plan, partial(click.echo, err=True), yes=options.yes)
         if options.faucet:
             staking.check_funds(trio.run(partial(self._plan_stake, top_up=True)))

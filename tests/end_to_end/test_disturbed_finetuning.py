@@ -28,7 +28,7 @@ pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --ex
 pytestmark = pytest.mark.long
 
 CREATE = ("network", "create", "--host", "127.0.0.1", "--listen", "127.0.0.1", "--peer-port", "0", "--rpc-port", "0")
-UP = ("--yes", "--skip-checks", "--no-mdns", "--listen", "127.0.0.1:0", "--device", "cpu")
+UP = ("--skip-checks", "--no-mdns", "--listen", "127.0.0.1:0", "--device", "cpu")
 UNSHARE = ("unshare", "--user", "--map-root-user", "--mount")
 DISK_BYTES = 16 * 10**9  # Only the files take memory.
 INSTALMENTS = 7  # Approximately. The scenario needs four.
