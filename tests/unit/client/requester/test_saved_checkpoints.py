@@ -62,7 +62,8 @@ def test_checkpoints_and_losses_are_those_of_a_plain_loop_and_the_best_is_the_re
     )
     optimizer = torch.optim.AdamW([one for one in model.parameters() if one.requires_grad], lr=0.05, weight_decay=0)
     bare, losses = AutoModelForCausalLM.from_pretrained(base), {}
-    first_report = next(filter(None, TrainingWork(Order(encode_order(prepared.order), prepared.blobs), CPU).work(1)))
+    reports = TrainingWork(Order(encode_order(prepared.order), prepared.blobs), CPU).work(1)
+    first_report = next(report for report in reports if report and report.step)
     assert first_report.initial_validation_micro[0] / 1e6 == pytest.approx(bare(**held_out).loss.item(), abs=1e-5)
     assert first_report.losses == done.losses[:4]
     for step in range(1, 8):
