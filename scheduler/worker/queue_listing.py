@@ -121,7 +121,8 @@ class QueueListing:
         if (lease := self.queue.leases.by_job.get(job)) is not None:
             start = self._unknown() if entry.state == "paused" else self._now()
             end = after_work(start, self._remaining_ms(job), self.queue.working_period)
-            return replace(entry, slots=lease.slots, starts_at_ms=lease.granted_at_ms or None, ends_at_ms=end.known_ms)
+            started_at_ms = None if entry.state == "paused" else lease.granted_at_ms or None
+            return replace(entry, slots=lease.slots, starts_at_ms=started_at_ms, ends_at_ms=end.known_ms)
         if (turn := turns.get(job)) is None:
             return entry
         return replace(entry, position=turn.position, starts_at_ms=turn.start.known_ms, ends_at_ms=turn.end.known_ms)
