@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.errors import ExecutionFailed
 from ...protocol.limits.job import RESALE_TIMEOUT_S
 from ...protocol.messages.trade import Reason
 from .auction.auction import Unsold
 from .jury import JuryChoice
 from .log.delays import Delay
 from .log.waits import NO_JURY_TO_SELL, WAIT_OVER, Wait
+from .log.waits import JobPaused as JobPaused
 from .recorder import JobRecorder
-
-
-class JobPaused(LocalError):
-    """No node currently accepts the rest of a job, or its claims have failed. The job stays open for its buyer."""
 
 
 class JobStopped(JobPaused, ExecutionFailed):

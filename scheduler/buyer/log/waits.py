@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ....protocol.errors import LocalError
+
 NO_JURORS = "no jurors"  # Computed work cannot be verified, because too few jurors are online.
 REFUSED = "refused"  # The jury has refused the open claim.
 STOPPED = "stopped"  # Claims have failed, and no further contract is bought until the buyer says so.
@@ -28,6 +30,10 @@ _CHOICES = {
     STOPPED: ("go on: cyxnode job retry {job} (--same-workers admits those whose claims failed)", _CANCEL),
     NO_JURY_TO_SELL: ("go on unverified once it has stopped: cyxnode job retry {job} --no-jury", _CANCEL),
 }
+
+
+class JobPaused(LocalError):
+    """No node currently accepts the rest of a job, or its claims have failed. The job stays open for its buyer."""
 
 
 @dataclass(frozen=True, slots=True)

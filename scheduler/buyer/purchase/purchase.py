@@ -35,8 +35,7 @@ from ...contract.records import ContractStore
 from ...contract.watcher import FollowedContract, backoff
 from ...wire.supervision import plain_nursery
 from ..log.delays import Delay
-from ..log.waits import REFUSED, WAIT_OVER, Wait
-from ..pausing import JobPaused
+from ..log.waits import REFUSED, WAIT_OVER, JobPaused, Wait
 from .awake import AwakeClock
 from .checkpoints import PaidWork, ResultLost, ResultUnavailable, Save, fetch_paid_work, holders
 from .claim_checks import name_jury, record_draw, record_payments
