@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import os
 import re
@@ -198,7 +199,7 @@ async def test_hung_worker_is_given_up() -> None:
 
 @pytest.mark.long
 async def test_an_order_without_a_speed_limit_outlasts_the_heartbeat_timeout() -> None:
-    order = replace(posted(), limits_speed=False)
+    order = dataclasses.replace(posted(), limits_speed=False)
     async with runner_without_leaks(silence_max_s=0.0) as runner, runner.work(order) as session:
         assert (await session.repeat(3)).units == 3
 
