@@ -115,8 +115,7 @@ async def test_after_a_crash_the_slot_computes_plain_work_that_a_cpu_approves(gp
             assert finding.status is ClaimStatus.VALID
 
 
-async def test_a_job_waits_for_memory_that_a_game_has_taken(gpu_processes, request):
-    request.addfinalizer(mock_cuda.reset)
+async def test_a_job_waits_for_memory_that_a_game_has_taken(gpu_processes):
     gpu_processes(faults=["evaluation lacks memory"])
     async with runner_without_leaks(device="cuda") as gpu:
         async with gpu.work(posted()) as session:

@@ -42,6 +42,9 @@ def device() -> Iterator[object]:
 
 
 @pytest.fixture
-def gpu_processes(monkeypatch: pytest.MonkeyPatch):
+def gpu_processes():
     """A function that takes the settings of the processes that the test starts from then on, workers included."""
-    return lambda **settings: monkeypatch.setenv(mock_cuda.VARIABLE, json.dumps(settings))
+    with pytest.MonkeyPatch.context() as patch:
+        yield lambda **settings: patch.setenv(mock_cuda.VARIABLE, json.dumps(settings))
+    if mock_cuda.is_active():
+        mock_cuda.reset()  # It reads the variable, so an earlier reset would pass these settings on to later tests.
