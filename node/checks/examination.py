@@ -131,6 +131,7 @@ class Examination:
             Check("port", check_port),
             Check("rpc", chain.rpc),
             Check("genesis", chain.genesis),
+            Check("program", chain.code),
             Check("clock", chain.time),
             Check("wallet", chain.wallet),
             Check("peers", peers.peers),

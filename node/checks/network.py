@@ -1,4 +1,4 @@
-"""Checks the chain and the peers: RPC server, genesis hash, clock, wallet and bootstrap nodes.
+"""Checks the chain and the peers: RPC server, genesis hash, escrow program, clock, wallet and bootstrap nodes.
 
 The checks take any `HistoryRpc` and `Transport`, so they also run on a simulated network.
 """
@@ -12,10 +12,13 @@ from statistics import median
 
 import msgspec
 import trio
+from solders.pubkey import Pubkey
 
 from ... import __version__
 from ...ledger.client.ledger import LedgerClient
 from ...ledger.client.rpc import HistoryRpc
+from ...ledger.deployment.deploy import program_data
+from ...ledger.deployment.program_code import identify_code
 from ...protocol.causes import shortened
 from ...protocol.envelope.envelope import PROTOCOL_VERSION, Signed, open_any, open_as, seal
 from ...protocol.envelope.identity import KeyPair
@@ -30,11 +33,12 @@ from ...scheduler.peers.versions import upgrade_advice, version_behind
 from ...scheduler.wire.network_time import CLOCK_FIX, NAMED_PEERS_MAX, author_time_ms, difference_text, peer_clock_text
 from ...scheduler.wire.wire import PEERS
 from .checkup import CheckResult, Level, failure, success, warning
-from .limits import RPC_SLOW_S
+from .limits import CHECK_TIMEOUT_S, RPC_SLOW_S
 from .split import check_partitions
 
 LAMPORTS_LOW = 10_000_000  # Enough for the fees of a few hundred settlements.
 _DIAL_TIMEOUT_S = 8.0
+_CODE_TIMEOUT_S = 0.9 * CHECK_TIMEOUT_S  # The timeout of the whole check would count as a failure.
 
 OpenRpc = Callable[[], AbstractAsyncContextManager[HistoryRpc]]
 OpenTransport = Callable[[KeyPair], AbstractAsyncContextManager[Transport]]
@@ -70,6 +74,21 @@ class ChainChecks:
             text = f"the program was set up for genesis {base58(config.genesis)}, the cluster's is {base58(genesis)}"
             return [failure(text, "give the --rpc and the --program of the same network")]
         return [success(f"genesis {base58(genesis)} matches the escrow program")]
+
+    async def code(self) -> Sequence[CheckResult]:
+        """Report which escrow program is deployed, and who can replace it. This check never fails."""
+        deployment = None
+        cause = "it is not deployed"
+        try:
+            with trio.fail_after(_CODE_TIMEOUT_S):
+                async with self.open_rpc() as rpc:
+                    deployment = await program_data(rpc, Pubkey.from_bytes(self.program))
+        except (CyxError, trio.TooSlowError) as error:
+            cause = str(error) or "the RPC server is too slow"
+        if deployment is None:
+            return [warning(f"the escrow program's code could not be read: {cause}", "check --rpc and --program")]
+        code = identify_code(deployment)
+        return [warning(f"{code.summary}; {code.risk}", code.fix) if code.risk else success(code.summary)]
 
     async def time(self) -> Sequence[CheckResult]:
         """Compare the local clock with the chain's. This only warns, since slow slots make a cluster's lag."""

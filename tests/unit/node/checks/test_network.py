@@ -76,6 +76,21 @@ async def test_a_chain_that_is_well_slow_or_away(autojump_clock: object) -> None
         asked = [Check("rpc", checks.rpc), Check("genesis", checks.genesis), Check("wallet", checks.wallet)]
         found = await run_checks(asked)
         assert levels([one for _, one in found]) == [FAILURE] * 3 and found[0][1].text == "the RPC server is away"
+        assert levels(await checks.code()) == [WARNING]
+
+
+async def test_other_code_in_the_escrow_program_is_a_warning(autojump_clock: object) -> None:
+    class ChangedCode(DirectRpc):
+        async def get_accounts(self, addresses: Sequence[bytes]) -> list[Any]:
+            program, code = await super().get_accounts(addresses)
+            return [program, replace(code, data=code.data + b"\1")]
+
+    async with open_world(PLAN) as world:
+        (current,) = await chain_checks(world).code()
+        (unknown,) = await chain_checks(world, rpc=ChangedCode(world.cluster)).code()
+        (absent,) = await replace(chain_checks(world), program=bytes(range(32))).code()
+    assert levels([current, unknown, absent]) == [OK, WARNING, WARNING]
+    assert "this release's code" in current.text and "unknown code" in unknown.text and "--upgrade" in unknown.fix
 
 
 async def test_a_program_of_another_cluster(autojump_clock: object) -> None:
