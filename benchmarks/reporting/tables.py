@@ -376,6 +376,12 @@ TABLES = {
             derive=derived.rejected_completions(lambda kind: kind == "int8 weights, tokens only"),
         ),
     ],
+    "peers": [
+        Figure("A blob at 50 ms and 400 Mbit/s, as a share of plain TCP", "network", "blob_of_tcp", at_least=0.8),
+        Figure("An idle provider's traffic per day", "network", "idle_mb_per_day", "{:.0f} MB", at_most=40),
+        Figure("Its disk writes per day", "network", "idle_written_mb_per_day", "{:.0f} MB", at_most=10),
+        Figure("Its share of one CPU core", "network", "idle_cpu_percent", "{:.2f}%", at_most=0.4),
+    ],
     "studio": [
         Figure("From the page's request to a usable first screen", "studio", "first_screen_s", "{:.2f} s", at_most=1),
         Figure("Until the preview of 100,000 chats begins", "studio", "preview_s", "{:.2f} s", at_most=2),
