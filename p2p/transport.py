@@ -34,6 +34,7 @@ from .admission.bans import Bans
 from .admission.blocked import BlockedPeers
 from .admission.deny_list import DenyList
 from .admission.gate import Admission
+from .admission.trimming import ConnectionTrimmer
 from .figures import TransportFigures, counted
 from .gossip import switch as fast_path
 from .gossip.gossip import Gossip
@@ -95,7 +96,10 @@ class Libp2pTransport:
         self._forwarded: tuple[str, ...] = ()
         self._host, self._network = build_host(key, announce, fast=fast)
         self._blocked = BlockedPeers(bans if bans is not None else Bans(), deny_list)
-        refuse_peers(self._network, self._blocked.__contains__)
+        self._trimmer = ConnectionTrimmer(self._connections, self._needed_peers, self.hang_up)
+        refuse_peers(
+            self._network, self._blocked.__contains__, lambda node: self._trimmer.on_connection(node, self._nursery)
+        )
         self._gossip = Gossip(self._host, self.ban, fast=fast)
         self._inbound = Inbound()
         self._admission = Admission(self._network)
@@ -204,9 +208,16 @@ class Libp2pTransport:
 
     def linked(self) -> frozenset[NodeId]:
         """Return all peers with a live connection, including those that are not admitted."""
+        return frozenset(self._connections())
+
+    def _connections(self) -> list[NodeId]:
+        """Return the peer of each live connection."""
         peers = self._network.connections
-        nodes = (node_of(peer) for peer in peers if any(not connection.is_closed for connection in peers[peer]))
-        return frozenset(node for node in nodes if node is not None)
+        nodes = (node_of(peer) for peer in peers for connection in peers[peer] if not connection.is_closed)
+        return [node for node in nodes if node is not None]
+
+    def _needed_peers(self) -> set[NodeId]:
+        return self._gossip.mesh_peers() | self._streams.peers() | self._reaching.needed_peers()
 
     def learn(self, node: NodeId, addresses: Sequence[str]) -> None:
         """Store the addresses of `node`, dropping invalid ones."""
@@ -297,6 +308,7 @@ class Libp2pTransport:
         """Open an unframed stream, for a libp2p protocol that does its own framing."""
         self._check_peer(node)
         await self._dialler.reach(node)
+        self._trimmer.record_use(node, protocol)
         raw = await bounded(
             lambda: self._host.new_stream(libp2p_id(node), [TProtocol(protocol)]), f"open {protocol} to", node
         )
@@ -310,6 +322,7 @@ class Libp2pTransport:
             if peer is None or peer in self._blocked:
                 await stream.reset()
                 return
+            self._trimmer.record_use(peer, protocol)
             await handler(peer, cast(NetStream, stream))
 
         self._host.set_stream_handler(TProtocol(protocol), handle_stream)

@@ -87,6 +87,10 @@ class Gossip:
         if not subscriber_count:
             _log.info("gossip_unheard", topic=topic, peers=len(self._pubsub.peers))
 
+    def mesh_peers(self) -> set[NodeId]:
+        """Return the peers in the mesh of any topic."""
+        return {node for mesh in self._router.mesh.values() for peer in mesh if (node := node_of(peer)) is not None}
+
     def _validate(self, forwarder: ID, message: Any) -> bool:
         if forwarder == self._own_id:
             return True

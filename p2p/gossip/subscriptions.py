@@ -50,6 +50,9 @@ class TopicSubscriptions:
         self._topics: dict[str, GossipValidator] = {}
         self._rates = GossipRates()
 
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._topics)
+
     def __contains__(self, topic: str) -> bool:
         return topic in self._topics
 

@@ -107,11 +107,11 @@ def _skip_disconnect_record(peer_id: ID) -> None:
     """Disable the library's record of disconnected peers, which grows without limit."""
 
 
-def refuse_peers(network: Swarm, is_refused: Callable[[NodeId], bool]) -> None:
+def refuse_peers(network: Swarm, is_refused: Callable[[NodeId], bool], on_admitted: Callable[[NodeId], None]) -> None:
     """Make the swarm close inbound and outbound connections with peers for which `is_refused` returns True.
 
     The check runs as soon as the peer is authenticated, before any stream is served. A peer without an ed25519 key is
-    always refused, since it can be neither a node nor banned.
+    always refused, since it can be neither a node nor banned. `on_admitted` is called for every other connection.
     """
     add_connection = network.add_conn
 
@@ -121,7 +121,9 @@ def refuse_peers(network: Swarm, is_refused: Callable[[NodeId], bool]) -> None:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + SHUTDOWN_TIMEOUT_S):
                 await muxed_conn.close()
             raise SwarmException("the peer is refused here")
-        return await add_connection(muxed_conn, direction)
+        connection = await add_connection(muxed_conn, direction)
+        on_admitted(node)
+        return connection
 
     network.add_conn = admit  # type: ignore[method-assign]
 

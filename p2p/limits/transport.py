@@ -2,6 +2,7 @@
 
 from ...protocol.limits.conversation import CONVERSATIONS_MAX
 from ...protocol.limits.data import SERVED_PER_PEER_MAX
+from ...protocol.limits.deal import ALIVE_INTERVAL_S, REPORT_S
 from ...protocol.limits.shared import (
     CLOCK_SKEW_MS,
     DEAD_AFTER_MS,
@@ -82,6 +83,11 @@ DENY_LIST_MAX = 65_536
 DENY_LIST_POLL_S = 1.0
 # transport: admission
 INBOUND_CONNECTIONS_MAX = 2 * PEERS_CONNECTED_MAX  # established and pending connections
+TRIM_WATERMARKS = {PEERS_CONNECTED_MAX: 60.0, 3 * PEERS_CONNECTED_MAX // 2: 5.0}
+"""Above each of these numbers of connections, those that have been idle for so many seconds are closed."""
+TRIM_INTERVAL_S = 1.0
+TRIM_GRACE_S = dict.fromkeys(("/cyx/1/progress", "/cyx/1/update"), 3 * (ALIVE_INTERVAL_S + REPORT_S))
+"""How long a connection counts as used after a stream, by protocol. These carry the reports of a running contract."""
 CONNECTIONS_SHARE = 3
 """A host's connections are limited to a third of the free ones, so a few hosts cannot take them all. A host is an IPv4
 address or an IPv6 /64, and loopback is exempt."""

@@ -69,6 +69,10 @@ class Link(Generic[N]):
         self._streams: list[MemoryStream] = []
         self._last_arrival = dict.fromkeys(self.ends, 0.0)
 
+    @property
+    def has_streams(self) -> bool:
+        return not all(stream.over for stream in self._streams)
+
     def other(self, node: NodeId) -> N:
         """Return the transport at the opposite end from `node`."""
         return self._opposite_ends[node]

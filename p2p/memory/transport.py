@@ -30,6 +30,7 @@ from ...protocol.units import NodeId, base58
 from ..addresses import AddressBook, PeerAddress, parse_address
 from ..admission.bans import Bans
 from ..admission.connection_limits import ConnectionLimits
+from ..admission.trimming import ConnectionTrimmer
 from ..gossip.subscriptions import Misbehaviour, TopicSubscriptions, check_message
 from ..limits.transport import GOSSIP_DEGREE, PEERS_CONNECTED_MAX
 from ..members.gate import MemberGate
@@ -70,6 +71,7 @@ class MemoryTransport:
         self._connection_limits = ConnectionLimits()
         self._bans = Bans(now_ms=lambda: round(1000 * trio.current_time()))
         self._links: dict[NodeId, Link[MemoryTransport]] = {}
+        self._trimmer = ConnectionTrimmer(self._links.keys, self._needed_peers, self.disconnect)
         self._grafts: dict[str, frozenset[NodeId]] = {}
         self._meshes: dict[str, _Subscribers] = {}
         self._handlers: trio.Nursery | None = None
@@ -194,6 +196,7 @@ class MemoryTransport:
         """Open a stream to `node`, dialling it when needed."""
         self._check_peer(node)
         link = self._links.get(node) or await self._dial(node)
+        self._trimmer.record_use(node, protocol)
         if self._gate is not None and not await self._gate.allows_stream(node, protocol):
             raise PeerUnreachable(f"{base58(node)} is not a member of this network")
         network = self._network
@@ -206,6 +209,7 @@ class MemoryTransport:
         return local_end
 
     async def _handle_stream(self, protocol: str, stream: Stream) -> None:
+        self._trimmer.record_use(stream.peer, protocol)
         if self._gate is None or await self._gate.allows_stream(stream.peer, protocol):
             await self._inbound.handle(protocol, stream)
         else:
@@ -239,6 +243,7 @@ class MemoryTransport:
     def remember_link(self, node: NodeId, link: Link[MemoryTransport]) -> None:
         """Record a new connection with `node`."""
         self._links[node] = link
+        self._trimmer.on_connection(node, self._handlers)
         if self._gate is not None:
             self._gate.on_connection(node, is_outbound=link.dialled_by == self._node_id)
         if self._subscriptions and link.other(self._node_id)._subscriptions:
@@ -252,6 +257,11 @@ class MemoryTransport:
                 self._connection_limits.leave(link.other(self._node_id).address.host)
             if self._subscriptions and link.other(self._node_id)._subscriptions:
                 self._invalidate_meshes()
+
+    def _needed_peers(self) -> set[NodeId]:
+        """Return the peers that are in a gossip mesh or have an open stream."""
+        mesh_peers = {node for topic in self._subscriptions for node, _, _ in self._mesh(topic)}
+        return mesh_peers | {node for node, link in self._links.items() if link.has_streams}
 
     def _check_peer(self, node: NodeId) -> None:
         if node == self._node_id:

@@ -84,6 +84,15 @@ class NatTraversal:
         if self._nursery is not None:
             self._nursery.cancel_scope.cancel()
 
+    def needed_peers(self) -> set[NodeId]:
+        """Return the peers whose connections carry a relay reservation or a circuit, in either direction."""
+        peers = {*self.reach.report.relays, *(self._relay.holders if self._relay else ())}
+        for peer, connections in self._network.connections.items():
+            streams = (stream for connection in connections for stream in connection.get_streams())
+            if any(stream.get_protocol() == HOP for stream in streams) and (node := node_of(peer)) is not None:
+                peers.add(node)
+        return peers
+
     def figures(self) -> ReachFigures:
         """Return the current metrics."""
         relay = self._relay
@@ -92,7 +101,7 @@ class NatTraversal:
             report=self.reach.report,
             called_back=dict(self._dial_back.served),
             upgraded={"direct": upgrade.done, "relayed": upgrade.failed},
-            reservations=relay.reservations if relay else 0,
+            reservations=len(relay.holders) if relay else 0,
             circuits=relay.circuits if relay else 0,
             relayed_bytes=relay.bytes if relay else 0,
             relay_granted=dict(relay.granted) if relay else {},

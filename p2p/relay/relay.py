@@ -54,10 +54,10 @@ class Relay:
         self._pending = 0
 
     @property
-    def reservations(self) -> int:
-        """The number of valid reservations."""
+    def holders(self) -> list[NodeId]:
+        """The nodes that have a valid reservation."""
         self._cancel_disconnected()
-        return len(self._quota.holders(trio.current_time()))
+        return self._quota.holders(trio.current_time())
 
     @property
     def circuits(self) -> int:

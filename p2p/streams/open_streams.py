@@ -29,6 +29,10 @@ class OpenStreams:
         """Return the number of open streams on a connection."""
         return sum(muxed is link.muxed_conn and not framed.over for framed, muxed in self._streams.values())
 
+    def peers(self) -> set[NodeId]:
+        """Return the peers with an open stream."""
+        return {framed.peer for framed, _ in self._streams.values() if not framed.over}
+
     async def keep_alive(self) -> None:
         """Periodically send keepalives and drop the streams that have ended, until cancelled."""
         async with trio.open_nursery() as nursery:
