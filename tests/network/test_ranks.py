@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import signal
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
+import psutil
 import pytest
 from torch import nn
 
@@ -109,7 +110,7 @@ async def test_a_hung_or_crashed_rank_is_a_device_failure_but_a_killed_one_is_no
         async def strike(_):
             if sent == signal.SIGSTOP:
                 work._exchange._silence_max_s = 1.0
-            if ranks[rank].is_running():
+            with suppress(psutil.NoSuchProcess):  # Reports that were under way arrive after the rank has died.
                 ranks[rank].send_signal(sent)
 
         with pytest.raises(ExecutionFailed, match="sent nothing" if sent == signal.SIGSTOP else sent.name) as caught:
