@@ -55,8 +55,10 @@ def find_account(
 ) -> Account:
     """Build an account from the arguments, with defaults from the environment and the home's settings.
 
-    With an `invite` file, or CYXNODE_INVITE, the home first joins that network.
+    With an `invite` file, or CYXNODE_INVITE, the home first joins that network. It also joins the open network to which
+    the `bootstrap` peers belong.
     """
+    bootstrap = tuple(bootstrap)
     if local_network_accounts and home is None and rpc is None and invite is None:
         defaults = local_network_accounts[-1]
     else:
@@ -65,10 +67,14 @@ def find_account(
             from .network.joining import join_network
 
             join_network(folder, Path(invite))
+        elif addresses := bootstrap or os.environ.get("CYXNODE_BOOTSTRAP", "").split():
+            from .network.joining import join_through_bootstrap
+
+            join_through_bootstrap(folder, addresses, has_own_chain=bool(rpc or program))
         defaults = _account_from_settings(folder, rpc)
     profile = defaults.profile
     profile = replace(profile, name=name or profile.name, program=program or profile.program)
-    seeds = replace(defaults.bootstrap, bootstrap=tuple(bootstrap)) if bootstrap else defaults.bootstrap
+    seeds = replace(defaults.bootstrap, bootstrap=bootstrap) if bootstrap else defaults.bootstrap
     return Account(profile, seeds, defaults.faucet if faucet is None else faucet, policy=defaults.policy)
 
 

@@ -12,6 +12,7 @@ from ..bootstrap.dns_seeds import Resolver, is_dnsaddr, resolve_dnsaddr, system_
 from ..bootstrap.seed_list import read_seed_list
 from ..p2p.addresses import parse_address
 from ..protocol.errors import LocalError, TransientError
+from .network.pinning import pinned_fingerprint, without_pin
 from .world import SystemClock
 
 log = structlog.get_logger()
@@ -43,7 +44,8 @@ def seeds(
     if not entries:
         entries = _read_seeds_file(home / SEEDS_FILE)
     addresses: dict[str, None] = {}
-    for text in entries:
+    _check_pin(home, entries)
+    for text in map(without_pin, entries):
         if is_dnsaddr(text):
             addresses.update(dict.fromkeys(_resolve(text, resolver, may_fail=_has_journal(folder) or len(entries) > 1)))
         else:
@@ -92,6 +94,16 @@ def no_peers_error(home: Path) -> LocalError:
         f"give --bootstrap ADDRESS, or write it into {home / SEEDS_FILE}"
     )
     return LocalError("no network is known", field="bootstrap", fix=fix)
+
+
+def _check_pin(home: Path, entries: list[str]) -> None:
+    """Raise LocalError if addresses, such as those in a settings file, pin a network that the home has not joined."""
+    if fingerprint := pinned_fingerprint(entries):
+        from .network.membership import joined_invite
+
+        if (invite := joined_invite(home)) is None or invite.fingerprint != fingerprint:
+            fix = "run `cyxnode network join ADDRESS#FINGERPRINT` first"
+            raise LocalError(f"{home} has not joined the network {fingerprint}", field="bootstrap", fix=fix)
 
 
 def _read_signed_list(sources: SeedSources) -> tuple[str, ...]:

@@ -190,7 +190,7 @@ def option(
     def decorate(command: Command) -> Command:
         for flag in former:
             command = click.option(flag, cls=FormerOption, hidden=True, expose_value=False, **inherited)(command)
-        command = click.option(*decls, cls=DeclaredOption, former=former, **attrs)(command)
+        command = click.option(*decls, former=former, **{"cls": DeclaredOption, **attrs})(command)
         if group is not None:
             setattr(_declared(command)[-1], _HEADING, group)
         return command

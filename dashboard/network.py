@@ -81,6 +81,7 @@ class NetworkWatcher:
     _queues: tuple[ProviderQueue, ...] = ()
     _jobs: Sequence[JobRow] = ()
     _name: str = ""
+    _is_open: bool = False
     _members: tuple[MemberRow, ...] = ()
     _problems: tuple[Diagnosis, ...] = ()
     _warnings: tuple[Diagnosis, ...] = ()
@@ -197,7 +198,9 @@ class NetworkWatcher:
             Diagnosis("clock", _sentence(problem), _sentence(CLOCK_FIX)) for problem in presence.wire.time.problems()
         ]
         warnings = *release_warnings(rows, versions), *clock_warnings
-        self._publish(rows, [*problems, *_peer_problems(peers, bootstrap)], warnings)
+        if not (self._is_open and peers.answered):  # An open network needs no particular bootstrap node.
+            problems += _peer_problems(peers, bootstrap)
+        self._publish(rows, problems, warnings)
 
     async def _compare_clocks(self, wire: Wire, url: str, program: bytes) -> None:
         """Let the chain decide whose clock is wrong. An observer has no connection to it of its own."""
@@ -223,6 +226,7 @@ class NetworkWatcher:
         invite = joined_invite(self.home)
         genesis = parse_id(invite.genesis, field="genesis") if invite else b""
         self._name = invite.name if invite else ""
+        self._is_open = invite is not None and invite.open
         rpc = self.rpc or config.get(["submit"], "rpc") or self.last_rpc
         program = program_id(self.program or config.get([], "program"))
         if self.presence is not None:

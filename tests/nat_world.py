@@ -110,6 +110,10 @@ class NatWorld:
         else:
             self._in(name, f"ip addr add {address}/64 dev eth0 nodad")
 
+    def unplug(self, name: str) -> None:
+        """Disconnect a public host, so that dialling it gets no answer at all."""
+        self._in(name, "ip link set eth0 down")
+
     def close(self) -> None:
         """Take all namespaces away."""
         for name in self._names:

@@ -213,6 +213,7 @@ async def observe(
 ) -> dict[NodeId, Capability]:
     """Join the network with a temporary key, and return the nodes that announce themselves within `wait_s`."""
     from ...client.network.admission import gate_of
+    from ...client.network.membership import stored_providers
     from ...client.world import SystemClock, SystemRandomness
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
@@ -227,6 +228,7 @@ async def observe(
     transport = Libp2pTransport(key, gate=gate_of(home, key.node_id, program, temporary=True))
     wire = Wire(transport, key, config.genesis, SystemClock(), members=transport.members)
     async with transport.run(), open_presence(wire, SystemRandomness(), peers) as presence:
+        presence.connections.suggest(stored_providers(home, program))
         await wait_for_nodes(presence, wait_s)
         await presence.refresh_models()
         return dict(presence.alive())

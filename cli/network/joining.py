@@ -19,6 +19,7 @@ from ..options.settings import home_option
 
 if TYPE_CHECKING:
     from ...client.network.invite import Invite
+    from ...ledger.deployment.program_code import ProgramCode
 
 INVITE_PATH = click.Path(path_type=Path, dir_okay=False)
 json_option = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -37,14 +38,34 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print one JS
     default="",
     help="Name of this home in the member list, if it is new there. [default: the machine's name, or that of --home]",
 )
+@click.option(
+    "--accept-unknown-program",
+    is_flag=True,
+    help="Join even if the escrow program is code that no release has shipped. Such code can take your money.",
+)
 @json_option
-def join(invite: Path, home: Path, switch: bool, display_name: str, as_json: bool) -> None:
-    """Verify the INVITE file and make its network the default for all commands, the gateway and the Python API."""
+def join(
+    invite: Path, home: Path, switch: bool, display_name: str, accept_unknown_program: bool, as_json: bool
+) -> None:
+    """Verify a network and make it the default for all commands, the gateway and the Python API.
+
+    INVITE is an invite file, or the address of any peer of an open network. With ADDRESS#FINGERPRINT, only the network
+    with this fingerprint is joined.
+    """
     from ...client.network.enrolment import invite_token
     from ...client.network.joining import join_network
     from ...client.network.membership import current_view
+    from ...client.network.observer import meet_providers
+    from ...client.network.pinning import is_address
 
-    result = join_network(home, invite, switch=switch, display_name=display_name, confirm=True)
+    result = join_network(
+        home,
+        invite,
+        switch=switch,
+        display_name=display_name,
+        confirm=True,
+        accept_unknown_program=accept_unknown_program,
+    )
     for setting in overriding_settings(home, current_view(home, result.invite)):
         click.echo(f"warning: {setting} overrides the invite (fix: remove it)", err=True)
     if result.home_name is None and invite_token(result.invite):
@@ -53,11 +74,19 @@ def join(invite: Path, home: Path, switch: bool, display_name: str, as_json: boo
         click.echo(f"warning: {trio.run(unenrolled_warning, current_view(home, result.invite))}", err=True)
     if result.is_new:
         warn_of_running_nodes(home)
+        if result.home_name or result.invite.open:
+            trio.run(meet_providers, home, result.invite)
+    _warn_of_code(result.code)
     if as_json:
-        click.echo(json.dumps({**invite_json(result.invite), "new": result.is_new, "home_name": result.home_name}))
+        fields = {
+            "new": result.is_new,
+            "home_name": result.home_name,
+            "program_code": result.code and result.code.to_json(),
+        }
+        click.echo(json.dumps(invite_json(result.invite) | fields))
         return
-    click.echo(result.summary)
-    if result.is_new:
+    click.echo("\n".join([result.summary, *result.details]))
+    if result.is_new and not (is_address(invite.as_posix()) and "#" in invite.name):
         click.echo("Compare the fingerprint with the one that the network's operator sees before you stake or pay.")
 
 
@@ -67,29 +96,36 @@ def join(invite: Path, home: Path, switch: bool, display_name: str, as_json: boo
 @click.option("--offline", is_flag=True, help="Check only the signature, without contacting the chain.")
 @json_option
 def show(invite: Path | None, home: Path, offline: bool, as_json: bool) -> None:
-    """Show the network that this home has joined or created, or the one in INVITE, and verify it against its chain."""
+    """Show the network that this home has joined or created, and verify it against its chain.
+
+    With INVITE, a file or a peer's address, that network is shown instead, without joining it.
+    """
+    from ...client.network.chain_check import verify_on_chain
     from ...client.network.invite import read_invite
-    from ...client.network.joining import verify_on_chain
+    from ...client.network.joining import read_settings, view_to_verify
     from ...client.network.membership import current_view, joined_invite
 
-    network = read_invite(invite) if invite else joined_invite(home)
+    network = read_settings(home, invite, must_ask=True).invite if invite else joined_invite(home)
     if network is None and (own_invite_path := NetworkFolder.of(home).path / CURRENT_INVITE).exists():
         network = read_invite(own_invite_path)
     if network is None:
         raise LocalError(f"{home} has joined no network", field="home", fix="run `cyxnode network join INVITE`")
-    failure = None
+    failure = code = None
     if not offline:
         try:
-            trio.run(verify_on_chain, current_view(home, network))
+            code = trio.run(verify_on_chain, view_to_verify(home, network))
         except LocalError as error:
             failure = error
     # Show the current addresses, since the network may have moved after the invite was written.
     fields = invite_json(current_view(home, network)) | {"verified": not offline and failure is None}
-    click.echo(
-        json.dumps(fields)
-        if as_json
-        else "\n".join(f"{key:13} {_format_value(value)}" for key, value in fields.items())
-    )
+    if as_json:
+        click.echo(json.dumps(fields | {"program_code": code and code.to_json()}))
+    else:
+        if code is not None:
+            fields["verified"] = "the settings, but see the warning" if code.warning else True
+            fields["program code"] = code.summary
+        click.echo("\n".join(f"{key:13} {_format_value(value)}" for key, value in fields.items()))
+    _warn_of_code(code)
     if failure is not None:
         raise failure
 
@@ -107,6 +143,11 @@ def leave(home: Path) -> None:
         click.echo(f"{home} has joined no network")
 
 
+def _warn_of_code(code: ProgramCode | None) -> None:
+    if code is not None and code.warning:
+        click.echo(f"warning: {code.warning}", err=True)
+
+
 def warn_of_running_nodes(home: Path) -> None:
     """Warn that running nodes stay on their network, since they read the settings only at startup."""
     from ...client.programs import RUN_FOLDER
@@ -120,16 +161,18 @@ def warn_of_running_nodes(home: Path) -> None:
 
 def invite_json(invite: Invite) -> dict[str, Any]:
     """Return the fields of an invite that are safe to print, which excludes its access token."""
+    from ...client.network.joining import funds_advice
     from ...common.text import utc_text
     from ...ledger.client.endpoint import redact_url
 
-    public_fields = ("genesis", "program", "mint", "authority", "bootstrap", "faucet", "min_jurors")
+    public_fields = ("genesis", "program", "mint", "authority", "bootstrap", "faucet", "min_jurors", "open")
     return {
         "name": invite.name,
         "fingerprint": invite.fingerprint,
         "rpc": redact_url(invite.rpc),
         **{key: getattr(invite, key) for key in public_fields},
         "issued": utc_text(invite.issued_at_s),
+        **({"funds": funds_advice(invite)} if invite.open else {}),
     }
 
 

@@ -30,6 +30,7 @@ def create(options: NetworkOptions) -> None:
 
     By default it runs on a private chain on this machine. With --rpc it is deployed on a Solana cluster. Running the
     command again restarts the same network, or resumes an interrupted deployment; options are remembered.
+    Only holders of the invite can join, unless the network is created with --open.
     """
     from .hosting import start_network
 

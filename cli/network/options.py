@@ -16,14 +16,14 @@ import click
 from msgspec.structs import replace
 
 from ...client.network.funding import FAUCET_MICRO_CYX
-from ...client.network.invite import JURORS_MAX, JURORS_MIN, NAME_MAX_CHARS, check_name
+from ...client.network.invite import JURORS_MAX, JURORS_MIN, NAME_MAX_CHARS, check_funds_advice, check_name
 from ...client.requester.locations import stored_location
 from ...common.listen import parse_listen
 from ...common.options import Heading, included, setting
-from ...ledger.client.endpoint import check_url
+from ...ledger.client.endpoint import check_url, secrets_in
 from ...ledger.private.quotas import MemberLimits
 from ...node.network.addresses import AUTO, default_listen, parse_bind_address, parse_host
-from ...node.network.state import FORMAT_VERSION, NetworkFolder, NetworkState
+from ...node.network.state import FORMAT_VERSION, LISTED_VERSION, NetworkFolder, NetworkState
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import parse_cyx
@@ -76,6 +76,14 @@ class NetworkOptions:
         "this machine's name",
         parse=_checked_by(check_name),
     )
+    open: bool | None = _remembered(
+        "Create a network without a member list, which anybody can join through the address of any peer.", is_flag=True
+    )
+    funds: str | None = _remembered(
+        "With --open: one line that tells newcomers where to get CYX, such as a URL.",
+        metavar="TEXT",
+        parse=_checked_by(check_funds_advice),
+    )
     host: str | None = _remembered(
         "Public IP address or DNS name, advertised before this machine's own addresses.",
         AUTO,
@@ -117,7 +125,7 @@ class NetworkOptions:
     min_jurors: int | None = _remembered(
         "Minimum number of jurors per job, which the invite sets as the default for all members. With 0, a job is "
         "sold unverified when no jury is online.",
-        f"0; {JURORS_MIN} with --rpc",
+        f"0; {JURORS_MIN} with --rpc or --open",
         type=click.IntRange(0, JURORS_MAX),
     )
     faucet: bool | None = _remembered(
@@ -176,6 +184,7 @@ def next_state(options: NetworkOptions, last: NetworkState | None) -> NetworkSta
     changes = _explicit_options(
         options, "name", "host", "listen", "rpc_port", "peer_port", "upnp", "invite_rpc", "min_jurors", "allow_sleep"
     )
+    changes |= _explicit_options(options, "funds")
     if options.host is not None and state.listen == default_listen(state.host):
         changes.setdefault("listen", default_listen(options.host))
     if options.host not in (None, state.host):
@@ -188,11 +197,12 @@ def next_state(options: NetworkOptions, last: NetworkState | None) -> NetworkSta
         changes["plain_http"] = False
     if (options.new_invite or options.tls) and not (state.cluster_rpc or options.rpc):
         changes["tls"] = True
-    changes["version"] = FORMAT_VERSION
+    changes["version"] = FORMAT_VERSION if state.is_open else LISTED_VERSION
     changes["operator_token"] = state.operator_token or secrets.token_hex(16)
     limits = _explicit_options(options, *_LIMIT_OPTIONS)
     state = replace(state, limits=replace(state.limits.migrate(), **limits), **changes)
     _refuse_unused(options, on_cluster=bool(state.cluster_rpc))
+    _check_openness(options, state)
     if state.cluster_rpc and state.min_jurors < JURORS_MIN:
         text = f"a network on a cluster needs at least {JURORS_MIN}"
         raise LocalError(text, field="min-jurors", fix="leave it out, or run a private chain (no --rpc)")
@@ -210,13 +220,29 @@ def _first_state(options: NetworkOptions) -> NetworkState:
         listen=default_listen(host),
         rpc_port=CHAIN_PORT,
         peer_port=BOOTSTRAP_PORT,
-        min_jurors=JURORS_MIN if options.rpc else 0,
+        min_jurors=JURORS_MIN if options.rpc or options.open else 0,
         invite_path=f"{re.sub(r'[^a-z0-9]+', '-', name.lower()).strip('-') or 'network'}.invite",
         token=secrets.token_hex(16),
         begins_open=False,
+        is_open=bool(options.open),
         tls=not options.rpc,
         plain_http=False,
     )
+
+
+def _check_openness(options: NetworkOptions, state: NetworkState) -> None:
+    """Raise LocalError for an option that contradicts whether the network has a member list."""
+    if not state.is_open:
+        if options.open:
+            text = f'this home already runs "{state.name}", whose members rely on its member list'
+            raise LocalError(text, field="open", fix="give another --home for an open network")
+        if options.funds:
+            raise LocalError("applies only to an open network", field="funds", fix="leave it out, or add --open")
+    elif options.new_invite:
+        raise LocalError("an open network has no invite that can be revoked", field="new-invite", fix="leave it out")
+    elif not state.invite_rpc and state.cluster_rpc and secrets_in(state.cluster_rpc):
+        text = "the URL seems to hold an API key, and an open network gives its URL to anybody"
+        raise LocalError(text, field="rpc", fix="add --invite-rpc with the URL that everybody may use")
 
 
 def _explicit_options(options: NetworkOptions, *names: str) -> dict[str, Any]:

@@ -6,6 +6,7 @@ import shlex
 
 import click
 
+from ...client.network.invite import Invite
 from ...common import wsl
 from ...ledger.client.endpoint import origin
 from ...node.network.start_report import StartReport
@@ -21,6 +22,8 @@ def show_report(report: StartReport, *, as_json: bool, service: str = "") -> Non
     if wsl.is_wsl2():
         click.echo(wsl.settings_text(report.state.ports), err=True)
     fields = invite_json(report.invite) | {"upnp": str(report.forwarding)} | ({"service": service} if service else {})
+    if report.invite.open:
+        fields["join"] = _join_address(report.invite)
     path = str(report.folder.invite_path(report.state))
     print_ready(
         as_json, _text(report, service), invite=path, ports=report.state.ports, metrics=report.metrics_url, **fields
@@ -31,9 +34,7 @@ def _text(report: StartReport, service: str) -> str:
     state = report.state
     invite = report.invite
     ports = report.state.ports
-    path = report.folder.invite_path(state)
     limits = state.limits
-    file = shlex.quote(path.name)
     faucet = str(limits) if invite.faucet else "none; fund each member with `cyxnode network grant ADDRESS`"
     is_reachable = any(address.kind not in ("lost", "this PC only") for address in report.addresses)
     status = "is running" if is_reachable else "has started, but members may be unable to reach it"
@@ -44,7 +45,6 @@ def _text(report: StartReport, service: str) -> str:
     )
     addresses = ", ".join(f"{address.host} ({address.kind})" for address in report.addresses) or "none"
     router = f"\n  router       {report.forwarding}" if str(report.forwarding) else ""
-    joined_note = "\n   This home has joined already: here, `cyxnode up` needs no file." if report.has_joined else ""
     return f"""\
 The network "{invite.name}" {status}. {control}.
   addresses    {addresses}{router}
@@ -55,10 +55,28 @@ The network "{invite.name}" {status}. {control}.
   keys         {report.folder.path} (back this folder up, and keep it secret)
 
 1. Open TCP port{"s" * (len(ports) > 1)} {" and ".join(map(str, ports))} in your firewall.
+{_how_to_join(report)}
+{_when_jobs_start(invite.min_jurors)}"""
+
+
+def _join_address(invite: Invite) -> str:
+    return f"{invite.bootstrap[0]}#{invite.fingerprint}"
+
+
+def _how_to_join(report: StartReport) -> str:
+    if report.invite.open:
+        return f"""\
+2. Publish this address, which ends with the fingerprint. Any other peer's address works too.
+     {_join_address(report.invite)}
+3. To sell compute:  cyxnode run --bootstrap ADDRESS
+   To buy compute:   cyxnode network join ADDRESS"""
+    path = report.folder.invite_path(report.state)
+    file = shlex.quote(path.name)
+    joined_note = "\n   This home has joined already: here, `cyxnode up` needs no file." if report.has_joined else ""
+    return f"""\
 2. Send {path} to your friends, and tell them the fingerprint by another channel.
 3. To sell compute:  cyxnode up {file}
-   To buy compute:   cyxnode network join {file}{joined_note}
-{_when_jobs_start(invite.min_jurors)}"""
+   To buy compute:   cyxnode network join {file}{joined_note}"""
 
 
 def _when_jobs_start(min_jurors: int) -> str:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 import trio
@@ -18,8 +20,13 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.units import base58
 from ..options.paying import send_policy, sends_no_transaction
 from ..options.serving import print_ready, run_with_graceful_stop
-from ..options.settings import home_option, key_options
+from ..options.settings import BOOTSTRAP_PORT, home_option, key_options
 from .config import BootstrapConfig
+from .listening import PORTS_TRIED, listen_address
+
+if TYPE_CHECKING:
+    from ...protocol.ports.machine import Journal
+    from ...scheduler.peers.service import PresenceService
 
 
 @click.group()
@@ -36,6 +43,8 @@ def run_bootstrap(options: BootstrapConfig) -> None:
     It tests whether nodes can be reached, and relays connections to those that cannot. Its address is saved in --home
     for other commands on this machine. On SIGTERM it finishes open requests and exits within 5 s.
     """
+    ports = range(BOOTSTRAP_PORT, BOOTSTRAP_PORT + PORTS_TRIED)
+    options = replace(options, listen=listen_address(click.get_current_context(), options, ports))
     key_pair, folder = options.profile.identity()
     configured_peers = seeds(options.profile.home, options.bootstrap) if options.bootstrap != SeedSources() else ()
     # Settings that are shared between nodes may list this node's own address.
@@ -52,10 +61,17 @@ async def serve(
     from ...client.network.admission import gate_of
     from ...client.network.following import AddressFollower
     from ...node.network.bootstrap_node import open_bootstrap_node
+    from ...node.network.local_settings import serve_local_chain_settings
 
     profile = options.profile
     follower = AddressFollower.of(profile.home, profile.rpc, program_id(profile.program))
-    follow = None if follower is None else lambda presence, _: follower.run(presence)
+
+    async def follow(presence: PresenceService, _: Journal) -> None:
+        if follower is None:
+            serve_local_chain_settings(presence, profile)
+        else:
+            await follower.run(presence)
+
     gate = gate_of(profile.home, key_pair.node_id, program_id(profile.program))
     async with open_bootstrap_node(options, send_policy(), key_pair, folder, peers, follow, gate) as (addresses, url):
         (options.profile.home / SEEDS_FILE).write_text("".join(f"{address}\n" for address in addresses))

@@ -21,7 +21,13 @@ class BootstrapConfig(PeerConfig):
 
     profile: Profile = included(profile_options("bootstrap"))
     bootstrap: SeedSources = included(seed_options("; these are other bootstrap nodes", environment=False))
-    listen: tuple[str, int] = included(listen_option(f"127.0.0.1:{BOOTSTRAP_PORT}", "Address for peers.", env=True))
+    listen: tuple[str, int] = included(
+        listen_option(
+            f"127.0.0.1:{BOOTSTRAP_PORT}",
+            "Address for peers. On an open network, the default host is 0.0.0.0.",
+            env=True,
+        )
+    )
     as_json: bool = included(json_option)
     until_stdin_closes: bool = included(until_stdin_closes_option)
 
@@ -33,7 +39,11 @@ class NodeConfig(ProviderConfig):
     profile: Profile = included(profile_options("node"))
     bootstrap: SeedSources = included(seed_options(IN_HOME))
     listen: tuple[str, int] = included(
-        listen_option("127.0.0.1:0", "Address for peers; port 0 picks a free port.", env=True)
+        listen_option(
+            "127.0.0.1:0",
+            "Address for peers; port 0 picks a free port. On an open network, the default is that of `up`.",
+            env=True,
+        )
     )
     as_json: bool = included(json_option)
     until_stdin_closes: bool = included(until_stdin_closes_option)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -29,6 +29,7 @@ from ..options.paying import send_policy
 from ..options.serving import print_ready, run_with_graceful_stop
 from .chain_wait import wait_for_founder
 from .config import NodeConfig
+from .listening import FIRST_PORT, PORTS_TRIED, listen_address
 from .wsl import check_when_idle
 
 if TYPE_CHECKING:
@@ -56,6 +57,7 @@ def run(options: NodeConfig) -> None:
             forget_chosen_hours(folder)
         return settings
 
+    options = replace(options, listen=listen_address(ctx, options, range(FIRST_PORT, FIRST_PORT + PORTS_TRIED)))
     if wait_for_founder(options):
         run_node(options, folder, partial(serve, options, adjust=adjust, fixed_stake=is_fixed))
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -32,8 +32,12 @@ from ...protocol.errors import LocalError
 from ..linux_only import LinuxOnlyCommand
 from .wait import WaitOption
 
+if TYPE_CHECKING:
+    from ...client.network.joining import JoinResult
+
 _SELECTED = "cyxnode.selected"
 DISPLAY_NAME = "cyxnode.display_name"  # in the context's `meta`: the name under which an invite enrols the home
+ENTRY_PEERS = "cyxnode.entry_peers"  # in the context's `meta`: --bootstrap, and whether other flags name the chain
 JOIN_RESULT = "cyxnode.join_result"  # in the context's `meta`, if the command was given an invite
 
 
@@ -72,9 +76,10 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
     if home is None or not path or ctx.resilient_parsing:
         return value
     invites = [invite for key in ("invite", "invite_file") if (invite := selected.pop(key, None)) is not None]
-    for invite in invites:
-        _join(ctx, home, invite)
-    if invites or home != default_home() or path in (UP, DOWN):
+    is_joining = bool(invites) or ENTRY_PEERS in ctx.meta
+    if is_joining:
+        _join(ctx, home, invites)
+    if is_joining or home != default_home() or path in (UP, DOWN):
         reset_pending = any(param.name == "reset" and "reset" not in selected for param in ctx.command.params)
         config = config_for(home, path, None if reset_pending or selected.get("reset") else selected.get("name"))
         root = ctx.find_root()
@@ -86,12 +91,23 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
     return value
 
 
-def _join(ctx: click.Context, home: Path, invite: Path) -> None:
-    from ...client.network.joining import join_network
+def _join(ctx: click.Context, home: Path, invites: Sequence[Path]) -> None:
+    from ...client.network.joining import join_network, join_through_bootstrap
 
-    result = ctx.meta[JOIN_RESULT] = join_network(home, invite, display_name=ctx.meta.get(DISPLAY_NAME, ""))
+    for invite in invites:
+        _report(ctx, join_network(home, invite, display_name=ctx.meta.get(DISPLAY_NAME, "")))
+    addresses, has_own_chain = ctx.meta.pop(ENTRY_PEERS, ((), False))
+    if addresses and (result := join_through_bootstrap(home, addresses, has_own_chain=has_own_chain)):
+        _report(ctx, result)
+
+
+def _report(ctx: click.Context, result: JoinResult) -> None:
+    ctx.meta.setdefault(JOIN_RESULT, result)
     if result.is_new:
-        click.echo(f"note: {result.summary}", err=True)
+        for line in (result.summary, *result.details):
+            click.echo(f"note: {line}", err=True)
+    if result.code is not None and result.code.warning:
+        click.echo(f"warning: {result.code.warning}", err=True)
 
 
 def command_path(ctx: click.Context) -> tuple[str, ...]:

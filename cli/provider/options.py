@@ -7,12 +7,9 @@ from dataclasses import dataclass
 from ...common.listen import parse_listen
 from ...common.options import Heading, setting
 from ..node.config import NodeConfig
+from ..node.listening import FIRST_PORT
 from ..options.configured import select_settings
 from ..options.lingering import linger_setting
-from ..options.settings import BOOTSTRAP_PORT
-
-FIRST_PORT = BOOTSTRAP_PORT + 1
-PORTS_TRIED = 100
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -36,6 +36,7 @@ from ...protocol.slots import main_slot
 from ...protocol.units import MicroCyx, format_cyx
 from ..chain.session import open_wallet
 from ..node.chain_wait import wait_for_founder
+from ..node.listening import FIRST_PORT, PORTS_TRIED
 from ..node.run import run_node, serve
 from ..options.configured import config_for, file_values
 from ..options.display import current_display, request_prices
@@ -43,7 +44,7 @@ from ..options.late_link import wait_for_address, wait_for_chain
 from ..options.lingering import offer_lingering
 from ..options.serving import print_ready
 from .consent import confirm
-from .options import FIRST_PORT, PORTS_TRIED, UpConfig
+from .options import UpConfig
 from .running import summary
 
 if TYPE_CHECKING:

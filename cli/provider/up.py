@@ -58,7 +58,7 @@ class _InviteArgument(click.Argument):
 @options_from(UpConfig, "options")
 @click.pass_context
 def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
-    """Join the network of the INVITE file and sell this machine's compute.
+    """Join a network and sell this machine's compute. INVITE is a file, or the address of an open network's peer.
 
     It checks the machine, creates a key, asks before it stakes, measures the hardware, proposes a price unless you give
     --rate, and starts a node. Your options are saved, so a plain `cyxnode up` restarts it. If the node is already

@@ -15,13 +15,13 @@ from ...protocol.members.greeting import Greeting, Voucher, vouch
 from ...protocol.members.member_list import SignedList
 from ...protocol.members.roster import Roster
 from ...protocol.ports.members import PUBLIC, Members
-from ...protocol.units import NodeId, base58, parse_id
+from ...protocol.units import NodeId, parse_id
 from ..world import SystemClock
 from .address_record import signer_of
 from .enrolment import InviteRevoked, enrol, home_key
 from .invite import Invite
 from .member_file import MEMBERS_FILE, read_list, store_list, stored_list
-from .membership import current_view, joined_invite
+from .membership import current_view, invite_for, joined_invite
 
 STORED_LIST_POLL_S = 1.0
 _REJOIN_FIX = "ask its operator for a new invite, and run `cyxnode network join FILE`"
@@ -38,13 +38,13 @@ class NotAMember(LocalError):
 def gate_of(
     home: Path, node: NodeId, program: bytes, *, temporary: bool = False, is_buyer: bool = False
 ) -> MemberGate | None:
-    """Return the gate for a key of `home`, or None unless the home has joined the network of `program`.
+    """Return the gate for a key of `home`, or None unless it has joined a network of members with this `program`.
 
     An observer's throwaway key is `temporary`. The transport raises NotAMember if the founder's node refuses the key.
     A buyer on a Solana cluster is only warned, because it must still be able to cancel its jobs and get its money back.
     """
-    invite = joined_invite(home)
-    if invite is None or invite.program != base58(program):
+    invite = invite_for(home, program)
+    if invite is None or invite.open:
         return None
     only_warns = is_buyer and not token_of(invite.rpc)
     return _HomeAdmission(home, invite, node, temporary, only_warns).gate
@@ -52,8 +52,8 @@ def gate_of(
 
 def stored_members(home: Path, program: bytes) -> Members:
     """Return the members as `home` has last seen them, for a command that does not connect."""
-    invite = joined_invite(home)
-    return PUBLIC if invite is None or invite.program != base58(program) else _stored_roster(home, invite)
+    invite = invite_for(home, program)
+    return PUBLIC if invite is None or invite.open else _stored_roster(home, invite)
 
 
 def _stored_roster(home: Path, invite: Invite) -> Roster:

@@ -127,5 +127,8 @@ def save_enrolment(home: Path, invite: Invite, enrolment: Enrolment) -> None:
 
 
 def invite_token(invite: Invite) -> str:
-    """Return the token with which an invite enrols. It is empty for a cluster's invite from before release 0.5.0."""
-    return invite.token or token_of(invite.rpc)
+    """Return the token with which an invite enrols.
+
+    It is empty for an open network, and for a cluster's invite from before release 0.5.0.
+    """
+    return "" if invite.open else invite.token or token_of(invite.rpc)

@@ -1,8 +1,8 @@
 """Following a network whose addresses change.
 
 There is one exchange: a peer sends its address record, gets the other's, and both keep the newer. It happens once with
-each connected peer, again after a change, and with the network's bootstrap node at every round. A request costs its
-receiver at most one signature check.
+each connected peer, again after a change, and with the network's bootstrap node at every round, unless the network
+is open and on a cluster. A request costs its receiver at most one signature check.
 """
 
 from __future__ import annotations
@@ -17,12 +17,23 @@ import structlog
 import trio
 
 from ...ledger.client.routes import current_url, redirect, token_of
+from ...p2p.addresses import parse_address
 from ...protocol.errors import CyxError, LocalError, RemoteError
 from ...protocol.ports.transport import Transport
-from ...protocol.units import NodeId, base58
+from ...protocol.units import NodeId
 from .address_record import AddressRecord, open_record, signer_of
-from .invite import Invite
-from .membership import current_view, is_url_of, joined_invite, save_settings, stored_record
+from .invite import Invite, parse_invite, read_invite_bytes
+from .membership import (
+    JOINED_INVITE_FILE,
+    current_view,
+    invite_for,
+    is_url_of,
+    joined_invite,
+    save_settings,
+    stored_record,
+)
+from .open_settings import serve_settings
+from .peer_file import store_providers, stored_peers
 
 if TYPE_CHECKING:
     from ...scheduler.peers.service import PresenceService
@@ -96,6 +107,8 @@ class AddressFollower:
         self._home = home
         self._invite = invite
         self._rpc = rpc
+        self._is_joined = False  # whether the home is still in this network
+        self._open_invite = b""  # the signed invite, if anybody may have it
         self._bootstrap = tuple(dict.fromkeys(invite.bootstrap + current_view(home, invite).bootstrap))
         self.view = invite
         """The invite at the addresses that are in use."""
@@ -107,8 +120,7 @@ class AddressFollower:
 
         An `rpc` URL that the user chose is never redirected.
         """
-        invite = joined_invite(home)
-        if invite is None or invite.program != base58(program):
+        if (invite := invite_for(home, program)) is None:
             return None
         follower = cls(home, invite, rpc if is_url_of(home, invite, current_url(rpc)) else "")
         follower.refresh()
@@ -123,7 +135,10 @@ class AddressFollower:
         """Synchronise the invite and record with the home's files, and redirect RPC clients to the current URL."""
         try:
             invite = joined_invite(self._home)
-            if invite is not None and invite.fingerprint == self._invite.fingerprint:  # still the same network
+            self._is_joined = invite is not None and invite.fingerprint == self._invite.fingerprint
+            if invite is not None and self._is_joined:
+                if invite.open and (invite != self._invite or not self._open_invite):
+                    self._load_open_invite(invite)
                 if signer_of(invite) != signer_of(self._invite):
                     self.exchange.start_over(signer_of(invite))
                 self._invite = invite
@@ -135,11 +150,15 @@ class AddressFollower:
         if self._rpc:
             redirect(self._rpc, self.view.rpc)
 
+    def _load_open_invite(self, invite: Invite) -> None:
+        raw = read_invite_bytes(self._home / JOINED_INVITE_FILE)
+        if parse_invite(raw, JOINED_INVITE_FILE) == invite:  # The home may just have switched to a secret one.
+            self._open_invite = raw
+
     async def recover(self, transport: Transport, peers: Iterable[NodeId]) -> bool:
         """Ask `peers` for new addresses when the chain is down at startup. Returns whether the RPC URL changed."""
         old_url = self.view.rpc
-        signer = signer_of(self._invite)
-        transport.learn(signer, self.view.bootstrap)
+        signer = self._learn_signer(transport)
 
         async def ask(scope: trio.CancelScope) -> None:
             await self.exchange.ask(transport, {signer, *peers})
@@ -155,25 +174,45 @@ class AddressFollower:
         return self.view.rpc != old_url
 
     async def run(self, presence: PresenceService) -> None:
-        """Exchange records with peers and apply address changes until cancelled."""
+        """Serve the network's addresses and open settings, apply changes, and store peers, until cancelled."""
+        presence.wire.transport.serve(ADDRESSES_PROTOCOL, self.exchange.answer)
+        if self._invite.open:
+            serve_settings(presence, lambda: (self._open_invite, self.exchange.record))
+        try:
+            await self._follow(presence)
+        finally:
+            self._share_peers(presence)  # A short command ends before its second round.
+
+    def _share_peers(self, presence: PresenceService) -> None:
+        """Store the providers that this process knows, or take those of the home while it knows none."""
+        if not presence.connections.pool_peers():
+            presence.connections.suggest(stored_peers(self._home, self._invite).provider_addresses())
+        elif self._is_joined:
+            store_providers(self._home, self._invite, presence)
+
+    async def _follow(self, presence: PresenceService) -> None:
         transport = presence.wire.transport
-        transport.serve(ADDRESSES_PROTOCOL, self.exchange.answer)
         while True:
             changed = self.exchange.changed
             start_s = trio.current_time()
             self.refresh()
-            signer = signer_of(self._invite)
-            transport.learn(signer, self.view.bootstrap)
+            self._share_peers(presence)
+            peers = transport.connected() - self.exchange.informed_peers
+            if self.can_move or not self._invite.open:
+                peers |= {self._learn_signer(transport)}
             async with trio.open_nursery() as nursery:
                 if self._move_bootstrap(presence):
                     nursery.start_soon(partial(presence.exchange.join_bootstrap_nodes, every=True))
-                nursery.start_soon(
-                    self.exchange.ask, transport, {signer, *transport.connected() - self.exchange.informed_peers}
-                )
+                nursery.start_soon(self.exchange.ask, transport, peers)
                 with trio.move_on_after(ROUND_S):
                     await changed.wait()
                     self.refresh()
             await trio.sleep_until(start_s + ROUND_MIN_S)
+
+    def _learn_signer(self, transport: Transport) -> NodeId:
+        signer = signer_of(self._invite)
+        transport.learn(signer, [text for text in self.view.bootstrap if parse_address(text).node == signer])
+        return signer
 
     def _move_bootstrap(self, presence: PresenceService) -> bool:
         """Replace the network's former bootstrap addresses; those that the user gave stay. Returns whether it did."""

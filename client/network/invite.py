@@ -1,11 +1,11 @@
 """The invite file: everything needed to join a network, as TOML that its authority has signed.
 
 The signature covers the values and not the text, so line endings, comments and spacing may change in transit. A valid
-signature alone proves nothing, since anyone can sign a file: `joining.py` checks the signer against the chain.
+signature alone proves nothing, since anyone can sign a file: `chain_check.py` checks the signer against the chain.
 
 Version 2 adds `sequence`, a pinned certificate and further addresses in `rpc`, and fewer than three jurors. An invite
 that uses none of these is written as version 1, with the signature that it always had. Version 3 adds `token`, so a
-release that cannot enrol declines the invite of a closed network.
+release that cannot enrol declines the invite of a closed network. Version 4 adds `open` and `funds`.
 """
 
 from __future__ import annotations
@@ -31,9 +31,10 @@ from ...protocol.errors import LocalError
 from ...protocol.units import parse_id
 
 INVITE_KIND = "cyxnode invite"
-INVITE_VERSION = 3
+INVITE_VERSION = 4
 INVITE_MAX_BYTES = 64 * 1024
 NAME_MAX_CHARS = 64
+FUNDS_MAX_CHARS = 200
 BOOTSTRAP_MAX = 16
 SEQUENCE_MAX = 2**53
 JURORS_MIN = 3
@@ -53,7 +54,8 @@ class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     """The signed content. Keys and hashes are in base58, and `rpc` may hold an access token.
 
     `sequence` is that of the address record (`address_record.py`) from which `rpc` and `bootstrap` were taken.
-    An invite with a `token` is good only for enrolling.
+    An invite with a `token` is good only for enrolling. An `open` network has no member list, and its peers give the
+    invite to anybody. `funds` is its founder's advice on where a newcomer gets CYX.
     """
 
     name: Annotated[str, Meta(min_length=1, max_length=NAME_MAX_CHARS)]
@@ -68,12 +70,16 @@ class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     authority: str
     sequence: Annotated[int, Meta(ge=0, le=SEQUENCE_MAX)] = 0
     token: Annotated[str, Meta(max_length=64)] = ""
+    open: bool = False
+    funds: str = ""
 
     @property
     def version(self) -> int:
         """The oldest format version that can represent this invite."""
+        if self.open:
+            return 4
         if self.token:
-            return INVITE_VERSION
+            return 3
         is_new = self.sequence or self.min_jurors < JURORS_MIN or routes_of(self.rpc).certificate
         return 2 if is_new else 1
 
@@ -108,7 +114,7 @@ def read_invite_bytes(path: Path) -> bytes:
         with path.expanduser().open("rb") as file:
             return file.read(INVITE_MAX_BYTES + 1)
     except OSError as error:
-        fix = "give the path of the file that `cyxnode network create` wrote"
+        fix = "give the path of the file that `cyxnode network create` wrote, or an address such as /ip4/.../p2p/..."
         raise LocalError(f"{path}: {error.strerror}", field="invite", fix=fix) from None
 
 
@@ -152,6 +158,13 @@ def check_name(name: str) -> None:
         raise LocalError(f"{name[:NAME_MAX_CHARS]!r} is not a valid network name", field="name", fix=fix)
 
 
+def check_funds_advice(text: str) -> None:
+    """Raise LocalError unless `text` can be shown safely in a terminal."""
+    if not text.isprintable() or len(text) > FUNDS_MAX_CHARS:
+        fix = f"write one line of at most {FUNDS_MAX_CHARS} characters"
+        raise LocalError("is too long or has control characters", field="funds", fix=fix)
+
+
 def _parse_toml(raw: bytes, source: str) -> dict[str, Any]:
     fix = "give the file that `cyxnode network create` wrote"
     not_an_invite = LocalError(f"{source} is not a cyxnode invite", field="invite", fix=fix)
@@ -174,6 +187,7 @@ def _parse_toml(raw: bytes, source: str) -> dict[str, Any]:
 
 def _check_values(invite: Invite) -> None:
     check_name(invite.name)
+    check_funds_advice(invite.funds)
     routes_of(invite.rpc)
     for field in ("genesis", "program", "mint", "authority"):
         parse_id(getattr(invite, field), field=field)

@@ -1,8 +1,10 @@
-"""Joining a network: verify an invite against the chain that it names, enrol, and record both in the home."""
+"""Joins a network by its invite file or by a peer's address: verifies it, enrols, and records both in the home."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import os
+import shlex
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
@@ -11,31 +13,47 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
+from msgspec.structs import replace
 
-from ...protocol.errors import ChainUnreachable, LocalError, RemoteError, RpcRefused, TransientError
+from ...ledger.client.routes import token_of
+from ...protocol.errors import LocalError, RemoteError, TransientError
 from ...protocol.units import base58, parse_id
-from .enrolment import Enrolment, InviteRevoked, enrolled_name, invite_token, request_enrolment, save_enrolment
+from ..config import load_config
+from ..seeds import SeedSources, seeds
+from .address_record import AddressRecord
+from .chain_check import NetworkUnreachable, verify_on_chain
+from .enrolment import Enrolment, enrolled_name, invite_token, request_enrolment, save_enrolment
 from .invite import Invite, parse_invite, read_invite_bytes
-from .membership import JOINED_INVITE_FILE, chain_token, current_view, joined_invite, save_membership, with_chain_token
+from .membership import (
+    JOINED_INVITE_FILE,
+    chain_token,
+    current_view,
+    joined_invite,
+    save_membership,
+    save_settings,
+    with_chain_token,
+)
+from .open_settings import NoSettings, SignedSettings, fetch_settings
+from .peer_file import store_entries
+from .pinning import is_address, pinned_fingerprint, without_pin
 
 if TYPE_CHECKING:
-    from ...ledger.client.rpc import Rpc
-    from ...ledger.deployment.loader import ProgramData
-    from ...protocol.contract.accounts import Config
+    from ...ledger.deployment.program_code import ProgramCode
 
-_HTTP_UNAUTHORIZED = 401
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class JoinResult:
     """The invite now in force, and whether the home was new to its network. `replaced` is an older invite to the
-    same network that was in force until now. `home_name` is the home's name in the member list, if it is listed."""
+    same network that was in force until now. `home_name` is the home's name in the member list, if it is listed.
+    `code` is the deployed program, if the chain was asked."""
 
     invite: Invite
     is_new: bool
     replaced: Invite | None = None
     home_name: str | None = None
+    code: ProgramCode | None = None
 
     @property
     def summary(self) -> str:
@@ -44,33 +62,155 @@ class JoinResult:
         name = f'; this home is "{self.home_name}"' if self.home_name else ""
         return f'{verb} the network "{self.invite.name}", fingerprint {self.invite.fingerprint}{name}'
 
+    @property
+    def details(self) -> list[str]:
+        """What a newcomer should know before it stakes or pays: who holds its money, and where to get some."""
+        lines = [] if self.code is None else [f"escrow program: {self.code.summary}"]
+        return [*lines, f"funds: {funds_advice(self.invite)}"] if self.invite.open else lines
+
+
+def funds_advice(invite: Invite) -> str:
+    """Say how a newcomer gets the money to stake or to pay."""
+    if invite.faucet:
+        return "test money, which nodes and buyers get from the network's faucet by themselves"
+    advice = (
+        "you need this network's CYX, and SOL for fees. `cyxnode wallet balance` shows your address (for a node, add "
+        "`--name node`); give it to the founder, or to anybody who has some"
+    )
+    return f'{advice}. The founder says: "{invite.funds}"' if invite.funds else advice
+
 
 def join_network(
-    home: Path, path: Path, *, switch: bool = False, verify: bool = True, display_name: str = "", confirm: bool = False
+    home: Path,
+    path: Path,
+    *,
+    switch: bool = False,
+    verify: bool = True,
+    display_name: str = "",
+    confirm: bool = False,
+    accept_unknown_program: bool = False,
 ) -> JoinResult:
-    """Make the invite's network the default of `home`. Blocks, and may be called inside or outside an event loop.
+    """Make a network the default of `home`. Blocks, and may be called inside or outside an event loop.
 
-    Joining again needs no connection, and of two invites to one network the newer stays in force. A home that belongs
-    to another network raises LocalError unless `switch` is set. Only the invite's own signer may leave out `verify`.
-    With `confirm`, a home that has enrolled asks again, and raises LocalError if it learns that it was removed.
+    `path` is an invite file, or the address of a peer of an open network. Joining again needs no connection, and of two
+    invites to one network the newer stays in force. A home that belongs to another network raises LocalError unless
+    `switch` is set. Only the invite's own signer may leave out `verify`. With `confirm`, a member asks again: for newer
+    settings, or for its enrolment, which raises LocalError if it was removed.
     """
+    joining = _Joining(home, path.as_posix(), switch, verify, display_name, confirm, accept_unknown_program)
+    return joining.join(read_settings(home, path, must_ask=confirm))
+
+
+def read_settings(home: Path, path: Path, *, must_ask: bool) -> SignedSettings:
+    """Read an invite file, or fetch the settings from the peer whose address `path` is. Raises LocalError."""
+    if is_address(path.as_posix()):
+        return _settings_from_peers(home, [path.as_posix()], must_ask=must_ask)
     raw = read_invite_bytes(path)
-    invite = parse_invite(raw, str(path))
-    current = joined_invite(home)
-    is_new = current is None or current.fingerprint != invite.fingerprint
-    if current is not None and not is_new and (invite == current or invite.issued_at_s < current.issued_at_s):
-        save_membership(home, current, read_invite_bytes(home / JOINED_INVITE_FILE))
-        if verify and invite_token(current) and (confirm or not chain_token(home, current)):
+    return SignedSettings(parse_invite(raw, str(path)), raw)
+
+
+def join_through_bootstrap(home: Path, addresses: Sequence[str], *, has_own_chain: bool) -> JoinResult | None:
+    """Join the open network of the peers that were given as bootstrap nodes. Returns None if they are in none.
+
+    Addresses without a fingerprint are only bootstrap nodes if the chain is known in another way: from the command
+    (`has_own_chain`), from the home's settings, or because it is the local one, which needs no settings.
+    """
+    from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
+
+    joining = _Joining(home, addresses[0])
+    if pinned_fingerprint(addresses):
+        return joining.join(_settings_from_peers(home, addresses, must_ask=False))
+    invite = joined_invite(home)
+    is_configured = any(_setting(home, key) for key in ("rpc", "program"))
+    if has_own_chain or (is_configured and not (invite is not None and invite.open)):
+        return None
+    try:
+        settings = _settings_from_peers(home, addresses, must_ask=False)
+    except (NoSettings, TransientError):
+        return None
+    return None if settings.invite.program == base58(LOCAL_PROGRAM_ID) else joining.join(settings)
+
+
+def view_to_verify(home: Path, invite: Invite, record: AddressRecord | None = None) -> Invite:
+    """Return the invite at its current addresses. On a cluster, an RPC server that the user has set is asked instead
+    of an open network's own, which a stranger has chosen."""
+    view = current_view(home, invite, record)
+    own_rpc = os.environ.get("CYXNODE_RPC") or load_config(home).shared.get("rpc") if invite.open else None
+    return replace(view, rpc=own_rpc) if own_rpc and not token_of(invite.rpc) else view
+
+
+def _setting(home: Path, key: str) -> object:
+    return os.environ.get(f"CYXNODE_{key.upper()}") or load_config(home).get((), key)
+
+
+def _settings_from_peers(home: Path, addresses: Sequence[str], *, must_ask: bool) -> SignedSettings:
+    """Fetch an open network's settings. A member keeps its own if it knows these peers, or if they have gone."""
+    fingerprint = pinned_fingerprint(addresses)
+
+    def fetch() -> SignedSettings:
+        return _run(partial(fetch_settings, seeds(home, SeedSources(tuple(map(without_pin, addresses)))), fingerprint))
+
+    invite = joined_invite(home)
+    if must_ask or invite is None or not invite.open or fingerprint not in ("", invite.fingerprint):
+        return fetch()
+    if not set(map(without_pin, addresses)) <= set(current_view(home, invite).bootstrap):
+        with suppress(NoSettings, TransientError):
+            return fetch()
+    return SignedSettings(invite, read_invite_bytes(home / JOINED_INVITE_FILE))
+
+
+@dataclass(frozen=True, slots=True)
+class _Joining:
+    """One attempt to join, with the arguments of `join_network`. `source` is the file or address that the user gave."""
+
+    home: Path
+    source: str
+    switch: bool = False
+    verify: bool = True
+    display_name: str = ""
+    confirm: bool = False
+    accept_unknown_program: bool = False
+
+    def join(self, settings: SignedSettings) -> JoinResult:
+        home = self.home
+        invite = settings.invite
+        current = joined_invite(home)
+        is_new = current is None or current.fingerprint != invite.fingerprint
+        if current is not None and not is_new and (invite == current or invite.issued_at_s < current.issued_at_s):
+            return self._stay(current, settings.entries)
+        if is_new and not self.switch:
+            _refuse_other_network(home, self.source, invite, current)
+        enrolment = code = None
+        if self.verify:
+            enrolment = _run(partial(_enrol, home, invite, self.display_name))
+            token = invite_token(invite) if enrolment is None else enrolment.token
+            code = _run(
+                partial(verify_on_chain, with_chain_token(view_to_verify(home, invite, settings.record), token))
+            )
+            if is_new and code.release is None and not self.accept_unknown_program:
+                raise self._unknown_program_error(invite, code)
+        save_membership(home, invite, settings.raw)
+        store_entries(home, invite, settings.entries)
+        save_settings(home, invite, settings.record)
+        if enrolment is not None:
+            save_enrolment(home, invite, enrolment)
+        return JoinResult(invite, is_new, None if is_new else current, enrolled_name(home, invite), code)
+
+    def _stay(self, invite: Invite, entries: Sequence[str]) -> JoinResult:
+        home = self.home
+        store_entries(home, invite, entries)
+        save_settings(home, invite)
+        if self.verify and invite_token(invite) and (self.confirm or not chain_token(home, invite)):
             with suppress(RemoteError, TransientError):  # The founder may be offline, or run release 0.4.0.
-                save_enrolment(home, current, _run(partial(request_enrolment, home, current, display_name)))
-        return JoinResult(current, is_new=False, home_name=enrolled_name(home, current))
-    if is_new and not switch:
-        _refuse_other_network(home, path, invite, current)
-    enrolment = _run(partial(_enrol_and_verify, home, invite, display_name)) if verify else None
-    save_membership(home, invite, raw)
-    if enrolment is not None:
-        save_enrolment(home, invite, enrolment)
-    return JoinResult(invite, is_new, None if is_new else current, enrolled_name(home, invite))
+                save_enrolment(home, invite, _run(partial(request_enrolment, home, invite, self.display_name)))
+        return JoinResult(invite, is_new=False, home_name=enrolled_name(home, invite))
+
+    def _unknown_program_error(self, invite: Invite, code: ProgramCode) -> LocalError:
+        fix = (
+            "if the network runs a newer release, update cyxnode; if you trust its founder, run "
+            f"`cyxnode network join --accept-unknown-program {shlex.quote(self.source)}`"
+        )
+        return LocalError(f'"{invite.name}" runs {code.summary}: {code.risk}', field="program", fix=fix)
 
 
 def _run(function: Callable[[], Awaitable[T]]) -> T:
@@ -78,12 +218,11 @@ def _run(function: Callable[[], Awaitable[T]]) -> T:
         return thread.submit(trio.run, function).result()
 
 
-async def _enrol_and_verify(home: Path, invite: Invite, display_name: str) -> Enrolment | None:
-    """Enrol, and verify the invite with the home's token. Only an open network can be joined without enrolling."""
-    enrolment = None
+async def _enrol(home: Path, invite: Invite, display_name: str) -> Enrolment | None:
+    """Enrol the home, if the network has a member list. A failure is an error only if that list is closed."""
     try:
         if invite_token(invite):
-            enrolment = await request_enrolment(home, invite, display_name)
+            return await request_enrolment(home, invite, display_name)
     except TransientError as error:
         if invite.token:
             raise NetworkUnreachable(invite, f"its bootstrap node does not answer: {error}") from None
@@ -91,67 +230,10 @@ async def _enrol_and_verify(home: Path, invite: Invite, display_name: str) -> En
         if invite.token:
             text = f'the network "{invite.name}" did not enrol this home: {error}'
             raise LocalError(text, field="invite", fix="tell its operator") from None
-    token = invite_token(invite) if enrolment is None else enrolment.token
-    await verify_on_chain(with_chain_token(current_view(home, invite), token))
-    return enrolment
+    return None
 
 
-async def verify_on_chain(invite: Invite) -> Config:
-    """Connect to the invite's chain, verify the invite against it, and return the program's configuration.
-
-    Raises LocalError if the two disagree, and NetworkUnreachable if the chain does not answer.
-    """
-    from ...ledger.client.http import open_http_rpc
-
-    try:
-        async with open_http_rpc(invite.rpc) as rpc:
-            return await check_against_chain(rpc, invite)
-    except ChainUnreachable as error:
-        if isinstance(error, RpcRefused) and error.code == _HTTP_UNAUTHORIZED:
-            raise InviteRevoked(invite) from None
-        raise NetworkUnreachable(invite, error) from None
-
-
-class NetworkUnreachable(LocalError):
-    """The chain or the bootstrap node that an invite names does not answer."""
-
-    exit_code = ChainUnreachable.exit_code
-
-    def __init__(self, invite: Invite, cause: Exception | str) -> None:
-        fix = "check your connection, and ask the operator whether the network is running and its ports are open"
-        super().__init__(f'cannot reach the network "{invite.name}": {cause}', field="invite", fix=fix)
-
-
-def authority_of(deployment: ProgramData, config: Config) -> bytes:
-    """Return the key that may sign invites: the program's upgrade authority, or the treasury if there is none."""
-    return deployment.authority or config.treasury
-
-
-async def check_against_chain(rpc: Rpc, invite: Invite) -> Config:
-    """Check the invite's genesis hash, program, mint and authority, and return the program's configuration."""
-    from solders.pubkey import Pubkey
-
-    from ...ledger.deployment.deploy import program_data
-    from ...ledger.deployment.founding import read_config
-
-    def mismatch(text: str) -> LocalError:
-        return LocalError(text, field="invite", fix="do not use this file; ask the network's operator for a new one")
-
-    if (genesis := base58(await rpc.genesis_hash())) != invite.genesis:
-        raise mismatch(f"its RPC URL serves the chain {genesis}, not {invite.genesis}")
-    program = Pubkey.from_string(invite.program)
-    deployment = await program_data(rpc, program)
-    config = await read_config(rpc, program)
-    if deployment is None or config is None:
-        raise mismatch(f"the chain has no initialised program {invite.program}")
-    if (authority := base58(authority_of(deployment, config))) != invite.authority:
-        raise mismatch(f"it is signed by {invite.authority}, but the network's authority is {authority}")
-    if (base58(config.mint), base58(config.genesis)) != (invite.mint, invite.genesis):
-        raise mismatch("the program is configured for another mint or chain")
-    return config
-
-
-def _refuse_other_network(home: Path, path: Path, invite: Invite, current: Invite | None) -> None:
+def _refuse_other_network(home: Path, source: str, invite: Invite, current: Invite | None) -> None:
     if current is not None:
         text = f'{home} belongs to the network "{current.name}" ({current.fingerprint})'
     elif names := _identities_of_other_networks(home, invite):
@@ -159,10 +241,11 @@ def _refuse_other_network(home: Path, path: Path, invite: Invite, current: Invit
     else:
         return
     fix = (
-        f"use a separate --home for each network; or run `cyxnode network join --switch {path}`, "
+        f"use a separate --home for each network; or run `cyxnode network join --switch {shlex.quote(source)}`, "
         "and stakes and unfinished jobs stay on the old network"
     )
-    raise LocalError(f'{text}, but this invite is for "{invite.name}" ({invite.fingerprint})', field="invite", fix=fix)
+    subject = "this peer is in" if is_address(source) else "this invite is for"
+    raise LocalError(f'{text}, but {subject} "{invite.name}" ({invite.fingerprint})', field="invite", fix=fix)
 
 
 def _identities_of_other_networks(home: Path, invite: Invite) -> list[str]:

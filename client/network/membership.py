@@ -16,16 +16,17 @@ from ...common.files import write_atomically
 from ...ledger.client.routes import token_of, with_token
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import LocalError
-from ...protocol.units import base58
+from ...protocol.units import NodeId, base58
 from .address_record import AddressRecord, read_record, signer_of, with_addresses
 from .invite import Invite, read_invite, toml_lines
 from .member_file import MEMBERS_FILE
+from .peer_file import PEERS_FILE, stored_peers
 
 JOINED_INVITE_FILE = "network.invite"
 SETTINGS_FILE = "network.toml"
 ADDRESSES_FILE = "network.addresses"
 TOKEN_FILE = "network.token"
-MEMBERSHIP_FILES = (SETTINGS_FILE, JOINED_INVITE_FILE, ADDRESSES_FILE, TOKEN_FILE, MEMBERS_FILE)
+MEMBERSHIP_FILES = (SETTINGS_FILE, JOINED_INVITE_FILE, ADDRESSES_FILE, TOKEN_FILE, MEMBERS_FILE, PEERS_FILE)
 OWN_ADDRESSES_FILE = "network/own.addresses"  # written by a network that runs in this home; never passed on
 _HEADER = "# Written by `cyxnode network join`. To override a setting, put it into config.toml.\n"
 
@@ -38,6 +39,18 @@ def joined_invite(home: Path) -> Invite | None:
     except LocalError as error:
         fix = "run `cyxnode network leave`, then join again"
         raise LocalError(error.message, field="invite", fix=fix) from None
+
+
+def invite_for(home: Path, program: bytes) -> Invite | None:
+    """Return the invite that `home` has joined, unless its network runs another program."""
+    invite = joined_invite(home)
+    return invite if invite is not None and invite.program == base58(program) else None
+
+
+def stored_providers(home: Path, program: bytes) -> dict[NodeId, tuple[str, ...]]:
+    """Return the addresses of the providers that any process of `home` has seen on the network of `program`."""
+    invite = invite_for(home, program)
+    return {} if invite is None else stored_peers(home, invite).provider_addresses()
 
 
 def network_min_jury(home: Path, program: bytes, local_min: object = None) -> int:
@@ -91,18 +104,17 @@ def with_chain_token(invite: Invite, token: str) -> Invite:
 def current_view(home: Path, invite: Invite, record: AddressRecord | None = None) -> Invite:
     """Return the invite with the home's own token, and the newest addresses from `home` or `record`.
 
-    The home that runs the network gets loopback addresses.
+    The home that runs the network gets loopback addresses. The peers through which a home has joined an open network
+    follow the founder's addresses.
     """
     invite = with_chain_token(invite, chain_token(home, invite))
     for candidate in (record, stored_record(home, invite)):
         if candidate is not None and candidate.sequence > invite.sequence:
             invite = with_addresses(invite, candidate.addresses)
     own_record = stored_record(home, invite, OWN_ADDRESSES_FILE)
-    return (
-        with_addresses(invite, own_record.addresses)
-        if own_record is not None and own_record.sequence >= invite.sequence
-        else invite
-    )
+    if own_record is not None and own_record.sequence >= invite.sequence:
+        invite = with_addresses(invite, own_record.addresses)
+    return replace(invite, bootstrap=invite.bootstrap + stored_peers(home, invite).entries) if invite.open else invite
 
 
 def is_url_of(home: Path, invite: Invite, rpc: str) -> bool:

@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+import trio
+
 from ...protocol.envelope.identity import KeyPair
+from ...protocol.errors import CyxError
+from ...protocol.units import parse_id
 from ...scheduler.peers.service import PresenceService
 from ...scheduler.wire.wire import Wire
+from ..limits import SURVEY_TIMEOUT_S
 from ..world import SystemClock, SystemRandomness
 from .admission import gate_of
+from .invite import Invite
+from .membership import current_view, stored_providers
+from .peer_file import store_providers
 
 
 @asynccontextmanager
@@ -22,4 +30,25 @@ async def open_observer(home: Path, genesis: bytes, program: bytes) -> AsyncIter
     gate = gate_of(home, key.node_id, program, temporary=True)
     async with Libp2pTransport(key, gate=gate).run() as transport:
         wire = Wire(transport, key, genesis, SystemClock(), members=transport.members)
-        yield PresenceService(wire, SystemRandomness(), (), None)
+        presence = PresenceService(wire, SystemRandomness(), (), None)
+        presence.connections.suggest(stored_providers(home, program))
+        yield presence
+
+
+async def meet_providers(home: Path, invite: Invite) -> None:
+    """Ask the bootstrap nodes for providers and store them, so that the home can later do without those nodes."""
+
+    async def ask(address: str) -> None:
+        with suppress(CyxError):
+            await presence.exchange.ask(await presence.wire.transport.connect(address))
+        if presence.alive():
+            store_providers(home, invite, presence)
+            nursery.cancel_scope.cancel()
+
+    genesis = parse_id(invite.genesis, field="genesis")
+    program = parse_id(invite.program, field="program")
+    with suppress(CyxError):
+        async with open_observer(home, genesis, program) as presence, trio.open_nursery() as nursery:
+            nursery.cancel_scope.relative_deadline = SURVEY_TIMEOUT_S
+            for address in current_view(home, invite).bootstrap:
+                nursery.start_soon(ask, address)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ...client.network.admission import gate_of, stored_members
-from ...client.network.membership import joined_invite
+from ...client.network.membership import joined_invite, stored_providers
 from ...client.profile import Profile, load_key, program_id
 from ...client.seeds import SeedSources, seeds
 from ...client.world import SystemClock
@@ -71,6 +71,11 @@ class Examination:
         """Return the peer addresses that the node would dial at startup."""
         return seeds(self.profile.home, self.bootstrap, self.folder)
 
+    def provider_addresses(self) -> list[str]:
+        """Return the addresses of the providers that the home has met."""
+        providers = stored_providers(self.profile.home, program_id(self.profile.program))
+        return [address for addresses in providers.values() for address in addresses]
+
     def is_network_local(self) -> bool:
         """Return whether the home's private network has only loopback addresses, as that of `studio --local` does."""
         try:
@@ -108,7 +113,15 @@ class Examination:
         """Return all checks in the order of the report. Raises LocalError if an option is invalid."""
         host, port = parse_listen(self.listen)
         chain = ChainChecks(self.open_rpc, program_id(self.profile.program), SystemClock(), self.node())
-        peers = PeerChecks(self.open_transport, SystemClock(), self.genesis, self.addresses, chain, self.is_closed)
+        peers = PeerChecks(
+            self.open_transport,
+            SystemClock(),
+            self.genesis,
+            self.addresses,
+            chain,
+            self.is_closed,
+            self.provider_addresses,
+        )
         reach = ReachChecks(self.open_listening, self.addresses, self.listen, port)
         discovery = DhtCheck(self.open_transport, self.genesis, self.addresses)
         # Both checks bind the node's port, so they must not overlap.

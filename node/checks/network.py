@@ -6,7 +6,7 @@ The checks take any `HistoryRpc` and `Transport`, so they also run on a simulate
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from statistics import median
 
@@ -162,6 +162,7 @@ class PeerChecks:
     addresses: Callable[[], tuple[str, ...]]
     chain: ChainChecks | None = None
     is_closed: Callable[[], bool] = lambda: False  # A closed network corrects for a wrong clock.
+    provider_addresses: Callable[[], Sequence[str]] = tuple
 
     async def peers(self) -> Sequence[CheckResult]:
         """Report each bootstrap node's latency and version, the local clock's skew, and signs of a partition."""
@@ -199,16 +200,29 @@ class PeerChecks:
             for node_addresses in by_node.values()
         ]
         if not skews and all(result.level is Level.WARNING for result in node_results):
-            node_results.append(
-                failure(
-                    "no bootstrap node answers",
-                    "check that this machine can make outbound connections, and that the addresses are current",
-                )
-            )
+            node_results.append(await self._check_stored_providers())
         clock_results = await self._check_provider_clocks(peers_ahead_ms)
         if skews and not clock_results:
             clock_results = [_check_skew(median(skews), "the peers'")]
         return [*node_results, *clock_results, *check_partitions(records)]
+
+    async def _check_stored_providers(self) -> CheckResult:
+        """Try the providers that the home has met, through which a node joins if no bootstrap node answers."""
+        fix = "check that this machine can make outbound connections, and that the addresses are current"
+        result = failure("no bootstrap node answers", fix)
+
+        async def dial(address: str) -> None:
+            nonlocal result
+            with suppress(CyxError):
+                await transport.connect(address)
+                result = success("no bootstrap node answers, but a provider that this home has met does")
+                nursery.cancel_scope.cancel()
+
+        if addresses := self.provider_addresses():
+            async with self.open_transport(KeyPair.generate()) as transport, trio.open_nursery() as nursery:
+                for address in addresses:
+                    nursery.start_soon(dial, address)
+        return result
 
     async def _check_provider_clocks(self, peers_ahead_ms: Mapping[NodeId, int]) -> list[CheckResult]:
         """Name the wrong clock, if that of a provider is too far from ours.

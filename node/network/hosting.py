@@ -9,11 +9,10 @@ import trio
 from msgspec.structs import replace
 from solders.pubkey import Pubkey
 
-from ...client.network.enrolment import home_key, preferred_name, save_enrolment
+from ...client.network.chain_check import authority_of
 from ...client.network.invite import Invite, read_invite
-from ...client.network.joining import authority_of, join_network
+from ...client.network.joining import join_network
 from ...client.profile import Profile
-from ...client.world import SystemClock
 from ...common.http_server import open_listeners
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.policy import SendPolicy
@@ -23,31 +22,22 @@ from ...ledger.deployment.founding import read_config
 from ...ledger.private.access import ChainAccess
 from ...ledger.private.chain import CHAIN_FOLDER, open_private_chain
 from ...ledger.private.tls import load_certificate
-from ...p2p.members.gate import MemberGate
 from ...p2p.upnp import PortForwarding, forward_ports
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
-from ...protocol.members.enrolment import MANAGE_PROTOCOL
-from ...protocol.members.greeting import ENROL_PROTOCOL
-from ...protocol.members.member_list import SignedList
 from ...protocol.ports.machine import Journal
-from ...protocol.units import NodeId, base58
+from ...protocol.units import base58
 from ...scheduler.peers.service import PresenceService
 from ..config import PeerConfig
 from .addresses import ALL_INTERFACES, with_host_noted
+from .admitting import Admission, ListedAdmission, OpenAdmission
 from .awake import keep_awake
 from .bootstrap_node import open_bootstrap_node
 from .deployment import deployment_plan
 from .interfaces import read_interfaces, usable_addresses
 from .publishing import AddressPublisher, has_only_moved, with_token_of
-from .registry import MemberRegistry, share_with_own_home
 from .start_report import StartReport
 from .state import CURRENT_INVITE, NetworkFolder, NetworkState
-
-OPEN_WARNING = (
-    "this network is open: anybody can connect to its members (fix: have all members upgrade, check with "
-    "`cyxnode network status` that they have enrolled, then run `cyxnode network close`)"
-)
 
 
 async def prepare(
@@ -102,10 +92,11 @@ async def open_network(
 
     access = ChainAccess({})
     async with _open_chain(folder, state, access) as state:
-        registry = MemberRegistry(folder, state, warn)
-        if new_invite:
-            registry.remove_all()
-        access.replace(registry.chain_callers())
+        admission: Admission
+        if state.is_open:
+            admission = OpenAdmission(folder, state, access)
+        else:
+            admission = ListedAdmission(folder, state, access, warn, new_invite=new_invite)
         state = replace(state, begins_open=False)
         folder.save(state)
         program = folder.key("program").node_id
@@ -114,34 +105,23 @@ async def open_network(
             profile=profile, listen=(state.listen, state.peer_port), deny_list=None, mdns=False, metrics=metrics
         )
         key, node_folder = profile.identity()
-        publisher = await _new_publisher(folder, state, key, registry, policy, warn)
+        publisher = await _new_publisher(folder, state, key, admission, policy, warn)
 
-        def follow_list(_: SignedList) -> None:
-            access.replace(registry.chain_callers())
-            publisher.change_terms(registry.with_invite_token)
-            share_with_own_home(folder, registry.signed)
-
-        async def serve_members(presence: PresenceService, journal: Journal) -> None:
-            presence.wire.transport.serve(ENROL_PROTOCOL, registry.answer_enrolment)
-            presence.wire.transport.serve(MANAGE_PROTOCOL, registry.answer_change)
+        async def serve(presence: PresenceService, journal: Journal) -> None:
+            admission.serve(presence, publisher)
             await publisher.run(presence, journal)
 
-        def is_local(provider: NodeId) -> bool:
-            return provider in registry.roster.keys_of(registry.roster.home_of(own_home) or "")
-
-        own_home = home_key(folder.path.parent).node_id
-        registry.roster.listeners.append(follow_list)
-        gate = MemberGate(registry.roster, SystemClock())
+        gate = admission.guard(publisher)
         async with _forward_ports(state, publisher, notify) as forwarding:
             previous_invite = publisher.invite
             invite = publisher.publish()
             changes = _invite_warnings(previous_invite, publisher, must_rejoin=new_invite)
-            join_warnings = _join_own_network(folder, registry)
+            join_warnings = _join_own_network(folder, admission)
             async with (
-                open_bootstrap_node(node, policy, key, node_folder, (), serve_members, gate=gate) as (_, metrics_url),
-                keep_awake(state, key, program, policy, is_local) as sleep_warning,
+                open_bootstrap_node(node, policy, key, node_folder, (), serve, gate=gate) as (_, metrics_url),
+                keep_awake(state, key, program, policy, admission.is_local) as sleep_warning,
             ):
-                warnings = changes + join_warnings + ([] if registry.members.closed else [OPEN_WARNING])
+                warnings = changes + join_warnings + admission.warnings()
                 warnings += [sleep_warning] if sleep_warning else []
                 has_joined = not join_warnings
                 yield StartReport(
@@ -224,7 +204,7 @@ async def _new_publisher(
     folder: NetworkFolder,
     state: NetworkState,
     key: KeyPair,
-    registry: MemberRegistry,
+    admission: Admission,
     policy: SendPolicy,
     warn: Callable[[str], None],
 ) -> AddressPublisher:
@@ -247,7 +227,7 @@ async def _new_publisher(
         issued_at_s=0,
         authority=base58(authority_of(installed, config)),
     )
-    terms = registry.with_invite_token(terms)
+    terms = admission.with_terms(terms)
     return AddressPublisher(folder, state, terms, "authority" if installed.authority else "treasury", key, warn=warn)
 
 
@@ -271,15 +251,17 @@ def _invite_warnings(previous_invite: Invite | None, publisher: AddressPublisher
             "the network's addresses have changed. Members follow if they reach one of them, or a member who knows; "
             "send the new invite to the others"
         ]
+    if invite.open:
+        return ["the settings have changed: members get them with `cyxnode network join ADDRESS` at this node"]
     return ["the invite has changed: send the new file to all members, who join with it again"]
 
 
-def _join_own_network(folder: NetworkFolder, registry: MemberRegistry) -> list[str]:
+def _join_own_network(folder: NetworkFolder, admission: Admission) -> list[str]:
     """Make the operator's home a member. Returns a warning if that fails, as for a home in another network."""
     home = folder.path.parent
     try:
         invite = join_network(home, folder.path / CURRENT_INVITE, verify=False).invite
-        save_enrolment(home, invite, registry.enrol(home_key(home).node_id, preferred_name(home)))
+        admission.admit_own_home(invite)
     except LocalError as error:
         return [f"this home has not joined its own network: {error.message} (fix: {error.fix})"]
     return []

@@ -83,6 +83,9 @@ def list_members(home: Path) -> MemberList:
     """Return the member list of the network that was created in `home`. Raises LocalError if there is none."""
     folder = NetworkFolder.of(home)
     state = folder.require()
+    if state.is_open:
+        fix = "a node refuses peers with --deny-list; for members only, create a network in another --home"
+        raise LocalError(f'the network "{state.name}" is open, and has no member list', field="network", fix=fix)
     if (folder.path / LIST_FILE).exists():
         signer = signer_of(_current_invite(folder))
         if signed := read_list(folder.path / LIST_FILE, parse_id(state.genesis, field="genesis"), signer):

@@ -65,6 +65,8 @@ class AddressPublisher:
         """The advertised addresses. The list is empty while this machine has no address."""
         self.invite: Invite | None = None
         """The most recently signed invite."""
+        self.signed_invite = b""
+        """The file of that invite, once it has been published."""
         with suppress(LocalError):
             self.invite = read_invite(folder.path / CURRENT_INVITE)
         record = read_record(folder.path / RECORD_FILE, terms.genesis, key.node_id)
@@ -211,7 +213,7 @@ class AddressPublisher:
         if invite != previous:
             invite = replace(invite, issued_at_s=max(int(time.time()), invite.issued_at_s + 1))
             write_private(path, sign_invite(invite, folder.key(self._signer)), "home")
-        raw = path.read_bytes()
+        raw = self.signed_invite = path.read_bytes()
         write_private(folder.invite_path(self._state), raw, "out")
         with suppress(LocalError):  # the home's commands report a damaged membership
             if (joined := joined_invite(folder.path.parent)) is not None and joined.fingerprint == invite.fingerprint:

@@ -22,7 +22,8 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.stored import refuse_newer
 
-FORMAT_VERSION = 3  # Version 2 added TLS and allows an empty `host`. Version 3 added the member list.
+FORMAT_VERSION = 4  # Version 2 added TLS and allows an empty `host`, 3 the member list, and 4 open networks.
+LISTED_VERSION = 3  # Any other network is still written like this, so that release 0.5.0 can run it.
 _LOCK_FILE = "network.lock"
 CURRENT_INVITE = "signed-invite.toml"  # The newest invite. Members get a copy of this file.
 
@@ -33,7 +34,7 @@ class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
     The defaults describe a network of version 1.
     """
 
-    version: int = FORMAT_VERSION
+    version: int = LISTED_VERSION
     name: str
     host: str
     host_was_own: bool = False  # whether this machine had that address at some start
@@ -42,9 +43,11 @@ class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
     peer_port: int
     min_jurors: int
     invite_path: str  # relative to the folder if it is inside the home
-    token: str  # the token that all members shared before the network had a member list
+    token: str  # the token that all members share while the network has no member list
     operator_token: str = ""  # opens the private chain to the network's own processes
     begins_open: bool = True  # whether the network is older than member lists, and has yet to get its first
+    is_open: bool = False  # whether the network was created without a member list
+    funds: str = ""  # the advice for an open network's newcomers
     limits: MemberLimits = MemberLimits()
     cluster_rpc: str = ""
     invite_rpc: str = ""

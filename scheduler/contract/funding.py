@@ -43,7 +43,7 @@ async def fill_purse(
     if needed <= escrow_balance and not stake and not rent:
         return ""
     address = base58(ledger.signer)
-    advice = f"ask the network's operator for %s (`cyxnode network grant {address}`)"
+    advice = f"get %s from anybody who has some, or from the network's operator (`cyxnode network grant {address}`)"
     error_type = LocalError
     if faucet is None:
         advice += "; on a local chain, add --faucet"

@@ -8,7 +8,7 @@ nodes, a node disconnects from them as soon as it has another peer.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import trio
@@ -18,9 +18,11 @@ from ...protocol.limits import presence as limits
 from ...protocol.limits.shared import PEERS_KNOWN_MAX
 from ...protocol.units import NodeId
 from ..presence.cells import missing, shard_of
+from ..wire.supervision import plain_nursery
 from .exchange import PeerExchange
 from .sight import PeerView
 
+BOOTSTRAP_WAIT_S = 1.0
 MIN_EXCHANGE_INTERVAL_S = 1.0
 """The interval between exchanges while no peer is known, and the initial value of the backoff."""
 
@@ -68,6 +70,12 @@ class Connections:
         """Whether fewer than half of the desired connections exist, however many nodes are known."""
         return len(self.presence.wire.transport.connected() & self.pool_peers()) < limits.PEERS_WANTED // 2
 
+    def suggest(self, peers: Mapping[NodeId, Sequence[str]]) -> None:
+        """Add peers that another process has met as candidates for dialling, and start a round."""
+        for node, addresses in peers.items():
+            if self.exchange.suggest(node, addresses):
+                self.wake.set()
+
     def wants(self, node: NodeId) -> bool:
         """Return whether a connection to `node` is worth keeping after its original purpose is served."""
         return node in self.exchange.bootstrap_nodes or (self.has_few_peers and node in self.pool_peers())
@@ -109,16 +117,31 @@ class Connections:
                 self.exchange.candidates[node] = peer.execution_class
 
     async def _run_round(self, due: bool) -> None:
-        """Query the bootstrap nodes or one peer, dial missing connections, and disconnect from bootstrap nodes.
+        """Connect to the bootstrap nodes, and then exchange peers.
 
         If the periodic exchange is `due`, unreachable bootstrap nodes are retried too, since they may know another part
-        of the network.
+        of the network. Dialling one that has gone takes seconds, for which a node without peers does not wait.
         """
+        joined = trio.Event()
+
+        async def start_early() -> None:
+            with trio.move_on_after(BOOTSTRAP_WAIT_S):
+                return await joined.wait()
+            await self._exchange_peers()
+
+        async with plain_nursery() as nursery:
+            if not self.presence.wire.transport.connected() & self.pool_peers():
+                nursery.start_soon(start_early)
+            await self.exchange.join_bootstrap_nodes(every=due)
+            joined.set()
+        await self._exchange_peers()
+
+    async def _exchange_peers(self) -> None:
+        """Query the bootstrap nodes or one peer, dial missing connections, and disconnect from bootstrap nodes."""
         transport = self.presence.wire.transport
         exchange = self.exchange
         may_be_partitioned = self.presence.split.is_suspected
         own_pool = self.presence.cell.execution_class
-        await exchange.join_bootstrap_nodes(every=due)
         connected = transport.connected()
         targets = sorted(exchange.bootstrap_nodes & connected) or exchange.rotated(sorted(connected))[:1]
         pool = own_pool if may_be_partitioned or self._needs_peers() else b""

@@ -56,6 +56,7 @@ def test_a_private_network_from_creation_to_a_revoked_invite(tmp_path):
         assert path.name == "our-lab.invite"
         assert {file.stat().st_mode & 0o077 for file in (path.parent, *path.parent.glob("*.*"))} == {0}
         assert "already running" in fails(operator, "network", "run")
+        assert "admits only the members" in fails(buyer, "network", "join", first["bootstrap"][0])
         assert first["fingerprint"] in succeeds(buyer, "network", "join", str(path))
         assert json.loads(succeeds(buyer, "network", "show", "--json"))["verified"]
         assert first["rpc"].startswith("https://")
@@ -71,6 +72,7 @@ def test_a_private_network_from_creation_to_a_revoked_invite(tmp_path):
         assert len(urls - {read_invite(path).rpc}) == 3, "each home has its own token"
         assert "no other machine can join" in stopped(network)
     assert "cyxnode network run" in fails(operator, "network", "grant", address)
+    assert "rely on its member list" in fails(operator, "network", "run", "--open")
 
     with started(operator, *create) as network:
         assert ready_line(network) == first
@@ -90,6 +92,25 @@ def test_a_private_network_from_creation_to_a_revoked_invite(tmp_path):
     assert "already runs" in fails(operator, "network", "create", "--rpc", "http://127.0.0.1:1")
     (path.parent / "chain").rename(tmp_path / "chain")
     assert "does not hold the chain" in fails(operator, "network", "run")
+
+
+@pytest.mark.long
+def test_an_open_network_on_a_private_chain_is_joined_by_address_also_after_a_restore(tmp_path):
+    operator, heir, backup = tmp_path / "operator", tmp_path / "heir", str(tmp_path / "backup.zip")
+    operator.mkdir()
+    with started(operator, "network", "create", "--open", *LOOPBACK, "--rpc-port", "0", "--json") as network:
+        report = ready_line(network)
+        assert (report["open"], report["min_jurors"]) == (True, 3)
+        account = find_account(home=tmp_path / "buyer", bootstrap=report["bootstrap"])
+        assert account.faucet and token_of(account.profile.rpc) != token_of(find_account(home=operator).profile.rpc)
+        succeeds(tmp_path / "buyer", "chain", "airdrop", "--cyx", "500")
+        assert "has no member list" in fails(operator, "network", "close")
+        succeeds(operator, "network", "backup", backup)
+        stopped(network)
+    succeeds(heir, "network", "restore", backup)
+    with started(heir, "network", "run", "--json") as network:
+        assert ready_line(network)["join"] == report["join"]
+        assert "faucet" in succeeds(tmp_path / "newcomer", "network", "join", report["join"])
 
 
 @pytest.mark.long
@@ -138,6 +159,9 @@ def test_a_member_is_removed_while_the_network_runs_and_returns_with_its_money(t
         (("create", "--rpc", "http://127.0.0.1:1", "--faucet"), "faucet: applies only"),
         (("create", "--rpc", "http://127.0.0.1:1", "--min-jurors", "0"), "on a cluster needs at least 3"),
         (("create", "--faucet-per-day", "10"), "faucet-per-day: 10 CYX is less"),
+        (("create", "--funds", "ask me"), "funds: applies only to an open network"),
+        (("create", "--open", "--funds", "\x1b[2J"), "funds: is too long or has control characters"),
+        (("create", "--open", "--rpc", "http://127.0.0.1:1/?api-key=0123456789"), "gives its URL to anybody"),
         (("create", "--rpc-port", "4001"), "also the chain's port"),
         (("create", "--out", __file__), "is not this network's invite"),
     ],

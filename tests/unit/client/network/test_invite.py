@@ -42,7 +42,7 @@ def test_an_invite_survives_editors_and_mail(raw):
         ("min_jurors = 3", "min_jurors = -1", "is damaged.*min_jurors"),
         ("min_jurors = 3", "min_jurors = 3\nsandbox = 'none'", "unknown field `sandbox`"),
         ("min_jurors = 3", "min_jurors = 3\nmin_jurors = 9", "incomplete or damaged"),
-        ("version = 1", "version = 4\nfuture = 1", "format version 4.*upgrade cyxnode"),
+        ("version = 1", "version = 5\nfuture = 1", "format version 5.*upgrade cyxnode"),
         ("version = 1", "version = true", "its version is True"),
         ("cyxnode invite", "cyxnode receipt", "is not a cyxnode invite"),
         ("Zoë", "\\u001b[2J", "not a valid network name"),

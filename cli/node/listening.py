@@ -1,0 +1,31 @@
+"""Chooses where a node listens if --listen was not given."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import click
+
+from ...client.profile import program_id
+from ...node.config import PeerConfig
+from ...node.network.ports import reserved_port
+from ...node.uplink import is_on_loopback
+from ..options.settings import BOOTSTRAP_PORT
+
+FIRST_PORT = BOOTSTRAP_PORT + 1
+PORTS_TRIED = 100
+
+
+def listen_address(ctx: click.Context, options: PeerConfig, ports: Iterable[int]) -> tuple[str, int]:
+    """Return the address to listen on. On an open network, the default is all interfaces and the first free port."""
+    from ...client.network.membership import invite_for
+
+    invite = invite_for(options.profile.home, program_id(options.profile.program))
+    if (
+        invite is None
+        or not invite.open
+        or ctx.get_parameter_source("listen") is not click.core.ParameterSource.DEFAULT
+    ):
+        return options.listen
+    host = "127.0.0.1" if is_on_loopback(invite.bootstrap) else "0.0.0.0"
+    return host, ctx.with_resource(reserved_port(host, ports))

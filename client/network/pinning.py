@@ -1,0 +1,36 @@
+"""Parses `ADDRESS#FINGERPRINT`, a peer's address that is valid only for the network with this fingerprint."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from ...protocol.causes import shortened
+from ...protocol.errors import LocalError
+
+_ADDRESS = re.compile(r"/(ip[46]|dns[46]?|dnsaddr)/")
+
+
+def is_address(text: str) -> bool:
+    """Return whether `text` is meant as a peer's address, and not as the path of an invite file."""
+    return _ADDRESS.match(text) is not None
+
+
+def without_pin(text: str) -> str:
+    return text.partition("#")[0]
+
+
+def pinned_fingerprint(addresses: Iterable[str]) -> str:
+    """Return the fingerprint with which the addresses end, or "". Raises LocalError for a malformed one, or for two."""
+    fingerprints = {_parse_fingerprint(text.partition("#")[2]) for text in addresses if "#" in text}
+    if len(fingerprints) > 1:
+        raise LocalError("the addresses pin different networks", field="fingerprint", fix="keep those of one network")
+    return next(iter(fingerprints), "")
+
+
+def _parse_fingerprint(text: str) -> str:
+    digits = text.strip().lower().replace("-", "")
+    if not re.fullmatch(r"[0-9a-f]{32}", digits):
+        fix = "write all 32 digits after the #, as `cyxnode network show` prints them"
+        raise LocalError(f"{shortened(text, 60)!r} is not a fingerprint", field="fingerprint", fix=fix)
+    return "-".join(re.findall("....", digits))
