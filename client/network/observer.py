@@ -49,6 +49,6 @@ async def meet_providers(home: Path, invite: Invite) -> None:
     program = parse_id(invite.program, field="program")
     with suppress(CyxError):
         async with open_observer(home, genesis, program) as presence, trio.open_nursery() as nursery:
-            nursery.cancel_scope.relative_deadline = SURVEY_TIMEOUT_S
+            nursery.cancel_scope.deadline = trio.current_time() + SURVEY_TIMEOUT_S
             for address in current_view(home, invite).bootstrap:
                 nursery.start_soon(ask, address)
