@@ -6,9 +6,10 @@ and the deny list, and trusts only signed records. A failure here is logged and 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING
 
 import structlog
@@ -17,13 +18,14 @@ import trio
 from ..common import links
 from ..p2p.discovery.names import class_key, class_namespace, lan_service
 from ..p2p.discovery.raw_streams import RawStreams, is_loopback
-from ..p2p.limits.discovery import DISCOVERY_TICK_S, FOUND_PEERS_MAX
+from ..p2p.limits.discovery import DISCOVERY_TICK_S, FOUND_PEERS_MAX, SEARCH_FIRST_S
 from ..p2p.transport import Libp2pTransport
 from ..protocol.errors import CyxError
 from ..protocol.units import NodeId, base58
 from ..scheduler.peers.service import PresenceService
 from ..scheduler.wire.supervision import plain_nursery
 from .discovery_plan import DiscoveryPlan, DiscoveryState, DiscoveryStep
+from .relays import advertise_relay, find_relays
 
 if TYPE_CHECKING:
     from ..p2p.discovery.dht import Dht
@@ -101,7 +103,7 @@ class Discovery:
         exchange = self.presence.exchange
         return DiscoveryState(
             self.dht.table.size(),
-            len(exchange.bootstrap_nodes),
+            len(exchange.bootstrap_only),
             bool(self.execution_class),
             self.presence.connections.has_few_peers,
             self.dht.serving,
@@ -140,7 +142,7 @@ class Discovery:
 
         name = class_namespace(self._genesis, self.execution_class)
         registered = False
-        for point in sorted(self.presence.exchange.bootstrap_nodes):
+        for point in sorted(self.presence.exchange.bootstrap_only):
             try:
                 if dialable_addresses(
                     self.raw.addresses(), self.raw.node_id, self.raw.remote_host(point) or "127.0.0.1"
@@ -149,7 +151,7 @@ class Discovery:
                     registered = True  # a node behind a NAT retries later, when it may have a relay
                 self._suggest("rendezvous", await rendezvous.discover(self.raw, self._genesis, point, name))
             except CyxError as error:
-                log.warning("not registered at a rendezvous point", peer=base58(point), cause=str(error))
+                log.info("not registered at a rendezvous point", peer=base58(point), cause=str(error))
         return registered
 
     async def _walk(self) -> bool:
@@ -196,6 +198,16 @@ class Discovery:
             self._suggest("lan", {node: reachable}, b"")
 
 
+async def _run_logged(task: Callable[[], Awaitable[None]]) -> None:
+    """Restart a task after an exception, which an untrusted peer may have provoked."""
+    while True:
+        try:
+            await task()
+        except Exception:
+            log.exception("relay discovery raised")
+            await trio.sleep(SEARCH_FIRST_S)
+
+
 @asynccontextmanager
 async def open_discovery(
     transport: Libp2pTransport, presence: PresenceService, modes: DiscoveryModes, execution_class: bytes = b""
@@ -215,5 +227,7 @@ async def open_discovery(
     discovery = Discovery(raw, presence, execution_class, modes, dht, point, None, DiscoveryPlan(presence.jittered))
     async with plain_nursery() as nursery:
         nursery.start_soon(discovery.run)
+        relay_task = advertise_relay if modes.point else partial(find_relays, transport)
+        nursery.start_soon(_run_logged, partial(relay_task, dht, genesis))
         yield discovery
         nursery.cancel_scope.cancel()

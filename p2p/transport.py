@@ -199,6 +199,11 @@ class Libp2pTransport:
         """An event that is set when `reach_report` changes, and then replaced by a new one."""
         return self._reaching.reach.changed
 
+    @property
+    def lacks_relay(self) -> bool:
+        """Whether this node is probably unreachable, and has no reservation at a relay."""
+        return self._reaching.reach.lacks_relay
+
     def _direct_addresses(self) -> tuple[str, ...]:
         return tuple(dict.fromkeys((*self._forwarded, *reachable_addresses(map(str, self._host.get_addrs())))))
 
@@ -235,6 +240,11 @@ class Libp2pTransport:
         self._check_peer(target.node)
         await self._dialler.connect(target, named=True)
         return target.node
+
+    async def dial(self, node: NodeId) -> None:
+        """Connect to `node` at its stored addresses, unless it is connected already."""
+        self._check_peer(node)
+        await self._dialler.reach(node)
 
     def figures(self) -> TransportFigures:
         """Return the current metrics."""
@@ -306,8 +316,7 @@ class Libp2pTransport:
 
     async def open_raw(self, node: NodeId, protocol: str) -> NetStream:
         """Open an unframed stream, for a libp2p protocol that does its own framing."""
-        self._check_peer(node)
-        await self._dialler.reach(node)
+        await self.dial(node)
         self._trimmer.record_use(node, protocol)
         raw = await bounded(
             lambda: self._host.new_stream(libp2p_id(node), [TProtocol(protocol)]), f"open {protocol} to", node

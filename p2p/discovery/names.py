@@ -13,6 +13,11 @@ def class_key(genesis: bytes, execution_class: bytes) -> bytes:
     return sha256(b"cyx/1/class" + genesis + execution_class[:8]).digest()
 
 
+def relay_key(genesis: bytes) -> bytes:
+    """Return the key in the DHT whose providers are the network's relays."""
+    return sha256(b"cyx/1/relay" + genesis).digest()
+
+
 def class_namespace(genesis: bytes, execution_class: bytes) -> str:
     """Return the rendezvous namespace of an execution class."""
     return f"{namespace_prefix(genesis)}{execution_class[:8].hex()}"

@@ -91,6 +91,10 @@ class Reach:
         mapping = state.mapping(frozenset(address.host for address in self._own_addresses()))
         return ReachReport(state.verdict, state.leaning(), mapping, relays, state.seen_as())
 
+    @property
+    def lacks_relay(self) -> bool:
+        return not self._is_relay and not self.report.relays and self._needs_relays()
+
     def circuit_addresses(self) -> tuple[str, ...]:
         """Return this node's addresses through its relays."""
         own_id = self._dialler.me
@@ -236,8 +240,9 @@ class Reach:
         return leaning is ReachVerdict.UNREACHABLE or (not is_proven and self._is_behind_nat())
 
     def _is_behind_nat(self) -> bool:
-        """Return whether this node has no public IPv4 address, but is connected to a configured public node."""
-        connections = (link for node in self._dialler.named for link in links(self._network, node))
+        """Return whether this node has no public IPv4 address, but is connected to a public node."""
+        nodes = filter(None, map(node_of, list(self._network.connections)))
+        connections = (link for node in nodes for link in links(self._network, node))
         remotes = (remote_of(link) for link in connections)
         has_public_peer = any(remote is not None and is_public(remote[0]) for remote in remotes)
         return has_public_peer and not any(is_public_ipv4(address.host) for address in self._own_addresses())
@@ -275,6 +280,10 @@ class Reach:
         candidates = [
             (node, address) for node, address in relays.items() if node not in self._relays and node != self._dialler.me
         ]
+        # Relays that are gone or full must not keep the others from being tried.
+        candidates.sort(
+            key=lambda relay: (self._tried_at_s.get(relay[0], 0.0), not has_direct(self._network, relay[0]))
+        )
         return candidates[:RELAYS_TRIED_MAX]
 
     async def _try_reserve(self, node: NodeId, address: PeerAddress) -> bool:

@@ -276,6 +276,8 @@ class PeerExchange:
             self.bootstrap_nodes.add(await self.presence.wire.transport.connect(address))
             self._unreachable.discard(address)
         except CyxError as error:
-            write_log = log.info if address in self._unreachable else log.warning  # Warn only about the first failure.
+            # Only the first failure is worth a warning, and only for a node that has no other way into the network.
+            is_needed = not (self.candidates or self.presence.wire.transport.connected())
+            write_log = log.warning if is_needed and address not in self._unreachable else log.info
             self._unreachable.add(address)
             write_log("bootstrap node unreachable", address=address, cause=str(error))

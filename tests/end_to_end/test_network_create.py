@@ -3,16 +3,18 @@
 import json
 import shutil
 import signal
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from commands import in_process, ready_line, started, until
+from commands import LOGGED, in_process, ready_line, started, until
 from cyxnode.client.account import find_account
 from cyxnode.client.network.invite import read_invite
 from cyxnode.client.network.membership import joined_invite, save_settings
-from cyxnode.client.profile import make_key
+from cyxnode.client.network.peer_file import PEERS_FILE
+from cyxnode.client.profile import identity, make_key
 from cyxnode.ledger.client.routes import token_of, with_token
 from cyxnode.ledger.endpoint.behavior import parse_behavior
 from cyxnode.ledger.local_chain import serve_chain
@@ -169,6 +171,32 @@ def test_a_member_is_removed_while_the_network_runs_and_returns_with_its_money(t
 def test_bad_input_names_its_field(tmp_path, arguments, said):
     assert said in fails(tmp_path, "network", *arguments)
     assert not (tmp_path / "network" / "settings.json").exists()
+
+
+@pytest.mark.long
+def test_members_of_a_closed_network_on_a_cluster_find_each_other_without_the_founder(tmp_path):
+    """The buyer has only joined, so none of its identities has ever met a peer."""
+    founder, provider, buyer, payer = (tmp_path / name for name in ("founder", "provider", "buyer", "payer.json"))
+    founder.mkdir()
+    with ExitStack() as stack:
+        url = stack.enter_context(served(partial(serve_chain, "127.0.0.1", 0, None, bare=True)))
+        succeeds(founder, "chain", "airdrop", "--rpc", url, "--to", base58(make_key(payer).node_id), "--cyx", "0")
+        create = ("network", "create", "--rpc", url, "--payer", str(payer), "--yes", *LOOPBACK, "--json")
+        network = stack.enter_context(started(founder, *LOGGED, *create, log=tmp_path / "founder.log"))
+        invite = ready_line(network)["invite"]
+        node = base58(identity(provider, "node", None)[0].node_id)
+        succeeds(founder, "network", "grant", node)
+        ready_line(stack.enter_context(started(provider, "run", "--invite", invite, "--judge-only", "--json")))
+
+        def has_stored_the_provider():
+            succeeds(buyer, "network", "leave")
+            succeeds(buyer, "network", "join", invite)
+            return (buyer / PEERS_FILE).exists()
+
+        until(has_stored_the_provider, "the founder's node names the provider")
+        network.kill()
+        network.wait()
+        assert node in succeeds(buyer, "market", "nodes", "--wait", "60")
 
 
 @pytest.mark.long

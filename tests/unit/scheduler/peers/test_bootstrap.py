@@ -1,4 +1,4 @@
-"""A bootstrap node that does not answer is complained of once, and again after it was there."""
+"""A bootstrap node that does not answer causes one warning per absence, and holds nobody up."""
 
 from __future__ import annotations
 
@@ -8,9 +8,16 @@ from typing import Any
 import structlog
 import trio
 
+from cyxnode.p2p.limits.reach import DIAL_TIMEOUT_S
+from cyxnode.p2p.memory.transport import MemoryTransport
+from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import PeerUnreachable
 from cyxnode.protocol.units import NodeId
+from cyxnode.scheduler.node import open_presence
 from cyxnode.scheduler.peers.exchange import PeerExchange
+from cyxnode.scheduler.wire.wire import Wire
+from cyxnode.simulation.world.world import open_world
+from node_world import PLAN, add_nodes
 
 
 class Transport:
@@ -38,3 +45,17 @@ async def test_silence_is_told_once() -> None:
             await exchange.join_bootstrap_nodes()
         told.append(" ".join(entry["log_level"] for entry in logs))
     assert told == ["warning", "info", "", "warning", "info"]
+
+
+async def test_a_newcomer_does_not_wait_for_a_bootstrap_node_that_never_answers(autojump_clock):
+    async with open_world(PLAN) as world:
+        departed, entry = await add_nodes(world, 2)
+        transports = [node.party.wire.transport for node in (departed, entry)]
+        world.network.stall(departed.party.wire.me, 1_000)
+        key = KeyPair(bytes(32))
+        async with MemoryTransport(world.network, key.node_id).run() as transport:
+            wire = Wire(transport, key, entry.party.wire.genesis, entry.party.wire.clock)
+            addresses = tuple(peer.addresses()[0] for peer in transports)
+            async with open_presence(wire, entry.presence.randomness, addresses) as presence:
+                await trio.sleep(DIAL_TIMEOUT_S / 2)
+                assert entry.party.wire.me in presence.alive()
