@@ -35,6 +35,22 @@ table ip filter {{
 }}
 """
 """What a home router does: everybody behind it shares its address, and nobody outside may speak first."""
+LOOPBACK_FORWARDING = """
+table ip loopback {{
+    chain arriving {{
+        type nat hook prerouting priority -100;
+        iifname eth0 tcp dport {ports} dnat to 127.0.0.1
+    }}
+    chain sending {{
+        type nat hook output priority -100;
+        ip daddr 127.0.0.1 tcp dport {ports} dnat to {address}
+    }}
+    chain leaving {{
+        type nat hook postrouting priority 100;
+        ip saddr 127.0.0.1 oifname eth0 masquerade
+    }}
+}}
+"""
 
 
 def why_not() -> str:
@@ -109,6 +125,16 @@ class NatWorld:
             self._in(name, "sysctl -qw net.ipv6.conf.all.disable_ipv6=1")
         else:
             self._in(name, f"ip addr add {address}/64 dev eth0 nodad")
+
+    def share_loopback(self, address: str, ports: str) -> None:
+        """Lead these loopback ports of every host to those of the public host at `address`.
+
+        The local chain answers only requests that name a loopback address. It still sees each client's own address.
+        """
+        rules = LOOPBACK_FORWARDING.format(address=address, ports=ports)
+        for name in self._names:
+            self._in(name, "sysctl -qw net.ipv4.conf.all.route_localnet=1")
+            subprocess.run(self.command(name, "nft", "-f", "-"), input=rules, text=True, check=True)
 
     def unplug(self, name: str) -> None:
         """Disconnect a public host, so that dialling it gets no answer at all."""
