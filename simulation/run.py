@@ -14,8 +14,11 @@ import trio._core._run as trio_run
 import trio.testing
 
 from ..protocol.contract.accounts import Contract
+from ..protocol.contract.instructions import CheckIn
+from ..protocol.limits.presence import CELL_LINGER_S, CELL_NODES_MAX
 from ..protocol.limits.shared import SLOT_MS
 from ..protocol.units import base58
+from ..scheduler.contract.funding import fill_purse
 from .accounts import check_accounts
 from .cheaters.decoys import add_treasury
 from .cheaters.recruiting import recruit
@@ -85,6 +88,8 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare) -> Simulati
         prepare(world)
         buyers = [SimulatedBuyer(world, peer) for peer in world.requesters]
         treasury = add_treasury(world)
+        if len(world.peers) > CELL_NODES_MAX:
+            await _register_in_advance(world)
         auditor = Auditor(world, await world.ledger(world.peers[0].key).config())
         await _start(world, buyers)
         for peer in (*world.peers, *world.requesters):
@@ -129,6 +134,20 @@ def _populate(world: World) -> None:
     world.requesters += [world.new_peer(f"requester{index}", micro_cyx=balance) for index in range(plan.requesters)]
     add_planned_flaws(world)
     recruit(world)
+
+
+async def _register_in_advance(world: World) -> None:
+    """Stake and register all nodes, and age the chain, so that the run begins with sharded presence.
+
+    Nodes that all register in the same second would share one shard for 20 minutes, which is longer than most runs.
+    """
+    for peer in world.peers:
+        ledger = world.ledger(peer.key)
+        await fill_purse(ledger, "stake", "the stake is short by", stake=peer.settings.stake)
+        await ledger.submit(CheckIn(peer.compute.pools[0], peer.compute.memory_mb))
+    cluster = world.cluster
+    for _ in range(round(1.1 * 1_000 * CELL_LINGER_S / cluster.slot_ms)):  # with a margin for lagging RPC nodes
+        cluster.advance(cluster.unix_s)
 
 
 async def _start(world: World, buyers: list[SimulatedBuyer]) -> None:

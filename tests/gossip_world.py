@@ -17,6 +17,7 @@ from libp2p.utils import encode_varint_prefixed
 
 from cyxnode.p2p.gossip.outbox import GossipOutbox
 from cyxnode.p2p.host.host import libp2p_id
+from cyxnode.p2p.limits.transport import GOSSIP_FEW_PEERS, GOSSIP_GRAFTS
 from cyxnode.p2p.peer_id import peer_id_bytes
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair
@@ -95,7 +96,8 @@ class Village:
         for one in members:
             await until(lambda one=one: len(one.pubsub.peer_topics.get(TOPIC, ())) >= len(members) - 1)
             router = one.pubsub.router
-            await until(lambda router=router: len(router.mesh[TOPIC]) >= min(len(members) - 1, router.degree_low))
+            degree = len(members) - 1 if len(members) - 1 <= GOSSIP_FEW_PEERS else GOSSIP_GRAFTS
+            await until(lambda router=router, degree=degree: len(router.mesh[TOPIC]) >= degree)
 
 
 @asynccontextmanager

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import struct
 from dataclasses import fields, replace
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -146,6 +147,7 @@ def decode_purse(data: bytes, config: Config, *, slot: int, lamports: int) -> Pu
     )
 
 
+@lru_cache(maxsize=4)  # A registry seldom changes, and all nodes of a simulation read the same one.
 def decode_registry(data: bytes) -> JurorRegistry:
     """Decode a juror registry. Raises RemoteError if it is malformed."""
     length = (len(data) - ROLL_HEAD_BYTES) // PLACE_BYTES

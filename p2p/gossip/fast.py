@@ -2,7 +2,7 @@
 
 The checks are py-libp2p's, in the same order: topics and duplicates first, then signatures, then validators. Features
 that this network does not use are omitted: IDONTWANT (GossipSub 1.2), topic observers, peer scores and async
-validators. There is also no queue for peers whose subscriptions are still unknown, since they receive the recent
+validators. There is also no queue for peers whose subscriptions are still unknown, since they are offered the recent
 messages as soon as they subscribe.
 """
 
@@ -50,19 +50,6 @@ class FastRouter(FloodingRouter):
     def __init__(self, **parameters: Any) -> None:
         super().__init__(**parameters)
         self.mcache = BoundedCache(self.mcache.window_size, self.mcache.history_size)
-
-    def recipients(self, message: Any, forwarder: ID | None) -> set[ID]:
-        """Return the recipients of `message`: all subscribers if it is our own (no forwarder), otherwise the mesh."""
-        pubsub = self.pubsub
-        topics = message.topicIDs
-        if pubsub is None:
-            return set()
-        if forwarder is None:
-            return {peer for topic in topics for peer in pubsub.peer_topics.get(topic, ())}
-        mesh = {peer for topic in topics for peer in self.mesh.get(topic, ())}
-        mesh.discard(forwarder)
-        mesh.discard(ID(message.from_id))
-        return mesh
 
 
 class FastPubsub(QuietPubsub):
@@ -160,6 +147,7 @@ class FastPubsub(QuietPubsub):
     # sending
 
     def _send(self, message: Any, forwarder: ID | None) -> None:
+        message.ClearField("key")  # The author's id contains it, and the signature does not cover it.
         self._fast_router.mcache.put(message)
         rpc = rpc_pb2.RPC(publish=[message])
         if forwarder is None:
@@ -167,7 +155,8 @@ class FastPubsub(QuietPubsub):
             subscribed_topics = (topic for topic in message.topicIDs if topic in self.topic_ids)
             rpc.subscriptions.extend(rpc_pb2.RPC.SubOpts(subscribe=True, topicid=topic) for topic in subscribed_topics)
         frame = encode_varint_prefixed(rpc.SerializeToString())
-        for peer in self._fast_router.recipients(message, forwarder):
+        message_id = message.from_id + message.seqno
+        for peer in self._fast_router.route(message.topicIDs, message_id, ID(message.from_id), forwarder):
             queue = self.peer_queues.get(peer)
             if isinstance(queue, GossipOutbox):
                 queue.send(frame)

@@ -24,7 +24,7 @@ from ...protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, SHUTDOWN_TIMEOUT
 from ...protocol.ports.transport import GossipMessage, GossipValidator, GossipVerdict
 from ...protocol.units import NodeId
 from ..host.host import node_of
-from ..limits.transport import GOSSIP_DEGREE, GOSSIP_DEGREE_HIGH, GOSSIP_DEGREE_LOW, GOSSIP_HEARTBEAT_S
+from ..limits.transport import GOSSIP_GRAFTS, GOSSIP_HEARTBEAT_S, GOSSIP_REPLAYED_HEARTBEATS
 from ..peer_id import node_of_bytes
 from .fast import FastPubsub, FastRouter
 from .router import FloodingRouter, QuietPubsub
@@ -88,8 +88,8 @@ class Gossip:
             _log.info("gossip_unheard", topic=topic, peers=len(self._pubsub.peers))
 
     def mesh_peers(self) -> set[NodeId]:
-        """Return the peers in the mesh of any topic."""
-        return {node for mesh in self._router.mesh.values() for peer in mesh if (node := node_of(peer)) is not None}
+        """Return the peers that this node has chosen for any mesh. Anybody can become one of the other mesh peers."""
+        return {node for mesh in self._router.grafted.values() for peer in mesh if (node := node_of(peer)) is not None}
 
     def _validate(self, forwarder: ID, message: Any) -> bool:
         if forwarder == self._own_id:
@@ -114,9 +114,8 @@ class Gossip:
 def _router_parameters() -> dict[str, Any]:
     return {
         "protocols": [TProtocol(PROTOCOL_ID_V11)],
-        "degree": GOSSIP_DEGREE,
-        "degree_low": GOSSIP_DEGREE_LOW,
-        "degree_high": GOSSIP_DEGREE_HIGH,
+        **dict.fromkeys(("degree", "degree_low", "degree_high"), GOSSIP_GRAFTS),  # required, but unused
+        "gossip_window": GOSSIP_REPLAYED_HEARTBEATS,
         "heartbeat_interval": GOSSIP_HEARTBEAT_S,
         "prune_back_off": 5,
         "unsubscribe_back_off": 1,

@@ -50,14 +50,8 @@ class TopicSubscriptions:
         self._topics: dict[str, GossipValidator] = {}
         self._rates = GossipRates()
 
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._topics)
-
     def __contains__(self, topic: str) -> bool:
         return topic in self._topics
-
-    def __bool__(self) -> bool:
-        return bool(self._topics)
 
     @contextmanager
     def open(self, topic: str, validator: GossipValidator) -> Iterator[None]:

@@ -40,9 +40,10 @@ CONNECTION_SILENCE_MAX_S = 16.0  # silence that ends a connection; checked every
 assert 1_000 * (CONNECTION_SILENCE_MAX_S + PING_INTERVAL_S) < DEAD_AFTER_MS, (
     "presence would take a peer for dead before its connection is closed"
 )
-GOSSIP_DEGREE = 6
-GOSSIP_DEGREE_LOW = 4
-GOSSIP_DEGREE_HIGH = 12
+GOSSIP_GRAFTS = 2  # peers that a node chooses for its mesh; about as many others choose it
+GOSSIP_FEW_PEERS = 4  # a node with at most this many subscribers grafts them all
+GOSSIP_OFFER_AFTER_S = 0.2  # minimum age of an offered message, so that peers do not request what the mesh is bringing
+GOSSIP_REPLAYED_HEARTBEATS = 3  # a new subscriber is offered the messages of this many heartbeats
 GOSSIP_HEARTBEAT_S = 1
 GOSSIP_RESUBSCRIBE_S = 30.0  # interval for resending subscriptions, since a peer that missed one forwards nothing
 GOSSIP_OUTBOUND_QUEUE_MAX = 1024

@@ -27,7 +27,11 @@ from .stream import MemoryStream
 _log = structlog.get_logger()
 Latency = Callable[[NodeId, NodeId, Random], float]  # One-way delay in seconds between two nodes
 Traffic = Callable[[str, NodeId, NodeId, str, bytes], None]
-"""Called for each transmission with its kind ('gossip' or 'stream'), sender, receiver, gossip topic and data."""
+"""Called for each frame with its kind, sender, receiver, gossip topic and data.
+
+The kind is 'stream', 'gossip', 'duplicate' (a copy that is not delivered) or 'control'. All but streams are padded with
+zeros to their size on a real connection.
+"""
 _PORT = 4001
 _RESEND_S = 0.2
 _BATCH = 256

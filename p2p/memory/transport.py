@@ -1,17 +1,12 @@
 """The `Transport` port in memory: for simulations and tests, on virtual time, without sockets and libp2p.
 
-Its errors, limits, validators and bans behave like those of the libp2p transport, and one test suite checks both. As
-in GossipSub 1.1, a node publishes to all connected subscribers, and forwards along a mesh of about GOSSIP_DEGREE
-peers. A copy of a message that would arrive after another copy is not sent.
+Its errors, limits, validators and bans behave like those of the libp2p transport, and one test suite checks both.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass, field
-from functools import partial
-from hashlib import sha256
 from typing import Any
 
 import structlog
@@ -32,27 +27,14 @@ from ..admission.bans import Bans
 from ..admission.connection_limits import ConnectionLimits
 from ..admission.trimming import ConnectionTrimmer
 from ..gossip.subscriptions import Misbehaviour, TopicSubscriptions, check_message
-from ..limits.transport import GOSSIP_DEGREE, PEERS_CONNECTED_MAX
+from ..limits.transport import PEERS_CONNECTED_MAX
 from ..members.gate import MemberGate
 from ..streams import requests
 from ..streams.inbound import Inbound
+from .gossip import MemoryRouter
 from .network import Link, MemoryNetwork
 
 _log = structlog.get_logger()
-
-
-@dataclass(slots=True, eq=False)
-class _Flood:
-    """A message in flight, with its earliest arrival time at each node and the nodes that have received it.
-
-    It is freed with its last copy, so nodes need no cache of seen messages.
-    """
-
-    author: NodeId
-    topic: str
-    data: bytes
-    arrivals: dict[NodeId, float] = field(default_factory=dict)
-    received_by: set[MemoryTransport] = field(default_factory=set)
 
 
 class MemoryTransport:
@@ -72,8 +54,7 @@ class MemoryTransport:
         self._bans = Bans(now_ms=lambda: round(1000 * trio.current_time()))
         self._links: dict[NodeId, Link[MemoryTransport]] = {}
         self._trimmer = ConnectionTrimmer(self._links.keys, self._needed_peers, self.disconnect)
-        self._grafts: dict[str, frozenset[NodeId]] = {}
-        self._meshes: dict[str, _Subscribers] = {}
+        self._router = MemoryRouter(network, node_id, self._deliver, None if gate is None else gate.serves)
         self._handlers: trio.Nursery | None = None
         self._ran = False
         self._gate = gate
@@ -162,22 +143,19 @@ class MemoryTransport:
 
     @asynccontextmanager
     async def _subscribe(self, topic: str, validator: GossipValidator) -> AsyncIterator[None]:
-        try:
-            with self._subscriptions.open(topic, validator):
-                self._invalidate_meshes()
+        with self._subscriptions.open(topic, validator):
+            self._router.join(topic)
+            try:
                 await trio.lowlevel.checkpoint()
                 yield
-        finally:
-            self._invalidate_meshes()
+            finally:
+                self._router.leave(topic)
 
     async def publish(self, topic: str, data: bytes) -> None:
         """Publish `data`, and log it if no connected peer subscribes to the topic."""
         check_message(topic, data)
         await trio.lowlevel.checkpoint()
-        flood = _Flood(self._node_id, topic, bytes(data), received_by={self})
-        subscribers = self._subscribers(topic)
-        self._forward(flood, subscribers)
-        if not subscribers:
+        if not self._router.publish(topic, bytes(data)):
             _log.info("gossip_unheard", topic=topic, peers=len(self._links))
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
@@ -246,8 +224,7 @@ class MemoryTransport:
         self._trimmer.on_connection(node, self._handlers)
         if self._gate is not None:
             self._gate.on_connection(node, is_outbound=link.dialled_by == self._node_id)
-        if self._subscriptions and link.other(self._node_id)._subscriptions:
-            self._invalidate_meshes()
+        self._router.add_peer(link.other(self._node_id)._router, link)
 
     def forget_link(self, node: NodeId, link: Link[MemoryTransport]) -> None:
         """Record that a connection with `node` has ended."""
@@ -255,13 +232,11 @@ class MemoryTransport:
             del self._links[node]
             if link.dialled_by != self._node_id:
                 self._connection_limits.leave(link.other(self._node_id).address.host)
-            if self._subscriptions and link.other(self._node_id)._subscriptions:
-                self._invalidate_meshes()
+            self._router.remove_peer(node)
 
     def _needed_peers(self) -> set[NodeId]:
-        """Return the peers that are in a gossip mesh or have an open stream."""
-        mesh_peers = {node for topic in self._subscriptions for node, _, _ in self._mesh(topic)}
-        return mesh_peers | {node for node, link in self._links.items() if link.has_streams}
+        """Return the peers that this node has grafted, or that have an open stream."""
+        return self._router.grafted_peers() | {node for node, link in self._links.items() if link.has_streams}
 
     def _check_peer(self, node: NodeId) -> None:
         if node == self._node_id:
@@ -273,83 +248,10 @@ class MemoryTransport:
         if self._gate is not None:
             self._gate.check_dial(node)
 
-    # gossip ---------------------------------------------------------------------------------------------------------
-
-    def _invalidate_meshes(self) -> None:
-        """Clear the cached meshes that a changed connection or subscription can affect, up to two hops away."""
-        self._meshes.clear()
-        for neighbour in (self, *self._neighbours()):
-            if neighbour._grafts:
-                neighbour._grafts.clear()
-                neighbour._meshes.clear()
-                for remote in neighbour._neighbours():
-                    remote._meshes.clear()
-
-    def _neighbours(self) -> list[MemoryTransport]:
-        """Return the connected nodes that subscribe to any topic. Other nodes are in no mesh."""
-        ends = (link.other(self._node_id) for link in self._links.values())
-        return [end for end in ends if end._subscriptions]
-
-    def _subscribers(self, topic: str) -> _Subscribers:
-        """Return the connected nodes that subscribe to `topic`."""
-        ends = ((node, link.other(self._node_id), link) for node, link in self._links.items())
-        return tuple(subscriber for subscriber in ends if topic in subscriber[1]._subscriptions)
-
-    def _grafted_peers(self, topic: str) -> frozenset[NodeId]:
-        """Return the GOSSIP_DEGREE neighbours that this node grafts, in a pseudo-random choice for each topic."""
-        grafts = self._grafts.get(topic)
-        if grafts is None:
-            own_id = int.from_bytes(self._node_id, "big")
-            salt = int.from_bytes(sha256(topic.encode()).digest(), "big")
-            nodes = [node for node, _, _ in self._subscribers(topic)]
-            nodes.sort(key=lambda node: (int.from_bytes(node, "big") ^ own_id) * salt % (2**127 - 1))
-            grafts = self._grafts[topic] = frozenset(nodes[:GOSSIP_DEGREE])
-        return grafts
-
-    def _mesh(self, topic: str) -> _Subscribers:
-        """Return the peers to forward to, which are those where either side has grafted the other."""
-        mesh = self._meshes.get(topic)
-        if mesh is None:
-            own_id = self._node_id
-            grafts = self._grafted_peers(topic)
-            mesh = tuple(
-                subscriber
-                for subscriber in self._subscribers(topic)
-                if subscriber[0] in grafts or own_id in subscriber[1]._grafted_peers(topic)
-            )
-            self._meshes[topic] = mesh
-        return mesh
-
-    def _forward(self, flood: _Flood, subscribers: _Subscribers) -> None:
-        """Send a message to each subscriber that would not receive it sooner by another path."""
-        own_id = self._node_id
-        now = trio.current_time()
-        network = self._network
-        arrivals = flood.arrivals
-        for node, remote, link in subscribers:
-            earliest_s = arrivals.get(node)
-            if (earliest_s is not None and earliest_s <= now) or node == flood.author or network.lost():
-                continue
-            if self._gate is not None and not self._gate.serves(node):
-                continue
-            arrival_s = now + network.gossip_delay_s(own_id, node)
-            if earliest_s is None or arrival_s < earliest_s:
-                arrivals[node] = arrival_s
-                network.traffic("gossip", own_id, node, flood.topic, flood.data)
-                network.post(arrival_s, partial(remote._receive, flood, own_id, link))
-
-    def _receive(self, flood: _Flood, forwarder: NodeId, link: Link[MemoryTransport]) -> None:
-        if self in flood.received_by or not link.alive or self._handlers is None:
-            return
-        flood.received_by.add(self)
-        message = GossipMessage(flood.topic, flood.author, forwarder, flood.data)
+    def _deliver(self, message: GossipMessage) -> bool:
+        """Pass a gossip message to its validator, and return whether it may be forwarded."""
         verdict = self._subscriptions.judge(message)
-        if verdict is GossipVerdict.ACCEPT:
-            self._forward(flood, self._mesh(flood.topic))
-        elif verdict is GossipVerdict.REJECT and self._misbehaviour.count(forwarder):
-            self._bans.add(forwarder)
-            link.cut()
-
-
-_Subscribers = tuple[tuple[NodeId, MemoryTransport, Link[MemoryTransport]], ...]
-"""The node id, transport and link of each connected subscriber of a topic."""
+        if verdict is GossipVerdict.REJECT and self._misbehaviour.count(message.forwarder):
+            self._bans.add(message.forwarder)
+            self._links[message.forwarder].cut()
+        return verdict is GossipVerdict.ACCEPT

@@ -1,6 +1,7 @@
 """Builds the report of a run, which is the JSON output of `cyxnode sim run` and the source of its plots.
 
-All figures are counted, not estimated. `messages` and `bytes` cover the gossip and streams that peers received.
+All figures are counted, not estimated. `messages` and `bytes` cover the gossip and streams that peers received,
+with gossip's copies, control messages and framing.
 Latencies are in virtual milliseconds and work is in virtual seconds. `profits` are means per node and category in
 micro-CYX, computed from `totals`. `details` holds the data that only the plots need.
 """
@@ -67,6 +68,10 @@ def report_of(run: SimulationRun) -> Report:
         "cheaters": dict(sorted(Counter(node.cheat for node in run.nodes if node.cheat not in ("", TREASURY)).items())),
         "profits": mean(run.profits),
         "totals": {kind: list(total) for kind, total in sorted(run.profits.items())},
+        "honest_losses_micro_cyx": {
+            "deposits": sum(node.lost_deposits_micro_cyx for node in run.nodes if not node.cheat),
+            "unpaid_claims": sum(node.unpaid_micro_cyx for node in run.nodes if not node.cheat),
+        },
         "invariants_violated": [asdict(violation) for violation in run.violations],
         "cpu_seconds": round(run.cpu_seconds, 2),
         "virtual_seconds": round(run.virtual_s, 1),

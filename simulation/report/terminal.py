@@ -9,6 +9,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from ..invariants import INVARIANTS
+from ..profits import JUROR, LEAST_NODES
 from .report import Report
 
 _PERCENTILES = ("p50", "p90", "p99")
@@ -22,6 +23,7 @@ def show_report(console: Console, report: Report) -> None:
         _show_times(console, report)
         _show_costs(console, report)
         _show_profits(console, report["profits"], {kind: total[2] for kind, total in report["totals"].items()})
+        _show_honest_losses(console, report["honest_losses_micro_cyx"])
     show_violations(console, report)
 
 
@@ -119,10 +121,21 @@ def _show_costs(console: Console, report: Report) -> None:
 
 def _show_profits(console: Console, profits: dict[str, int], nodes: dict[str, int]) -> None:
     """Print each category's mean profit after machine costs."""
-    table = _new_table("profit", "", "nodes", "micro-CYX per node")
+    table = _new_table("profit", "", "nodes", "micro-CYX per node", "")
     for kind, amount in sorted(profits.items(), key=lambda item: -item[1]):
-        table.add_row(kind, str(nodes[kind]), f"{amount:,}")
+        note = "part of honest" if kind == JUROR else "too few to compare" if nodes[kind] < LEAST_NODES else ""
+        table.add_row(kind, str(nodes[kind]), f"{amount:,}", note)
     console.print(table)
+
+
+def _show_honest_losses(console: Console, losses: dict[str, int]) -> None:
+    if any(losses.values()):
+        console.print(
+            f"failed claims cost honest workers {losses['deposits']:,} micro-CYX in deposits"
+            f" and {losses['unpaid_claims']:,} in unpaid work",
+            highlight=False,
+            soft_wrap=True,
+        )
 
 
 def _format_number(value: Any) -> str:

@@ -12,15 +12,15 @@ import trio
 
 from ...ledger.client.rpc import Rpc
 from ...p2p.members.gate import MemberGate
-from ...p2p.memory.network import Link, MemoryNetwork
-from ...p2p.memory.transport import MemoryTransport, _Flood
+from ...p2p.memory.network import MemoryNetwork
+from ...p2p.memory.transport import MemoryTransport
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainUnreachable
 from ...protocol.members.greeting import MEMBERS_PROTOCOL, vouch
 from ...protocol.members.member_list import Home, MemberList, SignedList
 from ...protocol.members.roster import Roster
 from ...protocol.ports.machine import Clock
-from ...protocol.ports.transport import Stream
+from ...protocol.ports.transport import GossipMessage, Stream
 from ...protocol.units import NodeId
 
 REMOVAL_DEADLINE_S = 60.0
@@ -140,10 +140,9 @@ class WatchedTransport(MemoryTransport):
     async def _handle_stream(self, protocol: str, stream: Stream) -> None:
         await super()._handle_stream(protocol, self._watched(stream, protocol))
 
-    def _receive(self, flood: _Flood, forwarder: NodeId, link: Link[MemoryTransport]) -> None:
-        if link.alive:
-            self._founder.note_delivery(forwarder, self.node_id, flood.topic)
-        super()._receive(flood, forwarder, link)
+    def _deliver(self, message: GossipMessage) -> bool:
+        self._founder.note_delivery(message.forwarder, self.node_id, message.topic)
+        return super()._deliver(message)
 
 
 class RevocableRpc:

@@ -6,7 +6,7 @@ any machine.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from dataclasses import dataclass, field
 
 import trio
@@ -21,9 +21,9 @@ CACHED_DIGESTS_MAX = 1024
 class Trace:
     """Hashes a run's events, and counts the messages and bytes (`volume`) that each node received."""
 
-    messages: Counter[NodeId] = field(default_factory=Counter)
-    volume: Counter[NodeId] = field(default_factory=Counter)
-    by_topic: Counter[str] = field(default_factory=Counter)
+    messages: defaultdict[NodeId, int] = field(default_factory=lambda: defaultdict(int))  # faster than a Counter
+    volume: defaultdict[NodeId, int] = field(default_factory=lambda: defaultdict(int))
+    by_topic: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
     events: list[tuple[float, str, str]] = field(default_factory=list)
     lines: int = 0
     _digests: dict[bytes, bytes] = field(default_factory=dict)
@@ -37,8 +37,10 @@ class Trace:
         self.volume[receiver] += len(data)
         label = self._labels.get(topic or kind)
         if label is None:
-            label = self._labels[topic or kind] = topic.split("/")[2] if topic else kind, f"{kind} {topic}".encode()
+            label = self._labels[topic or kind] = topic.split("/")[2] if topic else kind, (topic or kind).encode()
         self.by_topic[label[0]] += 1
+        if kind in ("duplicate", "control"):
+            return  # These follow from the frames that are hashed.
         self._hash_line(
             b"%b%b%b%b" % (label[1], sender[:8], receiver[:8], self._cached_digest(data) if topic else _digest(data))
         )

@@ -34,7 +34,13 @@ async def two() -> AsyncIterator[tuple[Wire, Wire, list[int], list[int]]]:
     near, far = (MemoryTransport(network, key.node_id) for key in keys)
     messages: list[int] = []
     heard: list[int] = []
-    network.traffic = lambda _kind, _from, _to, _topic, data: messages.append(len(unpack(data)))
+    publish = near.publish
+
+    async def count_records(topic: str, data: bytes) -> None:
+        messages.append(len(unpack(data)))
+        await publish(topic, data)
+
+    near.publish = count_records
     speaker, listener = (Wire(t, key, GENESIS, VirtualClock()) for t, key in zip((near, far), keys, strict=True))
 
     def hear(signed: Signed[msgspec.Struct]) -> None:
