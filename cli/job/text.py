@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import asdict
 from datetime import datetime
 from typing import Any
@@ -54,7 +55,7 @@ def wide_console() -> Console:
     return console if console.is_terminal else Console(width=WIDTH)
 
 
-def list_lines(jobs: list[JobSummary], display: Display = MARKET) -> list[str]:
+def list_lines(jobs: list[JobSummary], display: Display = MARKET, cancelled_jobs: Container[str] = ()) -> list[str]:
     """Return a table with one row per job. An open job's details and next command get a line below its row."""
     locked = ("locked (CYX)",) if any(summary.locked_micro_cyx for summary in jobs) else ()
     headings = ("cost (CYX)", *locked) if display.shows_prices else ("worker", "verification")
@@ -66,10 +67,11 @@ def list_lines(jobs: list[JobSummary], display: Display = MARKET) -> list[str]:
             facts = [_cost_cell(summary), *(format_cyx(summary.locked_micro_cyx) for _ in locked)]
         else:
             facts = [display.with_names(summary.worker[:8]) or "-", summary.verification.verdict]
+        state = "cancelling" if summary.job_id in cancelled_jobs else summary.activity.state
         cells = (
             summary.job_id[:ID_SHOWN],
             summary.kind,
-            summary.status if has_ended else summary.activity.state,
+            summary.status if has_ended else state,
             f"{datetime.fromtimestamp(summary.submitted_at_ms / 1_000):%Y-%m-%d %H:%M}",
             *facts,
             f"{description} ({summary.reason})" if has_ended and summary.reason else description,
@@ -83,7 +85,10 @@ def list_lines(jobs: list[JobSummary], display: Display = MARKET) -> list[str]:
             remark = summary.reason if activity.state == "submitted" else summary.waiting
             detail = remark if activity.state in ("waiting for a juror", "stopped") else ""
             detail = detail or "; ".join(filter(None, [activity.detail, remark]))
-            command = "" if summary.waiting else f"({activity.next_command})"
+            next_command = activity.next_command
+            if summary.left and summary.job_id in cancelled_jobs:
+                next_command = f"cyxnode job result {summary.job_id[:ID_SHOWN]}"
+            command = "" if summary.waiting else f"({next_command})"
             lines.append(" " * (ID_SHOWN + 2) + f"{detail}  {command}".strip())
     return [plain(line) for line in lines]
 
