@@ -12,6 +12,7 @@ ESSENTIAL_OPTIONS = {
     "submit predict": f"--weights --data --precision --required-device --dry-run --json {_SUBMISSION}",
     "submit infer": f"--model --prompt --batch --system --temperature --num-predict --json {_SUBMISSION}",
     "job accept": "--json --home --name",
+    "job audit": "--rerun --estimate --max-cost --node --wait --json --home --name",
     "job checkpoint": "--output --json --home --name",
     "job rerun": f"--lr --epochs --rank --data --unset --allow-changed --json {_SUBMISSION}",
     "job result": "--pin --json --home --name",

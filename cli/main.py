@@ -2,7 +2,7 @@
 
 Exit codes: 0 done; 1 other failure; 2 bad input or set-up; 3 a peer broke the protocol; 4 network or chain unreachable;
 5 the chain rejected a transaction; 6 the computation failed; 7 the job ended without a result; 8 a simulation violated
-an invariant; 9 the doctor found a failure; 130 interrupted.
+an invariant; 9 the doctor found a failure; 10 a rerun differs from the audited job; 130 interrupted.
 """
 
 from __future__ import annotations

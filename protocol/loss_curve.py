@@ -35,14 +35,18 @@ def extended(curve: tuple[Point, ...], point: Point) -> tuple[Point, ...]:
     return points[0], *buckets.values(), point
 
 
-def losses_by_step(first_step: int, steps: int, losses: bytes) -> dict[int, float]:
-    """Decode the finite ones of the float32 `losses`, which are spread evenly over `steps` after `first_step`."""
+def sampled_losses(first_step: int, steps: int, losses: bytes) -> list[tuple[int, float]]:
+    """Return the step and value of each of the float32 `losses`, which lie evenly over `steps` after `first_step`."""
     count = len(losses) // 4
-    return {
-        first_step + 1 + index * (steps - 1) // max(1, count - 1): loss
+    return [
+        (first_step + 1 + index * (steps - 1) // max(1, count - 1), loss)
         for index, loss in enumerate(struct.unpack_from(f"<{count}f", losses))
-        if math.isfinite(loss)
-    }
+    ]
+
+
+def losses_by_step(first_step: int, steps: int, losses: bytes) -> dict[int, float]:
+    """Return the finite ones of the `sampled_losses`."""
+    return {step: loss for step, loss in sampled_losses(first_step, steps, losses) if math.isfinite(loss)}
 
 
 def with_claimed(

@@ -10,6 +10,7 @@ import click
 
 from cyxnode.cli.doctor.doctor import DOCTOR_FOUND_FAILURES
 from cyxnode.cli.help import option_groups
+from cyxnode.cli.job.rerun_audit import RUNS_DIFFER
 from cyxnode.cli.main import JOB_WITHOUT_RESULT, cli
 from cyxnode.common.options import Heading
 from cyxnode.node.metric_table import CURRENT_METRICS, RENAMED
@@ -26,6 +27,7 @@ EXIT_CODES = (
     (JOB_WITHOUT_RESULT, "The job ended without a complete result"),
     (8, "A simulation violated an invariant"),
     (DOCTOR_FOUND_FAILURES, "`doctor` found a failure"),
+    (RUNS_DIFFER, "`job audit --rerun` found that the two runs differ"),
     (130, "Interrupted"),
 )
 NAMED_SETS = (Heading.IDENTITY, Heading.CHAIN, Heading.NETWORK)

@@ -5,10 +5,11 @@ from __future__ import annotations
 import click
 
 from .adapter import adapter
+from .audit import audit
 from .cancel import cancel
 from .checkpoint import checkpoint
 from .decide import accept, retry
-from .look import audit, explain, list_jobs, status, trace
+from .look import explain, list_jobs, status, trace
 from .metrics import metrics
 from .rerun import rerun
 from .result import result

@@ -1,4 +1,4 @@
-"""The commands that inspect a buyer's jobs: `cyxnode job list`, `status`, `explain`, `trace` and `audit`.
+"""The commands that inspect a buyer's jobs: `cyxnode job list`, `status`, `explain` and `trace`.
 
 They read a copy of the journal, so they work while `submit` is running. Commands that show costs first update open
 contracts from the chain.
@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -61,11 +60,13 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
             summarise(job_log, running=job_index.running(job_log), report=reports.get(job_log.number))
             for job_log in jobs
         ]
+        cancelled_jobs = {job_log.name for job_log in jobs if job_index.is_cancel_pending(job_log)}
     if as_json:
         for summary in summaries:
-            click.echo(json.dumps(with_standard_keys(asdict(summary))))
+            fields = with_standard_keys(asdict(summary))
+            click.echo(json.dumps({**fields, "cancel_pending": summary.job_id in cancelled_jobs}))
     elif summaries:
-        click.echo("\n".join(list_lines(summaries, current_display())))
+        click.echo("\n".join(list_lines(summaries, current_display(), cancelled_jobs)))
         if len(summaries) == limit:
             click.echo(f"older ones: --limit {min(JOBS_LISTED_MAX, 10 * limit)}", err=True)
     else:
@@ -171,46 +172,3 @@ def trace(job_id: str, home: Path, name: str, as_json: bool) -> None:
     show_trace(wide_console(), job_log, phases, job_parts)
     if job_log.damaged:
         click.echo(f"{job_log.damaged} records of this job cannot be read, so this report is incomplete", err=True)
-
-
-@click.command()
-@click.argument("job_id", metavar="JOB_ID|RECEIPT")
-@job_options()
-def audit(job_id: str, home: Path, name: str, as_json: bool) -> None:
-    """Recompute a job's auction from its signed bids. Give the JOB_ID of one of your jobs, or a RECEIPT file."""
-    from ...client.requester.job_index import open_job_index
-    from ...protocol.evidence.receipt import NEWEST, is_version_1, load_receipt, open_receipt, verify_receipt
-    from .receipt import read_receipt
-    from .text import audit_json, show_audit, wide_console
-
-    if Path(job_id).is_file():
-        receipt = load_receipt(read_receipt(Path(job_id)))
-        verify_receipt(receipt)
-        if is_version_1(receipt):
-            from ...client.legacy import receipts
-
-            return _show_first_release_audit(receipts.audit(receipt), as_json)
-        audited_award = open_receipt(receipt).award
-    else:
-        with open_job_index(home, name) as job_index:
-            job_log = job_index.find(job_id)
-        if job_log.archived is not None:
-            from ...client.legacy import jobs
-
-            return _show_first_release_audit(jobs.audit(job_log), as_json)
-        if "award" not in job_log.evidence:
-            text = f"the journal has no award of this job, which is {job_log.phase.value}"
-            raise LocalError(text, field="job_id", fix=f"cyxnode job explain {job_log.name}")
-        award = job_log.evidence["award"]
-        announcement = job_log.jobs[-1]
-        audited_award = NEWEST.rules_of(award).audit(award, announcement.genesis, announcement.program)
-    if as_json:
-        click.echo(json.dumps(audit_json(audited_award)))
-    else:
-        show_audit(wide_console(), audited_award)
-
-
-def _show_first_release_audit(report: dict[str, Any], as_json: bool) -> None:
-    from ...client.legacy.jobs import audit_lines
-
-    click.echo(json.dumps(report) if as_json else "\n".join(audit_lines(report)))

@@ -80,6 +80,15 @@ def rerun(job_id: str, allow_changed: bool, changes: dict[str, Any], options: Tr
     return submit_training(options, terms.name, on_captured(prepared), terms)
 
 
+def capture_again(plan: Rerun) -> PreparedJob:
+    """Read the model and data of an earlier run, without submitting anything."""
+    if not isinstance(plan.spec, FinetuneSpec):
+        return _capture_module(plan)[0]
+    with importing("PyTorch and transformers"):
+        from ...client.training.finetuning import Finetuning
+    return Finetuning(plan.spec, as_flags=True).prepared
+
+
 def _capture_module(plan: Rerun) -> tuple[PreparedJob, JobTerms]:
     """Capture a model graph, or run a job file with the seed and in the directory of the earlier run."""
     with importing("PyTorch"):

@@ -119,7 +119,7 @@ def _audit_keys(output: Json) -> Json:
     Its committee is gone, so the buyer is reported as having ranked the bids and signed the award. Bids no longer have
     a stake or a score, so those keys are null.
     """
-    if "round" in output:  # a job of release 0.1.0
+    if "round" in output or "ranking" not in output:  # a job of release 0.1.0, or --rerun
         return {}
     award = _award(**click.get_current_context().params)
     removed_keys = dict.fromkeys(("stake_micro_cyx", "reputation_ppm", "score", "parts"))

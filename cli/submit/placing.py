@@ -82,7 +82,7 @@ def estimate_job(options: SubmitOptions, job: JobRequest | MakeRequest, advise: 
 
 def show_run(
     options: SubmitOptions,
-    job: RunPlan | JobRequest | MakeRequest,
+    job: RunPlan | JobRequest | Callable[[BuyerService], Awaitable[RunPlan | JobRequest]],
     view: JobView,
     on_update: Callable[[JobUpdate], None] | None = None,
 ) -> Result:

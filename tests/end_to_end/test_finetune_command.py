@@ -1,6 +1,7 @@
 """`cyxnode finetune` and `cyxnode.finetune` on a local network of real processes, paid and judged."""
 
 import json
+import shutil
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ import torch
 
 import cyxnode
 from commands import EXAMPLES, HANG_S, in_process, job_file, started
+from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.protocol.errors import TransientError
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from tiny_model import conversations, save_tiny_model
@@ -112,6 +114,40 @@ def test_the_best_checkpoint_is_the_adapter_and_has_the_reported_loss(network, t
             for run in (job, rerun)
         )
         assert second.items() >= (first | {"learning_rate": 0.01}).items() and rerun["adapter"] != str(adapter)
+    else:
+        check_audit(network, job, data)
+
+
+def check_audit(network, job, data):
+    """Audit a fine-tuning whose stored inputs have expired, and then with a false loss in its record."""
+
+    def audit(job_id, *options):
+        return in_process(network.home, "job", "audit", job_id, "--rerun", "--rpc", network.rpc, *options)
+
+    def original_files():
+        return {path: path.stat().st_mtime_ns for path in Path(job["adapter"]).rglob("*")}
+
+    files = original_files()
+    for store in (network.home / "requester").glob("data*"):
+        shutil.rmtree(store)
+    data.write_bytes(conversations(5))
+    assert f"{data} has changed" in audit(job["job_id"]).stderr
+    data.write_bytes(conversations(4))
+    ended = audit(job["job_id"], "--json")
+    assert ended.returncode == 0, ended.stderr
+    report = json.loads(ended.stdout)
+    assert (report["verdict"], report["steps"], report["losses_compared"]) == ("identical", 7, 7)
+    assert report["workers"] != report["rerun_workers"] and "adapter" in report["rerun_files"]
+    assert original_files() == files
+    assert "have already worked on it" in audit(report["rerun_id"], "--node", *report["workers"]).stderr
+
+    with open_job_index(network.home, "requester") as job_index:
+        job_index.record(job_index.find(job["job_id"])).add_losses({5: 0.25})
+    ended = audit(job["job_id"])
+    assert ended.returncode == 10 and f"rerun         {report['rerun_id']}" in ended.stdout
+    assert "step 5: loss 0.25, and" in ended.stdout and "blames nobody" in ended.stdout
+    Path(job["weights"]).write_bytes(b"damaged")
+    assert "has changed since it was delivered" in audit(job["job_id"]).stderr
 
 
 def test_a_module_comes_back_from_python_with_its_best_weights(network):

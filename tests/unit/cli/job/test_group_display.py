@@ -17,8 +17,10 @@ from cyxnode.client.programs import ProgramFiles
 from cyxnode.client.requester.estimate import estimate_of
 from cyxnode.client.requester.result import read_result
 from cyxnode.ledger.identity_journal import open_buyer_journal
+from cyxnode.protocol import stored
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.quote import Quote
+from cyxnode.scheduler.contract.records import PREFIX, StoredContract
 from group_world import WEAK_MACHINE, open_group
 from invite_world import BOOTSTRAP, SAMPLE, write_invite
 from node_world import MACHINE, wish
@@ -93,3 +95,16 @@ def test_cancel_turns_to_the_worker_while_the_chain_is_off(command, home, monkey
     outcome = command("job", "cancel", base58(JOB), "--rpc", RPC, "--bootstrap", BOOTSTRAP)
     assert (outcome.code, cancelled_jobs) == (0, [JOB]), outcome.err
     assert "is cancelled" in outcome.out and "job result" in outcome.out
+
+
+@pytest.mark.parametrize(("state", "cancelled"), [("running", True), ("running", False), ("settled", True)])
+def test_the_list_marks_an_open_job_that_was_cancelled(command, home, state, cancelled):
+    join_and_buy(home, state)
+    record = StoredContract(requester=bytes(32), worker=bytes(32), until_ms=0, cancelled=cancelled)
+    with closing(open_buyer_journal(home / "requester" / "journal")) as journal:
+        journal.put(PREFIX + JOB, stored.encode(record))
+    is_pending = cancelled and state == "running"
+    with ProgramFiles(home / "requester").joined() as program:
+        program.follow(1)
+        assert ("cancelling" in command("job", "list").out) == is_pending
+        assert json.loads(command("job", "list", "--json").out)["cancel_pending"] == is_pending

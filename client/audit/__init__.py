@@ -1,0 +1,1 @@
+"""Audits a training by buying it again from another provider, and comparing the two runs."""
