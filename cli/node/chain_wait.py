@@ -18,7 +18,7 @@ from .config import NodeConfig
 
 
 def wait_for_founder(options: NodeConfig) -> bool:
-    """In a group, wait until the chain answers. Return False if the node is stopped meanwhile."""
+    """Wait until the chain of a group answers. Return False if the node is stopped meanwhile."""
     from ...client.network.outage import joined_policy
 
     profile = options.profile

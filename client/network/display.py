@@ -56,7 +56,7 @@ class Display:
         return self.policy.shows_prices or self.has_limit or are_prices_requested()
 
     def with_names(self, text: str) -> str:
-        """In a group, replace the full and short ids of nodes with the names of their owners."""
+        """Replace the full and short ids of a group's nodes with the names of their owners."""
         if not self.policy.is_group:
             return text
         members = self.policy.members

@@ -64,7 +64,8 @@ def test_the_notebook_sells_a_fine_tuning_and_another_machine_judges_its_steps(r
     files = run_notebook("--no-doctor")
     report = json.loads(files["report.json"])
     assert all(report[part]["passed"] for part in ("order", "sale", "steps", "judging")), files["summary.txt"]
-    sale, steps = report["sale"], report["steps"]
+    sale = report["sale"]
+    steps = report["steps"]
     assert (sale["worker"]["device"], sale["verification"]) == ("cuda:0", "approved by jurors")
     assert sale["bid_s"] > 0 and sale["award_to_claim_s"] >= sale["start_s"] > 0
     assert min(steps["load_s"], steps["eager_step_s"], steps["peak_vram_bytes"]) > 0
@@ -72,9 +73,9 @@ def test_the_notebook_sells_a_fine_tuning_and_another_machine_judges_its_steps(r
     assert {"receipt.json", "worker.log"} <= files.keys() and not any("key" in name for name in files)
 
     files["step-2.gradient"] = (np.frombuffer(files["step-2.gradient"], "<f4") * np.float32(1.01)).tobytes()
-    judged = judge_on_cpu_build(files)
-    assert [": accepted" in line for line in judged.stdout.splitlines()] == [True, True, False], judged.stderr
-    assert judged.returncode == 1
+    judgement = judge_on_cpu_build(files)
+    assert [": accepted" in line for line in judgement.stdout.splitlines()] == [True, True, False], judgement.stderr
+    assert judgement.returncode == 1
 
 
 @pytest.mark.long

@@ -57,7 +57,7 @@ def _kernels_crash(patch):
     patch(
         library_type,
         "__init__",
-        lambda *args, **named: _crash() if _is_called_by("cuda_launcher") else load(*args, **named),
+        lambda *args, **kwargs: _crash() if _is_called_by("cuda_launcher") else load(*args, **kwargs),
     )
 
 
@@ -65,10 +65,10 @@ def _evaluation_lacks_memory(patch):
     """Only the plain mode leaves an evaluation enough."""
     call = torch._ops.OpOverload.__call__
 
-    def call_operator(*args, **named):
+    def call_operator(*args, **kwargs):
         if torch.backends.cuda.flash_sdp_enabled() and _is_called_by("validation_sums"):
             torch.empty(1 << 40, device="cuda")
-        return call(*args, **named)
+        return call(*args, **kwargs)
 
     patch(torch._ops.OpOverload, "__call__", call_operator)
 

@@ -45,7 +45,8 @@ def fill_journal(journal):
     records = {}
     with pytest.raises(DiskFull, match=r"^data dir: .*disk space"):
         while True:
-            key, value = os.urandom(8), os.urandom(20_000)
+            key = os.urandom(8)
+            value = os.urandom(20_000)
             journal.put(key, value)
             records[key] = value
     return records
