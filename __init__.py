@@ -22,6 +22,7 @@ _HOMES = {
     "export": "frontend.exporting.export",
     "finetune": "client.training.finetune",
     "from_hub": "frontend.jobs.hub_model",
+    "infer": "client.infer",
     "link_to_hub": "frontend.jobs.hub_model",
     "local_network": "client.local.context",
     "predict": "client.training.predict",

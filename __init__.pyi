@@ -1,5 +1,6 @@
 from .client.chat.chat import ChatResponse as ChatResponse
 from .client.chat.chat import chat as chat
+from .client.infer import infer as infer
 from .client.local.context import LocalNetwork as LocalNetwork
 from .client.local.context import local_network as local_network
 from .client.record.entries import Curve as Curve
@@ -97,6 +98,7 @@ __all__ = [
     "export",
     "finetune",
     "from_hub",
+    "infer",
     "link_to_hub",
     "local_network",
     "predict",

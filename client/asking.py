@@ -8,18 +8,19 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import partial
 from statistics import median_low
 
 import trio
 from msgspec import UNSET, UnsetType, structs
 
-from ..common.text import plain
+from ..common.text import duration_text, plain
 from ..protocol.errors import LocalError
 from ..protocol.evidence.replies import check_job_size
-from ..protocol.inference import InferTask
+from ..protocol.inference import InferTask, max_billable_tokens
 from ..protocol.limits.compute import (
     GENERATED_TOKEN_UNITS,
     MODEL_NAME_MAX_CHARS,
@@ -35,6 +36,7 @@ from ..protocol.plain_chat import plain_task
 from ..protocol.units import Buffer, MicroCyx, NodeId
 from ..scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from ..scheduler.buyer.named_nodes import absence_error, find_named_nodes
+from ..scheduler.buyer.patience import with_deadline
 from ..scheduler.buyer.request import JobRequest, OrderSize
 from ..scheduler.buyer.service import BuyerService
 from ..scheduler.buyer.terms import JobTerms
@@ -172,9 +174,7 @@ def check_model_kind(
     elif judged and providers.hosted is not None:
         problem = "is served by one node on request, so jurors cannot verify it"
     elif judged and not providers.judged:
-        problem = (
-            "runs on a server that returns no logits, so jurors cannot verify it: use `cyxnode chat` or the gateway"
-        )
+        problem = "runs on a server that returns no logits, so jurors cannot verify it as min_jurors demands"
     else:
         return providers
     fix = alternative_models(offers, vectors=vectors, judged=judged)
@@ -224,6 +224,8 @@ def alternative_models(offers: Offers, *, vectors: bool = False, judged: bool = 
         if bool(model_offer.dimensions) == vectors
     ]
     names = sorted({model_offer.name for model_offer in models if model_offer.judged or not judged})
+    if not names and models:
+        return "leave out min_jurors, and choose a model that `cyxnode market models` lists"
     if not names:
         return "serve one yourself: see cyxnode models add"
     suffix = f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else ""
@@ -235,12 +237,47 @@ def with_date(task: InferTask) -> InferTask:
     return structs.replace(task, date=task.date or datetime.now().astimezone().date().isoformat())
 
 
+def absence_after_wait(message: str, terms: JobTerms, offers: Offers) -> str:
+    """Extend the `message` that nobody serves a model with the job's wait, and with what the live nodes do instead."""
+    serving_count = sum(bool(offer.models) for offer in offers.values())
+    counts = f"{serving_count} with other models, {len(offers) - serving_count} without a model"
+    return f"{message} after a wait of {duration_text(terms.wait_s)}, and nothing was charged (nodes online: {counts})"
+
+
+async def prompts_request(
+    service: BuyerService, model: str, task: InferTask, terms: JobTerms, on_wait: Callable[[str], None] | None
+) -> JobRequest:
+    """Find a model and build an inference job. With `on_wait`, an absent model is awaited for the terms' `wait`."""
+    clock = service.party.wire.clock
+    terms = with_deadline(terms, clock)
+    only = (await service.resolve(terms.sellers)).only
+    find = partial(find_model, service, model, judged=bool(terms.min_jurors), only=only)
+    within_s = FIND_TIMEOUT_S
+    while True:
+        try:
+            providers = await find(within_s=within_s)
+        except LocalError as error:
+            offers = restrict_to(service.presence.alive(), only)
+            if on_wait is None or not terms.wait_s or model_named(model, offers) is not None:
+                raise
+            within_s = (terms.start_by_ms - clock.unix_ms()) // 1_000
+            if within_s <= 0:
+                message = absence_after_wait(error.message, terms, offers)
+                raise LocalError(message, field=error.field, fix=error.fix) from None
+            on_wait(f"{error.message}, so the job waits for up to {duration_text(within_s)}")
+        else:
+            return inference_request(providers, task, terms)
+
+
 def inference_request(providers: ModelProviders, task: InferTask, terms: JobTerms) -> JobRequest:
     """Build the request for a batch of completions, on the engine that most of the model's nodes run.
 
-    Raises LocalError if the completions could be too long for one job.
+    A model that jurors cannot verify is bought as a conversation. Raises LocalError if the completions could be too
+    long for one job.
     """
     check_job_size(task)
+    if not providers.judged:
+        return _unverified_request(providers, providers.fitted(task), terms)
     engines = Counter(offer.engine for offer in providers.nodes.values() if offer.judged)
     engine = max(engines, key=lambda name: (engines[name], name or ""), default=providers.offer.engine)
     task = with_date(task) if engine else plain_task(task)
@@ -248,6 +285,21 @@ def inference_request(providers: ModelProviders, task: InferTask, terms: JobTerm
     work = max(work_mflop(task, offer) for offer in providers.nodes.values() if offer.engine == engine)
     size = OrderSize(work_mflop=work, state_bytes=4 * task.num_predict, memory_mb=1)
     return JobRequest(order, size, replace(terms, sellers=providers.sellers), model=providers.name)
+
+
+def _unverified_request(providers: ModelProviders, task: InferTask, terms: JobTerms) -> JobRequest:
+    """Build the request for a conversation that is just large enough for the task's prompts.
+
+    Raises LocalError if some nodes offer a jury for the model, so that a majority of liars cannot remove it.
+    """
+    if not terms.no_jury and any(offer.judged for offer in providers.nodes.values()):
+        message = f"half or more of the nodes that serve {plain(providers.name)} say that jurors cannot verify it"
+        raise LocalError(message, field="model", fix="buy it unverified with no_jury, or choose its worker with node")
+    order = ConversationOrder(model=providers.model, secret=os.urandom(32))
+    work = max(work_mflop(task, offer) for offer in providers.nodes.values())
+    size = OrderSize(work_mflop=work, state_bytes=0, memory_mb=1, weighed_tokens=max_billable_tokens(task))
+    task = structs.replace(task, salt=os.urandom(16).hex())  # The keys of one gateway must not share a prefix cache.
+    return JobRequest(order, size, replace(terms, sellers=providers.sellers), model=providers.name, task=task)
 
 
 def conversation_request(providers: ModelProviders, budget: MicroCyx, longest: InferTask | None = None) -> JobRequest:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from msgspec import UNSET
 
 from ...client.requester.job_index import RESULTS
@@ -14,10 +15,13 @@ from ...client.requester.saved_checkpoints import checkpoint_files, read_index
 from ...common.files import read_or_map
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import cid_of
-from ...protocol.errors import LocalError
-from ...protocol.evidence.receipt import RECEIPT_MAX_BYTES
+from ...protocol.errors import LocalError, RemoteError
+from ...protocol.evidence.frozen.protocol1 import Answered
+from ...protocol.evidence.receipt import RECEIPT_MAX_BYTES, format_of, open_receipt
 from ...protocol.evidence.replies import Replies, Reply
+from ...protocol.evidence.responses import SignedResponse
 from ...protocol.inference import ToolCall
+from ...scheduler.contract.usage import ResponseOutput
 
 _FIX = "give this job's own result with --result; its buyer gets it with cyxnode job result JOB"
 
@@ -33,6 +37,10 @@ class ResultCheck:
 def check_result(receipt: dict[str, Any], receipt_path: Path, result_path: Path | None) -> ResultCheck:
     """Hash `result_path`, or else the result beside a valid receipt. Raises LocalError if it is another result."""
     uri = receipt["result"].get("uri")
+    if uri is None and "answer" in receipt["result"]:
+        paths = [result_path] if result_path is not None else _files_beside(receipt_path, receipt["job"])[0]
+        if paths:
+            return ResultCheck(tuple(_check_responses(path, receipt) for path in paths))
     if uri is None:
         if result_path is not None:
             raise LocalError("this receipt names no result file", field="result", fix="leave out --result")
@@ -74,14 +82,40 @@ def _files_beside(receipt_path: Path, job: str) -> tuple[list[Path], list[str]]:
     return paths, not_checked
 
 
-def _compare(path: Path, uri: str) -> bool:
-    """Return whether a file could be compared with `uri`. Raises LocalError if it differs or cannot be read."""
+def _read_result(path: Path) -> bytes | memoryview:
     try:
         if not path.is_file():
             raise LocalError(f"{path} is not a file", field="result", fix=_FIX)
-        data = read_or_map(path)
+        return read_or_map(path)
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}", field="result", fix=_FIX) from None
+
+
+def _check_responses(path: Path, receipt: dict[str, Any]) -> str:
+    """Check that a file has all responses of the receipt's conversation as its worker signed them, and say so."""
+    settlement = open_receipt(receipt)
+    contract = settlement.contract
+    mismatch = LocalError(f"{path} does not have the responses that the worker signed", field="result", fix=_FIX)
+    try:
+        document = codec.read_json(bytes(_read_result(path)[:RECEIPT_MAX_BYTES]))
+        envelopes = document["signed"]
+        for number, (answer, envelope) in enumerate(zip(document["answers"], envelopes, strict=True), 1):
+            response = msgspec.convert(answer | {"signed": envelope}, SignedResponse)
+            signed = format_of(receipt).open_envelope(bytes.fromhex(envelope), settlement.network.genesis, Answered)
+            digest = ResponseOutput(response.text, (), response.reasoning, response.tool_calls).digest
+            signed_values = (signed.sender, signed.message.job, signed.message.number, signed.message.digest)
+            if signed_values != (contract.worker, contract.job, number, digest):
+                raise mismatch
+        if bytes.fromhex(envelopes[-1]) != settlement.evidence.answered:
+            raise mismatch
+    except (ValueError, TypeError, LookupError, RecursionError, RemoteError, msgspec.ValidationError):
+        raise mismatch from None
+    return f"result: the worker signed the text of every response in {path.name}"
+
+
+def _compare(path: Path, uri: str) -> bool:
+    """Return whether a file could be compared with `uri`. Raises LocalError if it differs or cannot be read."""
+    data = _read_result(path)
     if path.suffix == ".json" and len(data) <= RECEIPT_MAX_BYTES:
         try:
             document = codec.read_json(bytes(data))

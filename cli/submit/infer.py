@@ -1,4 +1,4 @@
-"""`cyxnode submit infer`: buys completions for prompts, which jurors verify."""
+"""`cyxnode submit infer`: buys completions for prompts as a job."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 import click
 
 from ...common.options import Heading, option
-from ...common.text import duration_text
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import terms_of
 from ..options.seeding import IN_HOME, seed_options
@@ -77,7 +76,8 @@ class InferOptions(SubmitOptions):
 @bundled("options", InferOptions)
 def submit_infer(options: InferOptions) -> int:
     """Buy completions that jurors verify, if there are any. The worker and its jurors can read the prompts and
-    responses, and so can their replacements after a failover."""
+    responses, and so can their replacements after a failover. A model on an Ollama or other server is sold
+    unverified on any network, unless --min-jurors refuses that."""
     model = parse_model(options.model)
     parse_budget(options.terms.get("budget"))
     task = options.task()
@@ -85,22 +85,14 @@ def submit_infer(options: InferOptions) -> int:
         options = options.check_network()
 
     async def make_request(service: BuyerService) -> JobRequest:
-        from ...client.asking import find_model, inference_request, model_named, restrict_to
-        from ...scheduler.buyer.patience import with_deadline
+        from ...client.asking import prompts_request
 
-        clock = service.party.wire.clock
-        terms = with_deadline(replace(terms_of(options.terms), start_by_ms=options.start_by_ms), clock)
-        sellers = await service.resolve(terms.sellers)
-        find = partial(find_model, service, model, judged=True, only=sellers.only)
-        try:
-            providers = await find()
-        except LocalError as error:
-            remaining_s = (terms.start_by_ms - clock.unix_ms()) // 1_000
-            is_served = model_named(model, restrict_to(service.presence.alive(), sellers.only)) is not None
-            if is_served or options.estimate or remaining_s <= 0:
-                raise
-            click.echo(f"{error.message}, so the job waits for up to {duration_text(remaining_s)}", err=True)
-            providers = await find(within_s=remaining_s)
-        return inference_request(providers, task, terms)
+        terms = replace(terms_of(options.terms), start_by_ms=options.start_by_ms)
+        on_wait = None if options.estimate else partial(click.echo, err=True)
+        request = await prompts_request(service, model, task, terms, on_wait)
+        if request.task is not None and (options.detach or options.pin):
+            message = "is not possible for a model on a server, whose responses are streamed to this process"
+            raise LocalError(message, field="detach" if options.detach else "pin", fix="leave it out")
+        return request
 
     return submit_job(options, make_request)

@@ -38,6 +38,8 @@ def job_activity(job_log: JobLog, now_ms: int, *, running: bool, report: JobActi
         activity = JobActivity("ended", plain(job_log.shortcoming))
     elif job_log.archived is not None or (job_log.placed is not None and job_log.placed.kind == "converse"):
         activity = JobActivity("running" if running else "stopped", next_command=EXPLAIN)
+    elif job_log.is_conversation and not running:
+        activity = JobActivity("stopped", "the process that had its prompts has exited", FETCH)
     elif running:
         activity = _followed_activity(job_log, now_ms)
     else:
@@ -60,7 +62,7 @@ def stored_contract(job_log: JobLog) -> Contract | None:
 def needs_report(job_log: JobLog) -> bool:
     """Return whether only its worker knows what a detached job is doing, or why it has stopped."""
     contract = stored_contract(job_log)
-    if job_log.ended or contract is None or job_log.placed is None or job_log.placed.kind == "converse":
+    if job_log.ended or contract is None or job_log.placed is None or job_log.is_conversation:
         return False
     return not _is_complete(contract, job_log.placed.kind) and "left" not in job_log.details
 

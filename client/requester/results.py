@@ -94,6 +94,12 @@ def save_result(result: JobResult, folder: Path) -> dict[str, str]:
                     write_atomically(path, data)
                     staging_path.unlink(missing_ok=True)
             files[kind] = str(path)
+        elif result.responses:
+            path = folder / f"{result.name}.{RESULT_FILES['answers']}"
+            answers = msgspec.to_builtins(result.responses)
+            envelopes = [answer.pop("signed") for answer in answers]
+            _write_json(path, {"answers": answers, "signed": envelopes})
+            files["answers"] = str(path)
         if result.receipt is not None:
             files["receipt"] = _write_receipt(folder, result.name, result.receipt)
     return files

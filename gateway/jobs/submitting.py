@@ -1,4 +1,4 @@
-"""`POST /v1/jobs`: submits prompts, a packed training job or a model graph as a job that jurors verify."""
+"""`POST /v1/jobs`: submits prompts, a packed training job or a model graph as a job."""
 
 from __future__ import annotations
 
@@ -11,19 +11,22 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ...client.asking import inference_request
+from ...client.asking import ModelProviders, absence_after_wait, inference_request, restrict_to
 from ...client.requester.packed import read_packed
 from ...frontend.spec.graph_request import graph_spec
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
+from ...protocol.limits.job import PROVIDER_POLL_S
+from ...scheduler.buyer.patience import with_deadline
 from ...scheduler.buyer.request import JobRequest
-from ...scheduler.buyer.terms import terms_of
+from ...scheduler.buyer.terms import JobTerms, terms_of
 from ..auth.keys import Key
 from ..dialects.fields import Body, read_object
 from ..dialects.reply import json_response
 from ..dialects.sampling import SamplingFields, Temperature
 from ..dialects.tasks import Text, output_token_limit, parse_output_schema, validate_task
 from ..files.files import Files
+from ..refusals import Refused
 from ..routing.market import Market
 from ..runs.runner import Runner
 from ..terms import terms_given, with_terms
@@ -69,7 +72,7 @@ async def submit(runner: Runner, request: Request) -> Response:
     if fields.get("type") == "training":
         job = await _training_request(runner.market, runner.runs_of(key).files, TRAINING.parse(fields))
     else:
-        job = await _prompts_request(runner.market, JOB.parse(fields))
+        job = await _prompts_request(runner.market, JOB.parse(fields), request)
     job_id = await runner.orders.place(key, job)
     return _accepted(runner, job_id, runner.market.service.starts_in_s(job) or 0)
 
@@ -105,7 +108,7 @@ async def _training_request(market: Market, files: Files, body: TrainingFields) 
     return replace(job, terms=replace(terms, budget=terms.budget or job.terms.budget))
 
 
-async def _prompts_request(market: Market, body: JobFields) -> JobRequest:
+async def _prompts_request(market: Market, body: JobFields, request: Request) -> JobRequest:
     if body.type not in ("inference", "infer"):
         raise LocalError("is not a supported job type", field="type", fix="inference or training")
     task = InferTask(
@@ -115,9 +118,29 @@ async def _prompts_request(market: Market, body: JobFields) -> JobRequest:
         num_predict=output_token_limit(body.max_tokens),
         **body.sampling,
     )
-    providers = await market.find(body.model, vectors=False, judged=True)
-    terms = terms_of(terms_given(body)).restricted_to(providers.sellers.only)
+    terms = with_deadline(terms_of(terms_given(body)), market.service.party.wire.clock)
+    providers = await _find_model(market, body.model, terms, request)
+    terms = terms.restricted_to(providers.sellers.only)
     sellers = await market.service.resolve(terms.sellers)
     providers = replace(providers, sellers=replace(providers.sellers, only=sellers.only))
     task = msgspec.structs.replace(task, num_predict=min(task.num_predict, providers.context))
     return inference_request(providers, validate_task(task, "prompt"), terms)
+
+
+async def _find_model(market: Market, name: str, terms: JobTerms, request: Request) -> ModelProviders:
+    """Find a job's model. If nobody serves it, wait as long as the job's `wait` allows and its client stays."""
+    clock = market.service.party.wire.clock
+    while True:
+        try:
+            return await market.find(name, vectors=False, judged=bool(terms.min_jurors), for_job=True)
+        except Refused as refusal:
+            if refusal.status != 404 or not terms.wait_s:
+                raise
+            remaining_s = (terms.start_by_ms - clock.unix_ms()) / 1_000
+            if remaining_s <= 0:
+                offers = restrict_to(market.service.presence.alive(), market.only)
+                message = absence_after_wait(refusal.message, terms, offers)
+                raise Refused(404, message, field=refusal.field, fix=refusal.fix) from None
+            with trio.move_on_after(min(PROVIDER_POLL_S, remaining_s)):
+                await request.receive()  # The body has been read, so the next message is the disconnection.
+                raise

@@ -89,18 +89,21 @@ class Market:
                 models.append(ModelProviders(name, sha256(name.encode()).digest(), nodes))
         return tuple(models)
 
-    async def find(self, name: str, *, vectors: bool | None = None, judged: bool = False) -> ModelProviders:
+    async def find(
+        self, name: str, *, vectors: bool | None = None, judged: bool = False, for_job: bool = False
+    ) -> ModelProviders:
         """Return the model with this name or id, and the nodes that may serve it.
 
         Raises Refused, listing the available names, if no node serves it. Raises LocalError if the name is ambiguous,
         if `vectors` disagrees with whether it is an embedding model, or if `judged` is set and jurors cannot verify it.
+        With `for_job`, a model that a node would have to prepare on request is refused.
         """
         await self.service.presence.refresh_models()
         providers = self._resolve(name)
         providers = await self._find_own(name, is_served=providers is not None) or providers
         if providers is None:  # the model may be newer than the last survey
             await self._force_survey()
-            providers = self._resolve(name) or (None if vectors or judged else await self._find_on_hub(name))
+            providers = self._resolve(name) or (None if vectors or for_job else await self._find_on_hub(name))
         if providers is None:
             raise Refused(
                 404,
@@ -108,6 +111,7 @@ class Market:
                 field="model",
                 fix=alternative_models(self._offers(), vectors=bool(vectors)),
             )
+        judged = judged or (for_job and providers.hosted is not None)
         return (
             providers
             if vectors is None

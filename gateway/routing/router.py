@@ -73,7 +73,7 @@ class Router:
         """Generate a response, passing its text to `stream` as it arrives, and return it.
 
         `market` adds the models of the request's key. Raises LocalError for a request that no worker could serve, and
-        TransientError if all nodes are busy or WORKERS_TRIED_MAX workers have failed.
+        TransientError if all nodes are busy or WORKERS_TRIED_MAX attempts have failed.
         """
         providers = await (market or self.market).find(request.model, vectors=bool(request.task.dimensions))
         answer_from = partial(self._answer_from, request, stream, providers.sellers)
@@ -102,6 +102,7 @@ class Router:
     ) -> CompletedResponse:
         """Try one worker after another until the response is complete. A hosted model may move among `sellers`."""
         attempts = 0
+        failed_workers = set[NodeId]()
         cause = CyxError()
         while attempts < WORKERS_TRIED_MAX:
             task = stream.start_attempt(full_task)
@@ -128,6 +129,7 @@ class Router:
                 blamed = fresh or stream.tokens > tokens_before
                 if blamed or not isinstance(error, ConversationEnded):
                     attempts += 1
+                    failed_workers.add(connection.worker)
                     connection.pool.close_idle(connection.worker)
                 if blamed:
                     at_fault = isinstance(error, RemoteError)
@@ -163,7 +165,8 @@ class Router:
                         answer,
                     )
                 return _build_response(connection, answer, stream, self.market.usd_per_cyx)
-        raise TransientError(f"{WORKERS_TRIED_MAX} workers have failed; the last error: {cause}")
+        workers_text = "1 worker has" if len(failed_workers) == 1 else f"{len(failed_workers)} workers have"
+        raise TransientError(f"{workers_text} failed in {attempts} attempts; the last error: {cause}")
 
     async def _spot_check(
         self, providers: ModelProviders, worker: NodeId, task: InferTask, answer: MeteredResponse

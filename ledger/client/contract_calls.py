@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from ...protocol.contract.accounts import Contract, Payment
 from ...protocol.units import NodeId
+from ..contracts.instructions import ACCEPT, CLAIM, JUDGE
 from ..limits import CONTRACT_PAGES_MAX, SIGNATURES_PAGE_MAX
 from ..runtime.addresses import ED25519_PRECOMPILE
 from ..runtime.calls import ProgramCall
 from ..runtime.precompile import statements_in
 from .past_transaction import PastTransaction, read_transaction, signatures_and_slots
 from .rpc import HistoryRpc
+
+PAYMENT_SEARCH_MAX = 16  # How many of a contract's newest transactions are searched for its last payment.
 
 
 def calls_in(transaction: PastTransaction, program: bytes) -> list[ProgramCall]:
@@ -58,6 +62,16 @@ class ContractCalls:
             if not await self._load(signature) or signature == call.transaction:
                 break
         return self._calls[: self._calls.index(call) + 1] if call in self._calls else None
+
+    async def last_payment(self, contract: Contract) -> Payment | None:
+        """Find a contract's last payment. The account gives its slot, unless the contract is a conversation."""
+        tags = (ACCEPT, JUDGE if contract.terms.min_jury else CLAIM)
+        for signature, slot in signatures_and_slots(await self.rpc.signatures(self.account, limit=PAYMENT_SEARCH_MAX)):
+            if contract.paid_slot in (0, slot) and (transaction := await read_transaction(self.rpc, signature)):
+                calls = calls_in(transaction, self.program)
+                if any(call.tag in tags and self.account in call.instruction.accounts for call in calls):
+                    return Payment(signature, transaction.slot, transaction.unix_s)
+        return None
 
     async def _load(self, signature: str) -> bool:
         transaction = await read_transaction(self.rpc, signature)

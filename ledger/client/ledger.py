@@ -12,7 +12,7 @@ from solders.keypair import Keypair
 from solders.pubkey import Pubkey
 
 from ...protocol.bounded_dict import BoundedDict
-from ...protocol.contract.accounts import Config, Contract, JurorRegistry, Purse, Wallet
+from ...protocol.contract.accounts import Config, Contract, JurorRegistry, Payment, Purse, Wallet
 from ...protocol.contract.instructions import (
     CancelAwards,
     CheckIn,
@@ -211,6 +211,15 @@ class LedgerClient:
                 former = former_history.replay(await calls.all())
                 if former is not None and former.finished_slot is not None:
                     return former.closed(treasury)
+        return None
+
+    async def payment(self, contract: Contract) -> Payment | None:
+        calls = ContractCalls(self._rpc, self.program, bytes(contract_address(self._program, contract.job)))
+        with suppress(RpcRefused):
+            for pause_s in (0, *HISTORY_BACKOFF_S):
+                await trio.sleep(pause_s)
+                if (payment := await calls.last_payment(contract)) is not None:
+                    return payment
         return None
 
     async def fee(self, signature: str) -> int | None:

@@ -15,12 +15,13 @@ from solders.pubkey import Pubkey
 from ...protocol.contract.statements import terms_bytes
 from ...protocol.errors import LocalError
 from ...protocol.evidence.frozen import protocol3, receipt2, receipt5
-from ...protocol.evidence.receipt import contract_receipts, open_receipt
-from ...protocol.evidence.verdict import named_failures
+from ...protocol.evidence.receipt import contract_receipts, open_receipt, payment_fields
+from ...protocol.evidence.verdict import named_failures, names_payment
 from ...protocol.evidence.verification import FailedClaim
 from ...protocol.units import base58, parse_id
 from ..client.contract_calls import ContractCalls
 from ..client.ledger import LedgerClient
+from ..client.past_transaction import read_transaction
 from ..client.replay import ReplayedInstruction, replay
 from ..client.rpc import HistoryRpc
 from ..contracts.layout import contract_address
@@ -49,8 +50,11 @@ async def chain_findings(receipt: dict[str, Any], ledger: LedgerClient, rpc: His
     Raises LocalError if the chain contradicts a field, or if the server lacks the necessary history.
     """
     findings = ChainFindings()
+    calls = list[ProgramCall]()
     for part in contract_receipts(receipt):
-        await _check_contract(open_receipt(part), ledger, rpc, findings)
+        calls = await _check_contract(open_receipt(part), ledger, rpc, findings)
+    if names_payment(receipt):
+        findings.lines.insert(0, await _check_payment(receipt, calls, ledger, rpc))
     for failure in named_failures(receipt):
         if failure in findings.failures:
             continue
@@ -62,6 +66,32 @@ async def chain_findings(receipt: dict[str, Any], ledger: LedgerClient, rpc: His
             text = f"claim {failure.number} of contract {failure.job_id} is no failed claim of this buyer and worker"
             raise _mismatch_error("failed_claims", text)
     return findings
+
+
+async def _check_payment(
+    receipt: dict[str, Any], calls: Sequence[ProgramCall], ledger: LedgerClient, rpc: HistoryRpc
+) -> str:
+    """Check the payment that a receipt names against the `calls` of its last contract, and describe it."""
+    stated_fields = receipt["transactions"]
+    signature = stated_fields["payment"]
+    steps = replay(calls, await ledger.config())
+    paying_transactions = [
+        call.transaction
+        for call, (before, after) in zip(calls[1:], pairwise(step.contract for step in steps), strict=False)
+        if before.paid_units < receipt["units"]["paid"] <= after.paid_units
+    ]
+    if not paying_transactions and not (steps and steps[-1].contract.closed):
+        raise _missing_history_error("payment")
+    if signature not in paying_transactions:
+        raise _mismatch_error("transactions.payment", "is not the transaction that paid for this work")
+    if (transaction := await read_transaction(rpc, signature)) is None:
+        raise _missing_history_error("payment")
+    fields = payment_fields(signature, transaction.slot, transaction.unix_s)
+    for name, value in fields.items():
+        if stated_fields.get(name, value) != value:
+            raise _mismatch_error(f"transactions.{name}", f"is {value} on the chain")
+    time = fields.get("payment_time", "a time that this RPC server does not know")
+    return f"chain: paid in slot {transaction.slot}, at {time}, by transaction {signature}"
 
 
 async def _calls_of(job: bytes, ledger: LedgerClient, rpc: HistoryRpc) -> list[ProgramCall]:
@@ -86,7 +116,8 @@ def _follow_claims(steps: Sequence[ReplayedInstruction], findings: ChainFindings
 
 async def _check_contract(
     settlement: receipt2.Settled, ledger: LedgerClient, rpc: HistoryRpc, findings: ChainFindings
-) -> None:
+) -> list[ProgramCall]:
+    """Check one contract of a receipt, and return its calls."""
     network = settlement.network
     if ledger.program != network.program:
         raise LocalError(
@@ -108,6 +139,7 @@ async def _check_contract(
         state, jurors = _check_former(settlement, calls)
     jury_lines = [f"chain: these {jurors} jurors were selected and paid"] if jurors else []
     findings.lines += [f"chain: contract {base58(settlement.contract.job)} {state}", *jury_lines]
+    return calls
 
 
 def _check_instalments(settlement: receipt5.Settled, steps: Sequence[ReplayedInstruction]) -> tuple[str, int]:

@@ -144,6 +144,15 @@ class Contract:
 
 
 @dataclass(frozen=True, slots=True)
+class Payment:
+    """A transaction that paid a contract's worker. `unix_s` is None if the RPC server does not know its time."""
+
+    signature: str
+    slot: int
+    unix_s: int | None
+
+
+@dataclass(frozen=True, slots=True)
 class Wallet:
     """The funds of an address outside the program: lamports, and micro-CYX in its associated token account."""
 

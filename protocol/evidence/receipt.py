@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
+from datetime import UTC, datetime
 from typing import Any
 
 from ..causes import shortened
@@ -29,6 +30,7 @@ from .frozen.receipt4 import ProvenStage
 from .verification import FailedClaim
 
 RECEIPT_MAX_BYTES = 64 * 1024 * 1024  # a training of a million steps in 1,024 instalments takes about 12 MB
+_UNIX_S_MAX = 2**34  # An RPC server may report any time, and this bound is within the range of `datetime`.
 NEWEST = receipt6.ReceiptFormat()
 VERSION_5 = receipt5.ReceiptFormat()
 _RELEASED = receipt2.ReceiptFormat(), receipt3.ReceiptFormat(), receipt4.ReceiptFormat(), VERSION_5
@@ -57,6 +59,17 @@ def job_fields(stages: Sequence[ProvenStage], failed_claims: Sequence[FailedClai
     if failed_claims or has_acceptance or has_replay_fee or fields["stages"][0]["first_unit"]:
         return fields | {"failed_claims": [asdict(claim) for claim in failed_claims]}
     return {"version": VERSION_5.version, **VERSION_5.derive_job(stages)}
+
+
+def payment_fields(signature: str, slot: int, unix_s: int | None) -> dict[str, str | int]:
+    """Return the entries of `transactions` that name the last payment.
+
+    They lie in that field because its keys are free, so that earlier releases still verify the receipt.
+    """
+    fields: dict[str, str | int] = {"payment": signature, "payment_slot": slot}
+    if unix_s is not None and 0 <= unix_s < _UNIX_S_MAX:
+        fields["payment_time"] = datetime.fromtimestamp(unix_s, UTC).isoformat()
+    return fields
 
 
 def is_version_1(receipt: Mapping[str, Any]) -> bool:

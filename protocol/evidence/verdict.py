@@ -75,6 +75,11 @@ def named_failures(receipt: dict[str, Any]) -> list[FailedClaim]:
     return [FailedClaim(**entry) for entry in receipt.get("failed_claims", ())]
 
 
+def names_payment(receipt: dict[str, Any]) -> bool:
+    """Return whether the buyer names the paying transaction, which a check on the chain then confirms."""
+    return isinstance(receipt["transactions"], dict) and "payment" in receipt["transactions"]
+
+
 def _assess_version_1(receipt: dict[str, Any], on_chain: bool) -> Assessment:
     basis: Basis = "jurors" if receipt["result"] else "unknown"
     paid = [PaidUnits(basis)] if receipt["result"] or receipt["paid"]["amount"] else []
@@ -143,7 +148,7 @@ def _not_checked(receipt: dict[str, Any], contracts: Sequence[Settled], on_chain
         yield _PAYMENTS_UNCHECKED
         if named_failures(receipt):
             yield "the failed claims, which are the buyer's own statement (use --on-chain)"
-    elif is_response:
+    elif is_response and not names_payment(receipt):
         yield "that the worker has collected the payment for this response"
     if extra_claims := sum(map(_unpaid_claim_count, contracts)):
         count = f"{extra_claims} repeated claim{'s' * (extra_claims > 1)}"
@@ -157,7 +162,7 @@ def _not_checked(receipt: dict[str, Any], contracts: Sequence[Settled], on_chain
         yield _SAMPLE_ONLY
     if not is_response:
         yield "whether the buyer left out other bids, or other attempts at this job"
-    yield _TIMELINE_UNCHECKED
+    yield _TIMELINE_UNCHECKED + (", apart from the payment" if on_chain and names_payment(receipt) else "")
 
 
 def _unpaid_claim_count(settlement: Settled) -> int:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from ..contract import instructions
-from ..contract.accounts import Config, Contract, JurorRegistry, Purse, Wallet
+from ..contract.accounts import Config, Contract, JurorRegistry, Payment, Purse, Wallet
 from ..contract.restores import Restore
 from ..units import JobId, NodeId
 from .machine import Journal
@@ -74,6 +74,9 @@ class Ledger(Protocol):
 
         Returns it as a closed contract, or None if it never existed or the cluster no longer has its history.
         """
+
+    async def payment(self, contract: Contract) -> Payment | None:
+        """Return the transaction of a contract's last payment, or None if the cluster's history lacks it."""
 
     async def fee(self, signature: str) -> int | None:
         """Return a transaction's fee in lamports, or None if the cluster no longer has the transaction."""

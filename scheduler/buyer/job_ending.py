@@ -23,7 +23,7 @@ from .purchase.checkpoints import PaidWork, Save
 from .purchase.purchase import Purchase
 from .purchase.purchases import Purchases
 from .purchase.saved_states import PaidClaims, SavedStates, gather_saved
-from .receipts import ReceiptLog
+from .receipts import ReceiptLog, record_payment
 from .recorder import JobRecorder
 from .request import JobResult
 
@@ -58,6 +58,7 @@ class JobEnding:
         if not purchase.ended.is_set():
             recorder.warn("the result is saved and paid; the worker has not closed the contract yet")
         self.funds.bookkeeper.see(purchase.contract)
+        await record_payment(recorder, self.funds.ledger, work.contract)
         self.fill_curve(work)
         saved = await self._gather_saved(decode_order(work.order), work.paid_claims)
         shortcoming = self.early_stop_reason() or work.claim.ended

@@ -31,6 +31,7 @@ from ..wire.supervision import plain_nursery, supervised
 from .auction.auction import Sold, Unsold
 from .auction.declines import QUEUEING_REASONS, with_fix
 from .auction.sale import Sales
+from .conversation_job import ConversationJob
 from .funds import Funds
 from .job_ending import JobEnding
 from .job_sale import JobSeller
@@ -53,6 +54,7 @@ from .purchase.purchase import Delivered, JobRules, Purchase, Unfinished
 from .purchase.purchases import Purchases
 from .purchase.saved_states import KeepCheckpoint
 from .quote import Quote
+from .receipts import record_payment
 from .recorder import EarlyStopping, JobRecorder
 from .request import JobRequest, JobResult, Stage
 from .sale_turns import SaleTurns
@@ -102,17 +104,25 @@ class JobRun:
         continue are raised.
         """
         async with start_limit(quote.request.terms, self.recorder, self.purchases, self._time_out):
+            if quote.request.task is not None:
+                await self.place(quote, results)
+                return await self._as_conversation().run(quote)
             turn = self.turns.turn(self.sales.party.programs, self._wait_scope)
             async with turn if self._seller.can_queue(quote) else nullcontext():
                 first_outcome = await self._place_and_offer(quote, results)
             return await self._run_to_end(first_outcome, detach=detach)
+
+    def _as_conversation(self) -> ConversationJob:
+        def cancel_reason() -> str:
+            return str(self.timeout or "cancelled by its buyer")
+
+        return ConversationJob(self._seller, self.recorder, self.purchases.chain, self.has_other_worker, cancel_reason)
 
     async def _place_and_offer(self, quote: Quote, results: str) -> Purchase | Unsold:
         self._is_at_terminal = quote.request.terms.waits_for_provider and not quote.request.terms.wait_s
         await self.place(quote, results)
         if quote.absent_nodes:
             self.recorder.warn(f"of the named nodes, {absence_text(quote.absent_nodes)}")
-        forget_plan(self.recorder.journal, max(0, self.recorder.job_log.number - limits.JOB_LOGS_MAX))
         self._save_plan(JobPlan(quote))
         self._early_stopping = _early_stopping_for(quote.request)
         return await self._offer(quote, is_prepared=True)
@@ -122,6 +132,8 @@ class JobRun:
         recorder = self.recorder
         recorder.resume(job_log)
         job_log = recorder.job_log
+        if job_log.is_conversation:
+            return await self._as_conversation().resume()
         plan = read_plan(recorder.journal, recorder.job_log.number)
         if plan is not None:
             self._plan = plan
@@ -162,6 +174,7 @@ class JobRun:
     async def place(self, quote: Quote, results: str = "") -> None:
         """Start the job's log, fund the escrow account, and store the job's data."""
         self.recorder.place(quote, results)
+        forget_plan(self.recorder.journal, max(0, self.recorder.job_log.number - limits.JOB_LOGS_MAX))
         try:
             await self._seller.prepare(quote)
         except CyxError as error:
@@ -315,6 +328,7 @@ class JobRun:
             quote = plan.quote.with_terms(sellers=after_leaving(plan.request.terms.sellers, contract, outcome))
         is_at_fault = self.sales.party.policy.shuns_peers if outcome.has_failed_claim else not outcome.was_waiting
         if work is not None and work.state:
+            await record_payment(self.recorder, self.funds.ledger, work.contract)
             self._ending.receipts.add(work)
             self._ending.fill_curve(work)
             state = await self._store.view(work.state)

@@ -160,6 +160,9 @@ class JuryFinder:
         Returns None if there is nothing to choose, as for a conversation or when the usual minimum applies. Raises
         LocalError for a job without a jury on a network that requires one.
         """
+        if request.task is not None:  # The network's minimum does not apply to conversations.
+            obstacle = "the model's server gives jurors nothing to verify"
+            return JuryChoice(request.terms.min_jurors, 0, 0, is_waived=request.terms.no_jury, obstacle=obstacle)
         if request.terms.no_jury:
             self.check_waiver()
             return JuryChoice(0, 0, 0, is_waived=True)

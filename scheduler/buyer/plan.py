@@ -1,7 +1,7 @@
 """Stores what another process needs to resume a job: its remaining work, and the evidence of finished contracts.
 
 The plan's key is `plan/` and the job log's number. A finished contract, which receipts call a stage, has the same key
-followed by its first unit.
+followed by its first unit. A job that is sold as a conversation has no plan, and stores each response as a stage.
 """
 
 from __future__ import annotations

@@ -8,20 +8,25 @@ from dataclasses import dataclass, replace
 from itertools import starmap
 from typing import TYPE_CHECKING, Any
 
+import trio
+
+from ...protocol.contract.accounts import Contract
 from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.envelope.identity import KeyPair, verify
-from ...protocol.errors import LocalError, RemoteError
+from ...protocol.errors import CyxError, LocalError, RemoteError
 from ...protocol.evidence.frozen import receipt3, receipt5, receipt6
 from ...protocol.evidence.frozen.protocol1 import Answered, AuditedAward
 from ...protocol.evidence.frozen.receipt2 import Evidence, Network, Settled
 from ...protocol.evidence.frozen.receipt4 import ProvenStage, is_leaf
 from ...protocol.evidence.frozen.receipt5 import VERSION_4, ClaimEvidence
-from ...protocol.evidence.receipt import NEWEST, VERSION_5, format_for, job_fields, sign_receipt
+from ...protocol.evidence.receipt import NEWEST, VERSION_5, format_for, job_fields, payment_fields, sign_receipt
 from ...protocol.evidence.verification import FailedClaim
 from ...protocol.messages.deal import Approval, ApprovedClaim
 from ...protocol.order import TrainOrder, decode_order
+from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.machine import Store
 from ...protocol.units import Buffer, JobId, NodeId
+from ..contract.events import PAYMENT, Sent
 from ..contract.instalments import read_claim
 from ..legacy.receipts import prove_former_stage
 from .log.costs import JurorFees, write_juror_fees
@@ -35,6 +40,7 @@ if TYPE_CHECKING:
     from .recorder import JobRecorder
 
 BUYER_FIELDS = ("transactions", "timeline_ms", "completed_in_ms")  # Stated by the buyer, not derived from evidence.
+PAYMENT_LOOKUP_S = 10.0
 Receipt = dict[str, Any]
 
 
@@ -136,6 +142,20 @@ class ReceiptLog:
             return None
 
 
+async def record_payment(recorder: JobRecorder, ledger: Ledger, contract: Contract) -> None:
+    """Log a contract's last payment for its receipt, if the chain's history has it.
+
+    A job that has ended is left alone, so that its receipt stays the same when it is written again. A converted
+    contract has no start slot, and was paid by an earlier release's instructions.
+    """
+    job_log = recorder.job_log
+    if job_log.ended or job_log.payment is not None or not (contract.paid_units and contract.started_slot):
+        return
+    with trio.move_on_after(PAYMENT_LOOKUP_S), suppress(CyxError):  # The receipt is valid without the payment.
+        if (payment := await ledger.payment(contract)) is not None:
+            recorder.emit(Sent(PAYMENT, payment.signature, payment.slot, payment.unix_s))
+
+
 def answer_receipt(job_log: JobLog, chain: ContractWatcher, answered: bytes, at_ms: int) -> Receipt:
     """Return the receipt for one response of a conversation.
 
@@ -163,8 +183,11 @@ def _network(chain: ContractWatcher) -> Network:
 
 
 def _buyer_fields(job_log: JobLog, reached_ms: Mapping[str, int], ended_ms: int) -> Receipt:
+    transactions: dict[str, str | int] = dict(job_log.transactions)
+    if (payment := job_log.payment) is not None:
+        transactions |= payment_fields(payment.signature, payment.slot, payment.unix_s)
     return {
-        "transactions": dict(job_log.transactions),
+        "transactions": transactions,
         "timeline_ms": {name: at_ms - job_log.placed_at_ms for name, at_ms in reached_ms.items()},
         "completed_in_ms": ended_ms - job_log.placed_at_ms,
     }

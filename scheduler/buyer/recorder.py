@@ -113,7 +113,7 @@ class JobRecorder:
         description = clipped(request.what)
         process = os.getpid()
         event = Placed(
-            kind=request.kind,
+            kind=request.kind if request.task is None else "infer",
             what=description,
             price_limit=quote.price_limit,
             results=results,

@@ -12,8 +12,9 @@ from ...protocol.contract.footprint import computing_ms, fetch_s, saving_price, 
 from ...protocol.contract.pools import PROGRAM_POOLS
 from ...protocol.contract.pricing import JobSize, price_with_fees
 from ...protocol.contract.statements import FLOAT32
+from ...protocol.evidence.responses import SignedResponse
 from ...protocol.evidence.verification import Verification
-from ...protocol.inference import max_billable_tokens
+from ...protocol.inference import InferTask, max_billable_tokens
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import SLOWEST
 from ...protocol.messages.presence import Capability
@@ -71,6 +72,7 @@ class JobRequest:
     run: str = ""  # JSON that links a training job to its run record. Never sent to a node.
     previous_job: str = ""  # The previous job of a multi-node run, whose jury and named nodes this one shares.
     access_key: bytes = b""  # Proves access to gated weights (`protocol/hub.py`). Never sent to a node.
+    task: InferTask | None = None  # The prompts of an inference job that is sold as a conversation.
 
     def with_terms(self, **changes: Any) -> JobRequest:
         return replace(self, terms=replace(self.terms, **changes))
@@ -79,11 +81,13 @@ class JobRequest:
         return replace(self, size=replace(self.size, **changes))
 
     def flat(self) -> dict[str, Any]:
-        """Return all fields except the order and the blobs as one dict, as the journal and packed files store them."""
+        """Return all fields except order, blobs and task as one dict, as the journal and packed files store them."""
         values = {
             spec.name: getattr(part, spec.name) for part in (self, self.size, self.terms) for spec in fields(part)
         }
-        return {name: value for name, value in values.items() if name not in ("order", "size", "terms", "blobs")}
+        return {
+            name: value for name, value in values.items() if name not in ("order", "size", "terms", "blobs", "task")
+        }
 
     @staticmethod
     def of_flat(order: AnyOrder, blobs: Mapping[str, bytes | memoryview], **flat: Any) -> JobRequest:
@@ -139,9 +143,10 @@ class JobRequest:
             return f"training of {steps} step{'s' * (steps != 1)}"
         if isinstance(self.order, PredictOrder):
             return f"predictions for {self.order.units} batch{'es' * (self.order.units != 1)}"
-        if isinstance(self.order, ConversationOrder):
+        task = self.task if isinstance(self.order, ConversationOrder) else self.order.task
+        if task is None:
             return f"conversation with {self.model}"
-        return f"{self.order.units} prompt{'s' if self.order.units > 1 else ''} to {self.model}"
+        return f"{len(task.prompts)} prompt{'s' * (len(task.prompts) > 1)} to {self.model}"
 
     @property
     def pool(self) -> bytes:
@@ -324,3 +329,4 @@ class JobResult:
     saved: SavedStates | None = None  # Set with `eval_steps` or `save_steps`. `result` is still the last step's.
     verification: Verification = field(default_factory=Verification)
     delay: Delay | None = None  # Set if a detached job is not being computed yet.
+    responses: tuple[SignedResponse, ...] = ()  # They replace `result` if the job was sold as a conversation.

@@ -21,6 +21,7 @@ from .training_metrics import TrainingMetrics
 
 PAID = "paid"  # The worker was paid for its approved or signed units, and the rest was refunded.
 REFUNDED = "refunded"  # The buyer got the whole price back.
+PAYMENT = "payment"  # The name of the worker's transaction that made a contract's last payment.
 
 
 class BaseEvent(msgspec.Struct, frozen=True, tag_field="fact"):
@@ -104,11 +105,13 @@ class Kept(BaseEvent, frozen=True, tag="kept"):
     by: Annotated[bytes, Meta(max_length=ID_BYTES)] = b""  # the juror whose opinion it is
 
 
-class Sent(BaseEvent, frozen=True, tag="sent"):
-    """A transaction that we sent, or the worker's start transaction. `name` lists its instructions."""
+class Sent(BaseEvent, frozen=True, tag="sent", omit_defaults=True):
+    """A transaction that we sent, or the worker's start or payment. `name` lists its instructions."""
 
     name: Word
     signature: Annotated[str, Meta(max_length=96)]
+    slot: int = 0  # Only a payment has its slot and time.
+    unix_s: int | None = None
 
 
 class Paid(BaseEvent, frozen=True, tag="paid"):

@@ -99,6 +99,9 @@ class ModelLedger:
         await self.slot()
         return self.chain.former.get(job)
 
+    async def payment(self, contract: Contract) -> None:
+        return None
+
     async def fee(self, signature: str) -> int | None:
         return 5_000
 

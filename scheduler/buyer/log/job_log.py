@@ -23,6 +23,7 @@ from ....protocol.ports.machine import Journal
 from ....protocol.units import JobId, base58, parse_id
 from ...contract.events import (
     PAID,
+    PAYMENT,
     REFUNDED,
     Bound,
     Declined,
@@ -88,6 +89,7 @@ class JobLog:
     evidence: dict[str, bytes] = field(default_factory=dict)
     opinions: dict[bytes, bytes] = field(default_factory=dict)
     transactions: dict[str, str] = field(default_factory=dict)
+    payment: Sent | None = None  # The current contract's last paying transaction.
     last_problem: tuple[int, str] | None = None
     worked: tuple[int, Worked] | None = None
     notes: int = 0
@@ -112,6 +114,12 @@ class JobLog:
     def unverified(self) -> bool:
         """Whether an instalment was paid without a jury."""
         return bool(self.unverified_places)
+
+    @property
+    def is_conversation(self) -> bool:
+        """Whether the job is a chat, or an inference job that was sold as a conversation."""
+        is_chat = self.placed is not None and self.placed.kind == "converse"
+        return is_chat or any(record.conversation for record in self.costs.contracts.values())
 
     @property
     def was_awarded(self) -> bool:
@@ -238,6 +246,8 @@ class JobLog:
             case Named():
                 self.jobs.append(event)
                 self.bound = None
+                self.payment = None
+                self.transactions.pop(PAYMENT, None)
                 self.evidence = {}
                 self.opinions = {}
                 self.details = {}
@@ -260,6 +270,8 @@ class JobLog:
                 self.evidence[event.what] = event.raw
             case Sent():
                 self.transactions[event.name] = event.signature
+                if event.name == PAYMENT:
+                    self.payment = event
             case Paid():
                 self.paid.append(event)
             case Worked():

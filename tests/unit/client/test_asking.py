@@ -66,6 +66,15 @@ def test_a_node_that_lies_about_a_model_keeps_nobody_from_it() -> None:
     assert served and served.judged and not served.dimensions
 
 
+def test_nodes_that_deny_a_models_jury_cannot_make_a_job_unverified() -> None:
+    providers = model_named("tiny", nodes(node(offer(kind="server")), node(offer(kind="server")), node(offer())))
+    assert providers is not None
+    task = InferTask(prompts=("Well",), num_predict=9)
+    with pytest.raises(LocalError, match="say that jurors cannot verify it"):
+        inference_request(providers, task, JobTerms())
+    assert inference_request(providers, task, JobTerms(no_jury=True)).kind == "converse"
+
+
 def test_what_a_model_cannot_do_is_said_with_those_that_can() -> None:
     offers = nodes(node(offer("server", 1, kind="server"), offer("words", 2), offer("vectors", 3, dimensions=8)))
     server, words, vectors = (model_named(name, offers) for name in ("server", "words", "vectors"))

@@ -8,6 +8,8 @@ import pytest
 from trio.testing import MockClock
 
 from cyxnode.client.asking import find_model, inference_request
+from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.ledger.wallet.receipts import check_on_chain
 from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
 from cyxnode.protocol.evidence.replies import open_replies
 from cyxnode.protocol.inference import InferTask, max_billable_tokens
@@ -46,6 +48,9 @@ async def test_short_answers_pay_for_their_tokens_and_the_whole_fees(autojump_cl
 async def test_a_small_network_sells_answers(autojump_clock: MockClock, nodes: int, verification: str) -> None:
     async with talkers(nodes=nodes, min_jurors=0) as here:
         done = await bought(here)
+        assert done.receipt is not None
+        findings = await check_on_chain(done.receipt, here.service.party.ledger, DirectRpc(here.world.cluster))
+    assert findings[0].startswith(f"chain: paid in slot {done.receipt['transactions']['payment_slot']}, at 20")
     assert done.result and len(open_replies(done.result)) == 3 and done.receipt and verify_receipt(done.receipt)
     assert done.receipt["verification"] == verification and bool(done.money.juror_fees_micro_cyx) == (nodes > 1)
 

@@ -1,0 +1,209 @@
+"""Runs an inference job as a conversation, for a model that jurors cannot verify, such as one on an Ollama server.
+
+The worker sees an ordinary conversation with one prompt after another. Each paid response is stored in the journal, so
+that a later process can write the result and the receipt. The prompts are not stored, so it cannot ask for the rest.
+A worker is replaced only while nothing is paid, because a receipt covers a single conversation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+import msgspec
+import trio
+
+from ...protocol.contract.accounts import Contract
+from ...protocol.contract.money import earned
+from ...protocol.errors import CyxError, LocalError, RemoteError, TransientError
+from ...protocol.evidence.responses import SignedResponse
+from ...protocol.inference import InferTask
+from ...protocol.limits.compute import PROMPTS_MAX
+from ...protocol.limits.conversation import ANSWER_SILENT_S
+from ...protocol.limits.job import CLOSING_TIMEOUT_S, PROVIDER_POLL_S
+from ...protocol.order import ConversationOrder, encode_order
+from ...protocol.units import NodeId
+from ..contract.events import Kept, Reached, clipped, ending
+from ..contract.usage import MeteredResponse
+from ..contract.watcher import ContractWatcher, FollowedContract
+from ..wire.supervision import plain_nursery
+from .auction.auction import Sold, Unsold
+from .auction.declines import QUEUEING_REASONS
+from .conversation import Conversation, open_conversation
+from .job_sale import JobSeller
+from .log.delays import NO_PROVIDER
+from .plan import read_stages, write_stage
+from .quote import Quote
+from .receipts import answer_receipt, record_payment
+from .recorder import JobRecorder
+from .request import JobRequest, JobResult
+
+WORKERS_TRIED_MAX = 4
+STALL_TIMEOUT_S = 2 * ANSWER_SILENT_S  # A worker that neither writes nor reports progress for this long has failed.
+CANCEL_POLL_S = 0.5
+STOP_TIMEOUT_S = 10.0  # After a cancellation, the worker has this long to end its response.
+CLOSE_POLL_S = 0.2
+INTERRUPTED = "the process that had its prompts has exited (fix: submit the unanswered prompts again)"
+
+
+@dataclass(slots=True)
+class ConversationJob:
+    """The buyer's side of one such job. `cancel_reason` says why the job was cancelled, once its seller is."""
+
+    seller: JobSeller
+    recorder: JobRecorder
+    chain: ContractWatcher
+    has_other_worker: Callable[[JobRequest, NodeId], Awaitable[bool]]
+    cancel_reason: Callable[[], str]
+    _responses: list[SignedResponse] = field(default_factory=list)
+
+    async def run(self, quote: Quote) -> JobResult:
+        """Run a job that is placed and funded to its end."""
+        failure = None
+        for attempt in range(1, WORKERS_TRIED_MAX + 1):
+            sale = await self._sell(quote)
+            if isinstance(sale, Unsold):
+                return await (self._end("unsold", sale.why) if failure is None else self._end("failed", str(failure)))
+            failure = await self._converse(sale.contract, quote.request)
+            worker = sale.contract.worker
+            is_final = self._responses or self.seller.cancelled or isinstance(failure, LocalError)
+            if is_final or attempt == WORKERS_TRIED_MAX or not await self.has_other_worker(quote.request, worker):
+                break
+            self.recorder.stage("left", str(failure))
+            sellers = quote.request.terms.sellers
+            quote = quote.with_terms(sellers=replace(sellers, but=sellers.but | {worker}))
+            try:
+                await self.seller.prepare(quote)
+            except CyxError as error:
+                return await self._end("failed", f"{failure}; {error}")
+        if failure is None:
+            return await self._end("completed", "every response is paid")
+        return await self._end("failed", str(failure))
+
+    async def resume(self) -> JobResult:
+        """Return the stored responses of an earlier process, and end the job if that process did not."""
+        job_log = self.recorder.job_log
+        entries = read_stages(self.recorder.journal, job_log.number, PROMPTS_MAX)
+        self._responses = msgspec.convert(entries, list[SignedResponse])
+        if job_log.ended:
+            return await self._result()
+        if entries and entries[-1]["is_last"]:
+            return await self._end("completed", "every response is paid")
+        return await self._end("failed", INTERRUPTED)
+
+    async def _sell(self, quote: Quote) -> Sold | Unsold:
+        """Run an auction. A job with `wait` repeats it while the nodes are busy or gone, until it is cancelled."""
+        while isinstance(sale := await self.seller.sell(quote), Unsold):
+            self.seller.void()
+            terms = quote.request.terms
+            is_temporary = not sale.reasons or not QUEUEING_REASONS.isdisjoint(sale.reasons.values())
+            if self.seller.cancelled or not (sale.is_overtaken or (terms.start_by_ms and is_temporary)):
+                break
+            self.recorder.stage(NO_PROVIDER, f"{sale.cause}, so the job waits")
+            await trio.sleep(PROVIDER_POLL_S)
+        return sale
+
+    async def _converse(self, contract: Contract, request: JobRequest) -> CyxError | None:
+        """Ask one worker for all responses and settle its contract. Return the error that ended this early, if any."""
+        order = request.order
+        task = request.task
+        assert isinstance(order, ConversationOrder) and task is not None
+        self.recorder.emit(Kept("order", encode_order(order)))
+        release = await self.seller.providers.presence.exchange.release_of(contract.worker)
+        conversation = open_conversation(self.chain, contract, order, release)
+        bookkeeper = self.seller.funds.bookkeeper
+        failure = None
+        try:
+            for number, prompt in enumerate(task.prompts, 1):
+                if self.seller.cancelled:
+                    break
+                response = await self._ask(conversation, msgspec.structs.replace(task, prompts=(prompt,)))
+                self._keep(response, is_last=number == len(task.prompts))
+                bookkeeper.closed(contract.job, conversation.usage.units)
+        except CyxError as error:
+            failure = error
+        finally:
+            conversation.unfinished = None  # A response that was broken off is not kept, so it is not paid.
+            await conversation.close()
+            bookkeeper.closed(contract.job, conversation.usage.units)
+        if self._responses:
+            detail = f"the buyer signed for {len(self._responses)} of {len(task.prompts)} responses"
+            self.recorder.emit(Reached("carried", detail, unverified=True))
+        await self._settle(contract, conversation.usage.units)
+        return failure
+
+    async def _ask(self, conversation: Conversation, task: InferTask) -> MeteredResponse:
+        """Return one paid response. Raises the errors of `Conversation.ask`, and TransientError if it stalls."""
+        with trio.move_on_after(STALL_TIMEOUT_S) as timeout:
+
+            def extend_timeout(_: str) -> None:
+                timeout.deadline = trio.current_time() + STALL_TIMEOUT_S
+
+            async with plain_nursery() as nursery:
+                nursery.start_soon(self._stop_when_cancelled, conversation, timeout)
+                response = await conversation.ask(
+                    task, extend_timeout, on_reasoning=extend_timeout, on_status=extend_timeout
+                )
+                nursery.cancel_scope.cancel()
+            if not response.units:
+                raise TransientError("the worker ended its response before it had read the prompt")
+            return response
+        raise TransientError(f"the worker sent no token for {STALL_TIMEOUT_S:.0f} s")
+
+    async def _stop_when_cancelled(self, conversation: Conversation, request_scope: trio.CancelScope) -> None:
+        while not self.seller.cancelled:  # noqa: ASYNC110
+            await trio.sleep(CANCEL_POLL_S)
+        with trio.move_on_after(STOP_TIMEOUT_S):
+            with suppress(TransientError):  # The pending request notices an unreachable worker.
+                await conversation.stop()
+            await trio.sleep_forever()
+        request_scope.cancel()
+
+    def _keep(self, response: MeteredResponse, *, is_last: bool) -> None:
+        signed_response = SignedResponse(
+            text=response.text,
+            prompt_tokens=response.prompt_tokens,
+            tokens_generated=response.generated_tokens,
+            stop_reason=response.outcome,
+            reasoning=response.reasoning,
+            tool_calls=response.calls,
+            signed=response.signed.hex(),
+        )
+        entry = msgspec.to_builtins(signed_response) | {"is_last": is_last}
+        with suppress(LocalError):  # A full disk must not withhold a paid response.
+            write_stage(self.recorder.journal, self.recorder.job_log.number, len(self._responses), entry)
+        self._responses.append(signed_response)
+
+    async def _settle(self, contract: Contract, signed_units: int) -> None:
+        """Give the worker a moment to collect its pay, so that the cost is final and the receipt names the payment."""
+        followed = FollowedContract(self.chain, contract)
+        with trio.move_on_after(CLOSING_TIMEOUT_S):
+            while not (await followed.refresh()).closed:  # noqa: ASYNC110
+                await trio.sleep(max(CLOSE_POLL_S, self.chain.party.ledger.poll_s))
+        if not followed.contract.closed:
+            self.recorder.warn("the worker has not closed the contract yet, so the rest of its price is still locked")
+        await record_payment(self.recorder, self.chain.party.ledger, followed.contract)
+        spent = earned(contract.terms, signed_units)
+        self.recorder.emit(ending(replace(contract, paid_units=signed_units, spent=spent)))
+
+    async def _end(self, stage: str, reason: str) -> JobResult:
+        if self.seller.cancelled:
+            stage = "cancelled"
+            reason = self.cancel_reason()
+        is_complete = stage == "completed"
+        if self._responses and not is_complete:
+            reason = f"after response {len(self._responses)}: {reason}"
+        self.recorder.emit(Reached(stage, clipped(reason), complete=is_complete))
+        return await self._result()
+
+    async def _result(self) -> JobResult:
+        job_log = self.recorder.job_log
+        result = replace(self.recorder.result(), responses=tuple(self._responses))
+        if self._responses:
+            answered = bytes.fromhex(self._responses[-1].signed)
+            try:
+                result = replace(result, receipt=answer_receipt(job_log, self.chain, answered, job_log.ended_at_ms))
+            except RemoteError as error:
+                self.recorder.warn(f"no receipt: {error}")
+        return await self.seller.funds.accounted(self.recorder, result)
