@@ -49,6 +49,7 @@ NAMES_SHOWN_MAX = 8
 ID_DIGITS_MIN = 8
 CONVERSATION_S = 600.0
 """The generation time that a conversation without a budget reserves. Unused time is not paid."""
+CONVERSATION_UNITS_MIN = 256  # A worker declines a conversation that is smaller than its own trial.
 FIRST_TOKEN_S = 1.0  # allowance for the time to first token on a busy node
 Offers = Mapping[NodeId, Capability]  # what each live node offers
 
@@ -296,8 +297,10 @@ def _unverified_request(providers: ModelProviders, task: InferTask, terms: JobTe
         message = f"half or more of the nodes that serve {plain(providers.name)} say that jurors cannot verify it"
         raise LocalError(message, field="model", fix="buy it unverified with no_jury, or choose its worker with node")
     order = ConversationOrder(model=providers.model, secret=os.urandom(32))
-    work = max(work_mflop(task, offer) for offer in providers.nodes.values())
-    size = OrderSize(work_mflop=work, state_bytes=0, memory_mb=1, weighed_tokens=max_billable_tokens(task))
+    units = max(CONVERSATION_UNITS_MIN, max_billable_tokens(task))
+    units_per_s = GENERATED_TOKEN_UNITS * median_low(map(tokens_per_s, providers.nodes.values()))
+    work = round((len(task.prompts) * FIRST_TOKEN_S + units / units_per_s) * REFERENCE_MFLOP_PER_S)
+    size = OrderSize(work_mflop=work, state_bytes=0, memory_mb=1, weighed_tokens=units)
     task = structs.replace(task, salt=os.urandom(16).hex())  # The keys of one gateway must not share a prefix cache.
     return JobRequest(order, size, replace(terms, sellers=providers.sellers), model=providers.name, task=task)
 

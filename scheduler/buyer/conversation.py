@@ -222,7 +222,7 @@ class Conversation:
             if isinstance(error, trio.Cancelled):
                 with _cleanup_scope(), suppress(PeerUnreachable):
                     await self.stop()
-            await self._reset_stream()
+            await self.reset_stream()
             raise
 
     async def _request(self, stream: Stream, messages: Sequence[msgspec.Struct], exchange: _Exchange) -> Answered:
@@ -254,7 +254,7 @@ class Conversation:
     async def _pay(self, prompt: Prompt, response: MeteredResponse, answered: Answered) -> Answered:
         """Check the worker's bill against the response, and sign the new total unless the response was free."""
         if reason := overcharged(self.usage, prompt, response, answered, is_plain=self.is_plain):
-            await self._reset_stream()
+            await self.reset_stream()
             raise RemoteError(reason, peer=self.contract.worker)
         self.unfinished = None
         if answered.units != self.usage.units:
@@ -262,7 +262,7 @@ class Conversation:
             try:
                 await self._sign(await self._ensure_stream())
             except PeerUnreachable:
-                await self._reset_stream()  # each stream begins with the last signature
+                await self.reset_stream()  # each stream begins with the last signature
         if answered.outcome == "refused":
             fix = "" if "(fix: " in answered.reason else "change the prompt, or use another worker"
             raise LocalError(answered.reason, field="prompt", fix=fix)
@@ -300,7 +300,8 @@ class Conversation:
             return signed
         raise TransientError(f"the worker timed out: no data for {ANSWER_SILENT_S:.0f} s")
 
-    async def _reset_stream(self) -> None:
+    async def reset_stream(self) -> None:
+        """Drop the stream at once. `close` ends only our side of it, so that the last signature still arrives."""
         stream = self._stream
         self._stream = None
         if stream is not None:

@@ -131,6 +131,7 @@ class ConversationJob:
             detail = f"the buyer signed for {len(self._responses)} of {len(task.prompts)} responses"
             self.recorder.emit(Reached("carried", detail, unverified=True))
         await self._settle(contract, conversation.usage.units)
+        await conversation.reset_stream()
         return failure
 
     async def _ask(self, conversation: Conversation, task: InferTask) -> MeteredResponse:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -110,22 +111,23 @@ async def test_a_pause_unloads_the_model(ollama: str, tmp_path: Path) -> None:
         until(lambda: "smol" not in run_ollama(tmp_path, ollama, "ps"), "the model is unloaded")
 
 
-def check_jobs(home: Path, gateway: httpx.Client) -> None:
+def check_jobs(home: Path, rpc: str, gateway: httpx.Client) -> None:
     """Buy a job over HTTP, from the command line and from Python."""
     job = gateway.post("/v1/jobs", json={"model": "smol", "prompt": FRANCE, "max_tokens": 4}).json()["job_id"]
     assert gateway.get(f"/v1/jobs/{job}/receipt").json()["verification"] == "not verified"
     assert gateway.get(f"/v1/jobs/{job}").json()["result"][0]["text"] == "The capital of France"
 
     command = ("submit", "infer", "--model", "smol", "--prompt", FRANCE, "--num-predict", "4", "--temperature", "0")
+    command += ("--rpc", rpc)
     submission = in_process(home, *command, "--faucet", "--json")
     assert submission.returncode == 0 and "not verified" in submission.stderr, submission.stderr
     summary = json.loads(submission.stdout)
     assert summary["results"][0]["text"] == "The capital of France" and summary["cost_micro_cyx"] > 0
-    check = json.loads(in_process(home, "receipt", "verify", summary["receipt"], "--on-chain", "--json").stdout)
+    check = json.loads(in_process(home, "receipt", "verify", summary["receipt"], "--rpc", rpc, "--json").stdout)
     assert check["result_checked"] and check["verification"]["verdict"] == "not verified"
     assert "detach: is not possible" in in_process(home, *command, "--detach").stderr
 
-    with cyxnode.Client(home=home) as client:
+    with cyxnode.Client(home=home, rpc=rpc) as client:
         with pytest.raises(LocalError, match="jurors cannot verify it"):
             cyxnode.infer("smol", FRANCE, min_jurors=1, client=client)
         with pytest.warns(UserWarning, match="not verified"):
@@ -147,7 +149,9 @@ def test_ollamas_command_uses_a_gateway_whose_nodes_use_ollama(ollama: str, tmp_
                 said = {"model": "smol:latest", "messages": [{"role": "user", "content": content}], "max_tokens": 1}
                 return client.post("/v1/chat/completions", content=json.dumps(said))
 
-            check_jobs(tmp_path, client)
+            (network_home,) = tmp_path.glob("cyxnode-gateway-*")
+            rpc = re.search(r"chain +(http://\S+)", (tmp_path / "gateway.log").read_text())[1]
+            check_jobs(network_home, rpc, client)
             assert chat("Hi \ud83d").status_code == 200
             assert chat(" word" * 2 * CONTEXT).json()["error"]["code"] == "context_length_exceeded"
         assert run_ollama(tmp_path, url, "run", "smol", "--think=false", "--format", "json", FRANCE).startswith("{")

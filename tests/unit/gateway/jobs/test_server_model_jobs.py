@@ -99,7 +99,7 @@ async def test_a_demand_for_jurors_is_refused_and_a_waiver_is_accepted(tmp_path,
     async with opened(tmp_path, SERVER_MODEL, nodes=1) as gateway, gateway.client() as client:
         refusal = await client.post("/v1/jobs", json=ORDER | {"min_jurors": 1})
         assert refusal.status_code == 400 and "leave out min_jurors" in refusal.text
-        assert (await final_status(client, await submit(client, no_jury=True)))["status"] == "completed"
+        assert (await final_status(client, await submit(client, no_jury=True, max_tokens=1)))["status"] == "completed"
 
 
 async def test_a_server_error_is_reported_and_free(tmp_path, autojump_clock):
