@@ -26,7 +26,13 @@ STREAMS_OF_ANY_KIND_MAX = 512
 is still being negotiated."""
 assert SERVED_PER_PEER_MAX < STREAMS_PER_PEER_MAX, "blob requests would be reset instead of getting BUSY"
 WINDOW_WAIT_S = 60.0  # how long a sender waits for a paused reader before the stream counts as broken
-STREAM_WINDOW_MAX_BYTES = 1024 * 1024  # unread bytes that one stream may hold in memory
+STREAM_WINDOW_MAX_BYTES = 16 * 1024 * 1024  # unread bytes that one stream may hold in memory
+WINDOW_GROWTH_MAX_BYTES = 192 * 1024 * 1024
+"""What all windows may hold beyond their first 256 KiB. With those, the bound is 320 MiB, and 80 MiB for one peer."""
+WINDOW_UPDATE_BYTES = 256 * 1024  # a sender learns at least this often that its data is being read
+ROUND_TRIP_MIN_S = 0.002  # assumed for shorter round trips, where the two event loops cause most of the delay
+MUXER_FRAME_MAX_BYTES = 1024 * 1024
+MEMORY_WINDOW_BYTES = 1024 * 1024  # the fixed window of an in-memory stream
 CONNECTION_WRITE_TIMEOUT_S = 30.0
 REQUEST_HANDLER_TIMEOUT_S = 120.0
 REQUEST_WATCH_S = 0.5

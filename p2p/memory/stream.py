@@ -13,7 +13,7 @@ import trio
 
 from ...protocol.errors import PeerUnreachable
 from ...protocol.units import NodeId
-from ..limits.transport import STREAM_WINDOW_MAX_BYTES, WINDOW_WAIT_S
+from ..limits.transport import MEMORY_WINDOW_BYTES, WINDOW_WAIT_S
 from ..streams.ends import StreamState
 
 Post = Callable[[Callable[[], None]], None]  # runs an action at the other end, after the delay and in order
@@ -90,7 +90,7 @@ class MemoryStream(StreamState):
         with trio.move_on_after(WINDOW_WAIT_S):
             while not self._broken:
                 unread_bytes = self._other._unread_bytes
-                if not unread_bytes or unread_bytes + count <= STREAM_WINDOW_MAX_BYTES:
+                if not unread_bytes or unread_bytes + count <= MEMORY_WINDOW_BYTES:
                     return
                 await self._changed.wait()
         await self.reset()

@@ -24,6 +24,7 @@ from . import gossip as gossip_patches
 from . import keepalive as keepalive_patches
 from . import randomness as random_patches
 from . import streams as stream_patches
+from . import window as window_patches
 
 KNOWN_VERSION = "0.8.1"
 _log = structlog.get_logger()
@@ -44,7 +45,7 @@ PATCHES = (
         "whole_writes", "a cancelled write leaves half an encrypted frame on the wire", stream_patches.shield_writes
     ),
     LibraryPatch("window_wait", "a reader that pauses for 5 s breaks the stream", stream_patches.extend_window_wait),
-    LibraryPatch("window_updates", "every read sends a window update", stream_patches.batch_window_updates),
+    LibraryPatch("window_updates", "every read sends a window update", window_patches.batch_window_updates),
     LibraryPatch("window_overrun", "a sender that ignores the window fills our memory", stream_patches.enforce_window),
     LibraryPatch("unread_data", "unread stream data stays in memory", stream_patches.discard_unread_data),
     LibraryPatch(

@@ -1,5 +1,6 @@
 """Detects dead connections, such as those to a frozen process or a sleeping machine.
 
+- A new connection is pinged at once, because `window.py` needs its round-trip time.
 - After PING_INTERVAL_S of silence, the peer gets a yamux ping, which every libp2p implementation answers.
 - After CONNECTION_SILENCE_MAX_S of silence, the connection is closed, before presence gives up on the peer.
 - A peer that keeps reading our backlog counts as alive, since the ping is queued behind that backlog.
@@ -69,7 +70,10 @@ def detect_dead_connections(patches: Patches) -> None:
         return data
 
     async def keepalive_loop(self: Any) -> None:
+        await self.event_started.wait()  # An earlier write would keep the fast path from being installed.
         started_s = trio.current_time()
+        with trio.move_on_after(PING_INTERVAL_S):
+            await _send_ping(self)
         silence = SilenceTimer(started_s, started_s)
         while not self.event_shutting_down.is_set():
             with trio.move_on_after(PING_INTERVAL_S):

@@ -29,7 +29,7 @@ from libp2p.transport.tcp import tcp
 
 from ...protocol.causes import shortened
 from ...protocol.limits.shared import SHUTDOWN_TIMEOUT_S
-from ..limits.transport import CONNECTION_WRITE_TIMEOUT_S, STREAM_WINDOW_MAX_BYTES, WINDOW_WAIT_S
+from ..limits.transport import CONNECTION_WRITE_TIMEOUT_S, MUXER_FRAME_MAX_BYTES, WINDOW_WAIT_S
 
 if TYPE_CHECKING:
     from .attributes import Patches
@@ -137,28 +137,8 @@ async def _wait_for_window(stream: Any) -> None:
     raise MuxedStreamError("the peer did not read in time")
 
 
-def batch_window_updates(patches: Patches) -> None:
-    """Send a window update once half of the window has been read, instead of after every read.
-
-    The update is shielded, so a cancelled read still returns the data that it took from the buffer.
-    """
-
-    async def batched_update(self: Any, *, bytes_read: int = 0) -> None:
-        self._pending_recv_release += bytes_read
-        if self._pending_recv_release * 2 < self.target_recv_window:
-            return
-        increment = self._pending_recv_release
-        self._pending_recv_release = 0
-        self.recv_window += increment
-        increment += self._apply_autotune_epoch(len(self.conn.stream_buffers.get(self.stream_id, b"")))
-        with trio.CancelScope(shield=True):  # bounded by whole_write
-            await self.send_window_update(increment, skip_lock=True)
-
-    patches.set(yamux.YamuxStream, "_auto_tune_and_send_window_update", batched_update)
-
-
 def enforce_window(patches: Patches) -> None:
-    """Limit a stream's window to STREAM_WINDOW_MAX_BYTES, and break the stream if the peer overruns its window."""
+    """Break a stream if the peer overruns its window, and limit a frame, which is read before that check."""
 
     def set_window(self: Any, value: int) -> None:
         self.__dict__["_recv_window"] = value
@@ -169,7 +149,7 @@ def enforce_window(patches: Patches) -> None:
             raise MuxedStreamError("the peer ignored the window")
 
     patches.set(yamux.YamuxStream, "recv_window", property(lambda self: self.__dict__["_recv_window"], set_window))
-    patches.set(yamux, "MAX_WINDOW_SIZE", STREAM_WINDOW_MAX_BYTES)
+    patches.set(yamux, "MAX_WINDOW_SIZE", MUXER_FRAME_MAX_BYTES)
 
 
 def discard_unread_data(patches: Patches) -> None:

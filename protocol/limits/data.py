@@ -21,6 +21,8 @@ GRANTS_MAX = 16_384  # access grants across all jobs
 CHUNK_TIMEOUT_S = 20.0  # time allowed for a peer to read a chunk or to request the next range
 # fetching
 RANGE_CHUNKS = 16  # chunks per request: 4 MiB
+AHEAD_S = 1.0  # a source is asked for as many chunks ahead as it has delivered in this time, or for one range
+AHEAD_CHUNKS_MAX = 64  # 16 MiB, the largest window of a stream
 CONCURRENT_SOURCES_MAX = 3
 SOURCES_MAX = 16
 SLOW_AFTER_S = 5.0  # how far a source may fall behind the minimum speed

@@ -29,6 +29,8 @@ from ...protocol.envelope import codec
 from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, leaf_of
 from ...protocol.errors import PeerUnreachable, RemoteError, TransientError
 from ...protocol.limits.data import (
+    AHEAD_CHUNKS_MAX,
+    AHEAD_S,
     ANSWER_S,
     RANGE_CHUNKS,
     RECONNECT_S,
@@ -238,9 +240,12 @@ class BlobSource:
         elif size != arrival.size:
             raise _Failed(FetchCause.WRONG, "it reports a different size")
         in_flight: deque[int] = deque()
+        arrivals_s: deque[float] = deque(maxlen=AHEAD_CHUNKS_MAX)
         try:
             while True:
-                if len(in_flight) <= RANGE_CHUNKS and (span := arrival.next_span()):
+                while arrivals_s and arrivals_s[0] < trio.current_time() - AHEAD_S:
+                    arrivals_s.popleft()
+                if len(in_flight) <= max(RANGE_CHUNKS, len(arrivals_s)) and (span := arrival.next_span()):
                     in_flight += span  # Request the next range early, so that the link is never idle.
                     await stream.send(codec.encode(DataRange(first=span[0], count=len(span))))
                 if not in_flight:
@@ -248,6 +253,7 @@ class BlobSource:
                 if not arrival.store.write(arrival.cid, in_flight[0], await self._receive_frame(stream)):
                     raise _Failed(FetchCause.WRONG, f"chunk {in_flight[0]} does not match its hash")
                 in_flight.popleft()
+                arrivals_s.append(trio.current_time())
                 self._chunks_received += 1
         finally:
             arrival.todo.extendleft(reversed(in_flight))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import tracemalloc
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +20,7 @@ from cyxnode.scheduler.data.service import DataService
 from cyxnode.scheduler.data.source import NotFetched
 from cyxnode.scheduler.wire.wire import DATA, Wire
 from data_world import JOB, LATER_MS, MIB, noise
+from long_line import serve_line
 from patience import until
 from transport_world import World, key, libp2p_world
 
@@ -84,3 +86,19 @@ async def test_a_peer_that_reads_nothing_costs_little_memory(tmp_path: Path) -> 
             tracemalloc.stop()
         assert answers.count(Given.YES) == SERVED_PER_PEER_MAX
         assert peak < 24 * MIB
+
+
+@pytest.mark.parametrize("fast", [True, False], ids=["fast", "library"])
+async def test_a_blob_needs_few_round_trips_on_a_long_line(tmp_path: Path, nursery: trio.Nursery, fast: bool) -> None:
+    round_trip_s = 0.2
+    async with libp2p_world(fast=fast) as world:
+        near, far = [await started(world, number, tmp_path) for number in (1, 2)]
+        cid = await far.store.put(noise(24 * MIB), until_ms=LATER_MS)
+        far.grant(cid, {near.wire.me}, job=JOB, until_ms=LATER_MS)
+        transport = far.wire.transport
+        port = await nursery.start(serve_line, transport.port, round_trip_s, math.inf)
+        await near.wire.transport.connect(transport.addresses()[0].replace(f"/{transport.port}/", f"/{port}/"))
+        sent_at_s: list[float] = []
+        far.on_sent = lambda *_: sent_at_s.append(trio.current_time())
+        await near.bring(cid, [far.wire.me], job=JOB)
+        assert sent_at_s[-1] - sent_at_s[0] < 16 * round_trip_s, "a window of 1 MiB would need 23"

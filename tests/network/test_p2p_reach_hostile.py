@@ -18,7 +18,7 @@ from cyxnode.p2p.limits.reach import (
     RELAY_PENDING_MAX,
     RELAY_STREAMS,
 )
-from cyxnode.p2p.limits.transport import STREAM_WINDOW_MAX_BYTES, STREAMS_PER_PEER
+from cyxnode.p2p.limits.transport import STREAMS_PER_PEER
 from cyxnode.p2p.peer_id import peer_id_text
 from cyxnode.p2p.reach.reachability import ReachVerdict
 from cyxnode.protocol.envelope import codec
@@ -324,8 +324,8 @@ async def test_a_reader_that_takes_nothing_fills_no_memory(monkeypatch: pytest.M
             while True:
                 await stream.write(bytes(65_536))
                 most = max(most, _buffered(server))
-        assert most <= STREAM_WINDOW_MAX_BYTES
-        assert server.figures().reach.relayed_bytes < 3 * STREAM_WINDOW_MAX_BYTES
+        assert most <= 2**20
+        assert server.figures().reach.relayed_bytes < 3 * 2**20
         await until(lambda: server.figures().reach.circuits == 0)
 
 

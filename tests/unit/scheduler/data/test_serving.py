@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.p2p.limits.transport import STREAM_WINDOW_MAX_BYTES
+from cyxnode.p2p.limits.transport import MEMORY_WINDOW_BYTES
 from cyxnode.p2p.memory.transport import MemoryTransport
 from cyxnode.p2p.store.backends import FolderStorage
 from cyxnode.protocol.envelope import codec
@@ -106,7 +106,7 @@ async def test_askers_that_take_nothing_hold_little_memory_and_no_place_for_long
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
         assert answers.count(Given.YES) == SERVED_PER_PEER_MAX and set(answers) == {Given.YES, Given.BUSY}
-        assert peak < SERVED_PER_PEER_MAX * (STREAM_WINDOW_MAX_BYTES + 2 * CHUNK_BYTES) + 12 * MIB
+        assert peak < SERVED_PER_PEER_MAX * (MEMORY_WINDOW_BYTES + 2 * CHUNK_BYTES) + 12 * MIB
 
 
 async def test_a_stream_carries_the_blob_once(autojump_clock: MockClock) -> None:

@@ -121,7 +121,7 @@ async def test_nobody_can_name_the_salt_of_what_another_buyer_asks(autojump_cloc
 async def test_who_asks_and_never_reads_fills_no_memory(
     world: ConversationWorld, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stream, "STREAM_WINDOW_MAX_BYTES", 4_000)
+    monkeypatch.setattr(stream, "MEMORY_WINDOW_BYTES", 4_000)
     contract, wire = world.start(), world.offices["buyer"].party.wire
     talk = open_conversation(world.offices["buyer"], contract, ORDER)
     await talk.ask(ask("Hello"))
