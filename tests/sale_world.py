@@ -94,8 +94,10 @@ class ModelCompute:
     opened: int = 0
     fails: CyxError | None = None
     starts_s: float = 0.0
+    is_prepared: bool = False
 
-    def prepare(self) -> None: ...
+    def prepare(self) -> None:
+        self.is_prepared = True
 
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[ModelSession]:

@@ -17,6 +17,7 @@ from msgspec import UNSET
 from ...protocol.causes import CAUSE_MAX_CHARS, shortened
 from ...protocol.contract.accounts import NO_DIGEST, Contract, OpenClaim
 from ...protocol.contract.draw import drawn_units
+from ...protocol.contract.pools import precision_of
 from ...protocol.contract.pricing import max_judging_s
 from ...protocol.contract.statements import approval_message
 from ...protocol.errors import CyxError, NotReady, RemoteError
@@ -100,6 +101,8 @@ class Verification:
         try:
             with trio.move_on_after(timeout_s) as self.postponement.timeout:
                 await self.postponement.wait_for_capacity()
+                if precision_of(terms.pool):
+                    self.compute.prepare()  # PyTorch loads while the claim downloads.
                 finding = await self._verify(judging_s)
             if finding.status is ClaimStatus.VALID:
                 signature = self._approve(finding)

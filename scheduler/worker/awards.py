@@ -156,6 +156,8 @@ class AwardHandler:
         ignore_list = self.bidder.ignored[award.announce.kind]
         began_ms = bidder.now_ms()
         enqueue = self.enqueue if bidder.has_offered_queue(award.job) else None
+        if award.announce.kind != "converse" and precision_of(award.announce.pool):
+            bidder.compute.prepare()  # PyTorch loads while the order downloads.
         try:
             if enqueue is not None:
                 return await enqueue(award)

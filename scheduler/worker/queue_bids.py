@@ -74,7 +74,7 @@ class QueueBidder:
         if isinstance(response, NoBid):
             state.queue_decline = response.reason
         elif not message.position:
-            self.bidder.compute.prepare()
+            self.bidder.prepare_if_needed(announce)
         return True
 
     async def _quotes(self, job: JobId, announce: Announce, buyer: NodeId) -> list[Bid | NoBid]:

@@ -45,6 +45,14 @@ async def test_the_cheapest_tries_and_starts_within_two_seconds(autojump_clock: 
         assert trio.current_time() - times(news, "announced")[0] < 1.8
 
 
+@pytest.mark.parametrize(("count", "prepared"), [(5, 5), (6, 1)])
+async def test_only_the_winner_loads_pytorch_unless_all_others_are_its_jury(autojump_clock, count, prepared) -> None:
+    async with world() as made:  # It has three more jurors.
+        sellers = [await made.seller(rate=10_000 + 100 * number) for number in range(count)]
+        assert isinstance(await sale(await made.buyer(), announce())[0].run(), Sold)
+        assert [seller for seller in sellers if seller.compute.is_prepared] == sellers[:prepared]
+
+
 async def test_everybody_computes_the_same_winner_from_gossip_and_from_the_award(autojump_clock: object) -> None:
     async with world() as made:
         for rate in (12_000, 10_000, 10_000, 10_000, 13_000):
