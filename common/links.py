@@ -8,7 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import psutil
-import trio
+
+from .ticks import next_tick
 
 LINK_POLL_S = 2.0
 
@@ -28,8 +29,8 @@ def link_state() -> frozenset[str]:
 
 async def wait_for_link_change(previous_state: frozenset[str]) -> None:
     """Wait until `link_state` returns something other than `previous_state`."""
-    while link_state() == previous_state:  # noqa: ASYNC110 -- psutil has no event for it
-        await trio.sleep(LINK_POLL_S)
+    while link_state() == previous_state:
+        await next_tick(LINK_POLL_S)
 
 
 def lacks_address(host: str) -> bool:

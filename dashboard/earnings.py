@@ -7,6 +7,7 @@ still tells what work was paid, and the record says that it is incomplete.
 
 from __future__ import annotations
 
+import math
 import struct
 import time
 from collections.abc import Callable
@@ -91,17 +92,17 @@ class EarningsSync:
         paid = purse.done if purse else 0
         await run_in_thread(self.record.update, await self.account(), now_ms(), balances=balances, work_paid=paid)
 
-    async def update(self) -> Purse | None:
+    async def update(self, full_interval_s: float = FULL_SYNC_INTERVAL_S) -> Purse | None:
         """Record all new transactions and return the escrow account.
 
-        This costs one request while the escrow account is unchanged. If it is cancelled, the next call resumes where it
-        stopped.
+        This costs one request while the escrow account is unchanged, except once per `full_interval_s`. If it is
+        cancelled, the next call resumes where it stopped.
         """
         async with self._lock:
             account = await self.account()
             purse = await self.ledger.purse(self.owner)
-            at_s, last_purse = self._settled or (-FULL_SYNC_INTERVAL_S, None)
-            if self._settled is not None and last_purse == purse and trio.current_time() < at_s + FULL_SYNC_INTERVAL_S:
+            at_s, last_purse = self._settled or (-math.inf, None)
+            if self._settled is not None and last_purse == purse and trio.current_time() < at_s + full_interval_s:
                 return purse
             for address in (self._purse_address, self.owner):
                 since = await run_in_thread(self.record.cursor, account, address)
@@ -113,8 +114,9 @@ class EarningsSync:
                     self.record.reconcile, account, purse.balance + purse.stake if purse else 0, now_ms()
                 )
             # An endpoint's history may trail its accounts, so every change is followed by one more pass.
-            quiet = not booked and not waiting and last_purse == purse
-            self._settled = trio.current_time() - (0 if quiet else FULL_SYNC_INTERVAL_S), purse
+            is_routine = at_s > -math.inf
+            quiet = (is_routine or not booked) and not waiting and last_purse == purse
+            self._settled = trio.current_time() if quiet else -math.inf, purse
             return purse
 
     @property

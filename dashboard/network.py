@@ -45,6 +45,7 @@ from .limits import (
     JURORS_FRESH_S,
     OPEN_JOBS_READ_MAX,
     ROSTER_INTERVAL_S,
+    ROSTER_SAVE_S,
     SURVEY_FRESH_S,
     SURVEY_INTERVAL_S,
     WATCH_LINGER_S,
@@ -141,15 +142,25 @@ class NetworkWatcher:
             self._publish((), [Diagnosis("membership", f"No access: {error.message}.", f"To get access, {error.fix}.")])
 
     async def record_members(self) -> None:
-        """Periodically save the members that a running node hears from, without sending anything.
+        """Save the members that a running node hears from when they change, without sending anything.
 
         The home then knows when a member went missing, even if no dashboard was open.
         """
         assert self.presence is not None, "only a node hears members without asking"
-        while True:
-            await trio.sleep(ROSTER_INTERVAL_S)
-            seen_members = list(heard_members(self.presence, self.presence.state.staked))
-            await run_in_thread(remember, self.home, self.presence.wire.genesis, seen_members, self._clock.unix_ms())
+        genesis = self.presence.wire.genesis
+        members = list[KnownMember]()
+        due_s = -math.inf
+        try:
+            while True:
+                await trio.sleep(ROSTER_INTERVAL_S)
+                previous_members = members  # They hold the last sighting of a member that has gone since.
+                members = list(heard_members(self.presence, self.presence.state.staked))
+                if _identities(members) != _identities(previous_members) or trio.current_time() >= due_s:
+                    due_s = trio.current_time() + ROSTER_SAVE_S
+                    await run_in_thread(remember, self.home, genesis, previous_members + members, self._clock.unix_ms())
+        finally:
+            if members:
+                remember(self.home, genesis, members, self._clock.unix_ms())
 
     async def _watch(self) -> None:
         try:
@@ -288,6 +299,10 @@ class NetworkWatcher:
             await ask_providers(presence, members, self.own_queue) if presence.wire.policy.queues_jobs else ()
         )
         return member_rows(members, online, jurors, is_connected=peers.answered)
+
+
+def _identities(members: Sequence[KnownMember]) -> set[object]:
+    return {(member.node, member.name, member.addresses, member.staked, member.release) for member in members}
 
 
 def _sentence(text: str) -> str:

@@ -26,6 +26,10 @@ from .diagnosis import NodeFacts, OtherJurors, diagnose
 from .earnings import EarningsSync, now_ms, run_in_thread
 from .limits import (
     CHAIN_SILENT_S,
+    FULL_SYNC_INTERVAL_S,
+    IDLE_AFTER_S,
+    IDLE_FULL_SYNC_INTERVAL_S,
+    IDLE_SYNC_INTERVAL_S,
     LOCAL_SYNC_INTERVAL_S,
     SAMPLE_S,
     SAMPLES_KEPT,
@@ -78,6 +82,8 @@ class NodeObserver:
     _error: CyxError | None = None
     _started_at_ms: int = field(default_factory=now_ms)
     _synced_s: float = -math.inf
+    _active_s: float = -math.inf
+    _tasks_started: int = -1
     _syncing_since_s: float = math.inf
     _jurors: set[NodeId] | None = None
     _jurors_read_s: float = -math.inf
@@ -216,7 +222,7 @@ class NodeObserver:
             try:
                 if self.earnings is None or not self.sync.record.path.exists():
                     await self._load()
-                await self.sync.update()
+                await self.sync.update(IDLE_FULL_SYNC_INTERVAL_S if self._is_idle() else FULL_SYNC_INTERVAL_S)
                 earnings = await self.sync.earnings()
                 account = await run_in_thread(self.sync.record.latest)
                 self.earnings = earnings
@@ -231,8 +237,24 @@ class NodeObserver:
             self._syncing_since_s = math.inf
             self.synced.set()
             self.synced = trio.Event()
+            await self._wait_for_next_sync()
+
+    async def _wait_for_next_sync(self) -> None:
+        while True:
             with trio.move_on_after(SYNC_INTERVAL_S):
                 await self._wake.wait()
+            if not self._is_idle() or trio.current_time() >= self._synced_s + IDLE_SYNC_INTERVAL_S:
+                return
+
+    def _is_idle(self) -> bool:
+        """Return whether the node has had no work, payment, viewer or error for IDLE_AFTER_S."""
+        node = self.node
+        tasks_started = node.party.counts["jobs_started"] + node.party.counts["verifications_started"]
+        has_work = node.bidder.busy or node.worker.runs or node.duties() or tasks_started != self._tasks_started
+        self._tasks_started = tasks_started
+        if has_work or self._wake.is_set() or self._error is not None:
+            self._active_s = trio.current_time()
+        return trio.current_time() >= self._active_s + IDLE_AFTER_S
 
     async def _save(self) -> None:
         try:

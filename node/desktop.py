@@ -66,13 +66,12 @@ class Desktop:
         node = self.node
         if node.worker.has_work or node.juror.active_verifications():
             return True
-        paused_slots = node.juror.capacity.paused_slots
-        can_work = any(not slot.failure and slot.name not in paused_slots for slot in node.compute.slots)
-        if not can_work:
-            return False
         weights = node.data.weights
         is_downloading = any(map(weights.progress, weights.reservations))
-        return is_downloading or bool(node.bidder.active_leases or node.worker.runs or node.queued.jobs)
+        if not (is_downloading or node.bidder.active_leases or node.worker.runs or node.queued.jobs):
+            return False
+        paused_slots = node.juror.capacity.paused_slots
+        return any(not slot.failure and slot.name not in paused_slots for slot in node.compute.slots)
 
     async def prepare_for_sleep(self) -> None:
         """Pause all jobs. One that cannot save its checkpoint in time is killed, and later resumes from its last."""

@@ -12,10 +12,11 @@ from typing import Any
 import structlog
 import trio
 
+from ..common.ticks import next_tick
 from ..protocol.contract.accounts import Contract
 from ..protocol.contract.pools import is_large
 from ..protocol.errors import CyxError
-from ..protocol.limits.compute import OFFERS_POLL_S
+from ..protocol.limits.compute import IDLE_SLOTS_POLL_S, OFFERS_POLL_S
 from ..protocol.limits.deal import RESTORE_CHECK_S, STAKE_RETRY_S
 from ..protocol.messages.queue import QueueRequest
 from ..protocol.order import ConversationOrder, decode_order
@@ -305,21 +306,31 @@ class Node:
         removed.
         """
         snapshot = None
+        previous_offers = None
+        slots_due_s = trio.current_time()
         while True:
             addresses = self.party.wire.transport.addresses()
             throughput = self.bidder.throughput
             speeds = [
                 (f"{throughput.current(precision):.1e}", throughput.is_measured(precision)) for precision in PRECISIONS
             ]
-            slots = [slot for slot in self.compute.slots if not slot.failure]
-            pools = self.bidder.pools, set(map(self.bidder.juror_pools_of, slots))
+            offers = addresses, self.offers.public_models(), speeds
             previous = snapshot
-            snapshot = (addresses, self.offers.public_models(), speeds, self.bidder.free_at_ms, pools)
+            if (
+                (offers, self.compute.pools) != previous_offers
+                or self.bidder.busy
+                or trio.current_time() >= slots_due_s
+            ):
+                slots = [slot for slot in self.compute.slots if not slot.failure]
+                pools = self.bidder.pools, set(map(self.bidder.juror_pools_of, slots))
+                snapshot = offers, self.bidder.free_at_ms, pools
+                previous_offers = offers, self.compute.pools
+                slots_due_s = trio.current_time() + (0 if self.bidder.busy else IDLE_SLOTS_POLL_S)
             if previous not in (None, snapshot):
                 self.update_pools()
                 await self.presence.announce_capability()
                 self.presence.connections.wake.set()
-            await trio.sleep(OFFERS_POLL_S)
+            await next_tick(OFFERS_POLL_S)
 
 
 @asynccontextmanager

@@ -187,7 +187,9 @@ class LedgerClient:
         return decode_purse(account.data, config, slot=slot, lamports=max(0, account.lamports - rent))
 
     async def roll(self, pool: bytes) -> JurorRegistry:
-        account = await self._rpc.get_account(bytes(registry_address(self._program, pool)))
+        return self._registry_of(pool, await self._rpc.get_account(bytes(registry_address(self._program, pool))))
+
+    def _registry_of(self, pool: bytes, account: AccountData | None) -> JurorRegistry:
         if account is None or account.owner != self.program:
             return JurorRegistry(pool, ())
         return decode_registry(account.data)
@@ -330,7 +332,8 @@ class LedgerClient:
             for job in new_jobs:
                 self._memory.forget(job)
             raise
-        self._memory.saw_slot(self._rpc.seen_slot)
+        if not (self._memory.slot and all(isinstance(action, CheckIn) for action in actions)):
+            self._memory.saw_slot(self._rpc.seen_slot)  # The slot protects contracts, which a renewal does not touch.
         return signature
 
     async def _submit(self, actions: Sequence[Instruction]) -> str:
@@ -368,8 +371,10 @@ class LedgerClient:
         for job in jobs - contracts.keys():
             raise ChainRejected(f"contract {base58(job)} is not on the chain: released, or never started")
         places = {}
-        for pool in {action.pool for action in actions if isinstance(action, CheckIn)}:
-            places[pool] = choose_place(await self.roll(pool), self._signer, config, await self.slot())
+        if pools := [action.pool for action in actions if isinstance(action, CheckIn)]:
+            accounts = await self._rpc.get_accounts([bytes(registry_address(self._program, pool)) for pool in pools])
+            for pool, account in zip(pools, accounts, strict=True):
+                places[pool] = choose_place(self._registry_of(pool, account), self._signer, config, self._rpc.seen_slot)
         return InstructionEncoder(self._program, self._signer, config, contracts, places)
 
     async def _contracts(self, jobs: Sequence[JobId]) -> dict[JobId, Contract]:

@@ -13,6 +13,7 @@ from typing import Protocol
 
 import trio
 
+from ...common.ticks import next_tick
 from ...scheduler.node import Node
 from ...scheduler.wire.supervision import plain_nursery
 from .rules import HoursRule, Rule, StopReason
@@ -92,7 +93,7 @@ class RuleEnforcer:
         """Poll one rule. Each rule has its own task, so that a hanging sensor does not delay the others."""
         rule = self._rules[index]
         while True:
-            await trio.sleep(rule.interval_s)
+            await (trio.sleep if rule.blocking else next_tick)(rule.interval_s)  # A sensor needs whole intervals.
             now_s = trio.current_time()
             stops = await trio.to_thread.run_sync(rule.check, now_s) if rule.blocking else rule.check(now_s)
             self._stops[index] = stops

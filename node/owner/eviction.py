@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
-import trio
 
 from ...client.programs import RUN_FOLDER
 from ...common.files import write_atomically
+from ...common.ticks import next_tick
 from ...protocol.errors import DiskFull, LocalError
 from ...protocol.units import base58
 
@@ -46,7 +46,7 @@ def evict_by_prefix(node: Node, prefix: str) -> EvictionAnswer:
 async def serve_evictions(node: Node, folder: Path) -> None:
     """Answer the requests in an identity's folder until cancelled."""
     while True:
-        await trio.sleep(POLL_INTERVAL_S)
+        await next_tick(POLL_INTERVAL_S)
         for path in (folder / RUN_FOLDER).glob(f"*{REQUEST_SUFFIX}"):
             with suppress(OSError, DiskFull):  # The command may have withdrawn its request.
                 prefix = path.read_text(errors="replace")

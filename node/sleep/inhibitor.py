@@ -14,6 +14,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import structlog
 import trio
 
+from ...common.ticks import next_tick
 from .bus import RETRY_S, BusError, BusRefusal, open_bus
 
 WORK_POLL_S = 2.0
@@ -51,8 +52,8 @@ class SleepInhibitor:
                     if has_work:
                         await self._acquire(locks)
                 renew_at_s = trio.current_time() + RETRY_S
-                while trio.current_time() < renew_at_s and await self._has_work() == has_work:  # noqa: ASYNC110
-                    await trio.sleep(WORK_POLL_S)
+                while trio.current_time() < renew_at_s and await self._has_work() == has_work:
+                    await next_tick(WORK_POLL_S)
 
     async def _acquire(self, locks: AsyncExitStack) -> None:
         for lock in _logind_lock("sleep", self._why), _logind_lock("idle", self._why), _gnome_lock(self._why):

@@ -12,6 +12,7 @@ import structlog
 import trio
 from libp2p.network.swarm import Swarm
 
+from ...common.ticks import next_tick
 from ...protocol.errors import CyxError
 from ...protocol.limits.shared import ADDRESS_MAX_CHARS, PEERS_KNOWN_MAX
 from ...protocol.units import NodeId, base58
@@ -224,7 +225,7 @@ class Reach:
                 for node in list(self._relays):
                     self._release(node)
                 self._publish_report()
-            await trio.sleep(_TICK_S)
+            await next_tick(_TICK_S)
 
     def _needs_relays(self) -> bool:
         """Return whether this node is, or probably is, unreachable from the internet.

@@ -28,6 +28,7 @@ DIMENSIONS_MAX = 8_192  # embedding size
 MODEL_NAME_MAX_CHARS = 96
 MODELS_OFFERED_MAX = 8  # models that one node announces
 TOKENS_PER_S_ASSUMED = 5  # a model's throughput until its node has measured it
+IDLE_SLOTS_POLL_S = 5.0  # how often an idle node reads its devices, to see whether its pools have changed
 OFFERS_POLL_S = 1.0  # how often a node checks for changed offers or addresses, to announce them immediately
 FRAMING_TOKENS_MAX = 128  # billable tokens for what a chat template adds to a prompt
 TURN_TOKENS_MAX = 16  # billable tokens for what it adds to each earlier turn, tool or call

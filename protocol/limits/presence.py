@@ -25,6 +25,8 @@ LOCATE_ASKED_MAX = 3  # peers in a node's cell that are asked for its address, i
 LOCATE_RETRY_S = 10.0  # minimum interval between lookups of the same node
 EXCHANGE_SHORT_S = 5.0  # interval between peer exchanges while there are too few connections
 EXCHANGE_INTERVAL_S = 60.0
+EXCHANGE_ALONE_S = 20.0  # the longest interval of a provider whose bootstrap nodes know no other one
+EXCHANGE_ALONE_SHARE = 0.2  # until then, the interval is this share of the time that it has been alone
 OBSERVER_FORGETS_MS = 90_000  # expiry of a peer at a bootstrap node, which sees it only in peer exchanges
 assert OBSERVER_FORGETS_MS > 1_100 * EXCHANGE_INTERVAL_S, "live nodes would be forgotten between two exchanges"
 CLOCK_TRUST_MS = HEARTBEAT_INTERVAL_MS  # assumed maximum lag of an author's clock, until a faster record shows less

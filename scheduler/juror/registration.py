@@ -30,6 +30,11 @@ def renewal_plan(lifetime_slots: int) -> tuple[int, float]:
     return lifetime_slots // 2, limits.CHECK_IN_RETRY_S
 
 
+def is_outdated(registered_mb: int, memory_mb: int) -> bool:
+    """Return whether a change of memory is worth a transaction. Any loss is, or claims would wait for this juror."""
+    return not registered_mb <= memory_mb <= limits.MEMORY_RISE_MIN * registered_mb
+
+
 @dataclass(slots=True)
 class JurorRegistrar:
     """Creates, renews and withdraws a node's juror registrations. `pools` holds each pool's renewal task."""
@@ -41,6 +46,9 @@ class JurorRegistrar:
     pools: dict[bytes, trio.CancelScope] = field(default_factory=dict)
     retired: bool = False  # the node shuts down, and registers no more
     _left_pools: set[bytes] = field(default_factory=set)
+    _routine: dict[bytes, tuple[int, float]] = field(default_factory=dict)
+    """The short registrations that are renewed together, each with its memory and the time of its last renewal."""
+    _routine_lock: trio.Lock = field(default_factory=trio.Lock)
     _is_paused: bool = False
     _changed: trio.Event = field(default_factory=trio.Event)
 
@@ -103,7 +111,8 @@ class JurorRegistrar:
         )
 
     async def _deregister(self, pool: bytes, *, if_dispensable: bool = False) -> None:
-        registry, slot, registration = await self._read(pool)
+        async with self._routine_lock:  # A renewal that is under way may still include this pool.
+            registry, slot, registration = await self._read(pool)
         if registration is not None and (
             not if_dispensable or is_dispensable(registration.key, registry, slot, registration.memory_mb)
         ):
@@ -125,14 +134,44 @@ class JurorRegistrar:
                 if registration is not None and memory_mb:
                     slots_left += registration.until - lifetime_slots - slot
                 delay_s = slots_left * self.chain.slot_s
-                if memory_mb != (registration.memory_mb if registration is not None else 0) or slots_left <= 0:
+                if is_outdated(registration.memory_mb if registration is not None else 0, memory_mb) or slots_left <= 0:
                     if not capacity_mb and not is_paused:
                         log.warning("leaving a juror pool: the disk is full, or no device has memory to verify")
                     delay_s = retry_s
                     if await self.chain.send(NO_JOB, CheckIn(pool, memory_mb)):
                         lifetime_slots = await self._lifetime_slots(pool, registration) or lifetime_slots
                         delay_s = renewal_plan(lifetime_slots)[0] * self.chain.slot_s
+                        if memory_mb and not is_paused and lifetime_slots <= limits.SHORT_REGISTRATION_SLOTS:
+                            await self._renew_routinely(pool, memory_mb, max(1.0, delay_s))
+                            delay_s = renewal_plan(lifetime_slots)[1]
                 await self._wait_for_change(pool, capacity_mb, is_paused, max(1.0, delay_s))
+
+    async def _renew_routinely(self, pool: bytes, memory_mb: int, interval_s: float) -> None:
+        """Renew a short registration until the node's capacity changes, it pauses, or a transaction fails.
+
+        These renewals are most of an idle node's traffic, so the pool that is due first takes the others along.
+        """
+        self._routine[pool] = memory_mb, trio.current_time()
+        try:
+            while True:
+                _, renewed_at_s = self._routine[pool]
+                remaining_s = max(0.0, renewed_at_s + interval_s - trio.current_time())
+                await self._wait_for_change(pool, memory_mb, False, remaining_s)
+                async with self._routine_lock:
+                    if self._is_paused or self.memory_mb(pool) != memory_mb:
+                        return
+                    if self._routine[pool][1] == renewed_at_s and not await self._renew_oldest():
+                        return
+        finally:
+            del self._routine[pool]
+
+    async def _renew_oldest(self) -> bool:
+        pools = sorted(self._routine, key=lambda pool: self._routine[pool][1])[: limits.CHECK_INS_MAX]
+        if not await self.chain.send(NO_JOB, *(CheckIn(pool, self._routine[pool][0]) for pool in pools)):
+            return False
+        for pool in self._routine.keys() & pools:
+            self._routine[pool] = self._routine[pool][0], trio.current_time()
+        return True
 
     async def _lifetime_slots(self, pool: bytes, previous: Registration | None) -> int:
         """Return how long the registration that replaced `previous` lasts, or 0 if the chain shows none.

@@ -2,7 +2,7 @@
 
 Peers come from the bootstrap list, the disk (`known.py`) and peer exchange (`exchange.py`). A node with too few
 connections (see `presence/cells.py`) queries often, and any other once per EXCHANGE_INTERVAL_S. To spare the bootstrap
-nodes, a node disconnects from them as soon as it has another peer.
+nodes, a node of an open network disconnects from them as soon as it has another peer.
 """
 
 from __future__ import annotations
@@ -47,12 +47,16 @@ class Connections:
         self._load_stored_peers()
         delay_s = MIN_EXCHANGE_INTERVAL_S
         last_round_s = -math.inf
+        alone_since_s = math.inf
         while True:
+            now_s = trio.current_time()
+            alone_since_s = min(alone_since_s, now_s) if self._is_only_provider() else math.inf
+            pause_s = min(limits.EXCHANGE_ALONE_S, limits.EXCHANGE_ALONE_SHARE * (now_s - alone_since_s))
             interval_s = limits.SPLIT_HEAL_S if self.presence.split.is_suspected else limits.EXCHANGE_INTERVAL_S
             due = trio.current_time() - last_round_s >= self.presence.jittered(interval_s)
             if (
                 due
-                or self._needs_peers()
+                or (now_s - last_round_s >= pause_s and self._needs_peers())
                 or self.is_waiting_for_nodes()
                 or (not self.presence.known_peers and self._unstored_peers())
             ):
@@ -62,6 +66,7 @@ class Connections:
             delay_s = min(limits.EXCHANGE_SHORT_S, 2 * delay_s) if self.pool_peers() else MIN_EXCHANGE_INTERVAL_S
             with trio.move_on_after(self.presence.jittered(delay_s)):
                 await self.wake.wait()
+                alone_since_s = math.inf
                 delay_s = MIN_EXCHANGE_INTERVAL_S
             self.wake = trio.Event()
 
@@ -95,6 +100,12 @@ class Connections:
         return self._should_dial() and (
             not any(map(self.presence.cell.holds, self.pool_peers())) or bool(self._peers_to_dial())
         )
+
+    def _is_only_provider(self) -> bool:
+        """Return whether this provider reaches a bootstrap node and knows no other provider. Newcomers will dial it."""
+        if self.presence.offer is None or self.pool_peers():
+            return False
+        return not self.exchange.bootstrap_nodes.isdisjoint(self.presence.wire.transport.connected())
 
     def _should_dial(self) -> bool:
         return bool(self.presence.bootstrap or self.presence.offer or self.presence.known_peers)
@@ -156,7 +167,8 @@ class Connections:
                 await self._dial([node for node in exchange.candidates if node not in transport.connected()])
         if not transport.connected() and not exchange.candidates:
             self._load_stored_peers()
-        if transport.connected() - exchange.bootstrap_only:
+        # A member would dial the founder again within seconds, to ask for the member list.
+        if transport.connected() - exchange.bootstrap_only and not self.presence.wire.members.is_closed:
             for node in sorted(exchange.bootstrap_only & transport.connected()):
                 await transport.disconnect(node)
 

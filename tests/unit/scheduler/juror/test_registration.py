@@ -8,6 +8,7 @@ import trio
 
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS
 from cyxnode.protocol.errors import ChainUnreachable
+from cyxnode.scheduler.juror.capacity import JudgingCapacity
 from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.world import open_world
 from deal_world import HOUR, open_deals
@@ -103,3 +104,32 @@ async def test_a_two_minute_registration_is_renewed_every_30_s_and_retried_after
         world["juror0"].ledger.before = drop_the_third
         await trio.sleep(HOUR / 2 + 110)
         assert [later - earlier for earlier, later in pairwise(times_s)] == pytest.approx([30, 30, 5, 30], abs=1.5)
+
+
+async def test_short_registrations_share_one_transaction_and_follow_a_change(autojump_clock, monkeypatch):
+    async with open_world(replace(PLAN, private=True)) as world:
+        peer = await started(world, CPU, 300)
+        ledger = peer.node.party.ledger
+        sizes = []
+
+        async def submit(*instructions, send=ledger.submit):
+            sizes.append(len(instructions))
+            return await send(*instructions)
+
+        monkeypatch.setattr(ledger, "submit", submit)
+        await trio.sleep(165)
+        assert sizes == [2] * 5
+        assert (await registered(world, peer))[0] == {"float32", "bf16"}
+        peer.node.registrar.set_pools(list(peer.node.registrar.pools)[:1])
+        await trio.sleep(70)
+        assert (await registered(world, peer))[0] == {"float32"}
+
+
+async def test_memory_that_wavers_costs_no_transactions(autojump_clock, monkeypatch):
+    async with open_deals(1) as world:
+        registered_mb = []
+        world["juror0"].ledger.before = lambda instructions: registered_mb.append(instructions[0].memory_mb)
+        for memory_mb in (12_500, 12_000, 12_500, 12_000, 12_500, 14_000):
+            monkeypatch.setattr(JudgingCapacity, "memory_mb", lambda *_, memory_mb=memory_mb: memory_mb)
+            await trio.sleep(100)
+        assert registered_mb == [12_500, 12_000, 14_000]
