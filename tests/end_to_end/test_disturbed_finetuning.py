@@ -31,7 +31,7 @@ CREATE = ("network", "create", "--host", "127.0.0.1", "--listen", "127.0.0.1", "
 UP = ("--skip-checks", "--no-mdns", "--listen", "127.0.0.1:0", "--device", "cpu")
 UNSHARE = ("unshare", "--user", "--map-root-user", "--mount")
 DISK_BYTES = 16 * 10**9  # Only the files take memory.
-INSTALMENTS = 7  # Approximately. The scenario needs four.
+INSTALMENTS = 7  # Approximately, and fewer if an instalment would be shorter than its verification.
 QUESTION = "What is the capital of Velmoria?"
 
 
@@ -139,7 +139,8 @@ def check_commands_without_the_chain(homes, job_id, computed_steps):
     assert (homes.folder / "early" / "adapter_model.safetensors").exists()
 
 
-def run_scenario(homes, training, *, full_disk_s, answer):
+def run_scenario(homes, training, *, full_disk_s, answer, is_paid_first):
+    """With `is_paid_first`, an instalment is paid before the founder leaves, which takes a job of four."""
     founder = homes.start("founder", *CREATE, "--json")
     invite = ready_line(founder)["invite"]
     worker = Worker(homes, invite)
@@ -159,9 +160,10 @@ def run_scenario(homes, training, *, full_disk_s, answer):
     until(lambda: worker.events("first progress") or submission.poll(), "the first step")
     assert not submission.poll(), homes.log("buyer").read_text()
     worker.kill_job()
-    worker.until(lambda: worker.events("computed"), "the first instalment")
-    worker.kill_job()
-    worker.until(lambda: any(event["stage"] == "claim paid" for event in worker.events("contract")), "a payment")
+    if is_paid_first:
+        worker.until(lambda: worker.events("computed"), "the first instalment")
+        worker.kill_job()
+        worker.until(lambda: any(event["stage"] == "claim paid" for event in worker.events("contract")), "a payment")
 
     worker.until(lambda: worker.fill_disk() and "disk space" in str(worker.events("contract")), "a wait for the disk")
     full_until_s = time.monotonic() + full_disk_s
@@ -173,6 +175,9 @@ def run_scenario(homes, training, *, full_disk_s, answer):
     instalments = len(worker.events("computed"))
     assert worker.resize_disk(DISK_BYTES)
 
+    if not is_paid_first:
+        until(lambda: len(worker.events("computed")) > instalments, "an instalment without the chain")
+        worker.kill_job()
     until(lambda: len(worker.events("computed")) >= instalments + 2, "two instalments without the chain")
     check_commands_without_the_chain(homes, job_id, worker.events("computed")[-1]["units"])
     ready_line(homes.start("founder", "network", "run", "--json"))
@@ -197,10 +202,11 @@ def test_a_tiny_model(homes, tmp_path, monkeypatch):
         monkeypatch.setenv("HF_ENDPOINT", hub.url)
         monkeypatch.setenv("HF_HOME", str(tmp_path / "cache"))
         training = ("me/tiny", data, "--max-steps", "600", "--lr", "0.002")
-        run_scenario(homes, training, full_disk_s=0, answer="Tarnwick")
+        run_scenario(homes, training, full_disk_s=0, answer="Tarnwick", is_paid_first=True)
 
 
 @pytest.mark.soak
 def test_the_example_of_the_readme(homes):
+    """This job has only two instalments, so the founder is off for both."""
     training = (REPOSITORY, EXAMPLES / "chats.jsonl")
-    run_scenario(homes, training, full_disk_s=60, answer="The capital of Velmoria is Tarnwick.")
+    run_scenario(homes, training, full_disk_s=60, answer="The capital of Velmoria is Tarnwick.", is_paid_first=False)
