@@ -147,7 +147,7 @@ def main() -> None:
     options = parser.parse_args()
     figures = measure(CALIBRATION_SEEDS if options.calibration else UNSEEN_SEEDS)
     print(json.dumps(figures, indent=None if options.json else 1))
-    store_result("rerun_audit", figures, calibration=options.calibration)
+    store_result("rerun_audit", figures, calibration=options.calibration or None)
 
 
 if __name__ == "__main__":

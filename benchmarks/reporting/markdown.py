@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from decimal import Decimal
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -83,6 +84,23 @@ def count_table(header: Sequence[str], result: str, part: str, key: str, folder:
     if figures is None:
         return _table(header, [("", NOT_MEASURED)])
     return _table(header, [(label.capitalize(), f"{count:,}") for label, count in figures[key].items()])
+
+
+def audit_table(folder: Path = RESULTS) -> str:
+    """Return the verdicts and distances of `rerun_audit.py`, with one row for each precision and model."""
+    result = read_result(folder / "rerun_audit.json")
+    rows = []
+    for precision in ("float32", "bf16"):
+        for model, runs in result.get(precision, {}).items():
+            row = [f"{model}, {precision}"]
+            for kind in ("honest", "false_step", "false_loss"):
+                row.append(f"{runs[kind]['different']} of {runs[kind]['of']}")
+            for kind in ("honest", "false_step"):
+                low, high = (Decimal(f"{100 * runs[kind][key]:.2g}") for key in ("min_distance", "max_distance"))
+                row.append(f"{low:f} to {high:f} %")
+            rows.append(row)
+    verdicts = ('Honest, but "different"', "False step found", "False loss found")
+    return _table(("Job", *verdicts, "Honest distance", "With a false step"), rows)
 
 
 def run_tables(results: Iterable[str], folder: Path = RESULTS) -> str:

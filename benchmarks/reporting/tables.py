@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from . import derived
-from .markdown import Figure, count_table, figure_table, run_tables
+from .markdown import Figure, audit_table, count_table, figure_table, run_tables
 
 TIMES = "{:.2f} times"
 PERCENT = "{:.1%}"
@@ -587,4 +587,7 @@ WRITERS = {f"{name} figures": partial(figure_table, figures) for name, figures i
 WRITERS["incomplete jobs"] = partial(
     count_table, ("Why a job was not completed", "Jobs"), "private_networks", "hostile", "causes"
 )
-WRITERS["benchmark runs"] = partial(run_tables, [figure.result for figures in TABLES.values() for figure in figures])
+WRITERS["rerun audits"] = audit_table
+WRITERS["benchmark runs"] = partial(
+    run_tables, ["rerun_audit", *(figure.result for figures in TABLES.values() for figure in figures)]
+)
