@@ -86,6 +86,6 @@ async def test_a_node_says_how_many_jurors_it_lacks_and_that_the_chain_is_silent
             await trio.sleep(15)
             assert not await _why_no_sales(first)
             assert [one.code for one in (await observer.report()).findings] == ["no_announcements"]
-            monkeypatch.setattr(observing.EarningsSync, "update", lambda _: trio.Event().wait())
+            monkeypatch.setattr(observing.EarningsSync, "update", lambda *_: trio.Event().wait())
             await trio.sleep(30)
             assert [one.code for one in (await observer.report()).findings] == ["chain"]
