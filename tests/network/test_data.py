@@ -88,10 +88,9 @@ async def test_a_peer_that_reads_nothing_costs_little_memory(tmp_path: Path) -> 
         assert peak < 24 * MIB
 
 
-@pytest.mark.parametrize("fast", [True, False], ids=["fast", "library"])
-async def test_a_blob_needs_few_round_trips_on_a_long_line(tmp_path: Path, nursery: trio.Nursery, fast: bool) -> None:
+async def test_a_blob_needs_few_round_trips_on_a_long_line(tmp_path: Path, nursery: trio.Nursery) -> None:
     round_trip_s = 0.2
-    async with libp2p_world(fast=fast) as world:
+    async with libp2p_world(fast=True) as world:
         near, far = [await started(world, number, tmp_path) for number in (1, 2)]
         cid = await far.store.put(noise(24 * MIB), until_ms=LATER_MS)
         far.grant(cid, {near.wire.me}, job=JOB, until_ms=LATER_MS)

@@ -1,0 +1,57 @@
+"""What a node without work reads, asks and writes, and that it still notices what concerns it."""
+
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from cyxnode.client.network.roster import ROSTER_FILE, load_roster
+from cyxnode.dashboard.network import NetworkWatcher
+from cyxnode.simulation.world.world import open_world
+from node_world import PLAN, add_nodes
+from observed_nodes import observed
+
+pytestmark = pytest.mark.slow
+
+
+def spy(monkeypatch, owner, name):
+    monkeypatch.setattr(owner, name, Mock(wraps=getattr(owner, name)))
+    return getattr(owner, name)
+
+
+async def test_a_lone_provider_asks_seldom_and_meets_a_newcomer_at_once(autojump_clock, monkeypatch):
+    async with open_world(PLAN) as world:
+        (node,) = await add_nodes(world, 1)
+        await trio.sleep(120)
+        request = spy(monkeypatch, node.party.wire.transport, "request")
+        await trio.sleep(100)
+        assert 4 <= request.call_count <= 6
+        (newcomer,) = await add_nodes(world, 1)
+        await trio.sleep(3)
+        assert newcomer.party.me in node.presence.alive() and node.party.me in newcomer.presence.alive()
+
+
+async def test_earnings_are_read_seldom_until_the_node_has_verified(autojump_clock, monkeypatch, tmp_path):
+    async with open_world(PLAN) as world, observed(world, await add_nodes(world, 1), tmp_path) as (observer,):
+        await trio.sleep(130)
+        read_purse = spy(monkeypatch, observer.node.party.ledger, "purse")
+        await trio.sleep(240)
+        assert read_purse.call_count == 2
+        observer.node.party.counts["verifications_started"] += 1
+        await trio.sleep(60)
+        assert read_purse.call_count == 2 + 4
+
+
+async def test_nothing_is_written_until_the_members_change(autojump_clock, tmp_path):
+    async with open_world(replace(PLAN, private=True)) as world, trio.open_nursery() as nursery:
+        (node,) = await add_nodes(world, 1)
+        nursery.start_soon(NetworkWatcher(tmp_path, presence=node.presence).record_members)
+        await trio.sleep(70)
+        stored = (tmp_path / ROSTER_FILE).read_bytes(), dict(node.party.journal.items(b""))
+        await trio.sleep(130)
+        assert stored == ((tmp_path / ROSTER_FILE).read_bytes(), dict(node.party.journal.items(b"")))
+        await add_nodes(world, 1)
+        await trio.sleep(60)
+        assert len(load_roster(tmp_path).members) == 2
+        nursery.cancel_scope.cancel()
