@@ -305,7 +305,7 @@ class Node:
         Otherwise peers would wait up to CAPABILITY_INTERVAL_MS for a new relay address, or order a model that was
         removed.
         """
-        snapshot = None
+        snapshot: object = None
         previous_offers = None
         slots_due_s = trio.current_time()
         while True:
