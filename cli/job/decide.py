@@ -42,18 +42,17 @@ def _find_open_job(profile: Profile, job_id: str) -> JobLog:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def accept(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool) -> int:
     """Pay for the instalments of JOB_ID that wait for missing jurors or were refused, and take them unverified. If
-    they complete the job, or it was cancelled, wait for its result. Later instalments still need jurors."""
+    they complete the job, wait for its result. Later instalments still need jurors."""
     from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 
     job_log = _find_open_job(profile, job_id)
 
     async def accept_and_fetch(session: JobSession) -> tuple[AcceptedWork, Result | None]:
-        is_cancelled = session.job_index.is_cancel_pending(job_log)
         work = await session.accept(job_log.name)
         instalments = f"{work.instalments} instalment{'s' * (work.instalments > 1)}"
         cost = f" for {format_cyx(work.cost_micro_cyx)} CYX" if current_display().shows_prices else ""
         click.echo(f"accepted      {work.units} units in {instalments}{cost}, not verified", err=as_json)
-        return work, None if work.remaining_units and not is_cancelled else await session.result(job_log.name)
+        return work, None if work.remaining_units else await session.result(job_log.name)
 
     work, result = show_session(account_for(profile, bootstrap, job_log), accept_and_fetch, job_log)
     if result is not None:

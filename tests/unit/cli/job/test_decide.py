@@ -12,7 +12,6 @@ import trio
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.inprocess.hash_chain import Misbehavior
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
-from cyxnode.scheduler.buyer.pausing import JobPaused
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from laptop_world import open_laptop
 from node_world import wish
@@ -89,19 +88,3 @@ async def test_retry_admits_the_failed_workers_only_when_it_is_told_to(autojump_
         retried = await job("retry", job_id[:6], "--same-workers", "--no-jury")
         assert retried.code == 0, retried.err
         assert "status        settled" in retried.out and "not verified" in retried.out
-
-
-async def test_accept_fetches_the_partial_result_of_a_cancelled_job(autojump_clock, open_buyer):
-    async with open_buyer() as (laptop, session, job):
-        job_id = await session.submit(wish(8_000))
-        await trio.sleep(8)
-        laptop.world.kill(next(peer for peer in laptop.world.peers if peer is not laptop.worker()))
-        await trio.sleep(150)
-        await session.cancel(job_id)
-        with pytest.raises(JobPaused, match="take it unverified"):
-            await session.result(job_id)
-        accepted = await job("accept", job_id, "--json")
-        assert accepted.code == 0, accepted.err
-        output = json.loads(accepted.out.splitlines()[-1])
-        assert (output["status"], Path(output["weights"]).stem) == ("cancelled", job_id)
-        assert 0 < output["accepted"]["units"] < 8_000
