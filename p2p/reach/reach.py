@@ -266,7 +266,13 @@ class Reach:
 
     def _candidates(self) -> list[tuple[NodeId, PeerAddress]]:
         """Return the relays to try: configured nodes, and connected nodes that advertise relaying."""
-        relays = {node: address for node, address in self._dialler.named.items() if address.relay is None}
+        relays = {
+            node: address
+            for node, address in self._dialler.named.items()
+            # A configured node whose protocols are known may be a provider, which does not relay.
+            if address.relay is None
+            and (self._supports_protocol(node, HOP) or not self._supports_protocol(node, DIAL_BACK))
+        }
         for peer in list(self._network.connections):
             node = node_of(peer)
             if (
