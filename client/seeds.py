@@ -10,17 +10,12 @@ import structlog
 
 from ..bootstrap.dns_seeds import Resolver, is_dnsaddr, resolve_dnsaddr, system_resolver
 from ..bootstrap.seed_list import read_seed_list
-from ..p2p.addresses import parse_address
 from ..protocol.errors import LocalError, TransientError
-from .network.pinning import pinned_fingerprint, without_pin
+from .network.pinning import checked_address, pinned_fingerprint, without_pin
 from .world import SystemClock
 
 log = structlog.get_logger()
 SEEDS_FILE = "bootstrap.addresses"
-_FIX = (
-    "write it like /ip4/127.0.0.1/tcp/4001/p2p/12D3KooW..., as `cyxnode bootstrap run` prints it, "
-    "or like /dnsaddr/seeds.example.org"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,15 +71,6 @@ def current_sources(home: Path, rpc: str, sources: SeedSources) -> SeedSources:
             if sources.bootstrap == old_addresses:  # else they are the user's choice
                 return replace(sources, bootstrap=current_view(home, invite).bootstrap)
     return sources
-
-
-def checked_address(text: str) -> str:
-    """Return `text` if it is a valid peer multiaddress, and raise LocalError otherwise."""
-    try:
-        parse_address(text)
-    except LocalError as error:
-        raise LocalError(error.message, field="bootstrap", fix=_FIX) from None
-    return text
 
 
 def no_peers_error(home: Path) -> LocalError:

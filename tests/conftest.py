@@ -26,6 +26,8 @@ os.environ["CYXNODE_UPNP"] = "0"  # no test may search the real LAN for a router
 # No node of a test may keep the real machine awake, or be paused when it sleeps.
 os.environ["DBUS_SYSTEM_BUS_ADDRESS"] = os.environ["DBUS_SESSION_BUS_ADDRESS"] = "unix:path=/nonexistent"
 
+LONGEST_FILES = {"test_finetune_guide.py", "test_open_network.py"}
+
 settings.register_profile("local", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)
 settings.load_profile("ci" if os.environ.get("CI") else "local")
@@ -44,14 +46,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """One file of each folder after the other: of those that run side by side some compute while others wait. The
-    longest file goes first, so that it does not end alone."""
+    longest files go first, so that they do not end alone."""
     places: dict[Path, int] = {}
     seen = Counter[str]()
     for path in dict.fromkeys(item.path for item in items):
         folder = path.relative_to(Path(__file__).parent).parts[0]
         places[path] = seen[folder]
         seen[folder] += 1
-    items.sort(key=lambda item: (item.path.name != "test_finetune_guide.py", places[item.path]))
+    items.sort(key=lambda item: (item.path.name not in LONGEST_FILES, places[item.path]))
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 from msgspec.structs import replace
 
+from ...bootstrap.dns_seeds import is_dnsaddr, resolve_dnsaddr, system_resolver
 from ...ledger.client.routes import token_of
 from ...protocol.errors import LocalError, RemoteError, TransientError
 from ...protocol.units import base58, parse_id
 from ..config import load_config
-from ..seeds import SeedSources, seeds
 from .address_record import AddressRecord
 from .chain_check import NetworkUnreachable, verify_on_chain
 from .enrolment import Enrolment, enrolled_name, invite_token, request_enrolment, save_enrolment
@@ -35,7 +35,7 @@ from .membership import (
 )
 from .open_settings import NoSettings, SignedSettings, fetch_settings
 from .peer_file import store_entries
-from .pinning import is_address, pinned_fingerprint, without_pin
+from .pinning import checked_address, is_address, pinned_fingerprint, without_pin
 
 if TYPE_CHECKING:
     from ...ledger.deployment.program_code import ProgramCode
@@ -126,7 +126,7 @@ def join_through_bootstrap(home: Path, addresses: Sequence[str], *, has_own_chai
         return None
     try:
         settings = _settings_from_peers(home, addresses, must_ask=False)
-    except (NoSettings, TransientError):
+    except NoSettings:
         return None
     return None if settings.invite.program == base58(LOCAL_PROGRAM_ID) else joining.join(settings)
 
@@ -143,18 +143,35 @@ def _setting(home: Path, key: str) -> object:
     return os.environ.get(f"CYXNODE_{key.upper()}") or load_config(home).get((), key)
 
 
+def _resolved(addresses: Sequence[str]) -> list[str]:
+    """Return the peer addresses that these stand for, without pins. A DNS name may fail if others remain."""
+    peers = list[str]()
+    failure = None
+    for text in map(without_pin, addresses):
+        if not is_dnsaddr(text):
+            peers.append(checked_address(text))
+            continue
+        try:
+            peers += resolve_dnsaddr(text, system_resolver)
+        except (LocalError, TransientError) as error:
+            failure = error
+    if not peers:
+        raise NoSettings(f"no peer was found: {failure}", field="address", fix="check the name, or give an address")
+    return peers
+
+
 def _settings_from_peers(home: Path, addresses: Sequence[str], *, must_ask: bool) -> SignedSettings:
     """Fetch an open network's settings. A member keeps its own if it knows these peers, or if they have gone."""
     fingerprint = pinned_fingerprint(addresses)
 
     def fetch() -> SignedSettings:
-        return _run(partial(fetch_settings, seeds(home, SeedSources(tuple(map(without_pin, addresses)))), fingerprint))
+        return _run(partial(fetch_settings, _resolved(addresses), fingerprint))
 
     invite = joined_invite(home)
     if must_ask or invite is None or not invite.open or fingerprint not in ("", invite.fingerprint):
         return fetch()
     if not set(map(without_pin, addresses)) <= set(current_view(home, invite).bootstrap):
-        with suppress(NoSettings, TransientError):
+        with suppress(NoSettings):
             return fetch()
     return SignedSettings(invite, read_invite_bytes(home / JOINED_INVITE_FILE))
 

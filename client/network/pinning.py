@@ -1,19 +1,33 @@
-"""Parses `ADDRESS#FINGERPRINT`, a peer's address that is valid only for the network with this fingerprint."""
+"""Parses the peer addresses that users give. `ADDRESS#FINGERPRINT` is valid only for that one network."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
 
+from ...p2p.addresses import parse_address
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 
 _ADDRESS = re.compile(r"/(ip[46]|dns[46]?|dnsaddr)/")
+_FIX = (
+    "write it like /ip4/127.0.0.1/tcp/4001/p2p/12D3KooW..., as `cyxnode bootstrap run` prints it, "
+    "or like /dnsaddr/seeds.example.org"
+)
 
 
 def is_address(text: str) -> bool:
     """Return whether `text` is meant as a peer's address, and not as the path of an invite file."""
     return _ADDRESS.match(text) is not None
+
+
+def checked_address(text: str) -> str:
+    """Return `text` if it is a valid peer multiaddress, and raise LocalError otherwise."""
+    try:
+        parse_address(text)
+    except LocalError as error:
+        raise LocalError(error.message, field="bootstrap", fix=_FIX) from None
+    return text
 
 
 def without_pin(text: str) -> str:

@@ -13,7 +13,7 @@ from string import Template
 
 import pytest
 
-from commands import EXAMPLES, LOGGED, ready_line, started, until
+from commands import EXAMPLES, LOGGED, events, ready_line, started, until
 from cyxnode.client.profile import identity, make_key
 from cyxnode.protocol.evidence.verification import VERIFIED
 from cyxnode.protocol.units import base58
@@ -28,6 +28,7 @@ pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --ex
 pytestmark = pytest.mark.long
 GUIDE = Path(__file__).parents[2] / "docs" / "open-network.md"
 PEERS = [f"peer{number}" for number in range(8)]
+GUIDE_RPC = "https://api.devnet.solana.com"
 RPC = "http://127.0.0.1:9000"
 
 
@@ -38,7 +39,7 @@ class Hosts:
         self.world = world
         self.folder = folder
         self.stack = stack
-        blocks = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+        blocks = re.findall(r"```sh\n(.*?)```", GUIDE.read_text().replace(GUIDE_RPC, RPC), re.DOTALL)
         self.lines = [line.partition("  #")[0] for block in blocks for line in block.splitlines()]
         self.unused_lines = set(self.lines)
 
@@ -101,7 +102,7 @@ def found_network(hosts):
     ready_line(hosts.start("cluster", "chain", "run", "--bare", "--port", "9000", "--endpoint", "public", "--json"))
     payer = base58(make_key(Path("id.json")).node_id)
     hosts.run("founder", "chain", "airdrop", "--rpc", RPC, "--to", payer, "--sol", "1", "--cyx", "0")
-    founder = hosts.start("founder", *hosts.command("network create", RPC=RPC), "--yes", "--json")
+    founder = hosts.start("founder", *hosts.command("network create"), "--yes", "--json")
     report = ready_line(founder)
     wallets = [hosts.wallet("client", "requester"), *(hosts.wallet(peer, "node") for peer in PEERS)]
     grants = [hosts.start("founder", *hosts.command("network grant", WALLET=wallet)) for wallet in wallets]
@@ -141,7 +142,10 @@ def test_newcomers_join_and_jobs_are_paid_after_the_founder_has_left(hosts, tmp_
 
     # Both are behind a NAT, so they meet at the second bootstrap node, whose address nobody was given.
     until(lambda: "a relay carries" in hosts.log("ninth", run).read_text(), "the ninth peer has a relay")
-    response = hosts.run("client", *hosts.command("submit infer"))
+    response = hosts.run("client", *hosts.command("submit infer"), "--num-predict", "8", "--wait", "10m")
     assert "Paris" in response and "not verified" in response
-    assert json.loads(hosts.run("client", "wallet", "balance", wallet, "--json"))["purse"]["done_micro_cyx"] > 0
+    [settlement] = until(lambda: events(hosts.log("ninth", run), "conversation settled"), "the provider's payment")
+    [receipt] = (tmp_path / "client").rglob(f"{settlement['job']}*receipt*")
+    assert "chain: " in hosts.run("client", "receipt", "verify", str(receipt), "--on-chain")
+    assert json.loads(receipt.read_text())["units"]["paid"] == settlement["units"] > 0
     assert not hosts.unused_lines
