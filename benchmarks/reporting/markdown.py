@@ -51,6 +51,8 @@ class Figure:
     def target_cell(self) -> str:
         if self.at_most == 0:
             return "0"
+        if self.at_most is not None and self.at_least is not None:
+            return f"{self.format(self.at_least)} to {self.format(self.at_most)}"
         if self.at_most is not None:
             return f"≤ {self.format(self.at_most)}"
         if self.at_least is not None:

@@ -378,6 +378,24 @@ TABLES = {
     ],
     "peers": [
         Figure("A blob at 50 ms and 400 Mbit/s, as a share of plain TCP", "network", "blob_of_tcp", at_least=0.8),
+        Figure(
+            "Simulated gossip bytes among 16 nodes, as a share of the real TCP payload",
+            "network",
+            "simulated_of_real_bytes",
+            at_least=0.7,
+            at_most=1.4,
+        ),
+        Figure("As a share of the real bytes with TCP and IP headers", "network", "simulated_of_real_ip_bytes"),
+        Figure(
+            "One auction among 300 simulated nodes, per node", "network", "job_kb_per_node", "{:.1f} kB", at_most=40
+        ),
+        Figure(
+            "Share of 200 jobs that settle among 1,000 simulated nodes, with churn",
+            "network",
+            "settled_of_1000_peers",
+            at_least=1,
+        ),
+        Figure("CPU time of that simulation", "network", "cpu_s_of_1000_peers", "{:,.0f} s"),
         Figure("An idle provider's traffic per day", "network", "idle_mb_per_day", "{:.0f} MB", at_most=40),
         Figure("Its disk writes per day", "network", "idle_written_mb_per_day", "{:.0f} MB", at_most=10),
         Figure("Its share of one CPU core", "network", "idle_cpu_percent", "{:.2f}%", at_most=0.4),

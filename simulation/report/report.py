@@ -1,9 +1,9 @@
 """Builds the report of a run, which is the JSON output of `cyxnode sim run` and the source of its plots.
 
-All figures are counted, not estimated. `messages` and `bytes` cover the gossip and streams that peers received,
-with gossip's copies, control messages and framing.
-Latencies are in virtual milliseconds and work is in virtual seconds. `profits` are means per node and category in
-micro-CYX, computed from `totals`. `details` holds the data that only the plots need.
+All figures are counted, not estimated. `messages` and `bytes` cover the gossip and streams that peers received, with
+gossip's copies, control messages and framing. Latencies are in virtual milliseconds and work is in virtual seconds.
+`profits` are means per node and category in micro-CYX, computed from `totals`. `details` holds the data that only the
+plots need.
 """
 
 from __future__ import annotations
@@ -114,7 +114,6 @@ def brief(report: Report) -> Report:
 def _job(record: MarketJob) -> dict[str, Any]:
     result = record.result
     paid = result is not None and result.phase is JobPhase.SETTLED
-    receipt = (result.receipt if result is not None else None) or {}
     return {
         "number": record.number,
         "id": result.name[:8] if result is not None else "",
@@ -126,7 +125,7 @@ def _job(record: MarketJob) -> dict[str, Any]:
         "award_ms": record.between_ms("submitted", "awarded"),
         "claim_ms": record.between_ms("submitted", "claimed"),
         "paid_ms": record.between_ms("submitted", "paid"),
-        "price_micro_cyx": int(receipt.get("total", receipt).get("paid", {}).get("worker", 0)),
+        "price_micro_cyx": (result.money.prices_micro_cyx or 0) if result is not None else 0,
         "paid": paid,
         "refunded": not paid and "started" in record.stages,
     }

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
+from rich.console import Console
 
 from cyxnode.simulation.plan import Plan
 from cyxnode.simulation.profits import BUYER, HONEST, JUROR, mean
+from cyxnode.simulation.report.report import report_of
+from cyxnode.simulation.report.terminal import show_report
 from cyxnode.simulation.run import SimulationRun, run_plan
+from cyxnode.simulation.world.world import World
 
 SMALL = {"peers": 6, "minutes": 1.0, "jobs": 3, "requesters": 2}
 
@@ -23,6 +29,7 @@ def test_honest_nodes_deliver_and_earn() -> None:
     assert [job.result.phase.value for job in run.jobs if job.result is not None] == ["settled"] * 3
     profits = mean(run.profits)
     assert profits.keys() == {HONEST, JUROR, BUYER} and profits[HONEST] > profits[JUROR] > 0
+    assert all(job["price_micro_cyx"] for job in report_of(run)["details"]["jobs"])
 
 
 @pytest.mark.slow
@@ -35,6 +42,25 @@ def test_crashes_pauses_and_splits_break_no_invariant() -> None:
 def test_the_promises_hold_when_three_quarters_are_hostile() -> None:
     run = played(2, peers=4, jobs=2, cheaters=0.75, cheats=("false-accuser", "early-closer"), faults="default")
     assert any(node.lost_deposits_micro_cyx for node in run.nodes) and not any(one.spent for one in run.contracts)
+    console = Console(record=True, width=120)
+    show_report(console, report_of(replace(run, nodes=[replace(node, cheat="") for node in run.nodes])))
+    output = console.export_text()
+    assert f"cost honest workers {sum(node.lost_deposits_micro_cyx for node in run.nodes):,} micro-CYX" in output
+    assert "too few to compare" in output
+
+
+@pytest.mark.slow
+def test_a_large_world_begins_with_sharded_presence(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("simulation.run", "scheduler.presence.cells"):
+        monkeypatch.setattr(f"cyxnode.{module}.CELL_NODES_MAX", 3)
+    topics = set[str]()
+
+    def record_topics(world: World) -> None:
+        world.network.traffic = lambda kind, sender, receiver, topic, data: topics.add(topic)
+
+    run = run_plan(Plan(seed=1, peers=6, minutes=0.1, jobs=1, requesters=1, steps=20), prepare=record_topics)
+    assert not run.violations and report_of(run)["paid"] == 1
+    assert {topic.rpartition("/")[2][:2] for topic in topics if "/presence/" in topic} == {"2-"}
 
 
 @pytest.mark.long
