@@ -299,7 +299,8 @@ def _unverified_request(providers: ModelProviders, task: InferTask, terms: JobTe
     order = ConversationOrder(model=providers.model, secret=os.urandom(32))
     units = max(CONVERSATION_UNITS_MIN, max_billable_tokens(task))
     units_per_s = GENERATED_TOKEN_UNITS * median_low(map(tokens_per_s, providers.nodes.values()))
-    work = round((len(task.prompts) * FIRST_TOKEN_S + units / units_per_s) * REFERENCE_MFLOP_PER_S)
+    # A worker declines if its trial is much slower than this time implies. Only tokens are paid, so the margin is free.
+    work = round((CONVERSATION_S + units / units_per_s) * REFERENCE_MFLOP_PER_S)
     size = OrderSize(work_mflop=work, state_bytes=0, memory_mb=1, weighed_tokens=units)
     task = structs.replace(task, salt=os.urandom(16).hex())  # The keys of one gateway must not share a prefix cache.
     return JobRequest(order, size, replace(terms, sellers=providers.sellers), model=providers.name, task=task)

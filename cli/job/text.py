@@ -119,7 +119,7 @@ def status_lines(summary: JobSummary, files: dict[str, str], display: Display = 
     lines = [
         f"job id        {summary.job_id}",
         f"status        {_state_text(summary.activity, summary.status + reason)}",
-        f"result        {summary.result or '-'}",
+        f"result        {summary.result or files.get('answers', '-')}",
         f"receipt       {files.get('receipt', '-')}",
         f"completed in  {duration}",
         f"cost          {cost}" if display.shows_prices else f"worker        {worker or '-'}",

@@ -101,6 +101,7 @@ async def show_job(visible_jobs: VisibleJobs, request: Request) -> Response:
     """Get the status and result of a job."""
     summary = await visible_jobs.find(request)
     body = _job_json(summary) | {"metrics": visible_jobs.session.metrics.get(summary.number)}
+    body["started_at"] = _iso_time(visible_jobs.session.job_index.find(summary.job_id).stages.get("started"))
     if summary.kind == "train":
         body |= visible_jobs.settings(summary)
     if summary.status == JobPhase.SETTLED.value:

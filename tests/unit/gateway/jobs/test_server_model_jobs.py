@@ -58,6 +58,7 @@ async def test_a_job_has_responses_cost_and_a_receipt_that_the_chain_confirms(tm
         job = await submit(client, prompt=["Well", "So"])
         status = await final_status(client, job)
         assert (status["status"], status["kind"], status["receipt_id"]) == ("completed", "infer", job)
+        assert status["started_at"] < status["completed_at"]
         assert len(status["result"]) == 2 and all(answer["text"] for answer in status["result"])
         receipt = (await client.get(f"/v1/jobs/{job}/receipt")).json()
         assert verify_receipt(receipt) and receipt["verification"] == "not verified"
