@@ -300,8 +300,8 @@ def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActiv
     if job_log.job is None:
         return Explanation(f"{preamble}, before the job was announced: nothing is owed", advice=("submit it again",))
     if job_log.is_conversation:
-        advice = (f"save the responses that were paid: cyxnode job result {job_log.name}", "submit the rest again")
-        return Explanation(f"{preamble}, and only that process had the prompts", advice=advice)
+        next_steps = (f"save the responses that were paid: cyxnode job result {job_log.name}", "submit the rest again")
+        return Explanation(f"{preamble}, and only that process had the prompts", advice=next_steps)
     resume_advice = f"wait for it and download its result: cyxnode job result {job_log.name}"
     if chain is None or chain.fault:
         why = f"{preamble}; its state is read from the chain"
