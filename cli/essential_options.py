@@ -1,6 +1,6 @@
 """Lists the options that `-h` shows, for each command that has more than a dozen."""
 
-_NETWORK = "--name --host --out --service --min-jurors --faucet --rpc-port --peer-port --rpc --payer --home"
+_NETWORK = "--name --open --host --out --service --min-jurors --faucet --rpc-port --peer-port --rpc --payer --home"
 _SIMULATION = "--peers --minutes --jobs --buyers --faults --cheaters --json"
 _SUBMISSION = "--estimate --max-cost --detach --output"
 
@@ -20,7 +20,8 @@ ESSENTIAL_OPTIONS = {
     "chat": "--model --system --temperature --num-predict --budget --node --home",
     "gateway": "--local --from --no-key --listen --daily-budget --prefer --node --home",
     "up": "--local --service --yes --rate --stake --device --hours --when-idle --max-memory --display-name --home",
-    "run": "--rate --stake --device --slots --judge-only --hours --max-memory --invite --listen --faucet --home --name",
+    "run": "--rate --stake --device --slots --judge-only --hours --max-memory --invite --bootstrap --listen --faucet "
+    "--home --name",
     "network create": _NETWORK,
     "network run": f"{_NETWORK} --new-invite",
     "bootstrap run": "--listen --invite --bootstrap --metrics --rpc --program --home",

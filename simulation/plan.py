@@ -64,7 +64,7 @@ PROFILES = {
     ),
 }
 TOKEN_CHEATS = ("overcharger", "padder")
-PEERS_MIN = 4  # A worker and the minimum jury of a public network.
+PEERS_MIN = 4  # A worker and the minimum jury of an open network.
 MFLOP_PER_STEP = 250
 MBIT = 125_000  # One Mbit/s in bytes per second.
 WARM_UP_S = 5.0  # virtual seconds before the first job and the first fault

@@ -91,6 +91,7 @@ TABLES = {
             at_most=1.5,
         ),
         STEP_TIME,
+        Figure("Factor between the quoted and the real duration of the README's job", "quote", "factor", at_most=1.5),
         Figure("The worker's CPU time for one claim", "end_to_end", "claim_in_steps", "{:.1f} steps", at_most=10),
         Figure(
             "**Estimated** time of an 8B QLoRA pass on an RTX 4090, against PEFT",

@@ -63,7 +63,7 @@ def watch(
     from rich.console import Console
 
     from ...client.network.admission import gate_of
-    from ...client.network.membership import stored_providers
+    from ...client.network.observer import sharing_peers
     from ...client.profile import program_id
     from ...client.training.reporters import open_reporters
     from ...client.world import SystemClock, SystemRandomness
@@ -107,10 +107,10 @@ def watch(
             async with (
                 transport.run(),
                 open_presence(wire, SystemRandomness(), peers) as presence,
+                sharing_peers(home, program_id(program), presence),
                 nullcontext() if as_json else view.live_display(),
                 trio.open_nursery() as nursery,
             ):
-                presence.connections.suggest(stored_providers(home, program_id(program)))
                 nursery.start_soon(print_progress, presence)
                 if not as_json:
                     nursery.start_soon(print_delays, wire, reader.ledger)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from ...scheduler.peers.service import PresenceService
 
 SHORT_CHARS = 16
-NO_NODES_HINT = "no node was found: try again, or use a longer --wait"
+NO_NODES_HINT = "no node was found: try again, or use a longer --wait, or give --bootstrap a running node's address"
 QUIET_S = 1.5
 """Once a node has been found, the list counts as complete after this long without a change."""
 
@@ -213,7 +213,7 @@ async def observe(
 ) -> dict[NodeId, Capability]:
     """Join the network with a temporary key, and return the nodes that announce themselves within `wait_s`."""
     from ...client.network.admission import gate_of
-    from ...client.network.membership import stored_providers
+    from ...client.network.observer import sharing_peers
     from ...client.world import SystemClock, SystemRandomness
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
@@ -227,8 +227,11 @@ async def observe(
         config = await LedgerClient(client, key, program).config()
     transport = Libp2pTransport(key, gate=gate_of(home, key.node_id, program, temporary=True))
     wire = Wire(transport, key, config.genesis, SystemClock(), members=transport.members)
-    async with transport.run(), open_presence(wire, SystemRandomness(), peers) as presence:
-        presence.connections.suggest(stored_providers(home, program))
+    async with (
+        transport.run(),
+        open_presence(wire, SystemRandomness(), peers) as presence,
+        sharing_peers(home, program, presence),
+    ):
         await wait_for_nodes(presence, wait_s)
         await presence.refresh_models()
         return dict(presence.alive())

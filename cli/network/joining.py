@@ -56,7 +56,6 @@ def join(
     from ...client.network.joining import join_network
     from ...client.network.membership import current_view
     from ...client.network.observer import meet_providers
-    from ...client.network.pinning import is_address
 
     result = join_network(
         home,
@@ -86,8 +85,6 @@ def join(
         click.echo(json.dumps(invite_json(result.invite) | fields))
         return
     click.echo("\n".join([result.summary, *result.details]))
-    if result.is_new and not (is_address(invite.as_posix()) and "#" in invite.name):
-        click.echo("Compare the fingerprint with the one that the network's operator sees before you stake or pay.")
 
 
 @click.command()

@@ -22,7 +22,7 @@ from ..options.paying import send_policy, sends_no_transaction
 from ..options.serving import print_ready, run_with_graceful_stop
 from ..options.settings import BOOTSTRAP_PORT, home_option, key_options
 from .config import BootstrapConfig
-from .listening import PORTS_TRIED, listen_address
+from .listening import PORTS_TRIED, join_lines, listen_address
 
 if TYPE_CHECKING:
     from ...protocol.ports.machine import Journal
@@ -75,7 +75,12 @@ async def serve(
     gate = gate_of(profile.home, key_pair.node_id, program_id(profile.program))
     async with open_bootstrap_node(options, send_policy(), key_pair, folder, peers, follow, gate) as (addresses, url):
         (options.profile.home / SEEDS_FILE).write_text("".join(f"{address}\n" for address in addresses))
-        lines = ["bootstrap node ready at", *addresses, *([f"metrics {url}/metrics"] if url else ())]
+        lines = [
+            "bootstrap node ready at",
+            *addresses,
+            *join_lines(options, addresses),
+            *([f"metrics {url}/metrics"] if url else ()),
+        ]
         print_ready(options.as_json, "\n  ".join(lines), addresses=addresses, metrics=url)
         await stop.wait()
 

@@ -1,8 +1,8 @@
-"""Chooses where a node listens if --listen was not given."""
+"""Chooses where a node listens if --listen was not given, and names the address through which others can join."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import click
 
@@ -29,3 +29,11 @@ def listen_address(ctx: click.Context, options: PeerConfig, ports: Iterable[int]
         return options.listen
     host = "127.0.0.1" if is_on_loopback(invite.bootstrap) else "0.0.0.0"
     return host, ctx.with_resource(reserved_port(host, ports))
+
+
+def join_lines(options: PeerConfig, addresses: Sequence[str]) -> list[str]:
+    """Return the line with a node's pinned address, if its network is open."""
+    from ...client.network.membership import invite_for
+
+    invite = invite_for(options.profile.home, program_id(options.profile.program))
+    return [f"others join through {addresses[0]}#{invite.fingerprint}"] if invite and invite.open and addresses else []

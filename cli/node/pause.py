@@ -24,7 +24,7 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print one JS
 def pause(profile: Profile, after_job: bool, as_json: bool) -> None:
     """Stop the node's work until `cyxnode resume`, also across restarts.
 
-    Running jobs save a checkpoint, free the device, and continue after the pause. On a public network, a job whose
+    Running jobs save a checkpoint, free the device, and continue after the pause. On an open network, a job whose
     buyer is online moves to another node instead.
     """
     folder = profile.home / profile.name

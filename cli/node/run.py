@@ -29,7 +29,7 @@ from ..options.paying import send_policy
 from ..options.serving import print_ready, run_with_graceful_stop
 from .chain_wait import wait_for_founder
 from .config import NodeConfig
-from .listening import FIRST_PORT, PORTS_TRIED, listen_address
+from .listening import FIRST_PORT, PORTS_TRIED, join_lines, listen_address
 from .wsl import check_when_idle
 
 if TYPE_CHECKING:
@@ -173,6 +173,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
         *([f"warning: {provider.sleep_warning}"] if provider.sleep_warning else []),
         f"assumes an upload speed of {mbit_text(node.offers.uplink_bytes_per_s)} (--uplink)",
         *addresses,
+        *join_lines(options, addresses),
         *filter(None, [str(provider.forwarding)]),
         reach,
         *(registry_lines(registry) if registry else ()),

@@ -44,7 +44,7 @@ def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
     """Stop the node gracefully, and show when its stake comes back.
 
     The node stops bidding, leaves the juror registries, and finishes the claims that are being verified. Among members,
-    its jobs continue after `cyxnode up`. On a public network, it claims its running jobs and closes their contracts.
+    its jobs continue after `cyxnode up`. On an open network, it claims its running jobs and closes their contracts.
 
     Its systemd service is removed. Keys and saved options stay, so `cyxnode up` resumes.
     """

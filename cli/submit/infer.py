@@ -55,7 +55,9 @@ class InferOptions(SubmitOptions):
 @click.option(
     "--model", required=True, help="Model name as listed by `cyxnode market models`, or at least 8 digits of its id."
 )
-@click.option("--prompt", default=None, help="The prompt (default, and with '-': standard input).")
+@click.option(
+    "--prompt", default=None, help="The prompt (default, and with '-': standard input). For several, use --batch."
+)
 @click.option(
     "--batch",
     type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),

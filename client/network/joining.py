@@ -47,13 +47,14 @@ T = TypeVar("T")
 class JoinResult:
     """The invite now in force, and whether the home was new to its network. `replaced` is an older invite to the
     same network that was in force until now. `home_name` is the home's name in the member list, if it is listed.
-    `code` is the deployed program, if the chain was asked."""
+    `code` is the deployed program, if the chain was asked. `is_pinned` says that the user gave the fingerprint."""
 
     invite: Invite
     is_new: bool
     replaced: Invite | None = None
     home_name: str | None = None
     code: ProgramCode | None = None
+    is_pinned: bool = False
 
     @property
     def summary(self) -> str:
@@ -66,7 +67,13 @@ class JoinResult:
     def details(self) -> list[str]:
         """What a newcomer should know before it stakes or pays: who holds its money, and where to get some."""
         lines = [] if self.code is None else [f"escrow program: {self.code.summary}"]
-        return [*lines, f"funds: {funds_advice(self.invite)}"] if self.invite.open else lines
+        if self.invite.open:
+            lines.append(f"funds: {funds_advice(self.invite)}")
+        if self.is_new and not self.is_pinned:
+            lines.append(
+                "Compare the fingerprint with the one that the network's operator sees before you stake or pay."
+            )
+        return lines
 
 
 def funds_advice(invite: Invite) -> str:
@@ -211,7 +218,8 @@ class _Joining:
         save_settings(home, invite, settings.record)
         if enrolment is not None:
             save_enrolment(home, invite, enrolment)
-        return JoinResult(invite, is_new, None if is_new else current, enrolled_name(home, invite), code)
+        is_pinned = is_address(self.source) and "#" in self.source
+        return JoinResult(invite, is_new, None if is_new else current, enrolled_name(home, invite), code, is_pinned)
 
     def _stay(self, invite: Invite, entries: Sequence[str]) -> JoinResult:
         home = self.home

@@ -17,7 +17,7 @@ from ..limits import SURVEY_TIMEOUT_S
 from ..world import SystemClock, SystemRandomness
 from .admission import gate_of
 from .invite import Invite
-from .membership import current_view, stored_providers
+from .membership import current_view, invite_for, stored_providers
 from .peer_file import store_providers
 
 
@@ -31,8 +31,18 @@ async def open_observer(home: Path, genesis: bytes, program: bytes) -> AsyncIter
     async with Libp2pTransport(key, gate=gate).run() as transport:
         wire = Wire(transport, key, genesis, SystemClock(), members=transport.members)
         presence = PresenceService(wire, SystemRandomness(), (), None)
-        presence.connections.suggest(stored_providers(home, program))
-        yield presence
+        async with sharing_peers(home, program, presence):
+            yield presence
+
+
+@asynccontextmanager
+async def sharing_peers(home: Path, program: bytes, presence: PresenceService) -> AsyncIterator[None]:
+    """Let an observer dial the providers that its home has met, and at the end store those that it has seen."""
+    invite = invite_for(home, program)
+    presence.connections.suggest(stored_providers(home, program))
+    yield
+    if invite is not None and invite == invite_for(home, program):
+        store_providers(home, invite, presence)
 
 
 async def meet_providers(home: Path, invite: Invite) -> None:
@@ -42,7 +52,6 @@ async def meet_providers(home: Path, invite: Invite) -> None:
         with suppress(CyxError):
             await presence.exchange.ask(await presence.wire.transport.connect(address))
         if presence.alive():
-            store_providers(home, invite, presence)
             nursery.cancel_scope.cancel()
 
     genesis = parse_id(invite.genesis, field="genesis")

@@ -106,7 +106,9 @@ async def _request(transport: Transport, address: str) -> bytes:
         peer = await transport.connect(address)
     except CyxError as error:
         fix = "check the address and your connection, or give the address of another peer"
-        raise PeerSilent(f"{_name(address)} does not answer: {error}", field="address", fix=fix) from None
+        raise PeerSilent(
+            f"{_name(address)} does not answer with the id in the address: {error}", field="address", fix=fix
+        ) from None
     if await is_members_only(transport, peer):
         raise NoSettings(f"{_name(address)} {MEMBERS_ONLY}", field="address", fix=JOIN_FIX)
     try:

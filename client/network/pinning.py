@@ -18,7 +18,7 @@ _FIX = (
 
 def is_address(text: str) -> bool:
     """Return whether `text` is meant as a peer's address, and not as the path of an invite file."""
-    return _ADDRESS.match(text) is not None
+    return _ADDRESS.match(text.strip()) is not None
 
 
 def checked_address(text: str) -> str:
@@ -31,7 +31,7 @@ def checked_address(text: str) -> str:
 
 
 def without_pin(text: str) -> str:
-    return text.partition("#")[0]
+    return text.partition("#")[0].strip()
 
 
 def pinned_fingerprint(addresses: Iterable[str]) -> str:

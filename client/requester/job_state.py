@@ -101,7 +101,9 @@ def _followed_activity(job_log: JobLog, now_ms: int) -> JobActivity:
     if job_log.phase in (JobPhase.DRAFT, JobPhase.QUEUED):
         return JobActivity("submitted", "no provider has taken it yet")
     if job_log.phase is JobPhase.AWARDED:
-        return JobActivity("submitted", "its data is being uploaded")
+        return JobActivity(
+            "submitted", "its worker is starting" if job_log.is_conversation else "its data is being uploaded"
+        )
     progress = None if job_log.worked is None else job_log.worked[1].progress_ppm / MICRO
     task = plain(job_log.task) or ("jurors are verifying a claim" if job_log.phase is JobPhase.CLAIMED else "")
     return with_detail(JobActivity("running", progress=progress, reason=task, ends_at_ms=_end_ms(job_log)), now_ms)

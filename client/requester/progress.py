@@ -286,7 +286,7 @@ class JobProgress:
         elif stage.name in (*DELAY_STAGES.values(), RUNNING):
             self._on_delay(stage, now_s)
         elif stage.name in ACTIVITIES and not {self.stage, stage.name} <= set(_UNDER_CONTRACT):
-            self._delay = None  # On a public network, a download ends with the start of the contract.
+            self._delay = None  # On an open network, a download ends with the start of the contract.
         if stage.name == "named":
             self.job = stage.detail[:ID_SHOWN]
             self._task = ""

@@ -85,7 +85,9 @@ class ProgramCode:
         if self.upgrade_authority is None:
             return f"{name}; no key can replace it, but the operator of a private or local chain can"
         key = base58(self.upgrade_authority)
-        return f"{name}; the key {key} can replace it, as can the operator of a private or local chain"
+        return (
+            f"{name}; the key {key} can replace it and take all funds, as can the operator of a private or local chain"
+        )
 
     @property
     def warning(self) -> str:

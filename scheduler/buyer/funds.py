@@ -58,7 +58,7 @@ class Funds:
             return transaction
 
     async def open_escrow(self) -> None:
-        """Make the escrow balance positive. On a public network, nodes prepare models only for such buyers."""
+        """Make the escrow balance positive. On an open network, nodes prepare models only for such buyers."""
         async with self._deposit_lock:
             prefix = "an escrow account needs"
             await fill_purse(self.ledger, "budget", prefix, balance=1, rent=CONTRACT_LAMPORTS, faucet=self.faucet)

@@ -46,7 +46,7 @@ async def fill_purse(
     advice = f"get %s from anybody who has some, or from the network's operator (`cyxnode network grant {address}`)"
     error_type = LocalError
     if faucet is None:
-        advice += "; on a local chain, add --faucet"
+        advice += "; only on a chain with a faucet, add --faucet"
     elif needed > escrow_balance + wallet.micro_cyx or rent + FEES_KEPT_LAMPORTS > wallet.lamports:
         if refusal := await faucet(needed - escrow_balance):
             advice += f": {refusal.replace('%', '')}"

@@ -1,6 +1,6 @@
 """Decides whether a conversation may run beside the job on the models' slot, and otherwise says when it can.
 
-Only members' jobs share their slot. On a public network, a job has a deadline that a stranger's chat must not spoil.
+Only members' jobs share their slot. On an open network, a job has a deadline that a stranger's chat must not spoil.
 """
 
 from __future__ import annotations

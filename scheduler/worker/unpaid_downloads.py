@@ -1,4 +1,4 @@
-"""Downloads the hub files of awards that have no contract yet, as on a public network.
+"""Downloads the hub files of awards that have no contract yet, as on an open network.
 
 Naming a file costs a stranger nothing, and a failed download is never held against the buyer. So the node limits the
 downloads themselves: their number, their duration, and the bytes per day that lead to no contract.

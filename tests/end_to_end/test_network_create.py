@@ -175,7 +175,7 @@ def test_bad_input_names_its_field(tmp_path, arguments, said):
 
 @pytest.mark.long
 def test_members_of_a_closed_network_on_a_cluster_find_each_other_without_the_founder(tmp_path):
-    """The buyer has only joined, so none of its identities has ever met a peer."""
+    """No identity of the buyers has met a peer: one home has only joined, and the other has listed the market."""
     founder, provider, buyer, payer = (tmp_path / name for name in ("founder", "provider", "buyer", "payer.json"))
     founder.mkdir()
     with ExitStack() as stack:
@@ -184,6 +184,7 @@ def test_members_of_a_closed_network_on_a_cluster_find_each_other_without_the_fo
         create = ("network", "create", "--rpc", url, "--payer", str(payer), "--yes", *LOOPBACK, "--json")
         network = stack.enter_context(started(founder, *LOGGED, *create, log=tmp_path / "founder.log"))
         invite = ready_line(network)["invite"]
+        succeeds(early_buyer := tmp_path / "early", "network", "join", invite)
         node = base58(identity(provider, "node", None)[0].node_id)
         succeeds(founder, "network", "grant", node)
         ready_line(stack.enter_context(started(provider, "run", "--invite", invite, "--judge-only", "--json")))
@@ -194,9 +195,11 @@ def test_members_of_a_closed_network_on_a_cluster_find_each_other_without_the_fo
             return (buyer / PEERS_FILE).exists()
 
         until(has_stored_the_provider, "the founder's node names the provider")
+        assert node in succeeds(early_buyer, "market", "nodes", "--wait", "60")
         network.kill()
         network.wait()
-        assert node in succeeds(buyer, "market", "nodes", "--wait", "60")
+        for home in (buyer, early_buyer):
+            assert node in succeeds(home, "market", "nodes", "--wait", "60")
 
 
 @pytest.mark.long

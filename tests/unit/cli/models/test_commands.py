@@ -201,7 +201,9 @@ def test_nodes_are_listed_with_what_they_ask() -> None:
 
 
 def test_an_empty_market_is_told_in_words() -> None:
-    assert model_lines([]) == ["no node was found: try again, or use a longer --wait"]
+    assert model_lines([]) == [
+        "no node was found: try again, or use a longer --wait, or give --bootstrap a running node's address"
+    ]
     assert model_lines([capability(), capability()]) == ["no node serves a model: 2 nodes were found"]
 
 
