@@ -37,7 +37,7 @@ FAUCET_MAX_MICRO_CYX = 1_000_000 * MICRO
 # chain client
 CHAIN_REQUEST_TIMEOUT_S = 15.0
 RPC_ANSWER_MAX_BYTES = 64 * 1024**2
-RPC_KEEPALIVE_S = 30.0
+RPC_KEEPALIVE_S = 33.0  # above a juror's 30 s between renewals, and below the 35 s of earlier releases' private chains
 BEHIND_BACKOFF_S = (0.2, 0.4, 0.8, 1.6)  # backoff for a server that is behind; the last interval repeats
 RESTART_TIMEOUT_S = 15.0  # how long a read is retried while the server is down
 REPLAY_TIMEOUT_S = 30.0  # how long a read is retried while the server is behind

@@ -1,8 +1,9 @@
 """Following a network whose addresses change.
 
 There is one exchange: a peer sends its address record, gets the other's, and both keep the newer. It happens once with
-each connected peer, again after a change, and with the network's bootstrap node at every round, unless the network
-is open and on a cluster. A request costs its receiver at most one signature check.
+each connected peer, again after a change, and with the network's bootstrap node at every round. That is left out on an
+open network on a cluster, and done seldom by a provider that is connected to that node, which sends it each change. A
+request costs its receiver at most one signature check.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -40,6 +42,7 @@ if TYPE_CHECKING:
 
 ADDRESSES_PROTOCOL = "/cyx/1/addresses"
 ROUND_S = 20.0
+NOTIFIED_ROUNDS = 15  # A provider that the bootstrap node notifies asks only once in this many rounds.
 ROUND_MIN_S = 1.0
 ASK_TIMEOUT_S = 10.0
 log = structlog.get_logger()
@@ -192,14 +195,16 @@ class AddressFollower:
 
     async def _follow(self, presence: PresenceService) -> None:
         transport = presence.wire.transport
-        while True:
+        for round_number in count():
             changed = self.exchange.changed
             start_s = trio.current_time()
             self.refresh()
             self._share_peers(presence)
             peers = transport.connected() - self.exchange.informed_peers
-            if self.can_move or not self._invite.open:
-                peers |= {self._learn_signer(transport)}
+            signer = self._learn_signer(transport)
+            is_notified = presence.offer is not None and signer in transport.connected()
+            if (self.can_move or not self._invite.open) and not (is_notified and round_number % NOTIFIED_ROUNDS):
+                peers |= {signer}
             async with trio.open_nursery() as nursery:
                 if self._move_bootstrap(presence):
                     nursery.start_soon(partial(presence.exchange.join_bootstrap_nodes, every=True))

@@ -28,6 +28,7 @@ from ...protocol.contract.restores import RESTORES_ADDRESS, Restore, decode_rest
 from ...protocol.contract.statements import job_id
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainRejected, LocalError, RemoteError, RpcRefused
+from ...protocol.limits.deal import SHORT_REGISTRATION_SLOTS
 from ...protocol.limits.shared import SLOT_MS_UNMEASURED
 from ...protocol.ports.machine import Journal, Randomness
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
@@ -93,6 +94,7 @@ class LedgerClient:
         self._rpc = rpc
         self._randomness = randomness
         self._keypair = Keypair.from_seed(key.seed)
+        self._check_ins: dict[bytes, CheckIn] = {}  # the last one in each pool
         self._signer = key.node_id
         self._program = Pubkey.from_bytes(program)
         self._config: Config | None = None
@@ -337,16 +339,26 @@ class LedgerClient:
         return signature
 
     async def _submit(self, actions: Sequence[Instruction]) -> str:
+        check_ins = {action.pool: action for action in actions if isinstance(action, CheckIn)}
+        # Only a private chain has short registrations. Their renewals are frequent, and it has no fee market.
+        is_routine = (
+            len(check_ins) == len(actions)
+            and check_ins.items() <= self._check_ins.items()
+            and (await self.config()).waits.check_in <= SHORT_REGISTRATION_SLOTS
+        )
         for attempt in range(CHECK_IN_ATTEMPTS_MAX):
             encoder = await self._encoder(actions)
             instructions = [*encoder.encode(actions), *self._memo_for(actions)]
             try:
-                signature = await send_and_confirm(self._rpc, instructions, [self._keypair], self._sent_fees)
+                signature = await send_and_confirm(
+                    self._rpc, instructions, [self._keypair], self._sent_fees, with_budget=not is_routine
+                )
             except TransactionFault as fault:
                 rejection = self._explain_fault(fault, instructions)
                 if rejection.code != PLACE_TAKEN or attempt == CHECK_IN_ATTEMPTS_MAX - 1:
                     raise rejection from fault
             else:
+                self._check_ins |= check_ins
                 for job, contract in encoder.contracts.items():
                     if Release(job) in actions or (Close(job) in actions and contract.worker == self._signer):
                         self._memory.forget(job)

@@ -69,11 +69,14 @@ async def send_and_confirm(
     instructions: Sequence[Instruction],
     signers: Sequence[Keypair],
     sent_fees: BoundedDict[str, int] | None = None,
+    *,
+    with_budget: bool = True,
 ) -> str:
     """Send a transaction, wait until it is `confirmed`, and return its signature.
 
     `sent_fees` maps the signatures of earlier transactions to their fees in lamports. The new transaction is guaranteed
-    to differ from them, and is added.
+    to differ from them, and is added. Without `with_budget`, the first attempt is not simulated and offers no priority
+    fee, which saves two calls.
 
     Raises TransactionFault when it was executed, or simulated, and failed; TransactionUnknown when it may have landed
     or may still land; any other ChainUnreachable only when it is certain that nothing lands.
@@ -82,7 +85,7 @@ async def send_and_confirm(
     misses = 0
     headroom = 1
     while misses < SUBMIT_ATTEMPTS_MAX and trio.current_time() < deadline:
-        transaction = await _prepare(rpc, instructions, signers, misses, headroom)
+        transaction = await _prepare(rpc, instructions, signers, misses, headroom, with_budget or misses > 0)
         if sent_fees is not None:
             if transaction.signature in sent_fees:
                 await trio.sleep(max(CONFIRM_POLL_S, rpc.poll_s))
@@ -100,12 +103,17 @@ async def send_and_confirm(
 
 
 async def _prepare(
-    rpc: Rpc, instructions: Sequence[Instruction], signers: Sequence[Keypair], misses: int, headroom: int
+    rpc: Rpc,
+    instructions: Sequence[Instruction],
+    signers: Sequence[Keypair],
+    misses: int,
+    headroom: int,
+    with_budget: bool,
 ) -> _SignedTransaction:
     """Sign with a new blockhash, adding as many compute budget instructions as fit into the transaction."""
     blockhash = await rpc.latest_blockhash()
     raw = sign(instructions, signers, blockhash.value)
-    budget = await _budget(rpc, instructions, raw, misses, headroom)
+    budget = await _budget(rpc, instructions, raw, misses, headroom) if with_budget else []
     while budget:
         try:
             raw = sign([*budget, *instructions], signers, blockhash.value)

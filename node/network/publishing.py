@@ -135,8 +135,19 @@ class AddressPublisher:
                     await trio.sleep(POLL_INTERVAL_S)
                 await changed.wait()
 
+        async def follow_providers() -> None:
+            """Store the connected providers and offer them the record, since they seldom ask for it."""
+            while True:
+                await trio.sleep(POLL_INTERVAL_S)
+                offers = presence.alive()
+                providers = transport.connected() & offers.keys()
+                for provider in providers:
+                    members.record_response(provider, offers[provider].addresses, offers[provider].execution_class)
+                await self.exchange.ask(transport, providers - self.exchange.informed_peers)
+
         transport.serve(ADDRESSES_PROTOCOL, answer)
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(follow_providers)
             nursery.start_soon(notify_members)
             await self._watch()
 

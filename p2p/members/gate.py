@@ -48,8 +48,8 @@ class GatedTransport(Transport, Protocol):
 class MemberGate:
     """Decides which peers one transport serves. The transport runs it.
 
-    `voucher` is the home's signature over the transport's key. `on_founder_answer` is awaited with the answer of the
-    founder's node in each round, and what it raises stops the transport.
+    `voucher` is the home's signature over the transport's key. `on_founder_answer` is awaited with the answers of the
+    founder's node, and what it raises stops the transport.
     """
 
     def __init__(
@@ -66,6 +66,7 @@ class MemberGate:
         self._founder_addresses = founder_addresses
         self._on_founder_answer = on_founder_answer
         self._founder_asked_ms = -math.inf
+        self._founder_pushes_until_s = -math.inf
         self._served_peers: set[NodeId] = set()
         self._changed = trio.Event()
         self._list_changed = trio.Event()
@@ -104,6 +105,8 @@ class MemberGate:
     def on_connection(self, peer: NodeId, *, is_outbound: bool) -> None:
         """Note a new connection. The side that has dialled sends the greeting."""
         self._notify()
+        if peer == self.roster.signer:  # A list may have been missed since the last connection.
+            self._founder_pushes_until_s = -math.inf
         if is_outbound and self._nursery is not None:
             self._nursery.start_soon(self._greet, peer)
 
@@ -176,9 +179,16 @@ class MemberGate:
         """Whether a removal may have been missed. This uses wall time, which also passes while a machine sleeps."""
         return not self._is_founder and abs(self._clock.unix_ms() - self._founder_asked_ms) > limits.STALE_AFTER_MS
 
+    @property
+    def _founder_pushes_lists(self) -> bool:
+        """Whether the founder's node has recently admitted us on a connection that has lasted since."""
+        is_recent = trio.current_time() < self._founder_pushes_until_s and not self._is_stale
+        return is_recent and self.roster.signer in self._transport.linked()
+
     async def _catch_up(self) -> None:
         if not self._is_stale:
             return
+        self._founder_pushes_until_s = -math.inf
         self._round_due.set()
         with trio.move_on_after(limits.FOUNDER_WAIT_S):
             while self._is_stale:
@@ -191,9 +201,11 @@ class MemberGate:
 
     async def _keep_asking_founder(self) -> None:
         while True:
-            answer = await self._ask_founder()
-            if answer is not None and self._on_founder_answer is not None:
-                await self._on_founder_answer(self._transport, answer)
+            if not self._founder_pushes_lists and (answer := await self._ask_founder()) is not None:
+                is_member = answer.standing == "admitted" and self.roster.is_closed
+                self._founder_pushes_until_s = trio.current_time() + (limits.CONNECTED_ROUND_S if is_member else 0)
+                if self._on_founder_answer is not None:
+                    await self._on_founder_answer(self._transport, answer)
             self._note_founder_asked()
             self._round_due = trio.Event()
             with trio.move_on_after(limits.ROUND_S):
@@ -249,6 +261,7 @@ class MemberGate:
 
     def _on_new_list(self, signed: SignedList) -> None:
         _log.info("member_list_changed", sequence=signed.content.sequence, homes=len(signed.content.homes))
+        self._founder_pushes_until_s = -math.inf  # The change may concern our own standing.
         self._list_changed.set()
         self._notify()
 

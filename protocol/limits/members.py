@@ -12,6 +12,7 @@ VOUCHED_PER_HOME_MAX = 256  # unlisted keys of one home that a node remembers; t
 GREETING_TIMEOUT_S = 10.0
 UNLISTED_TIMEOUT_S = 15.0  # how long an unlisted peer stays connected, to enrol or to present a newer list
 ROUND_S = 20.0  # how often a member asks the founder's node for a newer list
+CONNECTED_ROUND_S = 300.0  # how often it does so while their connection lasts, since that node then sends each new list
 ROUND_MIN_S = 0.25
 STALE_AFTER_MS = 45_000
 """A member that has not asked the founder's node for this long was stopped or asleep. It asks before it serves."""

@@ -237,3 +237,11 @@ def test_the_limits_count_homes_at_any_address_and_survive_a_restart(tmp_path):
                 return len((await ledger.roll(POOL)).places)
 
         assert trio.run(jurors) == 3
+
+
+async def test_a_renewal_lands_without_a_simulation(chain, monkeypatch):
+    async with member(chain, "127.0.0.1") as (rpc, ledger, key):
+        await top_up(rpc, ledger, key.node_id)
+        await ledger.submit(Deposit(100 * CYX, 0), Stake(100 * CYX), CheckIn(POOL, 1_000))
+        monkeypatch.delattr(JsonRpc, "simulate")
+        assert (await rpc.status(await ledger.submit(CheckIn(POOL, 1_000)))).confirmed

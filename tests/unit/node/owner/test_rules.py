@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import math
 import time
 from datetime import datetime
@@ -165,6 +166,7 @@ def test_only_the_machines_own_battery_stops_work_and_only_without_a_charger(tmp
 
 
 def test_memory_counts_what_the_processes_really_use():
+    gc.collect()  # Garbage of earlier tests could otherwise be freed between the readings.
     used = family_memory_bytes()
     rule = rules.MemoryRule(used + 100 * 10**6)
     assert not rule.check(0.0)

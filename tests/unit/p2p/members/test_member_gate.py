@@ -141,3 +141,17 @@ async def test_a_node_that_has_not_joined_is_told_once_to_ask_for_an_invite(netw
 async def test_a_malformed_greeting_is_refused(network, autojump_clock):
     with pytest.raises(Refusal, match="Greeting"):
         await ask(await network.start(1), await network.founder(), MEMBERS_PROTOCOL, b"\xc1")
+
+
+async def test_a_connected_member_stops_asking_the_founder_and_still_hears_of_a_removal(network, autojump_clock):
+    founder = await network.founder()
+    member = await network.member(1, "ada")
+    removed = await network.member(2, "eve")
+    await ask(removed, member)
+    await trio.sleep(3 * ROUND_S)
+    greetings = founder._inbound.served[MEMBERS_PROTOCOL]
+    await trio.sleep(10 * ROUND_S)
+    assert founder._inbound.served[MEMBERS_PROTOCOL] == greetings > 0
+    remove(network.roster, "eve")
+    await trio.sleep(1)
+    assert member.linked() == {founder.node_id}
