@@ -20,7 +20,7 @@ ESSENTIAL_OPTIONS = {
     "chat": "--model --system --temperature --num-predict --budget --node --home",
     "gateway": "--local --from --no-key --listen --daily-budget --prefer --node --home",
     "up": "--local --service --yes --rate --stake --device --hours --when-idle --max-memory --display-name --home",
-    "run": "--rate --stake --device --slots --judge-only --hours --max-memory --invite --bootstrap --listen --faucet "
+    "run": "--rate --stake --device --slots --judge-only --hours --max-memory --invite --bootstrap --listen "
     "--home --name",
     "network create": _NETWORK,
     "network run": f"{_NETWORK} --new-invite",
