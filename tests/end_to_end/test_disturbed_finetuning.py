@@ -207,6 +207,6 @@ def test_a_tiny_model(homes, tmp_path, monkeypatch):
 
 @pytest.mark.soak
 def test_the_example_of_the_readme(homes):
-    """This job has only two instalments, so the founder is off for both."""
-    training = (REPOSITORY, EXAMPLES / "chats.jsonl")
+    """The job has twice its usual epochs, because an instalment is never shorter than its verification."""
+    training = (REPOSITORY, EXAMPLES / "chats.jsonl", "--epochs", "6")
     run_scenario(homes, training, full_disk_s=60, answer="The capital of Velmoria is Tarnwick.", is_paid_first=False)
