@@ -1,6 +1,6 @@
 """Lists the options that `-h` shows, for each command that has more than a dozen."""
 
-_NETWORK = "--name --open --host --out --service --min-jurors --faucet --rpc-port --peer-port --rpc --payer --home"
+_NETWORK = "--name --host --out --service --min-jurors --faucet --rpc-port --peer-port --rpc --payer --home"
 _SIMULATION = "--peers --minutes --jobs --buyers --faults --cheaters --json"
 _SUBMISSION = "--estimate --max-cost --detach --output"
 
@@ -22,7 +22,7 @@ ESSENTIAL_OPTIONS = {
     "up": "--local --service --yes --rate --stake --device --hours --when-idle --max-memory --display-name --home",
     "run": "--rate --stake --device --slots --judge-only --hours --max-memory --invite --bootstrap --listen "
     "--home --name",
-    "network create": _NETWORK,
+    "network create": f"{_NETWORK} --open",
     "network run": f"{_NETWORK} --new-invite",
     "bootstrap run": "--listen --invite --bootstrap --metrics --rpc --program --home",
     "chain deploy": "--payer --rpc --program-key --upgrade --initialise --mint --create-mint --treasury --json",

@@ -94,10 +94,10 @@ async def test_searches_become_rare_and_start_again_when_a_link_comes_up(gateway
     monkeypatch.setattr(upnp, "_find_gateway", find_gateway)
     monkeypatch.setattr(links, "link_state", lambda: frozenset(addresses))
     async with forwarded(4001):
-        await trio.sleep(400)
+        await trio.sleep(401)  # Links are polled at even seconds.
         addresses.add(ME)
         await trio.sleep(10)
-        assert searches_s == [0, 5, 15, 35, 75, 155, 315, 401, 406]
+        assert searches_s == [0, 5, 15, 35, 75, 155, 315, 402, 407]
         assert 4001 in gateway.mappings
 
 
