@@ -71,8 +71,9 @@ class Hosts:
     def serve_ollama(self, host, model):
         home = self.folder / host
         ollama = self.world.command(host, str(installed_program("ollama")))
-        options = {"env": environment(home, "http://127.0.0.1:11434"), "stderr": subprocess.DEVNULL}
-        server = self.stack.enter_context(subprocess.Popen([*ollama, "serve"], **options))
+        variables = environment(home, "http://127.0.0.1:11434") | {"OLLAMA_NUM_PARALLEL": "4"}  # as the manual advises
+        options = {"env": variables, "stderr": subprocess.DEVNULL}
+        server = self.stack.enter_context(subprocess.Popen([*ollama, "serve"], start_new_session=True, **options))
         self.stack.callback(server.terminate)
         (home / "Modelfile").write_text(f"FROM {small_gguf()}\nPARAMETER num_thread 1\n")
         creation = [*ollama, "create", model, "-f", home / "Modelfile"]

@@ -82,7 +82,8 @@ class AnswerWork:
             first_s = first_s if tokens else last_s
             # A model server that reports no token ids usually sends one token per piece.
             tokens += len(piece.tokens) or bool(piece.text or piece.reasoning)
-            if piece.last or tokens >= count:
+            # A response that is about to end is read to its end: Ollama can hang if its client leaves at that moment.
+            if piece.last or (tokens >= count and task.num_predict > count):
                 scope.cancel()
 
         with trio.CancelScope() as scope:

@@ -6,6 +6,7 @@ import struct
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -275,3 +276,20 @@ async def test_what_our_server_refuses_is_no_fault_of_who_wants_to_talk() -> Non
 
     with pytest.raises(ExecutionFailed, match="no models loaded"):
         await ConversationTrial(opened, ConversationOrder(model=our_id(), secret=bytes(32)), 0).attempt()
+
+
+async def test_the_trial_of_a_conversation_reads_its_response_to_the_end():
+    """A model server sends its final line after the last token."""
+    finished_tasks = []
+
+    def open_session(task):
+        async def generate(emit):
+            for position in range(task.num_predict):
+                await emit(TokensGenerated(0, position, (), "word", False))
+            await trio.lowlevel.checkpoint()
+            finished_tasks.append(task)
+
+        return nullcontext(SimpleNamespace(generate=generate))
+
+    await ConversationTrial(open_session, ConversationOrder(model=our_id(), secret=bytes(32)), 0).attempt()
+    assert finished_tasks
