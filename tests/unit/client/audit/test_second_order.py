@@ -35,9 +35,9 @@ async def test_all_machines_of_a_home_are_excluded(autojump_clock):
         assert service.offers(request).keys() == {ben.node_id}
         with pytest.raises(LocalError, match=r"no provider is online besides .*: ann, ben"):
             await for_other_providers(service, wish(), {ann.node_id, ben.node_id})
-        named = wish().with_terms(sellers=Sellers(only=frozenset({other_ann.node_id})))
+        limited_request = wish().with_terms(sellers=Sellers(only=frozenset({other_ann.node_id})))
         with pytest.raises(LocalError, match="name another with --node"):
-            await for_other_providers(service, named, {ann.node_id})
+            await for_other_providers(service, limited_request, {ann.node_id})
 
 
 async def test_a_handed_over_job_is_rerun_from_its_start_by_a_third_provider(autojump_clock, tmp_path):
