@@ -48,7 +48,7 @@ _RETURNED = {
     "DataSource": "client.record.entries",
     "Estimate": "client.requester.estimate",
     "FailedClaim": "protocol.evidence.verification",
-    "JobActivity": "client.requester.activity",
+    "JobActivity": "client.record.activity",
     "JobSummary": "client.requester.summary",
     "LocalNetwork": "client.local.context",
     "Measured": "scheduler.buyer.request",

@@ -3,12 +3,12 @@ from .client.chat.chat import chat as chat
 from .client.infer import infer as infer
 from .client.local.context import LocalNetwork as LocalNetwork
 from .client.local.context import local_network as local_network
+from .client.record.activity import JobActivity as JobActivity
 from .client.record.entries import Curve as Curve
 from .client.record.entries import DataSource as DataSource
 from .client.record.entries import RunEvent as RunEvent
 from .client.record.entries import RunSettings as RunSettings
 from .client.record.reader import RecordedRun as RecordedRun
-from .client.requester.activity import JobActivity as JobActivity
 from .client.requester.client import AsyncClient as AsyncClient
 from .client.requester.client import Client as Client
 from .client.requester.estimate import Estimate as Estimate

@@ -8,8 +8,8 @@ from collections.abc import Collection, Mapping, Sequence
 from msgspec.structs import replace
 
 from ..client.network.roster import KnownMember
-from ..client.requester.activity import JobActivity
-from ..client.requester.job_state import contract_activity, with_next_command
+from ..client.record.activity import JobActivity
+from ..client.record.run_view import contract_activity, with_next_command
 from ..client.requester.queue import ProviderQueue
 from ..protocol.contract.accounts import Contract
 from ..protocol.units import base58

@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from ..client.network.roster import DeviceRow
-from ..client.requester.activity import JobActivity
+from ..client.record.activity import JobActivity
 from ..client.requester.queue import ProviderQueue
 from ..protocol.evidence.verification import Verification
 from ..protocol.loss_curve import LossCurve

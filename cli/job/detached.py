@@ -14,7 +14,7 @@ from ...protocol.units import base58
 
 if TYPE_CHECKING:
     from ...client.account import Account
-    from ...client.requester.activity import JobActivity
+    from ...client.record.activity import JobActivity
     from ...client.requester.explanation import OnChain
     from ...client.requester.job_index import JobIndex
     from ...scheduler.buyer.log.job_log import JobLog
@@ -46,8 +46,8 @@ def read_reports(job_index: JobIndex, job_logs: Sequence[JobLog], program: str |
     The network is joined only if there is such a job. A wait for jurors or a refusal also updates `JobLog.wait`.
     """
     from ...client.account import find_account
-    from ...client.requester.activity import JobActivity
-    from ...client.requester.job_state import needs_report
+    from ...client.record.activity import JobActivity
+    from ...client.record.run_view import needs_report
 
     folder = job_index.folder
     job_logs = [job_log for job_log in job_logs if needs_report(job_log) and not job_index.running(job_log)]
@@ -81,7 +81,7 @@ async def _ask_without_chain(account: Account, job_logs: Sequence[JobLog], repor
 
 
 async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: dict[int, JobActivity]) -> None:
-    from ...client.requester.activity import DELAYED_STATES
+    from ...client.record.activity import DELAYED_STATES
     from ...client.requester.session import open_session
     from ...client.requester.worker_reports import ask_workers
 

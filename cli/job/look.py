@@ -135,7 +135,7 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
     shows_prices = as_json or display.shows_prices
     if job_log.archived is not None:
         from ...client.legacy import jobs
-        from ...client.requester.job_state import job_activity
+        from ...client.record.run_view import job_activity
 
         explanation = replace(jobs.explain(job_log), activity=job_activity(job_log, now_ms, running=False))
     else:

@@ -13,7 +13,7 @@ from rich.table import Table
 from ...client.json_keys import with_standard_keys
 from ...client.limits import ID_SHOWN
 from ...client.network.display import MARKET, Display
-from ...client.requester.activity import JobActivity
+from ...client.record.activity import JobActivity
 from ...client.requester.explanation import Explanation
 from ...client.requester.job_index import RESULTS
 from ...client.requester.progress import comparison_lines

@@ -14,7 +14,7 @@ from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.buyer.spending import within_limits
 from ..network.display import Display
-from .duration import duration_range_s
+from ..record.duration import duration_range_s
 
 NO_PROVIDER = "no provider is online (fix: start one with `cyxnode up`)"
 

@@ -18,8 +18,8 @@ from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
 from ...scheduler.contract.decline_text import counted, decline_text
-from .activity import DELAYED_STATES, JobActivity
-from .job_state import job_activity
+from ..record.activity import DELAYED_STATES, JobActivity
+from ..record.run_view import job_activity
 
 UNDECIDED = frozenset({JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED, JobPhase.UNSOLD})
 """The phases without a worker, in which advice about the nodes' declines is useful."""

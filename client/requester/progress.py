@@ -26,8 +26,8 @@ from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.start_comparison import StartComparison
 from ..limits import ID_SHOWN
 from ..network.display import MARKET, Display
-from .activity import JobActivity, delay_activity
-from .duration import remaining_s
+from ..record.activity import JobActivity, delay_activity
+from ..record.duration import remaining_s
 
 TICK_S = 1.0  # interval between calls of `due_lines`
 FIRST_LINES_S = 10.0  # interval between log lines at the start of a stage; it then grows

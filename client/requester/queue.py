@@ -24,7 +24,7 @@ from ..limits import CHAIN_SURVEY_TIMEOUT_S, QUEUE_TIMEOUT_S
 from ..network.outage import peers_met
 from ..network.roster import KnownMember, load_roster, remember
 from ..network.survey import heard_members, read_jurors, survey_peers
-from .activity import JobActivity, entry_activity, forecast_text, local_forecast, with_detail
+from ..record.activity import JobActivity, entry_activity, forecast_text, local_forecast, with_detail
 from .job_index import JobIndex
 
 

@@ -16,10 +16,10 @@ from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.contract.start_comparison import StartComparison
+from ..record.activity import JobActivity
 from ..record.comparison import comparison_of
+from ..record.run_view import job_activity
 from ..world import SystemClock
-from .activity import JobActivity
-from .job_state import job_activity
 from .pinning import ANSWERS_FIX, pin_result
 from .saved_checkpoints import checkpoint_files, read_index
 from .worker_figures import worker_figures

@@ -38,16 +38,16 @@ from ..limits import (
     QUEUE_TIMEOUT_S,
     STATUS_CACHE_TTL_S,
 )
+from ..record.activity import DELAYED_STATES, JobActivity
 from ..record.describing import order_settings
+from ..record.run_view import needs_report
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
-from .activity import DELAYED_STATES, JobActivity
 from .estimate import Estimate, estimate_of
 from .finishing import finish, keep_checkpoint
 from .followed import FollowedJob
 from .integrity import set_aside_damaged
 from .job_index import RESULTS, JobIndex
-from .job_state import needs_report
 from .locations import RESULTS_FOLDER, stored_location
 from .queue import NetworkQueue, read_queue, with_own_jobs
 from .result import Result, read_result

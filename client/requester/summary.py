@@ -19,11 +19,11 @@ from ...scheduler.contract.start_comparison import StartComparison
 from ...scheduler.legacy.first_release import JobEvidence, OldJob
 from ..limits import ID_SHOWN
 from ..network.display import Display
+from ..record.activity import JobActivity
 from ..record.comparison import comparison_of
+from ..record.run_view import job_activity
 from ..record.store import RunRecord
 from ..world import SystemClock
-from .activity import JobActivity
-from .job_state import job_activity
 
 PARTS = (("purse", "submitted"), ("sale", "named"), ("work", "started"), ("judging", "claimed"), ("payment", "carried"))
 """The parts of a job's timeline, each with its first stage. A part lasts until the next begins or the job ends."""

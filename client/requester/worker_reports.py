@@ -11,8 +11,8 @@ from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.named_nodes import find_named_nodes
 from ...scheduler.peers.service import PresenceService
 from ...scheduler.wire.supervision import plain_nursery
-from .activity import JobActivity, entry_activity
-from .job_state import stored_contract
+from ..record.activity import JobActivity, entry_activity
+from ..record.run_view import stored_contract
 from .queue import ask_queue, release_without_queue
 
 

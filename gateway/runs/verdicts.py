@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ...client.requester.activity import JobActivity
+from ...client.record.activity import JobActivity
+from ...client.record.run_view import job_activity
 from ...client.requester.job_index import JobIndex
-from ...client.requester.job_state import job_activity
 from ...client.requester.session import JobSession
 from ...protocol.errors import LocalError
 from ...protocol.evidence.verification import PaidUnits, combined_verification, verification_of

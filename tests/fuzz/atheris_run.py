@@ -21,7 +21,7 @@ sys.path[:0] = [str(Path(__file__).parent.parent)]
 INSTRUMENTED = [
     "cyxnode.protocol", "cyxnode.p2p", "cyxnode.bootstrap", "cyxnode.ledger", "cyxnode.executor.program.check",
     "cyxnode.executor.program.operations", "cyxnode.executor.data.tensors", "cyxnode.scheduler.data", "msgspec",
-    "solana.rpc", "cyxnode.client.requester.activity", "cyxnode.scheduler.buyer.queues",
+    "solana.rpc", "cyxnode.client.record.activity", "cyxnode.scheduler.buyer.queues",
     "cyxnode.scheduler.contract", "cyxnode.executor.text.model",
 ]  # fmt: skip
 with atheris.instrument_imports(include=INSTRUMENTED):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import get_args
 
-from cyxnode.client.requester.activity import entry_activity
+from cyxnode.client.record.activity import entry_activity
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import RemoteError

@@ -8,7 +8,7 @@ import pytest
 from browsers import FAINT_TEXTS, FITS_WIDTH
 from commands import ready_line, started
 from cyxnode.client.network.roster import DeviceRow
-from cyxnode.client.requester.activity import JobActivity
+from cyxnode.client.record.activity import JobActivity
 from cyxnode.client.requester.queue import ProviderQueue, QueuedJob
 from cyxnode.dashboard.status import (
     Amounts,

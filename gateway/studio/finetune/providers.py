@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import trio
 
-from ....client.requester.duration import duration_range_s
+from ....client.record.duration import duration_range_s
 from ....client.requester.estimate import hardware_text
 from ....protocol.messages.presence import Capability
 from ....protocol.order import ProgramOrder

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from ....client.network.roster import load_roster
-from ....client.requester.job_state import stored_contract
+from ....client.record.run_view import stored_contract
 from ....client.requester.offline import Offline
 from ....client.requester.session import JobSession
 from ....common.text import plain_name

@@ -7,9 +7,9 @@ import pytest
 
 from chronicles import AT_MS, CONTRACT, JOB, RUNNING, WORKER, told
 from cyxnode.cli.submit.render import waterfall
-from cyxnode.client.requester.activity import JobActivity, entry_activity
+from cyxnode.client.record.activity import JobActivity, entry_activity
+from cyxnode.client.record.run_view import contract_activity, job_activity
 from cyxnode.client.requester.explanation import OnChain, explain
-from cyxnode.client.requester.job_state import contract_activity, job_activity
 from cyxnode.client.requester.progress import JobProgress
 from cyxnode.protocol.messages.queue import QueueEntry
 from cyxnode.scheduler.buyer.log.costs import ContractRecord

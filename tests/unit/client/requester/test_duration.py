@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from cyxnode.client.requester.duration import duration_range_s, remaining_s
+from cyxnode.client.record.duration import duration_range_s, remaining_s
 from cyxnode.executor.program.check import read_model
 from cyxnode.executor.program.document import (
     Graph,

@@ -10,7 +10,7 @@ from cyxnode.cli.job.queue import queue_lines
 from cyxnode.cli.job.text import list_lines
 from cyxnode.cli.job.watch import follow_delays
 from cyxnode.cli.submit.render import last_lines
-from cyxnode.client.requester.job_state import stored_contract
+from cyxnode.client.record.run_view import stored_contract
 from cyxnode.client.requester.result import read_result
 from cyxnode.client.requester.session import JobSession
 from cyxnode.dashboard.members import with_activity

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from cyxnode.client.requester.job_state import job_activity
+from cyxnode.client.record.run_view import job_activity
 from cyxnode.client.requester.progress import JobProgress
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.messages.deal import Moment, Progress

@@ -6,7 +6,7 @@ import pytest
 import trio
 from msgspec.structs import replace as altered
 
-from cyxnode.client.requester.duration import duration_range_s
+from cyxnode.client.record.duration import duration_range_s
 from cyxnode.protocol.contract.instructions import CheckIn, Stake
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.capacity import gpu_precision, shortfall
