@@ -49,6 +49,8 @@ _RETURNED = {
     "Estimate": "client.requester.estimate",
     "FailedClaim": "protocol.evidence.verification",
     "JobActivity": "client.record.activity",
+    "JobState": "client.record.states",
+    "Outcome": "scheduler.buyer.log.phases",
     "JobSummary": "client.requester.summary",
     "LocalNetwork": "client.local.context",
     "Measured": "scheduler.buyer.request",

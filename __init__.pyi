@@ -9,6 +9,7 @@ from .client.record.entries import DataSource as DataSource
 from .client.record.entries import RunEvent as RunEvent
 from .client.record.entries import RunSettings as RunSettings
 from .client.record.reader import RecordedRun as RecordedRun
+from .client.record.states import JobState as JobState
 from .client.requester.client import AsyncClient as AsyncClient
 from .client.requester.client import Client as Client
 from .client.requester.estimate import Estimate as Estimate
@@ -45,6 +46,7 @@ from .protocol.evidence.verification import Verification as Verification
 from .scheduler.buyer.log.account import ContractMoney as ContractMoney
 from .scheduler.buyer.log.account import Money as Money
 from .scheduler.buyer.log.delays import Delay as Delay
+from .scheduler.buyer.log.phases import Outcome as Outcome
 from .scheduler.buyer.purchase.unpaid import AcceptedWork as AcceptedWork
 from .scheduler.buyer.request import Measured as Measured
 from .scheduler.buyer.request import Stage as Stage
@@ -71,12 +73,14 @@ __all__ = [
     "FailedClaim",
     "Job",
     "JobActivity",
+    "JobState",
     "JobSummary",
     "LocalError",
     "LocalNetwork",
     "Measured",
     "Money",
     "NetworkQueue",
+    "Outcome",
     "PaidUnits",
     "PredictJob",
     "Predictions",

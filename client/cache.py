@@ -29,6 +29,9 @@ class Cache(Generic[K, V]):
         self.hits += 1
         return entry[1]
 
+    def clear(self) -> None:
+        self._entries.clear()
+
     def put(self, key: K, value: V) -> None:
         """Store a value, evicting the oldest entry if the cache is full."""
         self._entries[key] = trio.current_time() + self._ttl_s, value

@@ -9,12 +9,13 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from ..client.legacy.status_words import dashboard_status, phase_word
 from ..client.programs import ProgramFiles
+from ..client.record.states import JobState
 from ..client.requester.explanation import explain
 from ..client.requester.job_index import JobIndex
 from ..client.requester.summary import JobSummary, summarise
 from ..ledger.identity_journal import read_journal
-from ..protocol.evidence.verification import NOT_VERIFIED
 from ..protocol.limits.shared import MICRO
 from ..protocol.loss_curve import LossCurve
 from ..protocol.ports.machine import Journal
@@ -25,13 +26,11 @@ from ..scheduler.worker.throughput import THROUGHPUT_KEY
 from .curves import recorded_curve
 from .status import JobRow, Spending
 
-STATUSES = {"draft": "queued", "claimed": "verifying", "carried": "verified", "settled": "completed"}
 REREAD_PAUSE_FACTOR = 5  # the minimum pause between two reads of a journal, as a multiple of the last read's duration
 
 
 def bought_row(summary: JobSummary, identity: str) -> JobRow:
     progress_ppm = summary.progress.get("progress_ppm")
-    is_verified = bool(summary.verified_by) and summary.verification.verdict != NOT_VERIFIED
     return JobRow(
         job_id=summary.job_id,
         role="bought",
@@ -39,9 +38,11 @@ def bought_row(summary: JobSummary, identity: str) -> JobRow:
         name=summary.name,
         what=summary.what,
         kind=summary.kind,
-        status="detached" if summary.left else _status(summary.status, verified=is_verified),
+        job_state=summary.job_state,
+        outcome=summary.outcome,
+        status=dashboard_status(summary),
         active=summary.completed_at_ms is None and not summary.left,
-        activity=None if summary.activity.state in ("ended", "unknown") else summary.activity,
+        activity=None if summary.activity.state in (JobState.ENDED, JobState.UNKNOWN) else summary.activity,
         verification=summary.verification,
         reason=summary.waiting
         or summary.reason
@@ -169,17 +170,13 @@ def waits_for(job_log: JobLog, *, running: bool) -> str:
     return f"{explanation.waits_for} ({declines})" if declines else explanation.waits_for
 
 
-def _status(phase: str, *, verified: bool) -> str:
-    return "paid" if phase == JobPhase.CARRIED.value and not verified else STATUSES.get(phase, phase)
-
-
 def _is_final(job_log: JobLog) -> bool:
     return job_log.ended and job_log.account.is_final
 
 
 def _events(job_log: JobLog) -> tuple[tuple[int, str], ...]:
     moves = (
-        (at_ms, _status(phase.value, verified=place not in job_log.unverified_places), cause)
+        (at_ms, phase_word(phase.value, is_verified=place not in job_log.unverified_places), cause)
         for place, at_ms, phase, cause in job_log.moves[-12:]
     )
     return tuple((at_ms, f"{status}: {cause}" if cause else status) for at_ms, status, cause in moves)

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from ..client.network.roster import KnownMember
 from ..client.record.activity import JobActivity
 from ..client.record.run_view import contract_activity, with_next_command
+from ..client.record.states import DELAYS, JobState
 from ..client.requester.queue import ProviderQueue
 from ..protocol.contract.accounts import Contract
 from ..protocol.units import base58
 from .status import JobRow, MemberRow, MemberState, WaitingJob
 
 ID_CHARS = 8
-DELAY_ENDS = {"queued": "its turn", "downloading": "the download", "paused": "the end of a pause"}
 
 
 def member_rows(
@@ -77,14 +77,18 @@ def with_activity(job: JobRow, contract: Contract | None, queues: Sequence[Provi
     """Add what the chain and the queues say about a detached job, or about one that the home's node works on."""
     activities = (entry.activity for queue in queues for entry in queue.jobs if entry.job_id == job.job_id)
     if job.role == "worked" and job.active:
-        return replace(job, activity=next(activities, None))
+        activity = next(activities, None)
+        return replace(job, activity=activity, job_state=None if activity is None else activity.state)
     if job.status != "detached" or job.kind == "converse":
         return job
     activity = None if contract is None else contract_activity(contract, job.kind, job.started_at_ms, now_ms)
     activity = activity or next(activities, job.activity)
     if activity is None and any(queue.node == job.peer and queue.state == "offline" for queue in queues):
-        activity = JobActivity("worker offline")
-    return job if activity is None else replace(job, activity=with_next_command(activity, job.job_id))
+        activity = JobActivity(JobState.WORKER_OFFLINE)
+    if activity is None:
+        return job
+    state = job.job_state if job.job_state == JobState.CANCELLING else activity.state
+    return replace(job, activity=with_next_command(activity, job.job_id), job_state=state)
 
 
 def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, MemberRow]) -> WaitingJob:
@@ -98,8 +102,8 @@ def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, Me
         if job.role == "bought":
             waits_for = "its contract to be released" if job.kind == "converse" else "its result to be downloaded"
         nodes = []
-    elif job.activity is not None and job.activity.state in DELAY_ENDS:
-        waits_for = f"{DELAY_ENDS[job.activity.state]} ({job.activity.detail})"
+    elif job.activity is not None and job.activity.state in DELAYS:
+        waits_for = f"{DELAYS[job.activity.state][1]} ({job.activity.detail})"
     elif contract is not None and contract.claim is not None and contract.claim.jury:
         waits_for = "a majority of its jurors to approve an instalment"
         nodes = [*map(base58, contract.claim.jury)]

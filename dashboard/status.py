@@ -14,9 +14,11 @@ from msgspec.structs import astuple
 
 from ..client.network.roster import DeviceRow
 from ..client.record.activity import JobActivity
+from ..client.record.states import JobState
 from ..client.requester.queue import ProviderQueue
 from ..protocol.evidence.verification import Verification
 from ..protocol.loss_curve import LossCurve
+from ..scheduler.buyer.log.phases import Outcome
 
 OPEN_STATUSES = ("running", "verifying", "waiting")  # of a worked job whose contract is not known to be closed
 MemberState = Literal["online", "busy", "paused", "missing", "incompatible", "unknown"]
@@ -116,6 +118,8 @@ class JobRow(Struct, frozen=True, kw_only=True):
     name: str = ""
     what: str = ""  # a short description, such as "training of 100 steps"
     kind: str = ""
+    job_state: JobState | None = None  # of a bought job, and of a worked one that its node's queue lists
+    outcome: Outcome | None = None  # of a bought job
     status: str = ""
     active: bool = False
     reason: str = ""

@@ -106,7 +106,7 @@ def _contract_line(job: JobRow, shows_prices: bool) -> str:
 def _job_row(job: JobRow) -> tuple[str, ...]:
     name = job.name or job.what
     validation = [point[2] for point in job.curve if point[2] is not None]
-    state = job.status if job.activity is None or job.activity.state == "running" else job.activity.state
+    state = job.outcome or job.job_state or job.status
     progress = f" {100 * job.progress:.0f} %" if state == "running" and job.progress else ""
     is_unverified = job.verification is not None and job.verification.verdict == NOT_VERIFIED
     if job.role == "bought":

@@ -43,7 +43,7 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
         raise LocalError("is a job of release 0.1.0, which no longer runs", field="job_id", fix=fix)
     if job_log.ended:
         raise LocalError(
-            f"has ended: {job_log.phase.value}", field="job_id", fix="no action is needed: it costs nothing more"
+            f"has ended: {job_log.outcome}", field="job_id", fix="no action is needed: it costs nothing more"
         )
     is_conversation = job_log.placed is not None and job_log.placed.kind == "converse"
     if not running and (is_conversation or job_log.job is None):
@@ -72,7 +72,7 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
             return click.echo(f"{job_log.name} is cancelled; {plain(policy.chain_outage)}, and {advice}")
         files = "".join(f"\n{label:13} {path}" for label, path in result.files.items())
         cost = f"; it cost {result.money}" if current_display().shows_prices else ""
-        click.echo(f"{result.job} is {result.status}{cost}{files}")
+        click.echo(f"{result.job} is {result.view.label}{cost}{files}")
         if result.errors:
             raise result.errors[0]
         return

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
+from ...client.record.states import DELAYS, JobState
 from ...common.text import plain
 from ...protocol.errors import CyxError
 from ...protocol.units import base58
@@ -52,7 +53,7 @@ def read_reports(job_index: JobIndex, job_logs: Sequence[JobLog], program: str |
     folder = job_index.folder
     job_logs = [job_log for job_log in job_logs if needs_report(job_log) and not job_index.running(job_log)]
     cause = "the chain cannot be read" if job_index.chain_problem else "its worker could not be asked"
-    reports = {job_log.number: JobActivity("unknown", cause) for job_log in job_logs}
+    reports = {job_log.number: JobActivity(JobState.UNKNOWN, cause) for job_log in job_logs}
     can_ask = job_logs and (not job_index.chain_problem or _is_group(job_index))
     if can_ask and (folder / "key.json").is_file():
         program = program or base58(job_logs[0].jobs[-1].program)
@@ -81,7 +82,6 @@ async def _ask_without_chain(account: Account, job_logs: Sequence[JobLog], repor
 
 
 async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: dict[int, JobActivity]) -> None:
-    from ...client.record.activity import DELAYED_STATES
     from ...client.requester.session import open_session
     from ...client.requester.worker_reports import ask_workers
 
@@ -90,8 +90,8 @@ async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: di
             reports.update(await ask_workers(session.service.presence, job_logs))
             for job_log in job_logs:
                 report = reports[job_log.number]
-                if report.state in ("unknown", "stopped"):  # It may have ended since the chain was read.
+                if report.state in (JobState.UNKNOWN, JobState.STOPPED):  # It may have ended since the chain was read.
                     await session.service.funds.bookkeeper.try_update(job_log.number)
                     job_log.costs = session.job_index.find(job_log.name).costs
-                if job_log.verification.jury and report.progress is not None and report.state not in DELAYED_STATES:
+                if job_log.verification.jury and report.progress is not None and report.state not in DELAYS:
                     job_log.wait = await session.service.decisions.wait_of(job_log) or job_log.wait

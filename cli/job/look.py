@@ -51,6 +51,7 @@ def now_unix_ms() -> int:
 @endpoint_options
 def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None, program: str | None) -> None:
     """List this buyer's jobs, newest first, with what each is doing and the command that it needs next."""
+    from ...client.record.states import JobState
     from ...client.requester.summary import summarise
     from .text import list_lines
 
@@ -60,13 +61,12 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
             summarise(job_log, running=job_index.running(job_log), report=reports.get(job_log.number))
             for job_log in jobs
         ]
-        cancelled_jobs = {job_log.name for job_log in jobs if job_index.is_cancel_pending(job_log)}
     if as_json:
         for summary in summaries:
             fields = with_standard_keys(asdict(summary))
-            click.echo(json.dumps({**fields, "cancel_pending": summary.job_id in cancelled_jobs}))
+            click.echo(json.dumps({**fields, "cancel_pending": summary.job_state == JobState.CANCELLING}))
     elif summaries:
-        click.echo("\n".join(list_lines(summaries, current_display(), cancelled_jobs)))
+        click.echo("\n".join(list_lines(summaries, current_display())))
         if len(summaries) == limit:
             click.echo(f"older ones: --limit {min(JOBS_LISTED_MAX, 10 * limit)}", err=True)
     else:
@@ -135,9 +135,9 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
     shows_prices = as_json or display.shows_prices
     if job_log.archived is not None:
         from ...client.legacy import jobs
-        from ...client.record.run_view import job_activity
+        from ...client.record.run_view import RunView
 
-        explanation = replace(jobs.explain(job_log), activity=job_activity(job_log, now_ms, running=False))
+        explanation = replace(jobs.explain(job_log), view=RunView.of(job_log, now_ms, running=False))
     else:
         explanation = explain_job(
             job_log, now_ms, running=running, chain=chain, report=report, shows_prices=shows_prices

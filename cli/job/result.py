@@ -18,6 +18,7 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from ..submit.options import pin_option
 from .accounts import account_for, given_rpc, show_session, updated_job_index, wait_for_chain
+from .look import now_unix_ms
 
 if TYPE_CHECKING:
     from ...client.requester.result import Result
@@ -36,13 +37,15 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     """Print the paths of the result and receipt of JOB_ID, and download them if needed. If the job is
     detached or its `submit` has exited, wait for it to end first; Ctrl-C leaves it running."""
     from ...client.record.comparison import comparison_of
+    from ...client.record.run_view import RunView
+    from ...client.record.states import JobState
     from ...client.requester.finishing import finish
     from ...client.requester.integrity import set_aside_damaged
     from ...client.requester.pinning import check_pin
     from ...client.requester.progress import comparison_lines, loss_lines
     from ...client.requester.result import Result, read_result
     from ...client.requester.saved_checkpoints import read_index
-    from ...scheduler.buyer.log.phases import JobPhase
+    from ...scheduler.buyer.log.phases import JobPhase, Outcome
 
     check_pin(pin)
     home = profile.home
@@ -61,8 +64,11 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
         click.echo(f"warning: {plain(note)}, and is fetched again", err=True)
     reason = job_log.cause
     state = job_log.phase.value
-    outcome = None
-    if job_log.archived is not None:
+    view = RunView.of(job_log, now_unix_ms(), running=running)
+    job_result = None
+    if job_log.is_deleted:
+        reason = "its run was deleted"
+    elif job_log.archived is not None:
         from ...client.legacy.jobs import old_job
         from ...client.legacy.unfinished_jobs import recover_files
 
@@ -75,6 +81,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
             reason = job_log.shortcoming
         else:
             state = JobPhase.SETTLED.value
+            view = RunView(JobState.ENDED, Outcome.COMPLETED)
             reason = ""
     elif running and job_log.wait is not None:
         reason = job_log.wait.text(job_log.name)
@@ -86,12 +93,12 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
         account = account_for(profile, bootstrap, job_log)
         if sys.stderr.isatty():
             wait_for_chain(account)
-        outcome = show_session(
+        job_result = show_session(
             account, lambda session: session.result(job_log.name, pin=pin, fetch_again=True), job_log
         )
-    if outcome is None:  # No session was opened, so build the result from the local files.
+    if job_result is None:  # No session was opened, so build the result from the local files.
         adapter = job_log.placed.adapter if job_log.placed is not None else ""
-        outcome = Result(
+        job_result = Result(
             job_log.name,
             state,
             reason,
@@ -104,24 +111,26 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
             verification=job_log.verification,
         )
         if "weights" in files:
-            outcome = replace(outcome, start_comparison=comparison_of(job_log))
+            job_result = replace(job_result, start_comparison=comparison_of(job_log))
         if adapter or pin:
             saved = replace(read_result(job_log, files, exact=False), status=state, reason=reason)
-            outcome = finish(saved, adapter=adapter, folder=folder, pin=pin)
+            job_result = finish(saved, adapter=adapter, folder=folder, pin=pin)
+        job_result = replace(job_result, job_state=view.state, outcome=view.outcome, activity=None)
         if (writer := job_index.record_writer(job_log)) is not None:
-            writer.finish(outcome.files)
-    code = print_result(outcome, as_json=as_json)
-    if not as_json and "adapter" in outcome.files:
-        for label, text in loss_lines(outcome.training_loss):
+            writer.finish(job_result.files)
+    code = print_result(job_result, as_json=as_json)
+    if not as_json and "adapter" in job_result.files:
+        for label, text in loss_lines(job_result.training_loss):
             click.echo(f"{label:13} {text}")
     if not as_json:
-        for line in comparison_lines(outcome.start_comparison):
+        for line in comparison_lines(job_result.start_comparison):
             click.echo(line)
     return code
 
 
-def print_result(outcome: Result, *, as_json: bool, more_json: Mapping[str, object] | None = None) -> int:
+def print_result(job_result: Result, *, as_json: bool, more_json: Mapping[str, object] | None = None) -> int:
     """Print a job's status, files and costs, and return the exit code."""
+    from ...client.legacy.status_words import status_text
     from ...client.requester.job_index import RESULT_FILES, RESULTS
     from ...client.requester.results import money_json
     from ...client.requester.saved_checkpoints import checkpoints_json
@@ -129,28 +138,30 @@ def print_result(outcome: Result, *, as_json: bool, more_json: Mapping[str, obje
     from ...client.requester.worker_figures import saved_worker_figures
     from ...scheduler.contract.start_comparison import comparison_json
 
-    if outcome.errors:
-        raise outcome.errors[0]
-    name = outcome.job
-    state = outcome.status
-    reason = outcome.reason
-    files = outcome.files
-    money = outcome.money
+    if job_result.errors:
+        raise job_result.errors[0]
+    name = job_result.job
+    state = job_result.status
+    reason = job_result.reason
+    files = job_result.files
+    money = job_result.money
     file_labels = (*RESULT_FILES, *(label for label in ("adapter", "pinned") if label in files))
     has_result = any(label in files for label in RESULTS)
     if as_json:
+        ending = {"job_state": job_result.job_state, "outcome": job_result.outcome}
         paths = {label: files.get(label, "") for label in file_labels}
         figures = money_json(money) | saved_worker_figures(files) | checkpoints_json(files, name)
-        figures |= comparison_json(outcome.start_comparison)
-        figures |= {"verification": asdict(outcome.verification), **(more_json or {})}
-        click.echo(json.dumps({"job_id": name, "status": state, "reason": reason, **paths, **figures}))
+        figures |= comparison_json(job_result.start_comparison)
+        figures |= {"verification": asdict(job_result.verification), **(more_json or {})}
+        click.echo(json.dumps({"job_id": name, **ending, "status": state, "reason": reason, **paths, **figures}))
     else:
-        reason_suffix = f": {plain(reason)}" if reason else ""
-        lines = [f"job id        {name}", f"status        {state}{reason_suffix}"]
+        lines = [f"job id        {name}", f"status        {status_text(job_result.view, plain(reason))}"]
         lines += [f"{label:13} {files[label]}" for label in file_labels if label in files]
         lines += [f"{label:13} {value}" for label, value in checkpoints_json(files, name).items()]
         lines += [f"{label:13} {text}" for label, text in cost_rows(money, current_display())]
-        lines.append(f"verification  {outcome.verification}")
+        if job_result.outcome is not None:
+            lines.append(f"outcome       {job_result.outcome}")
+        lines.append(f"verification  {job_result.verification}")
         if "adapter" in files:
             from ..submit.render import adapter_hints
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
 from dataclasses import asdict
 from datetime import datetime
 from typing import Any
@@ -11,9 +10,10 @@ from rich.console import Console
 from rich.table import Table
 
 from ...client.json_keys import with_standard_keys
+from ...client.legacy.status_words import status_text
 from ...client.limits import ID_SHOWN
 from ...client.network.display import MARKET, Display
-from ...client.record.activity import JobActivity
+from ...client.record.states import JobState
 from ...client.requester.explanation import Explanation
 from ...client.requester.job_index import RESULTS
 from ...client.requester.progress import comparison_lines
@@ -55,23 +55,24 @@ def wide_console() -> Console:
     return console if console.is_terminal else Console(width=WIDTH)
 
 
-def list_lines(jobs: list[JobSummary], display: Display = MARKET, cancelled_jobs: Container[str] = ()) -> list[str]:
+def list_lines(jobs: list[JobSummary], display: Display = MARKET) -> list[str]:
     """Return a table with one row per job. An open job's details and next command get a line below its row."""
     locked = ("locked (CYX)",) if any(summary.locked_micro_cyx for summary in jobs) else ()
     headings = ("cost (CYX)", *locked) if display.shows_prices else ("worker", "verification")
     rows = [("id", "kind", "state", "submitted", *headings, "what")]
     for summary in jobs:
-        has_ended = summary.activity.state == "ended"
+        has_ended = summary.outcome is not None
         description = f"{summary.name}: {summary.what}" if summary.name else summary.what
         if display.shows_prices:
             facts = [_cost_cell(summary), *(format_cyx(summary.locked_micro_cyx) for _ in locked)]
         else:
             facts = [display.with_names(summary.worker[:8]) or "-", summary.verification.verdict]
-        state = "cancelling" if summary.job_id in cancelled_jobs else summary.activity.state
+        if summary.is_deleted:
+            description = f"deleted: {description}"
         cells = (
             summary.job_id[:ID_SHOWN],
             summary.kind,
-            summary.status if has_ended else state,
+            summary.view.label,
             f"{datetime.fromtimestamp(summary.submitted_at_ms / 1_000):%Y-%m-%d %H:%M}",
             *facts,
             f"{description} ({summary.reason})" if has_ended and summary.reason else description,
@@ -81,20 +82,16 @@ def list_lines(jobs: list[JobSummary], display: Display = MARKET, cancelled_jobs
     lines = [heading]
     for summary, line in zip(jobs, job_lines, strict=True):
         lines.append(line.rstrip())
-        if (activity := summary.activity).state != "ended":
-            remark = summary.reason if activity.state == "submitted" else summary.waiting
-            detail = remark if activity.state in ("waiting for a juror", "stopped") else ""
-            detail = detail or "; ".join(filter(None, [activity.detail, remark]))
+        if (activity := summary.activity).state != JobState.ENDED:
+            remark = summary.reason if activity.state == JobState.SUBMITTED else summary.waiting
+            is_said_by_wait = summary.waiting and activity.state in (JobState.WAITING_FOR_JUROR, JobState.STOPPED)
+            detail = remark if is_said_by_wait else "; ".join(filter(None, [activity.detail, remark]))
             next_command = activity.next_command
-            if summary.left and summary.job_id in cancelled_jobs:
+            if summary.left and summary.job_state == JobState.CANCELLING:
                 next_command = f"cyxnode job result {summary.job_id[:ID_SHOWN]}"
             command = "" if summary.waiting else f"({next_command})"
             lines.append(" " * (ID_SHOWN + 2) + f"{detail}  {command}".strip())
     return [plain(line) for line in lines]
-
-
-def _state_text(activity: JobActivity, final_text: str) -> str:
-    return final_text if activity.state == "ended" else str(activity)
 
 
 def _cost_cell(summary: JobSummary) -> str:
@@ -108,7 +105,7 @@ def _cost_cell(summary: JobSummary) -> str:
 
 def status_lines(summary: JobSummary, files: dict[str, str], display: Display = MARKET) -> list[str]:
     """Return the output of `job status`: the six lines that `submit` ends with, then further details."""
-    reason = f": {summary.reason}" if summary.reason else ""
+    reason = "" if summary.outcome is None else summary.reason
     duration = format_duration(summary.completed_in_ms) if summary.completed_in_ms is not None else "-"
     worker = display.with_names(summary.worker)
     (_, cost), *money = [("cost", "unreadable")] if summary.notes else summary.money.rows
@@ -118,7 +115,7 @@ def status_lines(summary: JobSummary, files: dict[str, str], display: Display = 
         money.append(("max cost", f"{format_cyx(summary.max_cost_micro_cyx)} CYX"))
     lines = [
         f"job id        {summary.job_id}",
-        f"status        {_state_text(summary.activity, summary.status + reason)}",
+        f"status        {status_text(summary.view, reason)}",
         f"result        {summary.result or files.get('answers', '-')}",
         f"receipt       {files.get('receipt', '-')}",
         f"completed in  {duration}",
@@ -131,6 +128,10 @@ def status_lines(summary: JobSummary, files: dict[str, str], display: Display = 
     if summary.verified_by:
         lines.append(f"verified by   {display.names(summary.verified_by)}")
     lines.append(f"verification  {summary.verification}")
+    if summary.outcome is not None:
+        lines.append(f"outcome       {summary.outcome}")
+    if summary.name or summary.is_deleted:
+        lines.append(f"run           {'deleted' if summary.is_deleted else summary.name}")
     lines += [f"{name:13} {text}" for name, text in money if display.shows_prices]
     lines.append(f"order         {summary.what}, submitted {format_time(summary.submitted_at_ms)}")
     if display.shows_prices and worker and summary.price_micro_cyx is not None:
@@ -158,9 +159,12 @@ def explanation_lines(name: str, explanation: Explanation, now_ms: int, display:
     """Return the output of `job explain`: the job's state, its cause, the next deadline and advice."""
     lines = [
         f"job id     {name}",
-        f"state      {_state_text(explanation.activity, explanation.state)}",
+        f"state      {explanation.view}",
     ]
-    if explanation.activity.state in ("submitted", "ended"):  # The journal may not know when other states began.
+    if explanation.view.state in (
+        JobState.SUBMITTED,
+        JobState.ENDED,
+    ):  # The journal may not know when other states began.
         lines.append(f"since      {format_relative_time(explanation.since_ms, now_ms)}")
     lines.append(f"why        {explanation.why}")
     if explanation.waits_for:
@@ -183,8 +187,10 @@ def explanation_json(name: str, explanation: Explanation) -> dict[str, Any]:
     """Return the output of `job explain --json`."""
     return {
         "job_id": name,
+        "job_state": explanation.view.state,
+        "outcome": explanation.view.outcome,
         "status": explanation.state,
-        "activity": asdict(explanation.activity),
+        "activity": asdict(explanation.view.activity),
         "since_ms": explanation.since_ms,
         "why": explanation.why,
         "waits_for": explanation.waits_for,

@@ -126,7 +126,7 @@ def show_run(
 def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None = None, **extra_fields: Any) -> int:
     """Print a job's result and return the exit code. `extra_fields` is added to the JSON output."""
     from ...client.requester.results import summary
-    from ...scheduler.buyer.log.phases import FINAL, JobPhase
+    from ...scheduler.buyer.log.phases import FINAL, JobPhase, Outcome
     from .render import last_lines, show_waterfall
 
     if file is not None and "outputs" in result.files:
@@ -134,6 +134,8 @@ def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None 
 
         write_outputs(Path(result.files["outputs"]), file)
         result = replace(result, files={**result.files, "outputs": str(file)})
+    is_of_result = "loss" in result.validation_metrics or result.outcome == Outcome.COMPLETED
+    validation_step = None if is_of_result else view.progress.validation_step
     result = replace(result, validation_metrics={**view.progress.validation, **result.validation_metrics})
     if as_json:
         click.echo(json.dumps(summary(result) | extra_fields))
@@ -142,7 +144,7 @@ def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None 
             show_waterfall(view.console, result.receipt["timeline_ms"], view.progress.display)
         for reply in result.answers:
             click.echo(plain_lines(reply["text"]).rstrip("\n") + "\n")
-        click.echo("\n".join(last_lines(result, view.progress.display)))
+        click.echo("\n".join(last_lines(result, view.progress.display, validation_step)))
     if result.errors:  # the job is paid, so its summary comes first
         raise result.errors[0]
     if JobPhase(result.status) not in FINAL:  # detached

@@ -10,6 +10,7 @@ import trio
 from rich.console import Console
 from rich.table import Table
 
+from ...client.legacy.status_words import status_text
 from ...client.network.display import MARKET, Display
 from ...client.requester.progress import TICK_S, JobProgress, Line, comparison_lines, loss_lines, metrics_text
 from ...client.requester.result import Result
@@ -32,7 +33,7 @@ WATERFALL = (
     ("download and start", "awarded", "started"),
     ("work", "started", "claimed"),
     ("verify", "claimed", "carried"),
-    ("more instalments", "checkpoint", "completed"),
+    ("more instalments", "carried", "completed"),
     ("download and close", "carried", "completed"),
 )
 """The rows of the final timeline, as (label, first stage, last stage).
@@ -129,8 +130,11 @@ class JobView:
 
 def waterfall(timeline_ms: Mapping[str, int]) -> list[tuple[str, int, int]]:
     """Return (label, start_ms, duration_ms) for each row of WATERFALL whose stages occurred in order."""
+    if ending := timeline_ms.keys() & {"cancelled", "failed"}:
+        timeline_ms = {**timeline_ms, "completed": max(timeline_ms[stage] for stage in ending)}
+    unused_row = "download and close" if "checkpoint" in timeline_ms else "more instalments"
     rows = []
-    for name, start, end in WATERFALL[:-1] if "checkpoint" in timeline_ms else WATERFALL:
+    for name, start, end in (row for row in WATERFALL if row[0] != unused_row):
         if name == "work" and end not in timeline_ms:  # an unverified claim is paid at once
             end = "carried"
         if name == "work" and _waited_before_work(timeline_ms):
@@ -161,21 +165,24 @@ def show_waterfall(console: Console, timeline_ms: Mapping[str, int], display: Di
     console.print(table)
 
 
-def last_lines(result: Result, display: Display = MARKET) -> list[str]:
-    """Return a job's final summary: where its files are, what it cost, and who verified it."""
+def last_lines(result: Result, display: Display = MARKET, validation_step: int | None = None) -> list[str]:
+    """Return a job's final summary: where its files are, what it cost, and who verified it.
+
+    `validation_step` is the step of the validation metrics, if they are not those of the delivered weights.
+    """
     receipt = result.receipt or {}
     files = result.files
     validation = result.validation_metrics
     jurors = receipt.get("verified_by", [])
     lines = [
         f"job id        {result.job}",
-        f"status        {result.status}" + (f": {plain(result.reason)}" if result.reason else ""),
+        f"status        {status_text(result.view, plain(result.reason))}",
     ]
     money = [f"{name:13} {text}" for name, text in cost_rows(result.money, display)]
     if JobPhase(result.status) not in FINAL:
         return [
             lines[0],
-            f"status        {result.activity or result.status}",
+            f"status        {result.view}",
             *money,
             f"verification  {result.verification}",
             "detached      the worker has all that it needs, so you can close this laptop or switch it off",
@@ -196,7 +203,11 @@ def last_lines(result: Result, display: Display = MARKET) -> list[str]:
         lines.insert(3, f"adapter       {files['adapter']}")
     lines[3:3] = (f"{kind:13} {value}" for kind, value in checkpoints_json(files, result.job).items())
     if validation:
-        lines.insert(3, f"validation    {metrics_text(validation)}")
+        origin = "" if validation_step is None else f", at step {validation_step:,}"
+        lines.insert(3, f"validation    {metrics_text(validation)}{origin}")
+    if result.outcome is not None:
+        steps = "" if result.steps_done is None else f", with {result.steps_done:,} of {result.steps_ordered:,} steps"
+        lines.append(f"outcome       {result.outcome}{steps}")
     lines += _end_metrics(result)
     if jurors:
         lines.append(f"verified by   {display.names(jurors)}")

@@ -7,6 +7,7 @@ import json
 import click
 
 from ...client.json_keys import with_standard_keys
+from ...client.legacy.status_words import status_text
 from ...client.requester.progress import comparison_lines
 from ...client.requester.result import Result
 from ...client.requester.results import check_free_space, money_json, save_combined
@@ -71,6 +72,7 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
     }
     if options.as_json:
         outcome = {"job_id": result.job, "status": result.status, "reason": result.reason, "weights": weights}
+        outcome |= {"job_state": result.job_state, "outcome": result.view.label}
         parts = {"jobs": [job.job for job in jobs], "receipts": receipts, **result.files}
         metrics = {"held_out": validation, "training_metrics": end_metrics(metric_rows)}
         click.echo(
@@ -84,11 +86,12 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
         return _conclude(training, result, metric_rows)
     rows = [
         ("jobs", f"{len(jobs)}; the last one is {result.job}"),
-        ("status", result.status + (f": {plain(result.reason)}" if result.reason else "")),
+        ("status", status_text(result.view, plain(result.reason))),
         ("result", weights),
         ("adapter", result.files.get("adapter", "")),
         ("validation", "  ".join(f"{plain(name)} {value:.4g}" for name, value in validation.items())),
         ("receipts", f"{len(receipts)} in {folder}"),
+        ("outcome", result.view.label),
         *cost_rows(result.money, tracker.progress.display),
     ]
     click.echo("\n".join(f"{name:13} {text}" for name, text in rows if text))

@@ -3,41 +3,27 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Literal
 
 from ...common.text import clock_text, duration_text, plain, size_text
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.queue import QueueEntry, QueueState
 from ...scheduler.buyer.log.delays import Delay
+from .states import JobState
 
-ActivityState = Literal[
-    "submitted",
-    "queued",
-    "downloading",
-    "running",
-    "paused",
-    "waiting for a juror",
-    "worker offline",
-    "ready",
-    "stopped",
-    "ended",
-    "unknown",
-]
-DELAYED_STATES = ("queued", "downloading", "paused")
 FORECAST_MAX_MS = 300 * 86_400_000  # A later estimate counts as unknown.
 SOON_MS = 60_000
 _ORDINALS = ("next", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth")
-_ENTRY_STATES: dict[QueueState, tuple[ActivityState, str]] = {
-    "uploading": ("submitted", "its data is being uploaded"),
-    "downloading": ("downloading", ""),
-    "queued": ("queued", ""),
-    "running": ("running", ""),
-    "paused": ("paused", ""),
-    "verifying": ("running", "its claim is being settled"),
-    "no jurors": ("waiting for a juror", "too few jurors are online"),
-    "no funds": ("paused", "its worker lacks the funds for a claim"),
-    "refused": ("stopped", "the jury refused a claim"),
-    "closed": ("stopped", "its worker closed the contract"),
+_ENTRY_STATES: dict[QueueState, tuple[JobState, str]] = {
+    "uploading": (JobState.SUBMITTED, "its data is being uploaded"),
+    "downloading": (JobState.DOWNLOADING, ""),
+    "queued": (JobState.QUEUED, ""),
+    "running": (JobState.RUNNING, ""),
+    "paused": (JobState.PAUSED, ""),
+    "verifying": (JobState.RUNNING, "its claim is being settled"),
+    "no jurors": (JobState.WAITING_FOR_JUROR, "too few jurors are online"),
+    "no funds": (JobState.PAUSED, "its worker lacks the funds for a claim"),
+    "refused": (JobState.STOPPED, "the jury refused a claim"),
+    "closed": (JobState.STOPPED, "its worker closed the contract"),
 }
 """The state that users see for each state of a worker's queue, and the reason if the worker gives none."""
 
@@ -46,7 +32,7 @@ _ENTRY_STATES: dict[QueueState, tuple[ActivityState, str]] = {
 class JobActivity:
     """What a job is doing now. Times are the worker's estimates in Unix milliseconds, or None if they are unknown."""
 
-    state: ActivityState = "unknown"
+    state: JobState = JobState.UNKNOWN
     detail: str = ""
     """The other fields as text, in local time."""
     next_command: str = ""
@@ -87,7 +73,7 @@ def entry_activity(entry: QueueEntry, sent_at_ms: int, now_ms: int) -> JobActivi
 def delay_activity(delay: Delay, now_ms: int) -> JobActivity:
     """Describe the delay that a buyer has recorded."""
     activity = JobActivity(
-        delay.state,
+        JobState(delay.state),
         position=delay.position or None,
         starts_at_ms=local_forecast(delay.starts_at_ms, now_ms, now_ms),
         downloaded_bytes=delay.done_bytes,
@@ -110,16 +96,16 @@ def with_detail(activity: JobActivity, now_ms: int) -> JobActivity:
     progress = f"{int(100 * activity.progress)} % done" if activity.progress else ""
     start = forecast_text("starts", activity.starts_at_ms, now_ms) or "start time unknown"
     match activity.state:
-        case "queued":
+        case JobState.QUEUED:
             parts = [_position_text(activity.position), f"{start} ({activity.reason})" if activity.reason else start]
-        case "downloading":
+        case JobState.DOWNLOADING:
             parts = [*_download_parts(activity), activity.reason]
             if activity.position is not None:
                 parts += [f"then {_position_text(activity.position)} in the queue", start]
-        case "paused":
+        case JobState.PAUSED:
             resumption = forecast_text("continues", activity.starts_at_ms, now_ms) or "continues after the pause"
             parts = [activity.reason, progress, resumption]
-        case "running":
+        case JobState.RUNNING:
             parts = [progress, activity.reason, forecast_text("ends", activity.ends_at_ms, now_ms)]
         case _:
             parts = [activity.reason, progress]

@@ -1,8 +1,8 @@
-"""Derives a job's activity from its log, its contract and, if it is detached, from its worker's report."""
+"""Derives `RunView` from a job's log, its contract and, if it is detached, from its worker's report."""
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from ...common.text import clock_text, plain
 from ...protocol.contract.accounts import Contract
@@ -10,36 +10,61 @@ from ...protocol.limits.deal import RESULTS_KEPT_S, WORKER_SILENT_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
 from ...scheduler.buyer.log.job_log import JobLog
-from ...scheduler.buyer.log.phases import JobPhase
+from ...scheduler.buyer.log.phases import JobPhase, Outcome
 from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
 from ..limits import ID_SHOWN
-from .activity import DELAYED_STATES, ActivityState, JobActivity, delay_activity, local_forecast, with_detail
+from .activity import JobActivity, delay_activity, local_forecast, with_detail
 from .duration import remaining_s
+from .states import DELAYS, JobState
 
 FETCH = "cyxnode job result {job}"
 EXPLAIN = "cyxnode job explain {job}"
-_WAITS: dict[str, tuple[ActivityState, str]] = {
-    NO_JURORS: ("waiting for a juror", EXPLAIN),
-    NO_JURY_TO_SELL: ("waiting for a juror", EXPLAIN),
-    REFUSED: ("stopped", EXPLAIN),
-    STOPPED: ("stopped", "cyxnode job retry {job}"),
+_WAITS: dict[str, tuple[JobState, str]] = {
+    NO_JURORS: (JobState.WAITING_FOR_JUROR, EXPLAIN),
+    NO_JURY_TO_SELL: (JobState.WAITING_FOR_JUROR, EXPLAIN),
+    REFUSED: (JobState.STOPPED, EXPLAIN),
+    STOPPED: (JobState.STOPPED, "cyxnode job retry {job}"),
 }
 _NEXT_COMMANDS = {
-    **dict.fromkeys((*DELAYED_STATES, "worker offline"), "cyxnode queue"),
-    "running": "cyxnode job watch {job}",
-    "ready": FETCH,
-    "ended": "",
+    **dict.fromkeys((*DELAYS, JobState.WORKER_OFFLINE), "cyxnode queue"),
+    JobState.RUNNING: "cyxnode job watch {job}",
+    JobState.READY: FETCH,
+    JobState.ENDED: "",
 }
+
+
+@dataclass(frozen=True, slots=True)
+class RunView:
+    """The state of a job or a run. Commands, Python, routes and the page show this, and derive none of their own."""
+
+    state: JobState
+    outcome: Outcome | None = None  # It is set exactly if the state is ENDED.
+    activity: JobActivity = JobActivity()  # noqa: RUF009 - frozen
+
+    @staticmethod
+    def of(job_log: JobLog, now_ms: int, *, running: bool, report: JobActivity | None = None) -> RunView:
+        """Return a job's view. `running` is whether a process follows it; `report` is used if none does."""
+        activity = job_activity(job_log, now_ms, running=running, report=report)
+        return RunView(JobState.CANCELLING if job_log.is_cancelling else activity.state, job_log.outcome, activity)
+
+    @property
+    def label(self) -> str:
+        """The word that users see: the outcome of a job that has ended, and else its state."""
+        return self.outcome or self.state
+
+    def __str__(self) -> str:
+        detail = self.activity.detail if self.state == self.activity.state else str(self.activity)
+        return f"{self.label}, {detail}" if detail and self.outcome is None else self.label
 
 
 def job_activity(job_log: JobLog, now_ms: int, *, running: bool, report: JobActivity | None = None) -> JobActivity:
-    """Return what a job is doing. `running` is whether a process follows it; `report` is used if none does."""
+    """Return what a job is doing, whether or not it is being cancelled."""
     if job_log.ended:
-        activity = JobActivity("ended", plain(job_log.shortcoming))
+        activity = JobActivity(JobState.ENDED, plain(job_log.shortcoming))
     elif job_log.archived is not None or (job_log.placed is not None and job_log.placed.kind == "converse"):
-        activity = JobActivity("running" if running else "stopped", next_command=EXPLAIN)
+        activity = JobActivity(JobState.RUNNING if running else JobState.STOPPED, next_command=EXPLAIN)
     elif job_log.is_conversation and not running:
-        activity = JobActivity("stopped", "the process that had its prompts has exited", FETCH)
+        activity = JobActivity(JobState.STOPPED, "the process that had its prompts has exited", FETCH)
     elif running:
         activity = _followed_activity(job_log, now_ms)
     else:
@@ -72,13 +97,13 @@ def contract_activity(contract: Contract, kind: str, started_ms: int, now_ms: in
     if _is_complete(contract, kind):
         kept_until_ms = started_ms + int(1_000 * RESULTS_KEPT_S)
         if kept_until_ms > now_ms:
-            return JobActivity("ready", f"kept at least until {clock_text(kept_until_ms, now_ms)}", progress=1.0)
-        return JobActivity("ready", "kept unless its worker needs the disk space", progress=1.0)
+            return JobActivity(JobState.READY, f"kept at least until {clock_text(kept_until_ms, now_ms)}", progress=1.0)
+        return JobActivity(JobState.READY, "kept unless its worker needs the disk space", progress=1.0)
     if not contract.closed:
         return None
     units = {"train": "steps", "predict": "batches"}.get(kind, "units")
     detail = f"its contract closed with {contract.paid_units:,} of {contract.terms.units:,} {units} paid"
-    return JobActivity("stopped", detail, FETCH)
+    return JobActivity(JobState.STOPPED, detail, FETCH)
 
 
 def _is_complete(contract: Contract, kind: str) -> bool:
@@ -93,20 +118,22 @@ def _wait_activity(wait: Wait) -> JobActivity:
 
 def _followed_activity(job_log: JobLog, now_ms: int) -> JobActivity:
     if _is_worker_away(job_log, now_ms):
-        return JobActivity("worker offline", "the job continues when its worker is back")
+        return JobActivity(JobState.WORKER_OFFLINE, "the job continues when its worker is back")
     if job_log.delay is not None:
         return delay_activity(job_log.delay, now_ms)
     if job_log.wait is not None:
         return _wait_activity(job_log.wait)
     if job_log.phase in (JobPhase.DRAFT, JobPhase.QUEUED):
-        return JobActivity("submitted", "no provider has taken it yet")
+        return JobActivity(JobState.SUBMITTED, "no provider has taken it yet")
     if job_log.phase is JobPhase.AWARDED:
         return JobActivity(
-            "submitted", "its worker is starting" if job_log.is_conversation else "its data is being uploaded"
+            JobState.SUBMITTED, "its worker is starting" if job_log.is_conversation else "its data is being uploaded"
         )
     progress = None if job_log.worked is None else job_log.worked[1].progress_ppm / MICRO
     task = plain(job_log.task) or ("jurors are verifying a claim" if job_log.phase is JobPhase.CLAIMED else "")
-    return with_detail(JobActivity("running", progress=progress, reason=task, ends_at_ms=_end_ms(job_log)), now_ms)
+    return with_detail(
+        JobActivity(JobState.RUNNING, progress=progress, reason=task, ends_at_ms=_end_ms(job_log)), now_ms
+    )
 
 
 def _end_ms(job_log: JobLog) -> int | None:
@@ -128,26 +155,32 @@ def _is_worker_away(job_log: JobLog, now_ms: int) -> bool:
     return "waiting for worker" in job_log.details and now_ms - heard_ms > 1_000 * WORKER_SILENT_S
 
 
+def _with_reason(activity: JobActivity, reason: str) -> JobActivity:
+    reason = plain(reason)
+    return replace(activity, detail=f"{reason}; {activity.detail}", reason=reason) if reason else activity
+
+
 def _detached_activity(job_log: JobLog, now_ms: int, report: JobActivity | None) -> JobActivity:
     contract = stored_contract(job_log)
     wait = job_log.wait
     if job_log.job is None:
-        return JobActivity("stopped", "it was never announced, so submit it again")
+        return JobActivity(JobState.STOPPED, "it was never announced, so submit it again")
     if wait is not None and wait.stage in (STOPPED, NO_JURY_TO_SELL):
-        return replace(_wait_activity(wait), state="stopped")
+        return replace(_wait_activity(wait), state=JobState.STOPPED)
     if contract is None:
         record = job_log.costs.contracts.get(job_log.job)
         if job_log.bound is None or (record is not None and record.status in ("unsold", "unknown")):
-            return JobActivity("stopped", "no worker has it", FETCH)
+            return _with_reason(JobActivity(JobState.STOPPED, "no worker has it", FETCH), job_log.interruption)
     elif activity := contract_activity(
         contract, job_log.placed.kind if job_log.placed else "", job_log.since_ms, now_ms
     ):
-        if activity.state == "stopped" and report is not None and report.state == "stopped":
-            return replace(activity, detail=f"{report.reason}; {activity.detail}", reason=report.reason)
-        return activity
-    if report is not None and report.state != "unknown":
+        if activity.state != JobState.STOPPED:
+            return activity
+        is_reported = report is not None and report.state == JobState.STOPPED
+        return _with_reason(activity, report.reason if report and is_reported else job_log.interruption)
+    if report is not None and report.state != JobState.UNKNOWN:
         return report
     parts = [report.detail if report is not None else "its worker has not been asked"]
     if job_log.delay is not None:
         parts.append(f"it was {job_log.delay.state} at {clock_text(job_log.delay.heard_at_ms, now_ms)}")
-    return JobActivity("unknown", "; ".join(parts))
+    return JobActivity(JobState.UNKNOWN, "; ".join(parts))

@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
 from .config_copy import write_config
 from .entries import Level, RunEvent, RunLink, RunSettings, metrics_row, validation_row
@@ -49,6 +50,15 @@ class RunRecord(RecordedRun):
 
     def set_settings(self, settings: RunSettings) -> None:
         self._put_documents({"settings": msgspec.to_builtins(settings)})
+
+    def set_outcome(self, outcome: Outcome) -> None:
+        """Store how a run on several nodes has ended, which none of its jobs knows."""
+        self._put_documents({"outcome": outcome})
+
+    def outcome(self) -> Outcome | None:
+        with self._database.transaction() as connection:
+            row = connection.execute("SELECT json FROM documents WHERE name = 'outcome'").fetchone()
+            return None if row is None else msgspec.json.decode(row[0], type=Outcome)
 
     def add(self, event: JobUpdate, *, node: int = 0) -> None:
         """Store a job's stage or metrics."""

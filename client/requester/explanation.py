@@ -15,11 +15,12 @@ from ...protocol.limits.trade import SILENT_WINNER_S, UNSOLD_AFTER_S
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
-from ...scheduler.buyer.log.phases import JobPhase
+from ...scheduler.buyer.log.phases import JobPhase, Outcome
 from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
 from ...scheduler.contract.decline_text import counted, decline_text
-from ..record.activity import DELAYED_STATES, JobActivity
-from ..record.run_view import job_activity
+from ..record.activity import JobActivity
+from ..record.run_view import RunView
+from ..record.states import DELAYS, JobState
 
 UNDECIDED = frozenset({JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED, JobPhase.UNSOLD})
 """The phases without a worker, in which advice about the nodes' declines is useful."""
@@ -59,7 +60,7 @@ class Explanation:
     notes: tuple[str, ...] = ()
     money: Money = Money()  # noqa: RUF009 - frozen
     verification: Verification = field(default_factory=Verification)
-    activity: JobActivity = field(default_factory=JobActivity)
+    view: RunView = RunView(JobState.UNKNOWN)  # noqa: RUF009 - frozen
     worker: str = ""
 
 
@@ -84,15 +85,16 @@ def explain(
     """Explain a job's state. `chain` and the worker's `report` are used if no process is `running` the job."""
     is_detached = not job_log.ended and not running
     causes = _causes(job_log) if shows_prices or job_log.phase in UNDECIDED else ()
-    activity = job_activity(job_log, now_ms, running=running, report=report)
+    view = RunView.of(job_log, now_ms, running=running, report=report)
+    activity = view.activity
     if not job_log.ended and _is_started_conversation(job_log):
         explanation = _explain_conversation(job_log, is_detached=is_detached)
     elif job_log.ended:
         explanation = _explain_ended(job_log, shows_prices)
-    elif activity.state == "ready":
+    elif activity.state == JobState.READY:
         why = f"the work is finished{' and paid' * shows_prices}, and its result is {activity.detail}"
         explanation = Explanation(why, advice=(f"download it: cyxnode job result {job_log.name}",))
-    elif activity.state in (*DELAYED_STATES, "worker offline"):
+    elif activity.state in (*DELAYS, JobState.WORKER_OFFLINE):
         explanation = _explain_delay(job_log, activity, is_detached=is_detached, shows_prices=shows_prices)
     elif job_log.wait is not None:
         explanation = _explain_wait(job_log, job_log.wait, is_detached=is_detached)
@@ -107,7 +109,7 @@ def explain(
     notes = _notes(job_log, now_ms)
     worker = "" if job_log.bound is None else base58(job_log.bound.worker)
     explanation = replace(
-        explanation, worker=worker, money=job_log.account.money, verification=job_log.verification, activity=activity
+        explanation, worker=worker, money=job_log.account.money, verification=job_log.verification, view=view
     )
     return replace(explanation, state=state, since_ms=job_log.since_ms, causes=causes, advice=advice, notes=notes)
 
@@ -204,12 +206,10 @@ def _explain_running(job_log: JobLog, now_ms: int, shows_prices: bool) -> Explan
 
 
 def _explain_delay(job_log: JobLog, activity: JobActivity, *, is_detached: bool, shows_prices: bool) -> Explanation:
-    why, waits_for = {
-        "queued": ("its worker has the job, and members take turns", "a free slot"),
-        "downloading": ("its worker is fetching the model's weights from the hub", "the download"),
-        "paused": ("its worker has interrupted the job, and keeps its checkpoint", "the worker to resume"),
-        "worker offline": ("its worker does not answer, and its contract is still open", "the worker to come back"),
-    }[activity.state]
+    absence = ("its worker does not answer, and its contract is still open", "the worker to come back")
+    why, waits_for = DELAYS.get(activity.state, absence)
+    if activity.reason:
+        why += f": {activity.reason}"
     advice = ["see all providers and their jobs: cyxnode queue"]
     if is_detached:
         advice.append(f"wait for it and download its result: cyxnode job result {job_log.name}")
@@ -275,19 +275,26 @@ def _explain_ended(job_log: JobLog, shows_prices: bool) -> Explanation:
     if job_log.phase in (JobPhase.UNSOLD, JobPhase.FAILED) and _inconclusive_costs(job_log):
         why = f"it produced no result: {cause}{cost}"
         return Explanation(why, advice=('submit it again with precision="float32", which has no inconclusive verdict',))
-    match job_log.phase:
-        case JobPhase.SETTLED if _is_started_conversation(job_log):
+    result_advice = (f"see where it is: cyxnode job result {job_log.name}",)
+    match job_log.outcome:
+        case _ if job_log.is_deleted:
+            return Explanation(f"its run was deleted, and only its receipt is kept{cost}")
+        case Outcome.COMPLETED if _is_started_conversation(job_log):
             return Explanation(f"the conversation has ended: {cause}" + "; the rest was refunded" * shows_prices)
-        case JobPhase.SETTLED:
+        case Outcome.COMPLETED:
             payment_text = (
                 "without a juror's approval" if job_log.verification.unverified else "for each approved instalment"
             )
             why = "you have the result" + f", and the worker was paid {payment_text}" * shows_prices
-            why += f"; it ended early: {job_log.shortcoming}" if job_log.shortcoming else ""
-            return Explanation(why, advice=(f"see where it is: cyxnode job result {job_log.name}",))
-        case JobPhase.UNSOLD:
+            return Explanation(why, advice=result_advice)
+        case Outcome.STOPPED_EARLY:
+            return Explanation(f"you have the result; `patience` ended the job: {cause}{cost}", advice=result_advice)
+        case Outcome.FAILED if job_log.phase is JobPhase.SETTLED:
+            why = f"it ended early: {cause}; you have the result until then{cost}"
+            return Explanation(why, advice=(*result_advice, *retry_advice))
+        case Outcome.UNSOLD:
             return Explanation(f"no node started it: {cause}{cost}", advice=() if job_log.declines else retry_advice)
-        case JobPhase.FAILED:
+        case Outcome.FAILED:
             why = f"the job failed: {cause}{cost}"
             return Explanation(why, advice=retry_advice)
         case _:
@@ -303,12 +310,18 @@ def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActiv
         next_steps = (f"save the responses that were paid: cyxnode job result {job_log.name}", "submit the rest again")
         return Explanation(f"{preamble}, and only that process had the prompts", advice=next_steps)
     resume_advice = f"wait for it and download its result: cyxnode job result {job_log.name}"
+    if activity.state == JobState.STOPPED and activity.reason:
+        preamble = activity.reason
+    elif job_log.interruption:
+        preamble = job_log.interruption
+    elif job_log.bound is not None:
+        preamble = "it is detached"  # Once it has a contract, the exit of `submit` stops nothing.
     if chain is None or chain.fault:
         why = f"{preamble}; its state is read from the chain"
         why += f", but the chain could not be reached: {chain.fault}" if chain is not None else ""
         return Explanation(why, "the chain's answer", advice=(resume_advice,))
     if chain.contract is None and job_log.bound is None:
-        why = f"{preamble}, while it was waiting for a worker; it has no contract on the chain"
+        why = f"{preamble}; it was waiting for a worker, and has no contract on the chain"
         why += _cost_suffix(job_log, shows_prices, ", and ")
         return Explanation(why, advice=(f"announce it again: cyxnode job result {job_log.name}",))
     contract = chain.contract
@@ -321,9 +334,9 @@ def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActiv
             f"end it and keep what is paid: cyxnode job cancel {job_log.name}",
         )
         return Explanation(f"{preamble}; its contract is closed, and {payment_text}", advice=choices)
-    if activity.state == "running":
+    if activity.state == JobState.RUNNING:
         preamble = "it is detached, and needs no process of yours"
-    work_text = "the worker is computing" if activity.state == "running" else "its contract is open"
+    work_text = "the worker is computing" if activity.state == JobState.RUNNING else "its contract is open"
     waits_for = "the worker's next claim"
     if contract.claim is not None:
         work_text = "jurors are verifying an instalment"

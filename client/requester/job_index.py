@@ -12,7 +12,7 @@ from ...common.text import plain, utc_text
 from ...ledger.identity_journal import open_buyer_journal, read_journal
 from ...ledger.sqlite_journal import has_sqlite
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import CyxError, DamagedRecord, LocalError
+from ...protocol.errors import CyxError, LocalError
 from ...protocol.limits.shared import ID_BYTES
 from ...protocol.ports.machine import Journal
 from ...scheduler.buyer.log.job_log import RECORDS, JobLog, numbers_named, numbers_of_run, read_job_log, read_job_logs
@@ -40,18 +40,6 @@ class JobIndex:
     def running(self, job_log: JobLog) -> bool:
         """Return whether another process is following the job."""
         return ProgramFiles(self.folder).follows_elsewhere(job_log.number)
-
-    def is_cancel_pending(self, job_log: JobLog) -> bool:
-        """Return whether a job was cancelled, but has not ended yet."""
-        if job_log.ended or job_log.job is None or self.journal is None:
-            return False
-        from ...scheduler.contract.records import PREFIX, ContractStore  # slow to import
-
-        value = self.journal.get(PREFIX + job_log.job)
-        try:
-            return bool(value and ContractStore.decode(job_log.job, value).cancelled)
-        except DamagedRecord:  # The command that follows the job reports it.
-            return False
 
     def latest(self, limit: int) -> list[JobLog]:
         """Return up to `limit` job logs, newest first."""

@@ -124,6 +124,7 @@ class JobProgress:
     instalment_s: int = INSTALMENT_S
     stage: str = ""
     validation: Mapping[str, float] = field(default_factory=dict)
+    validation_step: int | None = None
     job: str = "JOB"  # The id to use in suggested commands.
     display: Display = MARKET
     _wait_stage: str = ""
@@ -326,6 +327,7 @@ class JobProgress:
                 lines.append((self.label, self._step_text(report)))
         if report.validation:
             self.validation = report.validation
+            self.validation_step = report.step
             if len(self._evaluations) < EVALUATIONS_IN_FULL or now_s >= self._evaluation_s + 1 or report.share >= 1:
                 lines += self._evaluation_lines(evaluation_text(report.step, report.validation), now_s)
         return lines

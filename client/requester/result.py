@@ -15,10 +15,13 @@ from ...protocol.evidence.verification import Verification
 from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.contract.start_comparison import StartComparison
 from ..record.activity import JobActivity
 from ..record.comparison import comparison_of
-from ..record.run_view import job_activity
+from ..record.entries import RunLink
+from ..record.run_view import RunView
+from ..record.states import JobState
 from ..world import SystemClock
 from .pinning import ANSWERS_FIX, pin_result
 from .saved_checkpoints import checkpoint_files, read_index
@@ -68,10 +71,21 @@ class Result:
     """What was verified, over all contracts of the job."""
     activity: JobActivity | None = None
     """What a job was doing when it was detached. It is None once the job has ended."""
+    job_state: JobState = JobState.ENDED
+    """The job's state, which is the same in every command and route. Prefer it and `outcome` to `status`."""
+    outcome: Outcome | None = None
+    """How the job has ended, or None while it is open."""
+    steps_done: int | None = None
+    """The steps that a training has done, of `steps_ordered`. Both are None if they are not recorded."""
+    steps_ordered: int | None = None
 
     def __post_init__(self) -> None:
         if self.cost_micro_cyx and self.money == Money():  # callers from before `money` existed pass only the cost
             object.__setattr__(self, "money", Money.of_sum(self.cost_micro_cyx))
+
+    @property
+    def view(self) -> RunView:
+        return RunView(self.job_state, self.outcome, self.activity or JobActivity(self.job_state))
 
     @property
     def is_there(self) -> bool:
@@ -112,6 +126,7 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         raise LocalError(f"its files cannot be read: {error}", field="job", fix="restore them") from None
     reason = plain(job_log.shortcoming)  # a worker may have written this text, and callers print it
     metrics = {} if job_log.worked is None else job_log.worked[1].metrics.named(ended=True)
+    view = RunView.of(job_log, SystemClock().unix_ms(), running=True)
     result = Result(
         job_log.name,
         job_log.phase.value,
@@ -126,10 +141,15 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         metrics,
         unsold_reasons=job_log.unsold_reasons,
         verification=job_log.verification,
-        activity=None if job_log.ended else job_activity(job_log, SystemClock().unix_ms(), running=True),
+        activity=None if job_log.ended else view.activity,
+        job_state=view.state,
+        outcome=view.outcome,
     )
     if "weights" not in files:
         return result
+    if job_log.placed is not None and job_log.placed.run:
+        steps_ordered = RunLink.decode(job_log.placed.run).steps
+        result = replace(result, steps_done=min(job_log.paid_units, steps_ordered), steps_ordered=steps_ordered)
     folder = Path(files["weights"]).parent
     index = read_index(folder, job_log.name)
     best_metrics = job_log.worked[1].metrics.result_micro if job_log.worked is not None and index.best_step else {}

@@ -168,8 +168,12 @@ def summary(result: Result) -> dict[str, Any]:
     files = result.files
     fields = {
         "job_id": result.job,
+        "job_state": result.job_state,
+        "outcome": result.outcome,
         "status": result.status,
         "reason": result.reason,
+        "steps_done": result.steps_done,
+        "steps_ordered": result.steps_ordered,
         "activity": None if result.activity is None else asdict(result.activity),
         "result_cid": receipt.get("result", {}).get("uri", "").removeprefix("ipfs://"),
         **{kind: files.get(kind, "") for kind in RESULTS},

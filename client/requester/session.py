@@ -38,9 +38,10 @@ from ..limits import (
     QUEUE_TIMEOUT_S,
     STATUS_CACHE_TTL_S,
 )
-from ..record.activity import DELAYED_STATES, JobActivity
+from ..record.activity import JobActivity
 from ..record.describing import order_settings
-from ..record.run_view import needs_report
+from ..record.run_view import RunView, needs_report
+from ..record.states import DELAYS
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
 from .estimate import Estimate, estimate_of
@@ -194,6 +195,11 @@ class JobSession:
         numbers = set(numbers_named(self.service.party.journal, name).values())
         return next(iter(await self._current_summaries(numbers)), None) if len(numbers) == 1 else None
 
+    def view(self, job_log: JobLog) -> RunView:
+        """Return a job's state without asking anybody. For a detached job, a recent report of its worker counts."""
+        now_ms = self.service.party.wire.clock.unix_ms()
+        return RunView.of(job_log, now_ms, running=self._is_running(job_log), report=self._reports.get(job_log.number))
+
     async def queue(self) -> NetworkQueue:
         """Return the queues of all providers. Concurrent callers share one survey."""
         presence = self.service.presence
@@ -214,7 +220,7 @@ class JobSession:
         reports = await ask_workers(self.service.presence, filter(needs_report, detached_logs))
         with trio.move_on_after(QUEUE_TIMEOUT_S):
             for number, report in reports.items():
-                if report.state not in DELAYED_STATES:  # It may have been paid or closed since the last read.
+                if report.state not in DELAYS:  # It may have been paid or closed since the last read.
                     await self.service.funds.bookkeeper.try_update(number)
         for number, report in reports.items():
             self._reports.put(number, report)
@@ -297,7 +303,8 @@ class JobSession:
             log.warning("a result is fetched again", cause=note)
         files = self.job_index.results(job_log)
         is_missing = RESULTS.keys().isdisjoint(files) and (job_log.phase is JobPhase.SETTLED or "receipt" in files)
-        if not is_conversation and job_log.archived is None and (damage or is_missing or fetch_again):
+        can_fetch = not (is_conversation or job_log.is_deleted) and job_log.archived is None
+        if can_fetch and (damage or is_missing or fetch_again):
             await self._resume(job_log).wait_finished()
         if not job_log.account.is_final:
             await self.service.funds.bookkeeper.try_update(job_log.number)

@@ -13,7 +13,7 @@ from ...protocol.messages.deal import ClaimFile
 from ...protocol.units import base58
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
-from ...scheduler.buyer.log.phases import JobPhase
+from ...scheduler.buyer.log.phases import JobPhase, Outcome
 from ...scheduler.contract.decline_text import counted, decline_text
 from ...scheduler.contract.start_comparison import StartComparison
 from ...scheduler.legacy.first_release import JobEvidence, OldJob
@@ -21,7 +21,8 @@ from ..limits import ID_SHOWN
 from ..network.display import Display
 from ..record.activity import JobActivity
 from ..record.comparison import comparison_of
-from ..record.run_view import job_activity
+from ..record.run_view import RunView
+from ..record.states import JobState
 from ..record.store import RunRecord
 from ..world import SystemClock
 
@@ -72,6 +73,16 @@ class JobSummary:
     """Why the job waits for jurors or for your decision, and what you can do. It is empty otherwise."""
     activity: JobActivity = field(default_factory=JobActivity)
     """What the job is doing now. Unlike `status`, it is also current for a detached job."""
+    job_state: JobState = JobState.UNKNOWN
+    """The job's state, which is the same in every command and route. Prefer it and `outcome` to `status`."""
+    outcome: Outcome | None = None
+    """How the job has ended, or None while it is open."""
+    is_deleted: bool = False
+    """Whether its run was deleted, so that only its cost and its receipt remain."""
+
+    @property
+    def view(self) -> RunView:
+        return RunView(self.job_state, self.outcome, self.activity)
 
 
 def summarise(
@@ -89,6 +100,7 @@ def summarise(
     is_detached = not job_log.ended and not running
     damaged_count = job_log.damaged + job_log.costs.damaged
     comparison = comparison_of(job_log, record)
+    view = RunView.of(job_log, now_ms or SystemClock().unix_ms(), running=running, report=report)
     summary = JobSummary(
         job_id=job_log.name,
         earlier_ids=tuple(base58(announcement.job) for announcement in job_log.jobs[:-1]),
@@ -117,7 +129,10 @@ def summarise(
         money=money,
         verification=job_log.verification,
         waiting="" if job_log.wait is None else job_log.wait.text(job_log.name[:ID_SHOWN]),
-        activity=job_activity(job_log, now_ms or SystemClock().unix_ms(), running=running, report=report),
+        activity=view.activity,
+        job_state=view.state,
+        outcome=view.outcome,
+        is_deleted=job_log.is_deleted,
         start_comparison=comparison,
         worse_than_start=None if comparison is None else comparison.is_worse,
         name=submission.name if submission is not None else "",
@@ -139,6 +154,8 @@ def _reason(job_log: JobLog, *, is_detached: bool) -> str:
     """Return one line that says why the job ended early or is not progressing, or an empty string."""
     if job_log.wait is not None:
         return job_log.wait.text(job_log.name[:ID_SHOWN])
+    if is_detached and job_log.interruption:
+        return job_log.interruption
     if is_detached:
         return f"`submit` exited or was detached: cyxnode job explain {job_log.name[:ID_SHOWN]}"
     if job_log.ended:

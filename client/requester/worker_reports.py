@@ -13,6 +13,7 @@ from ...scheduler.peers.service import PresenceService
 from ...scheduler.wire.supervision import plain_nursery
 from ..record.activity import JobActivity, entry_activity
 from ..record.run_view import stored_contract
+from ..record.states import JobState
 from .queue import ask_queue, release_without_queue
 
 
@@ -42,17 +43,17 @@ async def _ask_worker(
             answer = listing
             if answer is None or all(entry.job != job_log.job for entry in answer.entries):
                 answer = await ask_queue(wire, worker, job_log.job)  # Only this request lists a closed contract.
-            reports[job_log.number] = JobActivity("unknown", "its worker does not list it")
+            reports[job_log.number] = JobActivity(JobState.UNKNOWN, "its worker does not list it")
             for entry in answer.entries:
                 if entry.job == job_log.job:
                     reports[job_log.number] = entry_activity(entry, answer.sent_at_ms, wire.clock.unix_ms())
     except (RemoteError, TransientError) as error:
         name = wire.members.home_of(worker) or base58(worker)[:8]
         if release := release_without_queue(presence, worker):
-            report = JobActivity("running", f"its worker runs release {release}, which reports no details")
+            report = JobActivity(JobState.RUNNING, f"its worker runs release {release}, which reports no details")
         elif isinstance(error, TransientError):
-            report = JobActivity("worker offline", f"no answer from {name}; the job continues when it is back")
+            report = JobActivity(JobState.WORKER_OFFLINE, f"no answer from {name}; the job continues when it is back")
         else:
-            report = JobActivity("unknown", f"{name} did not report on it")
+            report = JobActivity(JobState.UNKNOWN, f"{name} did not report on it")
         for job_log in job_logs:
             reports.setdefault(job_log.number, report)

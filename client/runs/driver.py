@@ -16,6 +16,7 @@ from ...common.text import size_text
 from ...frontend.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.messages.trade import Reason
+from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED, Wait
 from ...scheduler.buyer.patience import TIMED_OUT
 from ...scheduler.buyer.pausing import JobStopped
@@ -220,6 +221,7 @@ class Driver:
         round_events = RoundEvents(rounds.rounds)
         requests = rounds.first_round
         jobs = list[Result]()
+        outcome = Outcome.COMPLETED
         reason = ""
         initial: Mapping[str, float] = {}
         comparison = None
@@ -233,7 +235,7 @@ class Driver:
             jobs += [replace(result, weights=None) for result in results]
             if not any(result.weights for result in results):
                 if self._is_cancelled and index:
-                    reason = "cancelled"
+                    outcome, reason = Outcome.CANCELLED, "cancelled"
                     break
                 raise ExecutionFailed(f"round {index + 1} produced no result: {results[0].reason or results[0].status}")
             for result in results:
@@ -249,14 +251,15 @@ class Driver:
             self._recording.write(partial(RunRecord.add_validation, step=event.step, metrics=event.validation))
             await self._emit(event)
             if self._is_cancelled:
-                reason = "cancelled"
+                outcome, reason = Outcome.CANCELLED, "cancelled"
                 break
             if early_stopping is not None and early_stopping.is_over(event):
-                reason = early_stopping.reason
+                outcome, reason = Outcome.STOPPED_EARLY, early_stopping.reason
                 break
         # Read jobs with locked funds again, because refunds may have arrived since.
         jobs = [await self._host.result(job.job) if job.money.locked_micro_cyx else job for job in jobs]
-        result = combined_result(jobs, await self._host.compute(rounds.weights), reason)
+        result = combined_result(jobs, await self._host.compute(rounds.weights), outcome, reason)
+        self._recording.write(lambda record: record.set_outcome(outcome))
         return replace(result, start_comparison=comparison), jobs
 
     async def _run_round(self, requests: Sequence[JobRequest], events: RoundEvents, job_count: int) -> list[Result]:

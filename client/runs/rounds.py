@@ -8,6 +8,7 @@ from dataclasses import replace
 from ...protocol.evidence.verification import combined_verification
 from ...protocol.units import NodeId, parse_id
 from ...scheduler.buyer.log.account import Money
+from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured
 from ..record.entries import VALIDATION_PREFIX
 from ..requester.result import Result
@@ -55,7 +56,7 @@ class RoundEvents:
         return replace(self._last, validation=validation, metrics={**self._last.metrics, **metrics})
 
 
-def combined_result(jobs: Sequence[Result], weights: bytes, reason: str) -> Result:
+def combined_result(jobs: Sequence[Result], weights: bytes, outcome: Outcome, reason: str) -> Result:
     """Return the result of a whole run under its last job's id. `reason` says why it ended early, if it did."""
     money = sum((job.money for job in jobs), Money())
     status = "cancelled" if reason else "settled"
@@ -68,6 +69,7 @@ def combined_result(jobs: Sequence[Result], weights: bytes, reason: str) -> Resu
         (),
         jobs[-1].receipt,
         money=money,
+        outcome=outcome,
         verification=combined_verification([job.verification for job in jobs], ended=True),
     )
 

@@ -68,6 +68,8 @@ class Run:
         """The loss at step 0 and that of the result, or None if they cannot be compared."""
         self.worse_than_start = result.worse_than_start
         """Whether training has raised the loss, or None if that is unknown."""
+        self.outcome = result.outcome
+        """How the run has ended. `outcome.is_success` is false if the weights are those of an unfinished run."""
         self.status = result.status
         """Either 'settled', or 'cancelled' if the weights are those of a partial run."""
         self.reason = result.reason

@@ -15,7 +15,6 @@ from ...frontend.capture.step import LOSS_PREFIXES
 from ...frontend.jobs.job import PreparedJob
 from ...frontend.trainers.results import save_model, update_state
 from ...protocol.errors import LocalError
-from ...scheduler.buyer.recorder import EARLY_STOP_REASON
 from ..requester.result import Result
 from .run import Run
 
@@ -36,8 +35,7 @@ def continue_script(prepared: PreparedJob, result: Result, rows: Sequence[Mappin
     """
     if prepared.trainer is None or (script := prepared.trainer.script) is None:
         return
-    is_complete = result.status == "settled" and not result.reason
-    if result.weights is None or not (is_complete or result.reason.startswith(EARLY_STOP_REASON)):
+    if result.weights is None or result.outcome is None or not result.outcome.is_success:
         print_notes([f"the job is not complete, so {script.path} does not continue after trainer.train()"])
         return
     captured = prepared.captured

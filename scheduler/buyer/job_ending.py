@@ -18,6 +18,7 @@ from ...protocol.units import Buffer, parse_id
 from ..contract.events import Kept, Reached, clipped
 from ..contract.instalments import read_claim
 from .funds import Funds
+from .log.phases import EARLY_STOP, Outcome
 from .plan import JobPlan, end_plan
 from .purchase.checkpoints import PaidWork, Save
 from .purchase.purchase import Purchase
@@ -30,14 +31,18 @@ from .request import JobResult
 
 @dataclass(frozen=True, slots=True)
 class JobEnding:
-    """The final steps of one job. `early_stop_reason` returns an empty string unless early stopping ended the job."""
+    """The final steps of one job."""
 
     purchases: Purchases
     funds: Funds
     recorder: JobRecorder
     save: Save
     is_cancelled: Callable[[], bool]
-    early_stop_reason: Callable[[], str]
+    has_timed_out: bool  # The job was cancelled because it had not started within its `wait`.
+
+    @property
+    def _early_stop_reason(self) -> str:
+        return self.recorder.job_log.details.get(EARLY_STOP, "")
 
     @property
     def receipts(self) -> ReceiptLog:
@@ -61,9 +66,16 @@ class JobEnding:
         await record_payment(recorder, self.funds.ledger, work.contract)
         self.fill_curve(work)
         saved = await self._gather_saved(decode_order(work.order), work.paid_claims)
-        shortcoming = self.early_stop_reason() or work.claim.ended
+        shortcoming = self._early_stop_reason or work.claim.ended or ("" if work.is_last else "the buyer cancelled")
         stage = "cancelled" if self.is_cancelled() else "completed"
-        recorder.emit(Reached(stage, clipped(shortcoming or "accepted and paid"), complete=not shortcoming))
+        if not shortcoming:
+            outcome = Outcome.COMPLETED
+        elif self._early_stop_reason:
+            outcome = Outcome.STOPPED_EARLY
+        else:
+            outcome = Outcome.CANCELLED if self.is_cancelled() else Outcome.FAILED
+        detail = clipped(shortcoming or "accepted and paid")
+        recorder.emit(Reached(stage, detail, complete=not shortcoming, outcome=outcome))
         job_result = recorder.result()
         end_plan(recorder.journal, recorder.job_log.number)
         job_result = _with_outputs(job_result, work.result, self.receipts.receipt(work), saved)
@@ -105,10 +117,15 @@ class JobEnding:
             saved = await self._gather_saved(plan.request.order)
             done_units = plan.request.order.before
             reason = (
-                self.early_stop_reason()
-                or f"{done_units} of {done_units + plan.request.units} units are done: {reason}"
+                self._early_stop_reason or f"{done_units} of {done_units + plan.request.units} units are done: {reason}"
             )
-        job_result = recorder.result(stage, reason)
+        outcome = Outcome(stage)
+        if outcome is Outcome.CANCELLED and self._early_stop_reason:
+            outcome = Outcome.FAILED if partial_result is None else Outcome.STOPPED_EARLY
+        elif self.has_timed_out and partial_result is None:
+            outcome = Outcome.UNSOLD
+        recorder.emit(Reached(stage, clipped(reason), outcome=outcome))
+        job_result = recorder.result()
         end_plan(recorder.journal, recorder.job_log.number)
         return await self.funds.accounted(
             recorder, job_result if partial_result is None else _with_outputs(job_result, *partial_result, saved)

@@ -25,7 +25,7 @@ from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.ports.machine import Store
 from ...protocol.units import JobId, NodeId, format_cyx
 from ..contract.decline_text import decline_text
-from ..contract.events import JobEvent
+from ..contract.events import JobEvent, Reached, clipped
 from ..contract.retention import UNFETCHED_KEPT_MS
 from ..wire.supervision import plain_nursery, supervised
 from .auction.auction import Sold, Unsold
@@ -39,7 +39,7 @@ from .jury import JuryChoice
 from .leaving import after_leaving, late_decline
 from .log.delays import NO_PROVIDER, Delay
 from .log.job_log import JobLog
-from .log.phases import JobPhase
+from .log.phases import EARLY_STOP, JobPhase, Outcome
 from .log.waits import STOPPED, WAIT_OVER, Wait
 from .metrics_reader import MetricsReader
 from .named_nodes import absence_text
@@ -178,7 +178,8 @@ class JobRun:
         try:
             await self._seller.prepare(quote)
         except CyxError as error:
-            self.recorder.stage("cancelled", f"refused before it was announced: {error}")
+            cause = clipped(f"refused before it was announced: {error}")
+            self.recorder.emit(Reached("cancelled", cause, outcome=Outcome.FAILED))
             raise
 
     async def sell(self, quote: Quote) -> Sold | Unsold:
@@ -522,7 +523,7 @@ class JobRun:
         return purchase
 
     def _leave_cancelled(self, obstacle: Wait | Delay) -> None:
-        if not (self.is_in_server or "stopped early" in self.recorder.job_log.stages):
+        if not (self.is_in_server or EARLY_STOP in self.recorder.job_log.stages):
             raise cancel_pending(self.recorder.job_log.name, obstacle)
 
     @property
@@ -538,18 +539,20 @@ class JobRun:
         self._plan = plan
 
     async def _stop_early(self) -> None:
-        self.recorder.stage("stopped early", self._early_stopping.reason)
+        self.recorder.stage(EARLY_STOP, self._early_stopping.reason)
         await self.cancel()
 
     # the end --------------------------------------------------------------------------------------------------------
 
     @property
     def _ending(self) -> JobEnding:
-        def early_stop_reason() -> str:
-            return self._early_stopping.reason if self._stopped_early else ""
-
         return JobEnding(
-            self.purchases, self.funds, self.recorder, self.save, lambda: self._seller.cancelled, early_stop_reason
+            self.purchases,
+            self.funds,
+            self.recorder,
+            self.save,
+            lambda: self._seller.cancelled,
+            self.timeout is not None,
         )
 
     async def _end_unsold(self, unsold: Unsold) -> JobResult:

@@ -35,9 +35,6 @@ def evaluation_text(step: int, metrics: Mapping[str, float]) -> str:
     return f"step {step}: validation " + ", ".join(f"{name} {value:.4g}" for name, value in metrics.items())
 
 
-EARLY_STOP_REASON = "validation loss did not improve"  # The reason of a job that `patience` ended begins with this.
-
-
 @dataclass(slots=True)
 class EarlyStopping:
     """Stops a training job after `epochs` epochs without a better validation loss.
@@ -70,7 +67,9 @@ class EarlyStopping:
     @property
     def reason(self) -> str:
         best = f"the best was {self.best:.4g}, in epoch {self.best_epoch}"
-        return f"{EARLY_STOP_REASON} for {self.epochs} {'evaluations' if self.by_steps else 'epochs'}: {best}"
+        return (
+            f"validation loss did not improve for {self.epochs} {'evaluations' if self.by_steps else 'epochs'}: {best}"
+        )
 
 
 class MetricsSink(Protocol):
@@ -345,10 +344,8 @@ class JobRecorder:
     def _by_name(self, micro: tuple[int, ...]) -> dict[str, float]:
         return {name: value / MICRO for name, value in zip(self.metrics, micro, strict=False)}
 
-    def result(self, *last: str) -> JobResult:
-        """Return the job's JobResult without its output and receipt. `last` is an optional final stage and detail."""
-        if last:
-            self.stage(*last)
+    def result(self) -> JobResult:
+        """Return the job's JobResult without its output and receipt."""
         kind = self.job_log.placed.kind if self.job_log.placed is not None else "train"
         self.job_log.read_costs()
         job_log = self.job_log

@@ -46,6 +46,7 @@ class Placed(BaseEvent, frozen=True, kw_only=True, tag="placed"):
     name: Text = ""
     run: str = ""  # see `JobRequest.run`
     nodes: tuple[Bytes32, ...] = ()  # The nodes to which the job is limited, if any.
+    is_deleted: bool = False  # Its user has deleted its run, of which only this log and the receipt remain.
 
 
 class Named(BaseEvent, frozen=True, kw_only=True, tag="named"):
@@ -76,6 +77,7 @@ class Reached(BaseEvent, frozen=True, tag="reached"):
     unverified: bool = False  # for the stage "carried": the claim was paid without a jury
     complete: bool = False  # for the last stage: the job delivered everything that was ordered
     paid: tuple[PaidUnits, ...] = ()  # for the stage "fetched": all work that the contract has paid so far
+    outcome: str = ""  # for the last stage: the value of an `Outcome`
 
 
 class Troubled(BaseEvent, frozen=True, tag="troubled"):

@@ -43,10 +43,11 @@ from ...protocol.tree import PartHashes
 from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..data.service import DataService
 from ..wire.protocols import CLAIM_FILE, COMPUTED, JUDGED_ORDER
+from .cancellation import CONTRACTS_PREFIX
 from .instalments import digest_of, read_claim
 from .watcher import ContractWatcher
 
-PREFIX = b"case/"
+PREFIX = CONTRACTS_PREFIX
 HOLDS_INPUTS = b"inputs/"  # Marks the jobs whose inputs this worker has not released yet.
 IN_USE_S = 5 * 86_400.0
 """How long a record counts as in use after an access, in running time."""

@@ -5,7 +5,7 @@ record, and a power cut loses none from before the latest phase change. A job's 
 Logs are numbered, because a job has no id until then.
 
 A key is `job/`, the log's number and the record's position. Position 0 holds the latest progress and is overwritten.
-All other records are appended.
+Position 1 holds the submission, which changes when its run is renamed or deleted. All other records are appended.
 """
 
 from __future__ import annotations
@@ -15,12 +15,15 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 
+from msgspec import structs
+
 from ....protocol import stored
 from ....protocol.errors import DamagedRecord, LocalError
 from ....protocol.evidence.verification import Basis, PaidUnits, Verification, verification_of
 from ....protocol.limits.job import JOB_LOG_NOTES_MAX, JOB_LOGS_MAX
 from ....protocol.ports.machine import Journal
 from ....protocol.units import JobId, base58, parse_id
+from ...contract.cancellation import is_cancelled
 from ...contract.events import (
     PAID,
     PAYMENT,
@@ -46,7 +49,7 @@ from .archived import ARCHIVED, ArchivedJob
 from .checks import forget_checks
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
 from .delays import TASK_PREFIX, Delay, read_delay, write_delay
-from .phases import FINAL, JobPhase, phase_after
+from .phases import EARLY_STOP, FINAL, PHASE_OUTCOMES, JobPhase, Outcome, phase_after
 from .verification import failed_claims, payments
 from .waits import WAIT_ENDING_STAGES, WAIT_OVER, WAIT_STAGES, Wait
 
@@ -101,9 +104,32 @@ class JobLog:
     wait: Wait | None = None
     delay: Delay | None = None  # Why the current worker was not computing when it was last asked.
     task: str = ""  # What that worker was doing between two steps, in its own words.
+    is_cancelling: bool = False  # Its buyer had cancelled it when the log was read, but it had not ended.
+    interruption: str = ""  # Why its last worker has left it, or why no other took it. A new contract clears this.
+    _named_outcome: Outcome | None = None
     _decline_codes: set[str] = field(default_factory=set)
     _contracts_from_events: dict[bytes, ContractRecord] = field(default_factory=dict)
     """The contract records derived from events, which are used if an older release stored no cost record."""
+
+    @property
+    def outcome(self) -> Outcome | None:
+        """How the job has ended, or None while it is open."""
+        if self._named_outcome is not None or not self.ended:
+            return self._named_outcome
+        # Releases up to 0.5.0 named no outcome.
+        if self.phase in (JobPhase.SETTLED, JobPhase.CANCELLED) and EARLY_STOP in self.stages:
+            return Outcome.STOPPED_EARLY
+        if self.phase is JobPhase.SETTLED and self.shortcoming and not (self.is_conversation or self.archived):
+            return Outcome.FAILED
+        return PHASE_OUTCOMES[self.phase]
+
+    @property
+    def paid_units(self) -> int:
+        return sum(record.contract.paid_units for record in self.account.contracts if record.contract is not None)
+
+    @property
+    def is_deleted(self) -> bool:
+        return self.placed is not None and self.placed.is_deleted
 
     @property
     def shortcoming(self) -> str:
@@ -256,8 +282,11 @@ class JobLog:
                     self.min_jury = event.min_jury
             case Reached() if event.paid and self.jobs:
                 self.fetched[self.jobs[-1].job] = event.paid
+            case Reached(stage="left" | "paused"):
+                self.interruption = event.detail
             case Bound():
                 self.bound = event
+                self.interruption = ""
             case Troubled():
                 self.last_problem = (at_ms, event.detail)
                 return
@@ -287,6 +316,7 @@ class JobLog:
             self.moves.append((self.place, at_ms, phase, detail))
             if isinstance(event, Reached):
                 self.complete = event.complete
+                self._named_outcome = next((outcome for outcome in Outcome if outcome == event.outcome), None)
                 if event.unverified:
                     self.unverified_places.add(self.place)
         if stage in WAIT_STAGES or stage in WAIT_ENDING_STAGES or self.ended:
@@ -389,7 +419,17 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
     if job_log.job is not None and not job_log.ended and "paid" not in job_log.details:
         job_log.delay = read_delay(journal, job_log.job)
         job_log.task = (journal.get(TASK_PREFIX + job_log.job) or b"").decode(errors="replace")
+    if job_log.job is not None and not job_log.ended and EARLY_STOP not in job_log.stages:
+        job_log.is_cancelling = is_cancelled(journal, job_log.job)
     return job_log if exists else None
+
+
+def change_submission(job_log: JobLog, **changes: object) -> None:
+    """Replace fields of a job's submission, durably. A process that follows the job meanwhile is not disturbed."""
+    if job_log.placed is not None:
+        job_log.placed = structs.replace(job_log.placed, **changes)
+        record = Record(job_log.placed_at_ms, job_log.placed)
+        job_log.journal.put(_submission_key(job_log.number), stored.encode(record))
 
 
 def number_of(journal: Journal, job: JobId) -> int:
@@ -424,7 +464,7 @@ def numbers_of_run(journal: Journal, run_name: str) -> list[int]:
 def read_submissions(journal: Journal) -> Iterator[tuple[int, Placed]]:
     """Yield each job's number and submission, newest first. Only each log's first record is read."""
     for number in numbers_kept(journal):
-        if value := journal.get(_prefix(number) + (1).to_bytes(PLACE_BYTES, "big")):
+        if value := journal.get(_submission_key(number)):
             with suppress(DamagedRecord):  # Such a job is still found by its id.
                 event = stored.decode(value, Record, "a record of a job").fact
                 if isinstance(event, Placed):
@@ -433,6 +473,10 @@ def read_submissions(journal: Journal) -> Iterator[tuple[int, Placed]]:
 
 def archive_key(number: int) -> bytes:
     return ARCHIVED + number.to_bytes(NUMBER_BYTES, "big")
+
+
+def _submission_key(number: int) -> bytes:
+    return _prefix(number) + (1).to_bytes(PLACE_BYTES, "big")
 
 
 def _code(decline: Declined) -> str:

@@ -1,8 +1,8 @@
-"""The phases of a job as its buyer sees them, and the stages that cause transitions between them."""
+"""The phases of a job in its buyer's log, the stages that cause transitions between them, and a job's outcomes."""
 
 from __future__ import annotations
 
-from enum import Enum
+from enum import Enum, StrEnum
 
 
 class JobPhase(Enum):
@@ -19,6 +19,34 @@ class JobPhase(Enum):
     CANCELLED = "cancelled"
 
 
+#   no provider starts it ─▶ unsold
+#   a worker computes it  ─┬▶ completed       all that was ordered
+#                          ├▶ stopped early   by `patience`, as ordered
+#                          ├▶ cancelled       by its buyer
+#                          └▶ failed          The work until then may have been delivered.
+class Outcome(StrEnum):
+    """How a job has ended. Each member equals its value as a string."""
+
+    COMPLETED = "completed"
+    STOPPED_EARLY = "stopped early"
+    CANCELLED = "cancelled"
+    FAILED = "failed"
+    UNSOLD = "unsold"
+
+    @property
+    def is_success(self) -> bool:
+        """Whether the job has delivered what was ordered."""
+        return self in (Outcome.COMPLETED, Outcome.STOPPED_EARLY)
+
+
+EARLY_STOP = "stopped early"  # The stage at which `patience` runs out. The worker is then stopped as by a cancellation.
+PHASE_OUTCOMES = {
+    JobPhase.SETTLED: Outcome.COMPLETED,
+    JobPhase.UNSOLD: Outcome.UNSOLD,
+    JobPhase.FAILED: Outcome.FAILED,
+    JobPhase.CANCELLED: Outcome.CANCELLED,
+}
+"""The outcome that a final phase implies, unless the job's last stage names another."""
 _IN_AUCTION = {JobPhase.QUEUED, JobPhase.AWARDED}
 _UNDER_CONTRACT = {JobPhase.RUNNING, JobPhase.CLAIMED, JobPhase.CARRIED, JobPhase.OBJECTED}
 _OPEN = {JobPhase.DRAFT} | _IN_AUCTION | _UNDER_CONTRACT

@@ -165,7 +165,7 @@ def test_a_job_that_submit_left_asks_the_chain_and_lives_without_it(job: Command
     write(journal, STATES["running"])
     assert "status        unknown, " in job("status", NAME).out
     ended = job("explain", NAME, *CHAIN_DOWN)
-    assert ended.code == 0 and "`submit` process exited" in ended.out
+    assert ended.code == 0 and "it is detached" in ended.out
     assert "could not be reached" in ended.out and "job result" in ended.out
     refused(job("explain", NAME, "--rpc", "nonsense"), "rpc", "URL")
 
@@ -219,7 +219,8 @@ def test_all_jobs_of_a_process_that_is_up_are_running(job: Command, journal: Sql
     write(journal, STATES["running"])
     tell(begin_job_log(journal), 1, PLACED)
     for name in (NAME, "draft-2"):
-        assert "`submit` process exited" not in job("explain", name, *CHAIN_DOWN).out
+        explanation = job("explain", name, *CHAIN_DOWN).out
+        assert "it is detached" not in explanation and "`submit` process exited" not in explanation
 
 
 def test_a_program_that_follows_other_jobs_is_not_the_submit_of_a_job(
@@ -228,7 +229,7 @@ def test_a_program_that_follows_other_jobs_is_not_the_submit_of_a_job(
     for _ in range(2):
         tell(begin_job_log(journal), 1, PLACED)
     write(journal, STATES["running"])
-    assert "`submit` process exited" in job("explain", NAME, *CHAIN_DOWN).out
+    assert "it is detached" in job("explain", NAME, *CHAIN_DOWN).out
 
 
 def test_a_result_that_is_here_is_named(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
@@ -242,6 +243,8 @@ def test_a_result_that_is_here_is_named(job: Command, journal: SqliteJournal, tm
     assert said.pop("money")["cost_micro_cyx"] == said.pop("cost_micro_cyx") == 1_428_000
     assert said.pop("verification") == job("status", NAME, "--json").json["verification"]
     assert ended.code == 0 and said == {
+        "job_state": "ended",
+        "outcome": "completed",
         "worse_than_start": None,
         "start_comparison": None,
         "job_id": NAME,

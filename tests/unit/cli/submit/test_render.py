@@ -32,7 +32,8 @@ def test_a_waterfall_has_only_stages_that_happened() -> None:
 def test_later_instalments_are_one_bar() -> None:
     first = {"started": 0, "claimed": 30, "carried": 35}
     assert waterfall(first | {"completed": 37})[1:] == [("verify", 30, 5), ("download and close", 35, 2)]
-    assert waterfall(first | {"checkpoint": 36, "completed": 99})[2:] == [("more instalments", 36, 63)]
+    for ending in ("completed", "cancelled", "failed"):
+        assert waterfall(first | {"checkpoint": 36, ending: 99})[2:] == [("more instalments", 35, 64)]
 
 
 async def test_an_unverified_claim_is_not_called_approved() -> None:

@@ -54,8 +54,10 @@ def test_every_state_is_explained_when_submit_is_gone(state: str, chain: str) ->
     sound(one)
     if state in ENDED:
         assert one == explain(read, NOW_MS, running=False)
+    elif state == "lost":
+        assert one.why.startswith("its worker is silent")
     else:
-        assert "`submit` process exited" in one.why
+        assert one.why.startswith("it is detached" if read.bound else "its `submit` process exited")
 
 
 @given(st.sets(st.integers(0, 30)), st.sampled_from(sorted(STATES)), st.booleans(), st.sampled_from(sorted(CHAINS)))
