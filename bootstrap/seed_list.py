@@ -6,7 +6,6 @@ names the publisher's key. A list that another key signed, that was modified or 
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Literal
@@ -14,6 +13,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from ..common.files import write_atomically
 from ..p2p.addresses import parse_address
 from ..p2p.limits.discovery import SEED_FILE_MAX_BYTES, SEEDS_MAX, UNIX_S_MAX
 from ..protocol.causes import shortened
@@ -86,10 +86,8 @@ def read_seed_list(path: Path, publisher: str, now_s: int) -> SeedList:
 
 def write_seed_list(path: Path, raw: bytes) -> None:
     """Write a list atomically, so that a reader sees either the old file or the new one."""
-    temporary = path.with_name(path.name + ".part")
     try:
-        temporary.write_bytes(raw)
-        os.replace(temporary, path)
+        write_atomically(path, raw)
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}", field="out", fix="choose a writable path") from None
 

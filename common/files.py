@@ -1,4 +1,4 @@
-"""The home folder, atomic writes, and reads that keep no second copy in memory."""
+"""The home folder, durable writes, and reads that keep no second copy in memory."""
 
 from __future__ import annotations
 
@@ -8,12 +8,16 @@ import secrets
 import shutil
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
 from pathlib import Path
+from typing import BinaryIO
 
 READ_WHOLE_MAX_BYTES = 512 * 1024**2  # a larger file is memory-mapped
 REPLACE_TRIES = 100
 REPLACE_RETRY_S = 0.01
+_DIGITS_TO_ZERO = bytes.maketrans(b"123456789", b"0" * 9)
 
 
 def default_home() -> Path:
@@ -33,15 +37,16 @@ def read_or_map(path: Path) -> bytes | memoryview:
         return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
 
 
-def write_atomically(path: Path, data: bytes | memoryview, *, mode: int = 0o666, replace: bool = True) -> None:
-    """Write a file so that, even after a crash or a power cut, it is either unchanged or complete.
+@contextmanager
+def atomic_file(path: Path, *, mode: int = 0o666, replace: bool = True) -> Iterator[BinaryIO]:
+    """Open a file for writing so that, even after a crash or a power cut, it is either unchanged or complete.
 
     Raises OSError. Without `replace`, an existing file raises FileExistsError.
     """
     temporary_path = path.with_name(f".{path.name[:100]}.{secrets.token_hex(4)}.tmp")
     try:
         with os.fdopen(os.open(temporary_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-            file.write(data)
+            yield file
             file.flush()
             os.fsync(file.fileno())
         if replace:
@@ -53,8 +58,50 @@ def write_atomically(path: Path, data: bytes | memoryview, *, mode: int = 0o666,
     sync_folder(path.parent)
 
 
+def write_atomically(path: Path, data: bytes | memoryview, *, mode: int = 0o666, replace: bool = True) -> None:
+    """Write `data` through `atomic_file`."""
+    with atomic_file(path, mode=mode, replace=replace) as file:
+        file.write(data)
+
+
+def write_counters(path: Path, data: bytes, *, mode: int = 0o666) -> None:
+    """Write a small file whose numbers change too often to wait for the disk each time. Raises OSError.
+
+    If only digits differ, they are overwritten in place. A power cut may then lose the latest counts, but leaves the
+    file readable, which an unsynced rename does not. Any other change is written atomically.
+    """
+    with suppress(FileNotFoundError, PermissionError), path.open("r+b") as file:
+        if file.read().translate(_DIGITS_TO_ZERO) == data.translate(_DIGITS_TO_ZERO):
+            file.seek(0)
+            file.write(data)
+            return
+    write_atomically(path, data, mode=mode)
+
+
+def move_durably(source: Path, target: Path) -> None:
+    """Flush a finished file or folder to disk, and then rename it over `target`. Raises OSError."""
+    for path in (*source.rglob("*"), source) if source.is_dir() else (source,):
+        if path.is_dir():
+            sync_folder(path)
+        else:
+            with path.open("r+b") as file:  # Windows syncs only what may be written.
+                os.fsync(file.fileno())
+    replace_file(source, target)
+    sync_folder(target.parent)
+
+
+def set_aside(path: Path, suffix: str) -> Path:
+    """Add `suffix` to a file's name, and a number if that name is taken. Returns the new path. Raises OSError."""
+    new_path = path.with_name(path.name + suffix)
+    numbers = count(2)
+    while os.path.lexists(new_path):
+        new_path = path.with_name(f"{path.name}{suffix}-{next(numbers)}")
+    replace_file(path, new_path)
+    return new_path
+
+
 def replace_file(source: Path, target: Path) -> None:
-    """Rename `source` over `target`.
+    """Rename `source` over `target`, without flushing either to disk.
 
     Windows refuses this while a reader or a virus scanner has either file open, so it is retried there.
     """

@@ -19,6 +19,7 @@ import psutil
 
 from ..client.programs import LOCK_RETRY_S, LOCK_TRIES, RUN_FOLDER
 from ..common.files import write_atomically
+from ..common.records import CACHE_FIX, read_json, reporting_damage
 from ..ledger.locks import FileLock
 from ..protocol.errors import LocalError
 
@@ -120,10 +121,9 @@ class NodeProcess:
             return False
 
     def _read(self) -> ProcessRecord:
-        try:
-            return msgspec.json.decode(self._record_path.read_bytes(), type=ProcessRecord)
-        except (OSError, msgspec.DecodeError):
-            return ProcessRecord()
+        with reporting_damage():
+            return read_json(self._record_path, ProcessRecord, CACHE_FIX) or ProcessRecord()
+        return ProcessRecord()
 
     def _write(self, record: ProcessRecord) -> None:
         try:

@@ -12,6 +12,7 @@ from ...common.text import plain
 from ...gateway.auth.budgets import Budgets, Spent
 from ...gateway.auth.keys import Key, Keys
 from ...gateway.limits import KEY_RATE_MAX
+from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.units import MicroCyx, format_cyx
 from ..options.settings import Command, home_option, name_option
 from ..submit.prices import parse_budget
@@ -58,14 +59,21 @@ def add(key: str, home: Path, name: str, budget: str | None, daily_budget: str |
 def list_keys(home: Path, name: str, as_json: bool) -> None:
     """List the API keys and what each has spent."""
     key_store = keys_of(home, name)
+    errors = []
     for key in key_store.all():
-        spent = Budgets(key_store).spent(key)
+        try:
+            spent = Budgets(key_store).spent(key)
+        except DamagedRecord as error:
+            errors.append(error)
+            continue
         if as_json:
             limit_names = ("budget_micro_cyx", "per_day_micro_cyx", "per_minute")
             fields = {"name": key.name, "spent_micro_cyx": spent.total, "spent_today_micro_cyx": spent.today}
             click.echo(json.dumps({**fields, **{name: getattr(key, name) or None for name in limit_names}}))
         else:
             click.echo(f"{plain(key.name):20} {format_cyx(MicroCyx(spent.total))} CYX spent{_limits_text(key, spent)}")
+    if errors:
+        raise LocalError("; ".join(error.message for error in errors), field=errors[0].field, fix=errors[0].fix)
 
 
 @keys.command("remove")

@@ -40,6 +40,7 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     """Save the weights (or predictions) of the last paid instalment of the running job JOB_ID. The job continues.
     While a group's chain is off, or after its restore, you get the newest computed ones, unverified."""
     from ...client.network.outage import joined_policy
+    from ...client.requester.adapter import plan_of_job
     from ...client.requester.checkpoint import last_checkpoint
     from ...client.requester.job_index import open_job_index
     from ...client.requester.results import ensure_writable
@@ -58,7 +59,7 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     if job_log.placed is None or job_log.placed.kind not in UNITS:
         fix = f"only training and prediction jobs have them; use cyxnode job result {job_log.name}"
         raise LocalError("has no checkpoints", field="job_id", fix=fix)
-    adapter = job_log.placed.adapter
+    adapter = plan_of_job(job_log, job_index.folder)
     units = UNITS[job_log.placed.kind]
     if output.is_dir() and not adapter:
         raise LocalError(f"{output} is a folder", field="output", fix="name a file, such as weights.safetensors")

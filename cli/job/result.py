@@ -39,6 +39,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     from ...client.record.comparison import comparison_of
     from ...client.record.run_view import RunView
     from ...client.record.states import JobState
+    from ...client.requester.adapter import plan_of_job
     from ...client.requester.finishing import finish
     from ...client.requester.integrity import set_aside_damaged
     from ...client.requester.pinning import check_pin
@@ -97,7 +98,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
             account, lambda session: session.result(job_log.name, pin=pin, fetch_again=True), job_log
         )
     if job_result is None:  # No session was opened, so build the result from the local files.
-        adapter = job_log.placed.adapter if job_log.placed is not None else ""
+        adapter = plan_of_job(job_log, job_index.folder)
         job_result = Result(
             job_log.name,
             state,

@@ -13,6 +13,7 @@ import trio
 
 from ...client.profile import identity, program_id
 from ...client.seeds import SEEDS_FILE, SeedSources, seeds
+from ...common.files import write_atomically
 from ...common.options import options_from
 from ...p2p.limits.discovery import SEED_LIST_DAYS_MAX
 from ...p2p.peer_id import peer_id_text
@@ -74,7 +75,7 @@ async def serve(
 
     gate = gate_of(profile.home, key_pair.node_id, program_id(profile.program))
     async with open_bootstrap_node(options, send_policy(), key_pair, folder, peers, follow, gate) as (addresses, url):
-        (options.profile.home / SEEDS_FILE).write_text("".join(f"{address}\n" for address in addresses))
+        write_atomically(options.profile.home / SEEDS_FILE, "".join(f"{address}\n" for address in addresses).encode())
         lines = [
             "bootstrap node ready at",
             *addresses,

@@ -17,7 +17,7 @@ from ...scheduler.buyer.log.job_log import JobLog, read_job_log, read_submission
 from ..asking import HostedModel
 from ..limits import CHECKPOINT_POLL_S, ID_SHOWN, JOB_PREFIX_MIN_CHARS
 from ..record.entries import RunLink
-from ..requester.adapter import AdapterPlan, write_adapter_config, write_adapter_weights
+from ..requester.adapter import AdapterPlan, plan_of_job, write_adapter_config, write_adapter_weights
 from ..requester.integrity import set_aside_damaged
 from ..requester.job_index import JobIndex
 from ..requester.session import JobSession
@@ -65,7 +65,7 @@ def job_of_folder(job_index: JobIndex, folder: Path) -> JobLog | None:
         return None
     for number, submission in read_submissions(job_index.journal):
         if submission.adapter and (job_log := read_job_log(job_index.journal, number)) is not None:
-            plan = msgspec.json.decode(submission.adapter, type=AdapterPlan)
+            plan = msgspec.json.decode(plan_of_job(job_log, job_index.folder), type=AdapterPlan)
             if plan.folder_for(job_log.name, job_index.results_folder(job_log)).resolve() == folder:
                 return job_log
     return None
@@ -88,7 +88,8 @@ async def job_adapter(session: JobSession, job_log: JobLog, name: AdapterName) -
     elif job_log.placed.adapter:
         job = job_log.name
         weights = await (_result(session, job) if name.step is None else _checkpoint(session, job, name.step))
-        adapter = await trio.to_thread.run_sync(_read_result, job_log.placed.adapter, weights, name.text)
+        plan = plan_of_job(job_log, session.folder)
+        adapter = await trio.to_thread.run_sync(_read_result, plan, weights, name.text)
     else:
         fix = "give a job of `cyxnode finetune`, or an adapter's folder"
         raise LocalError(f"job {job_log.name[:ID_SHOWN]} is not a fine-tuning", field="model", fix=fix)

@@ -10,6 +10,7 @@ from typing import Any
 
 import trio
 
+from ...common.files import write_atomically
 from ...common.platforms import is_linux, needs_linux
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.units import NodeId, parse_id
@@ -51,7 +52,7 @@ async def open_network(
         endpoint_options = ["--endpoint", endpoint]
     min_jurors = JURORS_MIN if nodes > JURORS_MIN else 0
     if min_jurors == 0:
-        (home / NETWORK_FILE).write_text("min_jurors = 0\n")  # buyers read this setting
+        write_atomically(home / NETWORK_FILE, b"min_jurors = 0\n")  # buyers read this setting
     async with AsyncExitStack() as stack:
         chain = await stack.enter_async_context(
             open_child(

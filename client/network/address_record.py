@@ -13,6 +13,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
+from ...common.records import CACHE_FIX, read_stored, reporting_damage
 from ...ledger.client.routes import routes_of, token_of, with_token
 from ...p2p.addresses import parse_address
 from ...protocol.envelope import codec
@@ -82,11 +83,19 @@ def read_record(path: Path, genesis: str, signer: NodeId) -> AddressRecord | Non
 
     Returns None if the file is missing, damaged or for another network, since peers can supply the record again.
     """
-    try:
-        with path.open("rb") as file:
-            return open_record(file.read(RECORD_MAX_BYTES + 1), genesis, signer)
-    except (OSError, RemoteError):
-        return None
+
+    def parse(raw: bytes) -> AddressRecord | None:
+        try:
+            return open_record(raw, genesis, signer)
+        except RemoteError:
+            codec.decode(
+                raw[_SIGNATURE_BYTES:], NetworkAddresses, max_bytes=RECORD_MAX_BYTES
+            )  # Another network's passes.
+            return None
+
+    with reporting_damage():
+        return read_stored(path, parse, CACHE_FIX)
+    return None
 
 
 def with_addresses(invite: Invite, addresses: NetworkAddresses) -> Invite:

@@ -7,9 +7,10 @@ from pathlib import Path
 import structlog
 
 from ...common.files import write_atomically
+from ...common.records import read_stored, reporting_damage
 from ...protocol.errors import RemoteError
-from ...protocol.limits.members import MEMBER_LIST_MAX_BYTES
-from ...protocol.members.member_list import SignedList, open_list
+from ...protocol.limits.shared import SIGNATURE_BYTES
+from ...protocol.members.member_list import SignedList, decode_list, open_list
 from ...protocol.units import NodeId, parse_id
 from .address_record import signer_of
 from .invite import Invite
@@ -20,11 +21,17 @@ log = structlog.get_logger()
 
 def read_list(path: Path, genesis: bytes, signer: NodeId) -> SignedList | None:
     """Read a stored list. Returns None if the file is missing, damaged or for another network."""
-    try:
-        with path.open("rb") as file:
-            return open_list(file.read(MEMBER_LIST_MAX_BYTES + 1), genesis, signer)
-    except (OSError, RemoteError):
-        return None
+
+    def parse(raw: bytes) -> SignedList | None:
+        try:
+            return open_list(raw, genesis, signer)
+        except RemoteError:
+            decode_list(raw[SIGNATURE_BYTES:])  # Another network's passes.
+            return None
+
+    with reporting_damage():
+        return read_stored(path, parse, "restore it from a backup, or let a member send it again")
+    return None
 
 
 def stored_list(home: Path, invite: Invite) -> SignedList | None:

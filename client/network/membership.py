@@ -13,6 +13,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ...common.files import write_atomically
+from ...common.records import read_stored, reporting_damage
 from ...ledger.client.routes import token_of, with_token
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import LocalError
@@ -89,11 +90,16 @@ def save_chain_token(home: Path, invite: Invite, token: str) -> None:
 
 def chain_token(home: Path, invite: Invite) -> str:
     """Return the home's own token for the invite's network, or "". Enrolling again replaces a lost one."""
-    try:
-        fingerprint, token = (home / TOKEN_FILE).read_text("ascii").split()
-    except (OSError, ValueError):
-        return ""
-    return token if fingerprint == invite.fingerprint and token.isalnum() else ""
+
+    def parse(data: bytes) -> str:
+        words = data.decode("ascii").split()
+        if len(words) != 2:
+            raise ValueError("expected a fingerprint and a token")
+        return words[1] if words[0] == invite.fingerprint and words[1].isalnum() else ""
+
+    with reporting_damage():
+        return read_stored(home / TOKEN_FILE, parse, "join the network again") or ""
+    return ""
 
 
 def with_chain_token(invite: Invite, token: str) -> Invite:

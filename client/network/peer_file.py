@@ -14,8 +14,8 @@ import msgspec
 import structlog
 
 from ...common.files import write_atomically
+from ...common.records import CACHE_FIX, read_stored, reporting_damage
 from ...p2p.addresses import parse_address
-from ...protocol.errors import LocalError
 from ...protocol.units import NodeId
 from .address_record import signer_of
 from .invite import Invite
@@ -46,13 +46,18 @@ class HomePeers(msgspec.Struct, frozen=True):
 
 def stored_peers(home: Path, invite: Invite) -> HomePeers:
     """Return the home's peers on the invite's network. There are none if the file is missing or damaged."""
-    try:
-        peers = msgspec.json.decode((home / PEERS_FILE).read_bytes(), type=HomePeers)
-        for address in peers.entries:
-            parse_address(address)
-    except (OSError, msgspec.MsgspecError, UnicodeError, RecursionError, LocalError):
-        return HomePeers(invite.fingerprint)
-    return peers if peers.fingerprint == invite.fingerprint else HomePeers(invite.fingerprint)
+    with reporting_damage():
+        peers = read_stored(home / PEERS_FILE, _parse_peers, CACHE_FIX)
+        if peers is not None and peers.fingerprint == invite.fingerprint:
+            return peers
+    return HomePeers(invite.fingerprint)
+
+
+def _parse_peers(data: bytes) -> HomePeers:
+    peers = msgspec.json.decode(data, type=HomePeers)
+    for address in peers.entries:
+        parse_address(address)
+    return peers
 
 
 def store_entries(home: Path, invite: Invite, addresses: Iterable[str]) -> None:

@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ...common.files import write_atomically
+from ...common.records import CACHE_FIX, read_json, reporting_damage
 from ...common.text import plain_name
 from ...protocol.messages.presence import Capability
 from ...protocol.units import NodeId, base58
@@ -101,10 +102,9 @@ def known_member(node: NodeId, capability: Capability, seen_ms: int, *, staked: 
 
 def load_roster(home: Path) -> Roster:
     """Read the home's roster, or return an empty one if the file is missing or damaged."""
-    try:
-        return msgspec.json.decode((home / ROSTER_FILE).read_bytes(), type=Roster)
-    except (OSError, msgspec.MsgspecError, UnicodeError, RecursionError):
-        return Roster()
+    with reporting_damage():
+        return read_json(home / ROSTER_FILE, Roster, CACHE_FIX) or Roster()
+    return Roster()
 
 
 def remember(home: Path, genesis: bytes, seen: Iterable[KnownMember], now_ms: int) -> Roster:

@@ -7,8 +7,10 @@ process can write the adapter. It refers to the tokenizer, which is kept in the 
 from __future__ import annotations
 
 import json
+import os
 import re
 import warnings
+from itertools import chain, count
 from pathlib import Path
 from typing import Any
 
@@ -16,10 +18,20 @@ import msgspec
 
 from ...common.files import read_or_map, write_atomically
 from ...frontend.datasets.notes import summarize_names
-from ...frontend.finetuning.adapter_files import DOCUMENTS_KEY, SOURCE_KEY, read_source, write_files
+from ...frontend.finetuning.adapter_files import (
+    DOCUMENTS_KEY,
+    SOURCE_KEY,
+    TOKENIZER_CONFIG,
+    read_source,
+    tokenizer_folder,
+    write_files,
+)
 from ...frontend.finetuning.settings import QUANTIZATION_FILE, QUANTIZATION_KEY, TEMPLATE_KEY
 from ...frontend.readers.prompting import PROMPTING_FILE
 from ...protocol.errors import LocalError
+from ...scheduler.buyer.log.job_log import JobLog
+from .delivery import deliver, has_content, keep_previous
+from .locations import former_home
 from .results import ensure_writable
 from .saved_checkpoints import checkpoint_files
 
@@ -34,6 +46,7 @@ class AdapterPlan(msgspec.Struct, frozen=True):
 
     config: dict[str, Any]
     folder: str = ""
+    home: str = ""  # where the home was when the job was submitted; unknown up to release 0.5.0
 
     def folder_for(self, job: str, results: Path) -> Path:
         return Path(self.folder) if self.folder else results / f"{job}.adapter"
@@ -41,6 +54,39 @@ class AdapterPlan(msgspec.Struct, frozen=True):
     def encode(self) -> str:
         """Return the JSON form that `JobRequest.adapter` holds."""
         return msgspec.json.encode(self).decode()
+
+
+def with_home(plan: str, identity: Path) -> str:
+    """Add the home's present place to the encoded plan of a new job, so that a later move can be recognised."""
+    adapter_plan = msgspec.json.decode(plan, type=AdapterPlan)
+    return msgspec.structs.replace(adapter_plan, home=adapter_plan.home or os.path.abspath(identity.parent)).encode()
+
+
+def plan_of_job(job_log: JobLog, identity: Path) -> str:
+    """Return a job's encoded plan with the paths that are valid where its home is now, or "" if it has none."""
+    if job_log.placed is None or not job_log.placed.adapter:
+        return ""
+    plan = msgspec.json.decode(job_log.placed.adapter, type=AdapterPlan)
+    home = Path(os.path.abspath(identity.parent))
+    config = dict(plan.config)
+    folder = Path(os.path.abspath(plan.folder))
+    old_home = Path(plan.home) if plan.home else None
+    if (source := config.get(SOURCE_KEY)) and (tokenizer := tokenizer_folder(home, Path(source).name)).is_dir():
+        config[SOURCE_KEY] = str(tokenizer)
+        old_home = old_home or Path(source).parent.parent
+    if not plan.folder:
+        return AdapterPlan(config).encode()
+    old_home = old_home or former_home(folder, identity, _is_adapter_folder)
+    if old_home is not None and old_home != home and folder.is_relative_to(old_home):
+        return AdapterPlan(config, str(home / folder.relative_to(old_home))).encode()
+    return AdapterPlan(config, plan.folder).encode()
+
+
+def _is_adapter_folder(folder: Path) -> bool:
+    """Return whether a folder holds an adapter, or was created for one that has not arrived yet."""
+    return os.path.isfile(folder / CONFIG) or (
+        os.path.isdir(folder) and all(path.name.startswith("checkpoint-") for path in folder.glob("*"))
+    )
 
 
 def plan_of_folder(folder: Path) -> AdapterPlan:
@@ -65,7 +111,8 @@ def prepare_adapter_folder(folder: Path) -> Path:
 def export_adapter(plan: str, job: str, results: Path, weights: bytes | memoryview) -> Path:
     """Write a job's adapter and its checkpoints from `results`, and return the adapter's folder.
 
-    If the planned folder now holds a different adapter, the new one goes into a subfolder named after the job.
+    If the planned folder now holds a different adapter, the new one goes into a subfolder named after the job. Of an
+    adapter that is already there, only missing files are written.
     """
     adapter_plan = msgspec.json.decode(plan, type=AdapterPlan)
     folder = adapter_plan.folder_for(job, results)
@@ -92,29 +139,38 @@ def _write_step(config: dict[str, Any], weights: bytes | memoryview, folder: Pat
 def _write_adapter(config: dict[str, Any], weights: bytes | memoryview, folder: Path, fallback: Path) -> Path:
     """Write an adapter into `folder`, or into `fallback` if `folder` holds another one. Returns the folder used."""
     tensors = _peft_weights(weights)
-    if (folder / WEIGHTS).exists() and (folder / WEIGHTS).read_bytes() != tensors:
-        folder = fallback
-    folder.mkdir(parents=True, exist_ok=True)
-    write_adapter_config(config, folder)
-    write_atomically(folder / WEIGHTS, tensors)
+    candidates = chain((folder, fallback), (Path(f"{fallback}-{number}") for number in count(2)))
+    folder = next(path for path in candidates if not (path / WEIGHTS).exists() or has_content(path / WEIGHTS, tensors))
+    if (folder / WEIGHTS).exists():  # The weights are written last, so the other files were delivered too.
+        _restore_missing_files(config, folder)
+    else:
+        folder.mkdir(parents=True, exist_ok=True)
+        write_adapter_config(config, folder)
+        write_atomically(folder / WEIGHTS, tensors)
     return folder
 
 
+def _restore_missing_files(config: dict[str, Any], folder: Path) -> None:
+    files = config_files(config, needs_tokenizer=not (folder / TOKENIZER_CONFIG).exists())
+    write_files({name: content for name, content in files.items() if not os.path.lexists(folder / name)}, folder)
+
+
 def write_adapter_config(config: dict[str, Any], folder: Path) -> None:
-    """Write all files of an adapter except for its weights. Raises OSError."""
+    """Write all files of an adapter except for its weights. Files that differ are renamed. Raises OSError."""
     files = config_files(config)
     for name in {QUANTIZATION_FILE, PROMPTING_FILE} - files.keys():  # They would describe an earlier adapter.
-        (folder / name).unlink(missing_ok=True)
-    write_files(files, folder)
+        keep_previous(folder / name)
+    for name, content in files.items():
+        deliver(folder / name, content)
 
 
-def config_files(config: dict[str, Any]) -> dict[str, bytes]:
+def config_files(config: dict[str, Any], *, needs_tokenizer: bool = True) -> dict[str, bytes]:
     """Return all files of an adapter except for its weights, by their relative paths. Raises OSError."""
     peft_config = dict(config)
     files = {}
     if source := peft_config.pop(SOURCE_KEY, None):
         files = read_source(Path(source))
-        if not files:
+        if needs_tokenizer and not files:
             text = f"the adapter has no tokenizer, because {source} was deleted: copy the one that the job began with"
             warnings.warn_explicit(text, UserWarning, "cyxnode", 0)
     if TEMPLATE_KEY in peft_config:

@@ -14,7 +14,7 @@ from ...protocol.errors import LocalError
 from ...protocol.ports.machine import Blob
 from ...scheduler.buyer.recorder import JobRecorder
 from ...scheduler.buyer.request import Stage
-from .adapter import export_adapter, export_checkpoint
+from .adapter import export_adapter, export_checkpoint, plan_of_job
 from .pinning import ANSWERS_FIX, pin_result
 from .result import Result
 from .saved_checkpoints import write_checkpoint
@@ -61,13 +61,15 @@ def finish(
     return replace(result, files=files, errors=tuple(errors), validation_metrics=metrics)
 
 
-async def keep_checkpoint(recorder: JobRecorder, results: Path, step: int, program: Blob, checkpoint: Blob) -> None:
+async def keep_checkpoint(
+    recorder: JobRecorder, identity: Path, results: Path, step: int, program: Blob, checkpoint: Blob
+) -> None:
     """Write a checkpoint of a running job, and also its adapter if the job is a fine-tuning.
 
     A failure is only logged, because all checkpoints are written again when the job ends.
     """
     job = recorder.job_log.name
-    plan = recorder.job_log.placed.adapter if recorder.job_log.placed is not None else ""
+    plan = plan_of_job(recorder.job_log, identity)
 
     def write() -> None:
         weights = write_checkpoint(program, checkpoint, step, results, job)

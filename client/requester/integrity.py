@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ...common.files import read_or_map
+from ...common.files import read_or_map, set_aside
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from .saved_checkpoints import read_index
@@ -19,27 +19,27 @@ _HEADER_MAX_BYTES = 100_000_000  # the limit of the safetensors format
 
 def set_aside_damaged(files: Mapping[str, str]) -> list[str]:
     """Rename a job's damaged files, and return a description of each problem. Nothing is deleted."""
-    receipt = _json_object(Path(files["receipt"])) if "receipt" in files else None
+    receipt = json_object(Path(files["receipt"])) if "receipt" in files else None
     result = (receipt or {}).get("result")
     notes = []
     for kind, name in files.items():
         path = Path(name)
         try:
             if kind in ("receipt", "answers"):
-                problem = "" if _json_object(path) is not None else "is not complete JSON"
+                problem = "" if json_object(path) is not None else "is not complete JSON"
             else:
                 best = read_index(path.parent, path.name.partition(".")[0]).best
                 problem = _tensors_problem(path, best or (result if isinstance(result, dict) else {}))
             if problem:
-                new_path = path.with_name(path.name + DAMAGED_SUFFIX)
-                path.replace(new_path)
+                new_path = set_aside(path, DAMAGED_SUFFIX)
                 notes.append(f"{path} {problem}; it was renamed to {new_path.name}")
         except OSError as error:
             raise LocalError(f"{path}: {error.strerror}", field="output", fix="check owner and mode") from None
     return notes
 
 
-def _json_object(path: Path) -> dict[str, Any] | None:
+def json_object(path: Path) -> dict[str, Any] | None:
+    """Return the JSON object in a file, or None if the file holds none."""
     try:
         value = json.loads(path.read_bytes())
     except (OSError, ValueError, RecursionError):

@@ -36,3 +36,15 @@ def resolve_location(stored: str, identity: Path, has_files: Callable[[Path], bo
     if path.parts[-2:] == default.parts[-2:] and (os.path.isdir(path.parent / "journal") or not os.path.isdir(path)):
         return default.absolute()
     return path if os.path.isdir(path) else next(filter(os.path.isdir, tails), path)
+
+
+def former_home(path: Path, identity: Path, has_files: Callable[[Path], bool]) -> Path | None:
+    """Return the parent of an absolute `path` from which this home was moved or copied, or None.
+
+    That parent is gone or still holds the identity, and `has_files` accepts the rest of the path in this home.
+    """
+    for parent in reversed(path.parents):
+        may_be_home = not os.path.exists(parent) or os.path.isdir(parent / identity.name / "journal")
+        if may_be_home and has_files(identity.parent / path.relative_to(parent)):
+            return parent
+    return None

@@ -122,7 +122,7 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         blobs = {kind: read_or_map(Path(files[kind])) for kind in ("weights", "outputs") if kind in files}
         answers = json.loads(Path(files["answers"]).read_bytes())["answers"] if "answers" in files else ()
         receipt = json.loads(Path(files["receipt"]).read_bytes()) if "receipt" in files else None
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, KeyError) as error:
         raise LocalError(f"its files cannot be read: {error}", field="job", fix="restore them") from None
     reason = plain(job_log.shortcoming)  # a worker may have written this text, and callers print it
     metrics = {} if job_log.worked is None else job_log.worked[1].metrics.named(ended=True)

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import trio
 
-from ...common.files import write_atomically
+from ...common.files import move_durably, write_atomically
 from ...common.text import size_text
 from ...protocol.errors import LocalError
 from ...protocol.evidence.replies import open_replies
@@ -24,6 +24,8 @@ from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.request import JobResult
 from ...scheduler.contract.start_comparison import comparison_json
 from ..json_keys import with_standard_keys
+from .delivery import deliver
+from .integrity import json_object
 from .job_index import RESULT_FILES, RESULTS
 from .result import Result
 from .saved_checkpoints import checkpoints_json, write_checkpoints
@@ -88,10 +90,11 @@ def save_result(result: JobResult, folder: Path) -> dict[str, str]:
                 data = result.result
                 if result.saved is not None:
                     data = write_checkpoints(result.saved, data, folder, result.name)
-                if data is result.result and staging_path.exists() and staging_path.stat().st_size == len(data):
-                    staging_path.replace(path)
+                is_staged = staging_path.exists() and staging_path.stat().st_size == len(data)
+                if data is result.result and is_staged and not path.exists():
+                    move_durably(staging_path, path)
                 else:
-                    write_atomically(path, data)
+                    deliver(path, data)
                     staging_path.unlink(missing_ok=True)
             files[kind] = str(path)
         elif result.responses:
@@ -112,19 +115,22 @@ def save_combined(
     path = folder / f"{job}.combined.safetensors"
     with _translate_os_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
-        write_atomically(path, weights)
+        deliver(path, weights)
         return str(path), [_write_receipt(folder, name, receipt) for name, receipt in receipts.items()]
 
 
 def _write_receipt(folder: Path, job: str, receipt: Any) -> str:
     path = folder / f"{job}.receipt.json"
-    _write_json(path, receipt)
+    previous = json_object(path)
+    # A rebuilt receipt has other times, but says nothing new unless its result, payment or evidence differs.
+    if previous is None or any(previous.get(key) != receipt.get(key) for key in ("result", "paid", "evidence")):
+        _write_json(path, receipt)
     return str(path)
 
 
 def _write_json(path: Path, value: Any) -> None:
     """Write JSON as UTF-8 regardless of the locale, so that an encoding error cannot lose a paid result."""
-    write_atomically(path, json.dumps(value, indent=1, ensure_ascii=False).encode())
+    deliver(path, json.dumps(value, indent=1, ensure_ascii=False).encode())
 
 
 def _staging_path(folder: Path, result: bytes | memoryview) -> Path:

@@ -14,6 +14,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.machine import Blob, BlobFile
 from ...scheduler.buyer.purchase.saved_states import SavedStates
+from .delivery import deliver
 
 INDEX = "index.json"
 
@@ -73,7 +74,7 @@ def write_checkpoint(program: Blob, checkpoint: Blob, step: int, results: Path, 
     folder = checkpoints_folder(results, job)
     folder.mkdir(exist_ok=True)
     weights = saved_weights(decode_document(_read(program)), _read(checkpoint))
-    write_atomically(_file(folder, step), weights)
+    deliver(_file(folder, step), weights)
     return weights
 
 
@@ -91,7 +92,7 @@ def write_checkpoints(
     steps = sorted({*states.checkpoints, states.last_step}) if states.order.save_steps else []
     for step in steps:
         if step == states.last_step:
-            write_atomically(_file(folder, step), last_weights)
+            deliver(_file(folder, step), last_weights)
         else:
             weights = write_checkpoint(states.program, states.checkpoints[step], step, results, job)
             result = weights if step == best_step else result

@@ -44,6 +44,7 @@ from ..record.run_view import RunView, needs_report
 from ..record.states import DELAYS
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
+from .adapter import plan_of_job, with_home
 from .estimate import Estimate, estimate_of
 from .finishing import finish, keep_checkpoint
 from .followed import FollowedJob
@@ -147,6 +148,8 @@ class JobSession:
         folder = ensure_writable(results or self.folder / RESULTS_FOLDER)
         check_free_space(folder, Quote.of(job).request.result_bytes)
         request = self._with_record(Quote.of(job).request)
+        if request.adapter:
+            request = replace(request, adapter=with_home(request.adapter, self.folder))
         job = replace(job, request=request) if isinstance(job, Quote) else request
 
         async def work(run: JobRun) -> JobResult:
@@ -310,7 +313,7 @@ class JobSession:
             await self.service.funds.bookkeeper.try_update(job_log.number)
             job_log.read_costs()
         answers = next((job.encoded_answers for job in self.jobs if job.name == job_log.name), None)
-        adapter = adapter or (job_log.placed.adapter if job_log.placed is not None else "")
+        adapter = adapter or plan_of_job(job_log, self.folder)
         result = read_result(job_log, self.job_index.results(job_log))
         folder = self.job_index.results_folder(job_log)
         if adapter or pin:
@@ -401,7 +404,7 @@ class JobSession:
         failure: Exception | None = LocalError("is detached", field="job", fix="request its result to resume it")
         try:
             with job.scope, self.service.running(result_saver(results), on_event) as job.run:
-                job.run.keep_checkpoint = partial(keep_checkpoint, job.run.recorder, results)
+                job.run.keep_checkpoint = partial(keep_checkpoint, job.run.recorder, self.folder, results)
                 job.run.is_in_server = self.is_server
                 job.run.recorder.sink = writer
                 if job.is_cancelled:

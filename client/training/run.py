@@ -12,6 +12,7 @@ from typing import Any, TypeVar, Unpack, overload
 
 from torch import Tensor, nn
 
+from ...common.files import write_atomically
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.frozen import shared_tensor
@@ -223,11 +224,11 @@ class Run:
         if loss_names := [name for name in self._trained if name.startswith(LOSS_PREFIXES)]:
             loss_tensors = {name: shared_tensor(self._trained[name]).clone() for name in loss_names}
             save_file(loss_tensors, target / "loss.safetensors")
-        (target / "metrics.json").write_text(json.dumps(self.metrics, indent=1))
+        write_atomically(target / "metrics.json", json.dumps(self.metrics, indent=1).encode())
         for job, receipt in zip(self.jobs, self.receipts, strict=True):
             name = "receipt.json" if len(self.jobs) == 1 else f"receipt-{job}.json"
             if receipt is not None:
-                (target / name).write_bytes(json.dumps(receipt, indent=1, ensure_ascii=False).encode())
+                write_atomically(target / name, json.dumps(receipt, indent=1, ensure_ascii=False).encode())
         return target
 
     def __repr__(self) -> str:

@@ -29,6 +29,7 @@ from gguf import (
     quants,
 )
 
+from ...common.files import move_durably
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from .encoder import POSITIONS, TYPES, EncoderShape, write_pooling
@@ -57,7 +58,7 @@ def convert_cached(folder: Path, name: str, cache_folder: Path, quantisation: st
     try:
         cache_folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         write_gguf(folder, temporary, quantisation)
-        temporary.replace(target)
+        move_durably(temporary, target)
     except OSError as error:
         raise LocalError(
             f"{target}: {error.strerror or error}", field="home", fix="choose a disk with enough free space"

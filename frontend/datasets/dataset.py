@@ -14,6 +14,7 @@ from pathlib import Path
 
 import numpy as np
 
+from ...common.files import move_durably
 from ...executor.data.columns import Columns, check_same_schema
 from ...executor.data.mapped import map_file
 from ...executor.data.tensors import TYPES, Array, bytes_of_array, type_name
@@ -35,7 +36,7 @@ def write_dataset(folder: Path, pieces: Iterable[Columns]) -> Manifest:
         temporary_folder.mkdir(parents=True)
         manifest = _write(temporary_folder, pieces)
         (temporary_folder / MANIFEST).write_bytes(encode_manifest(manifest))
-        temporary_folder.rename(folder)
+        move_durably(temporary_folder, folder)
     except OSError as error:
         raise LocalError(
             f"cannot be written: {error.strerror}", field=str(folder), fix="choose another folder"

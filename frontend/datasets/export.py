@@ -11,6 +11,7 @@ from typing import IO, Any
 
 import numpy as np
 
+from ...common.files import move_durably
 from ...executor.data.columns import Columns, blob
 from ...executor.data.tensors import Array, as_numeric
 from ...protocol.errors import LocalError
@@ -34,7 +35,7 @@ def export(dataset: Dataset, path: Path) -> None:
     temporary_path = path.with_name(f".{path.name}.new")
     try:
         write(dataset, temporary_path)
-        temporary_path.rename(path)
+        move_durably(temporary_path, path)
     except OSError as error:
         raise LocalError(f"cannot be written: {error.strerror}", field=str(path), fix="choose another file") from None
     finally:

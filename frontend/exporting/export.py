@@ -12,6 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Literal
 
+from ...common.files import move_durably
 from ...executor.gguf.location import QUANTISATIONS, gguf_file
 from ...install import shell_line
 from ...protocol.errors import LocalError
@@ -123,7 +124,7 @@ def servable_model(
         with (staging / "model.gguf").open("rb") as file:
             digest = file_digest(file, "sha256").hexdigest()[:12]
         path = cache_folder / f"{folder.resolve().name[:80]}-{written.weight_type}-{digest}.gguf"
-        (staging / "model.gguf").replace(path)
+        move_durably(staging / "model.gguf", path)
     if adapter.prompting is not None and adapter.prompting.calls_tools:
         written.notes.append(
             "a gateway describes tools in its own words, not as this adapter was trained; "
@@ -196,7 +197,7 @@ def _publish(moves: dict[Path, Path]) -> None:
                 raise _exists_error(target) from None
             undo.callback(target.rmdir if source.is_dir() else target.unlink)
         for source, target in moves.items():
-            source.replace(target)
+            move_durably(source, target)
         undo.pop_all()
 
 

@@ -54,12 +54,16 @@ def write_files(files: Mapping[str, bytes], folder: Path) -> None:
             write_atomically(path, content)
 
 
+def tokenizer_folder(home: Path, digest: str) -> Path:
+    return home / _STORE / digest
+
+
 def store_tokenizer(files: Mapping[str, bytes]) -> Path:
     """Keep a tokenizer's files in a folder that is named after their content, and return it. Raises LocalError."""
     digest = hashlib.sha256()
     for name, content in sorted(files.items()):
         digest.update(name.encode() + hashlib.sha256(content).digest())
-    folder = default_home().absolute() / _STORE / digest.hexdigest()[:32]
+    folder = tokenizer_folder(default_home().absolute(), digest.hexdigest()[:32])
     try:
         default_home().mkdir(mode=0o700, parents=True, exist_ok=True)
         write_files(files, folder)
@@ -71,5 +75,5 @@ def store_tokenizer(files: Mapping[str, bytes]) -> Path:
 
 def read_source(source: Path) -> dict[str, bytes]:
     """Return the files that an adapter copies from `source`, also if the home folder has moved. Raises OSError."""
-    folder = source if source.is_dir() else default_home() / _STORE / source.name
+    folder = source if source.is_dir() else tokenizer_folder(default_home(), source.name)
     return {name: (folder / name).read_bytes() for name in adapter_files(folder) if name != WEIGHTS}

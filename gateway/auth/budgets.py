@@ -140,23 +140,24 @@ class Budgets:
         for account in self._accounts_for(key):
             owed = self.owed(account)
             if owed.pop(job, None) is not None:
-                self._charge(account, cost)
+                self._charge(account, cost, is_counter=False)  # It must be on disk before the debt is removed.
                 self.keys.write(f"{account.digest}.owed", msgspec.json.encode(owed))
 
     def spend(self, key: Key, amount: MicroCyx) -> None:
         """Charge the cost of a response to `key` and to the gateway."""
         for account in self._accounts_for(key):
-            self._charge(account, amount)
+            self._charge(account, amount, is_counter=True)
 
-    def _charge(self, account: Key, amount: MicroCyx) -> None:
+    def _charge(self, account: Key, amount: MicroCyx, *, is_counter: bool) -> None:
         if amount:
             total, today = self.spent(account)
-            self.keys.write(f"{account.digest}.spent", f"{total + amount} {_today()} {today + amount}".encode())
+            record = f"{total + amount} {_today()} {today + amount}".encode()
+            self.keys.write(f"{account.digest}.spent", record, is_counter=is_counter)
 
 
 def _parse_spent(data: bytes) -> tuple[int, int, int]:
     words = data.split()
-    if len(words) != 3 or not all(stop_sequence.isdigit() for stop_sequence in words):
+    if len(words) != 3 or not all(word.isdigit() for word in words):
         raise ValueError("expected three whole numbers: total, day, and the amount of that day")
     return int(words[0]), int(words[1]), int(words[2])
 

@@ -77,6 +77,8 @@ class AuthMiddleware:
             return ANONYMOUS_KEY
         if key is None:
             message = "is not valid for this gateway" if secret else "is missing"
+            if self.keys.is_damaged(secret):
+                message = "has a damaged record, which the gateway's log names"
             raise Refused(401, message, field="api_key", fix="make one with `cyxnode gateway keys add NAME`")
         if key.per_minute and not self._take_rate_token(key):
             raise Refused(

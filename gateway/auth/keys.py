@@ -7,7 +7,6 @@ a running gateway.
 
 from __future__ import annotations
 
-import os
 import re
 import secrets
 import shutil
@@ -17,9 +16,10 @@ from pathlib import Path
 
 import msgspec
 
-from ...common.files import replace_file
+from ...common.files import write_atomically, write_counters
+from ...common.records import read_json, read_stored, reporting_damage
 from ...ledger.store_format import StoreFormat
-from ...protocol.errors import LocalError
+from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.units import MicroCyx
 from ..limits import KEY_JOBS_MAX, KEYS_MAX
 
@@ -89,7 +89,7 @@ class Keys:
         shutil.rmtree(self.folder / record.digest, ignore_errors=True)
 
     def all(self) -> tuple[Key, ...]:
-        """Return all keys, sorted by name."""
+        """Return all readable keys, sorted by name. Damaged ones are logged."""
         keys = [self._read(path) for path in self.folder.glob("*.json")]
         return tuple(sorted((key for key in keys if key is not None), key=lambda key: key.name))
 
@@ -112,29 +112,32 @@ class Keys:
 
     def jobs(self, key: Key) -> list[str]:
         """Return the ids of the jobs that `key` submitted, oldest first."""
-        try:
-            return (self.folder / f"{key.digest}.jobs").read_text().split()
-        except OSError:
-            return []
+        path = self.folder / f"{key.digest}.jobs"
+        job_ids = read_stored(path, lambda data: data.decode(errors="replace").split()) or []
+        with reporting_damage():
+            if not all(job_id.isascii() and job_id.isprintable() for job_id in job_ids):
+                raise DamagedRecord(f"a line of {path}", "it is not a job id", fix="correct or delete that line")
+        return job_ids
+
+    def is_damaged(self, secret: str) -> bool:
+        """Return whether `secret` belongs to a key whose record cannot be read."""
+        return (self.folder / f"{digest_of(secret)}.json").exists() and self.authenticate(secret) is None
 
     def has(self, key: Key) -> bool:
         """Return whether `key` still exists."""
         return (self.folder / f"{key.digest}.json").exists()
 
     def _read(self, path: Path) -> Key | None:
-        try:
-            return msgspec.json.decode(path.read_bytes(), type=Key)
-        except (OSError, msgspec.MsgspecError):
-            return None
+        with reporting_damage():
+            return read_json(path, Key, "restore it from a backup, or delete it and add a new key")
+        return None
 
-    def write(self, name: str, data: bytes) -> None:
-        """Atomically write a file in the keys' folder, readable only by its owner."""
+    def write(self, name: str, data: bytes, *, is_counter: bool = False) -> None:
+        """Write a file in the keys' folder, readable only by its owner. For `is_counter`, see `write_counters`."""
+        write = write_counters if is_counter else write_atomically
         try:
             self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            temporary = self.folder / f"{name}.begun"
-            with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-                file.write(data)
-            replace_file(temporary, self.folder / name)
+            write(self.folder / name, data, mode=0o600)
         except OSError as error:
             raise LocalError(f"{self.folder}: {error.strerror}", field="home", fix="choose a writable --home") from None
 

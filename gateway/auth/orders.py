@@ -12,6 +12,7 @@ from dataclasses import dataclass
 import trio
 
 from ...client.requester.session import JobSession
+from ...common.records import reporting_damage
 from ...protocol.errors import DamagedRecord
 from ...protocol.limits.job import ACCOUNTS_RETRY_S, DEFAULT_BUDGET_PRICES
 from ...protocol.units import JobId, MicroCyx, format_cyx, parse_id
@@ -57,8 +58,8 @@ class Orders:
             self._check_covered(key, reserved)
             job_id = await self.session.submit(quote.with_terms(max_cost=max_cost))
             self.budgets.owe(key, job_id, reserved)
-        self.budgets.keys.record_job(key, job_id)
         self._follow(key, job_id)
+        self.budgets.keys.record_job(key, job_id)
         return job_id
 
     def _check_covered(self, key: Key, cost: int) -> None:
@@ -76,7 +77,8 @@ class Orders:
             self.budgets.gateway_account,
             *self.budgets.keys.all(),
         ):  # jobs without a key are charged only to the gateway
-            keys_by_job |= dict.fromkeys(self.budgets.owed(key), key)
+            with reporting_damage():
+                keys_by_job |= dict.fromkeys(self.budgets.owed(key), key)
         for job_id, key in keys_by_job.items():
             self._follow(key, job_id)
 

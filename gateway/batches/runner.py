@@ -17,7 +17,8 @@ import trio
 from msgspec.structs import replace
 from starlette.types import ASGIApp
 
-from ...protocol.errors import CyxError, ExecutionFailed, LocalError
+from ...common.files import write_atomically, write_counters
+from ...protocol.errors import CyxError, DamagedRecord, ExecutionFailed, LocalError
 from ...protocol.units import JobId
 from ...scheduler.wire.supervision import plain_nursery, supervised
 from ..auth.keys import Key, Keys
@@ -154,7 +155,7 @@ class _BatchRun:
     def _update_counts(self, completed: int, failed: int) -> None:
         stored = self.runner.batches(self.key).get(self.batch.id)
         self.batch = replace(stored, request_counts=replace(stored.request_counts, completed=completed, failed=failed))
-        self.runner.batches(self.key).put(self.batch)
+        self.runner.batches(self.key).put(self.batch, write_counters)  # A restart counts the responses again.
 
     def _finished_ids(self, kind: str) -> Iterator[str]:
         """Yield the custom ids in a result file, after removing an incompletely written last line."""
@@ -164,8 +165,13 @@ class _BatchRun:
         content = path.read_bytes()
         if not content.endswith(b"\n"):
             content = content[: content.rfind(b"\n") + 1]
-            path.write_bytes(content)
-        yield from (msgspec.json.decode(line, type=_ResultLine).custom_id for line in content.splitlines())
+            write_atomically(path, content)
+        for number, line in enumerate(content.splitlines(), 1):
+            try:
+                yield msgspec.json.decode(line, type=_ResultLine).custom_id
+            except (msgspec.MsgspecError, ValueError) as error:
+                fix = "its other lines hold the paid responses; submit the remaining requests as a new batch"
+                raise DamagedRecord(f"line {number} of {path}", error, fix=fix) from None
 
     def _store_output(self, kind: str, purpose: Purpose) -> str | None:
         path = self._path(kind)

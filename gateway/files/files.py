@@ -14,6 +14,7 @@ from typing import IO, Literal, get_args
 
 import msgspec
 
+from ...common.files import atomic_file
 from ...protocol.errors import LocalError
 from ..limits import FILES_MAX_BYTES
 from .record_store import RecordStore
@@ -83,7 +84,7 @@ class Files:
         )
         try:
             self.path(file).parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            with self.path(file).open("wb") as target:
+            with atomic_file(self.path(file)) as target:
                 shutil.copyfileobj(content, target)
             if purpose in UPLOAD_PURPOSES:
                 return self.records.add(file)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Generic, Protocol, TypeVar
@@ -12,7 +12,8 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ...common.files import replace_file
+from ...common.files import write_atomically
+from ...common.records import read_json, reporting_damage
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import LocalError
 from ..dialects.reply import json_response
@@ -54,22 +55,24 @@ class RecordStore(Generic[T]):
     def count(self) -> int:
         return sum(1 for _ in self.folder.glob("*.json"))
 
+    def has(self, record_id: str) -> bool:
+        """Return whether a record exists, even if it is damaged."""
+        return (self.folder / f"{record_id}.json").exists()
+
     def remove(self, record_id: str) -> None:
         (self.folder / f"{record_id}.json").unlink(missing_ok=True)
 
-    def put(self, record: T) -> None:
+    def put(self, record: T, write: Callable[[Path, bytes], None] = write_atomically) -> None:
         """Store a record, replacing its previous version."""
         try:
             self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            temporary = self.folder / f"{record.id}.begun"
-            temporary.write_bytes(msgspec.json.encode(record))
-            replace_file(temporary, self.folder / f"{record.id}.json")
+            write(self.folder / f"{record.id}.json", msgspec.json.encode(record))
         except OSError as error:
             raise LocalError(f"{self.folder}: {error.strerror}", field="home", fix="free some disk space") from None
 
     def get(self, record_id: str) -> T:
-        """Return the record with this id. Raises Refused with status 404 if there is none."""
-        record = self._read(self.folder / f"{record_id}.json") if _ID.fullmatch(record_id) else None
+        """Return the record with this id. Raises Refused with status 404 if there is none, or DamagedRecord."""
+        record = read_json(self.folder / f"{record_id}.json", self.kind) if _ID.fullmatch(record_id) else None
         if record is None:
             raise Refused(
                 404, f"{record_id[:64]!r} does not exist", field=self.id_field, fix="list them to see the valid ids"
@@ -77,17 +80,13 @@ class RecordStore(Generic[T]):
         return record
 
     def all(self) -> list[T]:
-        """Return all records, newest first."""
-        records: Iterator[T | None] = map(self._read, self.folder.glob("*.json"))
-        return sorted(
-            (record for record in records if record is not None), key=lambda record: (-record.created_at, record.id)
-        )
-
-    def _read(self, path: Path) -> T | None:
-        try:
-            return msgspec.json.decode(path.read_bytes(), type=self.kind)
-        except (OSError, msgspec.MsgspecError):
-            return None
+        """Return all readable records, newest first. Damaged ones are logged."""
+        records = []
+        for path in self.folder.glob("*.json"):
+            with reporting_damage():
+                if (record := read_json(path, self.kind)) is not None:
+                    records.append(record)
+        return sorted(records, key=lambda record: (-record.created_at, record.id))
 
 
 def paginate(

@@ -17,7 +17,7 @@ from ...client.chat.adapter_folder import has_hub_base
 from ...client.local.models import is_model_registered, register_model
 from ...client.profile import load_key
 from ...client.record.store import RunRecord
-from ...client.requester.adapter import plan_of_folder
+from ...client.requester.adapter import plan_of_folder, plan_of_job
 from ...client.requester.finishing import SAVED
 from ...client.requester.result import Result
 from ...client.runs.driver import Driver, RunOutcome
@@ -189,8 +189,8 @@ class ActiveRun:
         return self.run.route != "jobs"
 
     async def _store_checkpoints(self, weights_by_step: Mapping[int, Path]) -> None:
-        submission = self._session.job_index.find(self.run.jobs[-1]).placed
-        plan = self._host.adapter or (submission.adapter if submission is not None else "")
+        job_log = self._session.job_index.find(self.run.jobs[-1])
+        plan = self._host.adapter or plan_of_job(job_log, self._session.folder)
         for step in sorted(weights_by_step.keys() - {checkpoint.step_number for checkpoint in self.run.checkpoints}):
             weights = weights_by_step[step]
             checkpoint = await trio.to_thread.run_sync(store_checkpoint, self._runs, self.run, plan, step, weights)

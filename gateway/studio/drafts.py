@@ -10,6 +10,7 @@ from typing import Annotated, Any
 import msgspec
 
 from ...common.files import write_atomically
+from ...common.records import reporting_damage
 from ...protocol.errors import DamagedRecord, LocalError
 from ..limits import DRAFT_MAX_BYTES, DRAFTS_MAX, DRAFTS_MAX_BYTES
 from ..refusals import Refused
@@ -46,10 +47,9 @@ class Drafts:
         Requests can overtake one another, and a tab that was offline sends its edits late.
         """
         path = self._path(name)
-        try:
+        stored_at_ms = 0
+        with reporting_damage():
             stored_at_ms = self.read(name).edited_at_ms
-        except DamagedRecord:
-            stored_at_ms = 0
         if stored_at_ms > draft.edited_at_ms:
             return stored_at_ms
         data = msgspec.json.encode(draft)

@@ -22,9 +22,8 @@ def migrate_tunings(keys: Keys) -> None:
     for key in keys.owners():
         runs = KeyRuns(keys, key)
         older_jobs = RecordStore(runs.folder / "tunings", Tuning, "fine_tuning_job_id").all()
-        migrated_ids = {run.id for run in runs.records.all()} if older_jobs else set()
         for job in older_jobs:
-            if job.id not in migrated_ids:
+            if not runs.records.has(job.id):
                 runs.records.put(_run_of(job, _checkpoints(runs, job.id)))
 
 

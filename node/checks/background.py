@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from ...client.world import SystemClock
 from ...common.files import write_atomically
+from ...common.records import read_json, reporting_damage
 from ...executor.limits import WORKER_START_TIMEOUT_S
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError
@@ -58,10 +59,9 @@ class BackgroundChecks:
     @cached_property
     def latest(self) -> CheckRun:
         """The run in progress or the last one, which is read from the file on first use."""
-        try:
-            return msgspec.json.decode(self._result_path.read_bytes(), type=CheckRun)
-        except (OSError, msgspec.DecodeError, UnicodeError):
-            return CheckRun()
+        with reporting_damage():
+            return read_json(self._result_path, CheckRun, "run the checks again") or CheckRun()
+        return CheckRun()
 
     def start(self, name: str) -> CheckRun:
         """Start checking an identity unless a run is in progress, and return the run in progress."""

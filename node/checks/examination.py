@@ -136,7 +136,12 @@ class Examination:
             Check("packages", in_thread(machine.check_packages)),
             Check("disk", in_thread(lambda: machine.check_disk(self.profile.home))),
             Check("key", in_thread(lambda: machine.check_key(self.key_path))),
-            Check("journal", in_thread(lambda: machine.check_journal(self.folder))),
+            Check(
+                "journal",
+                in_thread(
+                    lambda: [*machine.check_journal(self.folder), *machine.check_gateway_records(self.profile.home)]
+                ),
+            ),
             Check("sandbox", in_thread(machine.check_sandbox)),
             Check("gpu", check_gpu, WORKER_START_TIMEOUT_S),
             Check("models", lambda: check_models(self.profile.home, self.profile.name), WORKER_START_TIMEOUT_S),

@@ -23,12 +23,13 @@ from packaging.requirements import Requirement
 from ...client.profile import load_key
 from ...common import wsl
 from ...common.hints import bubblewrap_fix, installer_command, pip_command
+from ...common.records import read_json
 from ...executor.worker import landlock
 from ...executor.worker.sandbox import NO_SANDBOX, choose_sandbox
 from ...install import HERE, PYTHON_MIN, package_name, pinned_versions
 from ...ledger.identity_journal import open_node_journal
 from ...ledger.journal import JournalInUse
-from ...protocol.errors import LocalError
+from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.units import base58
 from .checkup import CheckResult, failure, success, warning
 from .limits import CHECK_TIMEOUT_S, DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
@@ -106,6 +107,18 @@ def check_journal(folder: Path) -> Sequence[CheckResult]:
     except LocalError as error:
         return [failure(error.message, error.fix)]
     return [success(f"{path} opens")]
+
+
+def check_gateway_records(home: Path) -> list[CheckResult]:
+    """Name each record of an API key, file, run, chat, batch or export that is not a JSON object."""
+    results = []
+    patterns = ("*/gateway-keys/*.json", "*/gateway-keys/*/*/*.json", "*/exports/*.json")
+    for path in sorted(path for pattern in patterns for path in home.glob(pattern)):
+        try:
+            read_json(path, dict)
+        except DamagedRecord as error:
+            results.append(warning(error.message, error.fix))
+    return results
 
 
 def check_key(path: Path) -> Sequence[CheckResult]:

@@ -7,6 +7,7 @@ import zlib
 from pathlib import Path
 from zipfile import BadZipFile, ZipFile
 
+from ...common.files import atomic_file
 from ...protocol.errors import LocalError
 
 ORDER_FILE = "job.order"
@@ -20,12 +21,10 @@ def step_files(step: int) -> tuple[str, str, str]:
 
 def write_archive(folder: Path, path: Path) -> None:
     """Replace `path` with a ZIP file of the folder's files. Nothing is compressed, since most of it is floats."""
-    draft = path.with_name(f"{path.name}.partial")
     try:
-        with ZipFile(draft, "w") as archive:
+        with atomic_file(path) as output, ZipFile(output, "w") as archive:
             for file in sorted(folder.iterdir()):
                 archive.write(file, file.name)
-        draft.replace(path)
     except OSError as error:
         raise LocalError(f"cannot write {path}: {error.strerror}", field="archive", fix="choose another file") from None
 

@@ -19,6 +19,7 @@ from ...client.network.invite import Invite, parse_invite, read_invite
 from ...client.network.member_file import read_list, store_list
 from ...client.network.membership import joined_invite
 from ...client.profile import identity, load_key, save_key
+from ...common.files import set_aside
 from ...ledger.client.routes import with_token
 from ...ledger.private.access import INVITEE, OPERATOR, UNENROLLED
 from ...protocol.envelope import codec
@@ -57,6 +58,9 @@ class MemberRegistry:
         self.roster = Roster(genesis, self._key.node_id, self._stored, signing_key=self._key)
         self.roster.listeners.append(self._store_or_warn)
         if self._stored is None:
+            with suppress(OSError):  # A new network has no list, and `_commit` reports a folder that is not writable.
+                path = set_aside(folder.path / LIST_FILE, ".damaged")
+                log.warning("the member list is damaged", kept_as=str(path), fix="check `cyxnode network status`")
             salt = b"" if state.begins_open else secrets.token_bytes(_SALT_BYTES)
             self._commit(MemberList(closed=not state.begins_open, invite_salt=salt))
         self.enrol(self._founder, preferred_name(home))

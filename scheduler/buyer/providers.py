@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Container
-from contextlib import suppress
 from dataclasses import dataclass, field
 
 import trio
 from msgspec import structs
 
+from ...common.records import reporting_damage
 from ...protocol import stored
 from ...protocol.contract.accounts import Contract, Registration
 from ...protocol.contract.statements import FLOAT32
-from ...protocol.errors import DamagedRecord, LocalError
+from ...protocol.errors import LocalError
 from ...protocol.limits.job import MOVE_DOWNLOAD_BYTES_PER_S, MOVE_GAIN_MS, QUEUE_ASKED_S
 from ...protocol.messages.presence import Capability
 from ...protocol.order import ProgramOrder
@@ -64,7 +64,7 @@ class Providers:
         for key, value in self.party.journal.items(PREFIX):
             node = NodeId(key.removeprefix(PREFIX))
             if self.party.wire.members.home_of(node) is not None:
-                with suppress(DamagedRecord):  # The juror registry still describes that node.
+                with reporting_damage():  # The juror registry still describes that node.
                     offers[node] = stored.decode(value, Capability, "a provider's offer")
         return offers
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 import msgspec
 import structlog
 
+from ...common.records import reporting_damage
 from ...protocol import stored
 from ...protocol.causes import shortened
 from ...protocol.errors import DamagedRecord, LocalError
@@ -80,7 +81,7 @@ class QueueStore:
 
     def ending(self, job: JobId) -> StoredEnding | None:
         value = self._journal.get(ENDINGS + job)
-        with suppress(DamagedRecord):
+        with reporting_damage():
             return stored.decode(value, StoredEnding, f"the ending of contract {base58(job)}") if value else None
         return None
 

@@ -16,6 +16,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from ....common.files import write_atomically
 from ....protocol.causes import cause_of, shortened
 from ....protocol.errors import LocalError
 from ....protocol.inference import LOCAL_KINDS
@@ -249,21 +250,12 @@ def write_record(folder: Path, record: ModelRecord, *, program: bytes = b"", wei
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         for path, data in ((registered.program_path, program), (registered.weights_path, weights)):
             if data:
-                _write_atomically(path, data)
+                write_atomically(path, data)
         stored = _with_paths(record, _stored_path, folder)
-        _write_atomically(folder / f"{registered.short_id}{_RECORD}", msgspec.json.format(msgspec.json.encode(stored)))
+        write_atomically(folder / f"{registered.short_id}{_RECORD}", msgspec.json.format(msgspec.json.encode(stored)))
     except OSError as error:
         raise LocalError(f"{folder}: {error.strerror}", field="home", fix="choose a writable --home") from None
     return registered
-
-
-def _write_atomically(path: Path, data: bytes) -> None:
-    temporary = path.with_name(f".{path.name}.{os.getpid()}")
-    try:
-        temporary.write_bytes(data)
-        temporary.replace(path)
-    finally:
-        temporary.unlink(missing_ok=True)
 
 
 def remove_record(registered: RegisteredModel) -> None:

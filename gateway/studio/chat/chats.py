@@ -57,7 +57,7 @@ class ActiveChat:
     async def keep_saving(self) -> None:
         while True:
             await trio.sleep(SAVE_INTERVAL_S)
-            self.save()
+            await trio.to_thread.run_sync(self.save)
 
 
 @dataclass(frozen=True, slots=True)

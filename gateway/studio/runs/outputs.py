@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 
-from ....client.requester.adapter import AdapterPlan, write_adapter_config, write_adapter_weights
+from ....client.requester.adapter import AdapterPlan, plan_of_job, write_adapter_config, write_adapter_weights
 from ....common.files import read_or_map
 from ....frontend.finetuning.adapter_files import adapter_files, is_adapter_file
 from ....frontend.spec import FinetuneSpec
@@ -90,7 +90,7 @@ def _job_outputs(training: Training) -> dict[int | None, Output]:
         if not location or not Path(location).exists():
             return {}
         return {None: Output(Path(location), job_log.name if "adapter" in files else None)}
-    plan = "" if job_log.placed is None else job_log.placed.adapter
+    plan = plan_of_job(job_log, training.session.folder)
     outputs: dict[int | None, Output] = {
         step: Output(path, f"{job_log.name}:checkpoint-{step}" if plan else None, adapter_plan=plan)
         for step, path in training.session.checkpoints(job_log.name).items()
