@@ -128,7 +128,7 @@ def _find_gateway(interface: str | None) -> Any:
         try:
             from .upnp_fallback import find_gateway
         except ImportError:
-            raise TransientError(f"upnpclient is not installed (fix: {pinned_command('upnpclient')})") from None
+            raise TransientError("upnpclient is not installed", fix=pinned_command("upnpclient")) from None
         return find_gateway()
     gateway = miniupnpc.UPnP(interface, None, limits.UPNP_ANSWER_MS)
     try:

@@ -7,18 +7,23 @@ one, the fix.
 
 from __future__ import annotations
 
-import re
-
 from .causes import cause_of
 
 
 class CyxError(Exception):
-    """Root of every error that cyxnode raises on purpose. `str(error)` is one line for a person."""
+    """Root of every error that cyxnode raises on purpose.
+
+    `str(error)` is one line for a person. Code reads the class, `message` and `fix` instead.
+    """
 
     exit_code = 1
 
-    def __init__(self, *args: object) -> None:  # gives `inspect.signature` something to read, as for all public names
+    def __init__(self, *args: object, fix: str = "") -> None:
         super().__init__(*args)
+        self.message = super().__str__()
+        self.fix = fix
+        if fix:
+            self.args = (f"{self.message} (fix: {fix})",)
 
 
 class LocalError(CyxError):
@@ -27,11 +32,42 @@ class LocalError(CyxError):
     exit_code = 2
 
     def __init__(self, message: str, *, field: str = "", fix: str = "") -> None:
+        super().__init__(f"{field}: {message}" if field else message, fix=fix)
         self.message = message
         self.field = field
-        self.fix = fix
-        text = f"{field}: {message}" if field else message
-        super().__init__(f"{text} (fix: {fix})" if fix else text)
+
+    def for_field(self, field: str) -> LocalError:
+        """Return the same problem under the name that the user knows the field by."""
+        return LocalError(self.message, field=field, fix=self.fix)
+
+
+class LocatedError(LocalError):
+    """Bad input at a `place` within its field, such as "line 7"."""
+
+    def __init__(self, place: str, problem: str = "", *, field: str = "", fix: str = "") -> None:
+        """`problem` begins with the space or punctuation that joins it to `place`."""
+        super().__init__(place + problem, field=field, fix=fix)
+        self.place = place
+        self.problem = problem.lstrip(":, ")
+
+    def for_field(self, field: str) -> LocatedError:
+        return LocatedError(self.place, self.message[len(self.place) :], field=field, fix=self.fix)
+
+
+class PromptError(LocalError):
+    """A prompt cannot be answered, for example because it is too long."""
+
+    def __init__(self, message: str, *, field: str = "", fix: str = "", is_too_long: bool = False) -> None:
+        super().__init__(message, field=field, fix=fix)
+        self.is_too_long = is_too_long
+        self.index: int | None = None  # among the task's prompts, if a worker has named one
+        self.problem = message  # without that index
+        self.token_counts: tuple[int, int] | None = None  # of the prompt and of the model's context
+
+    def for_field(self, field: str) -> PromptError:
+        error = PromptError(self.problem, field=field, fix=self.fix, is_too_long=self.is_too_long)
+        error.token_counts = self.token_counts
+        return error
 
 
 class ContractUndone(CyxError):
@@ -72,11 +108,13 @@ class RemoteError(CyxError):
 
     exit_code = 3
 
-    def __init__(self, message: str, *, peer: bytes = b"") -> None:
+    def __init__(self, message: str, *, peer: bytes = b"", fix: str = "") -> None:
         self.peer = peer
-        if not message.isprintable():
-            message = "".join(char if char.isprintable() else "·" for char in message)
-        super().__init__(message)
+        super().__init__(_printable(message), fix=_printable(fix))
+
+
+def _printable(text: str) -> str:
+    return text if text.isprintable() else "".join(char if char.isprintable() else "·" for char in text)
 
 
 class Refusal(RemoteError):
@@ -109,15 +147,6 @@ class VersionMismatch(Refusal):
         super().__init__(
             f"{text}: update cyxnode on the side that has version {min(peer_version, own_version)}", peer=peer
         )
-
-    @staticmethod
-    def refuser_version(refusal: Refusal) -> int | None:
-        """Return the protocol version of a peer that refused with a VersionMismatch, or None for other refusals.
-
-        The matched text is part of the protocol and must never be reworded.
-        """
-        match = re.search(r" reached a node of protocol version ([0-9]{1,5}):", str(refusal))
-        return int(match[1]) if match else None
 
 
 class TransientError(CyxError):

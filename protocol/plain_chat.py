@@ -7,7 +7,7 @@ from collections.abc import Callable
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from .errors import LocalError
+from .errors import LocalError, PromptError
 from .inference import InferTask, Turn
 from .tool_text import task_with_text_tools
 
@@ -46,7 +46,7 @@ def plain_task(task: InferTask, check_schema: Callable[[str], object] | None = N
     sizes = [len(text.encode()) for text in task.shared_texts().values()]
     sizes += prompt_sizes if task.dimensions else [max(prompt_sizes)]
     if max(sizes) > PLAIN_TEXT_MAX_BYTES or sum(sizes) > PLAIN_DIALOGUE_MAX_BYTES or len(task.turns) > PLAIN_TURNS_MAX:
-        raise LocalError("is too long for a node of release 0.4.0", field="prompt", fix=UPDATE_FIX)
+        raise PromptError("is too long for a node of release 0.4.0", field="prompt", fix=UPDATE_FIX, is_too_long=True)
     return task
 
 

@@ -15,8 +15,8 @@ from msgspec import structs
 from ...common.text import plain, size_text
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import CyxError, LocalError, RemoteError, TransientError
+from ...protocol.legacy.hints import split_wait
 from ...protocol.limits.hosting import HOSTING_POLL_S
-from ...protocol.messages.busy_hint import split_wait
 from ...protocol.messages.hosting import PREPARING_STATES, HostRequest, HostStatus, HubModel, adapter_job
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.units import NodeId, base58
@@ -289,7 +289,7 @@ class Hosts:
         if status.state in ("refused", "gated"):
             raise LocalError(problem, field="model", fix=plain(status.fix))
         if status.state == "failed":
-            raise TransientError(f"{problem} (fix: {plain(status.fix)})" if status.fix else problem)
+            raise TransientError(problem, fix=plain(status.fix))
         return status
 
     async def _send(self, node: NodeId, request: HostRequest, within_s: float) -> HostStatus:

@@ -12,8 +12,9 @@ from ...p2p.members.gate import GatedTransport
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError, Refusal
+from ...protocol.legacy.refusals import is_invite_revoked
 from ...protocol.limits.members import HOME_NAME_MAX_CHARS, UNLISTED_TIMEOUT_S
-from ...protocol.members.enrolment import INVITE_REVOKED, EnrolRequest, decode_response
+from ...protocol.members.enrolment import EnrolRequest, decode_response
 from ...protocol.members.greeting import ENROL_PROTOCOL, vouch
 from ...protocol.members.member_list import SignedList, open_list
 from ...protocol.units import parse_id
@@ -113,7 +114,7 @@ async def request_enrolment(
     try:
         raw = await transport.request(signer, ENROL_PROTOCOL, codec.encode(request), timeout_s=ENROL_TIMEOUT_S)
     except Refusal as refusal:
-        if INVITE_REVOKED in str(refusal):
+        if is_invite_revoked(refusal):
             raise InviteRevoked(invite) from None
         raise
     response = decode_response(raw)

@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Meta
 
 from ...protocol.causes import shortened
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, PromptError
 from ...protocol.inference import InferTask, ModelKind, ModelName, Turn
 from ...protocol.json_text import is_json_object
 from ...protocol.limits import compute as limits
@@ -159,7 +159,7 @@ def check_task(task: InferTask) -> None:
     dialogue_bytes = sum(sizes[field] for field in shared_texts) + max(sizes[field] for field in prompts)
     if dialogue_bytes > limits.DIALOGUE_MAX_BYTES:
         fix = f"at most {limits.DIALOGUE_MAX_BYTES}: remove the oldest turns"
-        raise LocalError(f"has {dialogue_bytes} bytes with its prompt", field="task.turns", fix=fix)
+        raise PromptError(f"has {dialogue_bytes} bytes with its prompt", field="task.turns", fix=fix, is_too_long=True)
     if task.plain and has_dialogue:
         raise LocalError("cannot be used with a plain text completion", field="task.system", fix="remove it")
 
@@ -227,7 +227,9 @@ def _checked_size(field: str, text: str) -> int:
     except UnicodeEncodeError:
         raise LocalError("holds a lone surrogate", field=f"task.{field}", fix="use valid Unicode") from None
     if size > limits.PROMPT_MAX_BYTES:
-        raise LocalError(f"has {size} bytes", field=f"task.{field}", fix=f"at most {limits.PROMPT_MAX_BYTES}")
+        raise PromptError(
+            f"has {size} bytes", field=f"task.{field}", fix=f"at most {limits.PROMPT_MAX_BYTES}", is_too_long=True
+        )
     return size
 
 

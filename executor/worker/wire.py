@@ -285,7 +285,7 @@ def to_failure(error: CyxError) -> WorkerFailure:
     kind = next((kind for kind, error_type in _FAILURE_TYPES.items() if isinstance(error, error_type)), "execution")
     if isinstance(error, LocalError):
         return WorkerFailure(kind, error.message, error.field, error.fix)
-    return WorkerFailure(kind, str(error))
+    return WorkerFailure(kind, error.message, fix=error.fix)
 
 
 def from_failure(failure: WorkerFailure) -> CyxError:
@@ -293,4 +293,4 @@ def from_failure(failure: WorkerFailure) -> CyxError:
     error_type = _FAILURE_TYPES.get(failure.kind, ExecutionFailed)
     if issubclass(error_type, LocalError):
         return error_type(failure.message, field=failure.field, fix=failure.fix)
-    return error_type(failure.message)
+    return error_type(failure.message, fix=failure.fix)

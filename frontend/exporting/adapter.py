@@ -13,6 +13,7 @@ from ..finetuning.base_model import BaseModel
 from ..finetuning.saved_adapter import SavedAdapter
 from ..finetuning.saved_adapter import adapter_error as adapter_error
 from ..finetuning.settings import CONFIG
+from ..jobs.hub_index import NoAccess
 
 _WHOLE_EMBEDDING = re.compile(r"\.(embed_tokens|wte|embed_in|lm_head)(\.token_adapter)?(\.base_layer)?\.weight$")
 
@@ -80,6 +81,6 @@ def _base_model(config: _Config, override: str | None) -> BaseModel:
     try:
         return BaseModel(name, config.revision if name == config.base_model_name_or_path else None)
     except LocalError as error:
-        if override is not None or "auth" in error.fix:
+        if override is not None or isinstance(error, NoAccess):
             fix = error.fix
         raise LocalError(f"{name[:200]}: {error.message}", field="base", fix=fix) from None

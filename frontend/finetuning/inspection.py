@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -13,7 +12,7 @@ import numpy as np
 
 from ...executor.data.columns import IGNORED, Columns
 from ...executor.limits import EXAMPLES_MAX
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, LocatedError
 from ..jobs.preview import Runs, decoded_runs
 from ..readers.chat_records import read_records
 from ..readers.chat_template import Example
@@ -31,7 +30,6 @@ PROBLEMS_LISTED_MAX = 100
 HISTOGRAM_BINS_MAX = 32
 REPORT_INTERVAL_S = 0.25
 _TOKENIZER_SETTINGS = ("model", "revision", "adapter", "chat_template")
-_PLACE = re.compile(r"((?:validation )?(?:line|row) \d+)[:,]? (.*)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,8 +94,7 @@ class DataReport:
     def add_problem(self, error: LocalError) -> None:
         self.problem_count += 1
         if len(self.problems) < PROBLEMS_LISTED_MAX:
-            match = _PLACE.fullmatch(error.message)
-            place, message = match.groups() if match else ("", error.message)
+            place, message = (error.place, error.problem) if isinstance(error, LocatedError) else ("", error.message)
             self.problems.append(Problem(place, _valid_unicode(message), _valid_unicode(error.fix)))
 
 

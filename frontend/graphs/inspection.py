@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, LocatedError
 from ..limits import GRAPH_ACTIVATIONS_MAX_BYTES
 from . import reader
 from .operations import OPS, ArgValue, Shape
@@ -118,7 +118,7 @@ def _inspect_node(node: JsonGraphNode, reports: dict[str, NodeReport], dtype: st
         with _recording(report):
             reader.check_trainable_id(checked_node)
         if input_shapes:
-            with _recording(report, prefix=f"{node.id} ({node.op}): "):
+            with _recording(report):
                 shape = reader.output_shape(checked_node, input_shapes)
                 if 4 * math.prod(shape) > GRAPH_ACTIVATIONS_MAX_BYTES:
                     raise LocalError(f"its output of shape {list(shape)} is too large", fix="make the model smaller")
@@ -163,15 +163,16 @@ def _inspect_topology(nodes: dict[str, JsonGraphNode], output: str, reports: dic
 
 
 @contextmanager
-def _recording(report: NodeReport, prefix: str = "") -> Iterator[None]:
-    """Add a LocalError to a node's problems, without the `prefix` of its message."""
+def _recording(report: NodeReport) -> Iterator[None]:
+    """Add a LocalError to a node's problems."""
     try:
         yield
     except LocalError as error:
-        if (problem := _problem(error, prefix)) not in report.problems:
+        problem = _problem(error, error.problem if isinstance(error, LocatedError) else "")
+        if problem not in report.problems:
             report.problems.append(problem)
 
 
-def _problem(error: LocalError, prefix: str = "") -> Problem:
+def _problem(error: LocalError, message: str = "") -> Problem:
     argument = re.search(r"\.(?:args|input)\.(\w+)$", error.field)
-    return Problem(error.message.removeprefix(prefix), error.fix, argument[1] if argument else "")
+    return Problem(message or error.message, error.fix, argument[1] if argument else "")

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Literal, NoReturn
 
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, LocatedError
 from ..limits import GRAPH_ACTIVATIONS_MAX_BYTES, GRAPH_MAX_BYTES, GRAPH_NODES_MAX, GRAPH_PARAMETERS_MAX, GRAPH_RANK_MAX
 from .documents import parse_json
 from .names import is_trainable_id
@@ -227,7 +227,8 @@ def output_shape(node: JsonGraphNode, input_shapes: tuple[Shape, ...]) -> Shape:
         shape = OPS[node.op].shape(node.args, input_shapes)
     except OperationError as error:
         error_path = f"{path}.args.{error.arg}" if error.arg else path
-        _refuse(error_path, f"{node.id} ({node.op}): {error}", "make it fit its input")
+        place = f"{node.id} ({node.op})"
+        raise LocatedError(place, f": {error}", field=f"{FIELD}.{error_path}", fix="make it fit its input") from None
     if len(shape) > GRAPH_RANK_MAX:
         _refuse(path, f"has {len(shape)} dimensions", f"at most {GRAPH_RANK_MAX}")
     return shape

@@ -22,7 +22,7 @@ from ...executor.data.scratch import folder, no_space_error
 from ...executor.data.token_stream import TokenStream, masked_tokens
 from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
 from ...protocol.causes import cause_of
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, LocatedError
 from ...protocol.limits.compute import SEQUENCE_MAX
 from ..datasets.token_examples import TokenExamples
 from .audit import RecordAudit
@@ -55,9 +55,9 @@ class RecordEncoder:
             examples = self._format(record, self._encoder, self._changes)
             self._audit.check(record, examples)
         except ConversationError as error:
-            raise LocalError(stored.place + error.problem, field=self._name, fix=error.fix) from None
+            raise LocatedError(stored.place, error.problem, field=self._name, fix=error.fix) from None
         except RecursionError:
-            raise LocalError(f"{stored.place} is nested too deeply", field=self._name, fix="flatten it") from None
+            raise LocatedError(stored.place, " is nested too deeply", field=self._name, fix="flatten it") from None
         self._source_notes |= dict.fromkeys(record.source_notes)
         return examples
 
@@ -71,7 +71,7 @@ class RecordEncoder:
         name = self._name
         if place := changes.labels.first_bad_answer:
             fix = f"{PREFERENCE_FIX}; if the column label means something else, remove it"
-            raise LocalError(f"{place} is preference data: its label marks a bad answer", field=name, fix=fix)
+            raise LocatedError(place, " is preference data: its label marks a bad answer", field=name, fix=fix)
         if examples:
             return
         if changes.shortest_prompt is not None:

@@ -13,7 +13,7 @@ from typing import TextIO
 from unicodedata import normalize
 
 from ...executor.limits import COLUMNS_MAX, CSV_RECORD_MAX_CHARS, EXAMPLES_MAX
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, LocatedError
 from ..datasets.class_checks import HEADER_FIX, header_key, repeats_header
 from .labels import MISSING, PLAIN_NUMBER
 from .text import open_text
@@ -46,7 +46,7 @@ class CsvFile:
         keys = set(map(header_key, self.names)) if has_words else set()
         for count, (line, cells) in enumerate(below):
             if header_key(cells[0]) in keys and repeats_header(self.names, _clean(cells)):
-                raise LocalError(f"line {line} repeats the header", field=str(self.path), fix=HEADER_FIX)
+                raise LocatedError(f"line {line}", " repeats the header", field=str(self.path), fix=HEADER_FIX)
             if count == EXAMPLES_MAX:
                 raise LocalError("has too many lines", field=str(self.path), fix=f"at most {EXAMPLES_MAX} examples")
             lines.append(line)
@@ -165,7 +165,9 @@ def _records(path: Path, delimiter: str) -> Iterator[tuple[int, list[str]]]:
                 line = reader.line_num + 1
                 lines.remaining_chars = CSV_RECORD_MAX_CHARS
         except csv.Error as error:
-            raise LocalError(f"line {line} cannot be read: {error}", field=str(path), fix="save it as CSV") from None
+            raise LocatedError(
+                f"line {line}", f" cannot be read: {error}", field=str(path), fix="save it as CSV"
+            ) from None
 
 
 def _clean(cells: Sequence[str]) -> Sequence[str]:

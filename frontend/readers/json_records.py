@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from ...executor.limits import CHAT_RECORD_MAX_CHARS, LOADED_MAX_BYTES
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, LocatedError
 from .chat_forms import RECORD_COLUMNS
 from .record import ChatRecord, OnBadLine, numbered, refuse_line
 from .text import open_text
@@ -100,8 +100,8 @@ def _top_level_values(path: Path, on_bad_line: OnBadLine) -> Iterator[ChatRecord
                 return
             first = False
             if len(line) > CHAT_RECORD_MAX_CHARS:
-                message = f"line {number} has over {CHAT_RECORD_MAX_CHARS} characters"
-                raise LocalError(message, field=str(path), fix="write one conversation a line")
+                message = f" has over {CHAT_RECORD_MAX_CHARS} characters"
+                raise LocatedError(f"line {number}", message, field=str(path), fix="write one conversation a line")
             try:
                 yield decoder.record(decoder.decode(line), number, in_lines=True)
             except (ValueError, RecursionError) as error:
@@ -144,4 +144,4 @@ def _skip_whitespace(text: str, offset: int) -> int:
 
 def _not_json(path: Path, line: int, error: object) -> LocalError:
     reason = getattr(error, "msg", error)  # without the decoder's own line number
-    return LocalError(f"line {line} is not valid JSON: {reason}", field=str(path), fix="write one object a line")
+    return LocatedError(f"line {line}", f" is not valid JSON: {reason}", field=str(path), fix="write one object a line")

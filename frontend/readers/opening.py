@@ -33,4 +33,4 @@ def opened(source: Any) -> Iterator[Any]:
         except LocalError as error:
             if error.field != "data":
                 raise
-            raise LocalError(error.message, field=str(source), fix=error.fix) from None
+            raise error.for_field(str(source)) from None

@@ -11,7 +11,7 @@ from typing import Any
 from ...executor.data.columns import Columns
 from ...executor.limits import COLUMNS_MAX
 from ...protocol.causes import cause_of
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, LocatedError
 from ..datasets.optional import import_arrow
 from .arrow import ArrowSource, class_labels
 from .arrow_records import ipc_batches
@@ -71,5 +71,5 @@ def _json_batches(path: Path) -> Iterator[list[ChatRecord]]:
     while batch := list(islice(records, _JSON_BATCH_ROWS)):
         for record in batch:
             if not isinstance(record.value, dict):
-                raise LocalError(f"{record.place} is not an object", field=str(path), fix="write one object a line")
+                raise LocatedError(record.place, " is not an object", field=str(path), fix="write one object a line")
         yield batch

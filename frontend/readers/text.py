@@ -19,7 +19,7 @@ import numpy as np
 from ...executor.data.columns import Columns
 from ...executor.data.tokens import END
 from ...executor.limits import PIECE_MAX_BYTES, TEXT_MAX_BYTES
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, LocatedError
 from .compression import open_decompressed
 
 WINDOW = 64  # tokens of one example
@@ -72,5 +72,5 @@ def _undecodable(path: Path, error: UnicodeDecodeError) -> LocalError:
             try:
                 line.decode()
             except UnicodeDecodeError:
-                return LocalError(f"line {number} is not in UTF-8", field=str(path), fix="save the file as UTF-8")
+                return LocatedError(f"line {number}", " is not in UTF-8", field=str(path), fix="save the file as UTF-8")
     return LocalError("is not in UTF-8", field=str(path), fix="save the file as UTF-8")

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from ...executor.limits import CHAT_RECORD_MAX_CHARS
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, LocatedError
 from .record import ChatRecord, OnBadLine, refuse_line
 from .sources import format_suffix
 from .text import open_text
@@ -54,13 +54,15 @@ def csv_rows(path: Path, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatR
                         cell for offset, cell in enumerate(cells) if offset and not any(names[offset : offset + 1])
                     ]
                     if any(extra) or any(names[len(cells) :]):
-                        message = f"line {line} has {len(cells)} cells, which do not match the header in line"
+                        message = f" has {len(cells)} cells, which do not match the header in line"
                         fix = f"begin with the names of the columns, and quote cells that contain {delimiter!r}"
-                        on_bad_line(LocalError(f"{message} {first_line - 1}", field=str(path), fix=fix))
+                        on_bad_line(
+                            LocatedError(f"line {line}", f"{message} {first_line - 1}", field=str(path), fix=fix)
+                        )
                     else:
                         yield ChatRecord(row, line, in_lines=True, storage="csv")
                 line = first_line + rows.line_num
     except csv.Error as error:
-        raise LocalError(f"line {line} is not CSV: {error}", field=str(path), fix="check its quotes") from None
+        raise LocatedError(f"line {line}", f" is not CSV: {error}", field=str(path), fix="check its quotes") from None
     finally:
         csv.field_size_limit(previous_limit)

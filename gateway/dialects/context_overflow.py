@@ -8,27 +8,18 @@ from __future__ import annotations
 
 import re
 
-from ...protocol.errors import CyxError, LocalError
+from ...protocol.errors import CyxError, LocalError, PromptError
 
 CODE = "context_length_exceeded"
 _PROMPT_FIELD = re.compile(r"(prompt|messages|system|input)(\[\d+\])?")
-_OVERFLOW = re.compile(
-    r"context of the model is"  # torch and llama.cpp
-    r"|context[ _](length|size|window)|maximum model length|max_model_len|too large to process"  # model servers
-    r"|^has \d+ bytes|^Expected `(str|array)` of length <=|too long for a node",  # the limits of a task
-    re.IGNORECASE,
-)
-_COUNTS = re.compile(r"has (\d+) tokens.*context of the model is (\d+)")
+_MSGSPEC_TOO_LONG = re.compile(r"Expected `(str|array)` of length <=")
 
 
 def is_context_overflow(error: CyxError) -> bool:
-    """Return whether `error` says that the prompt is too long.
-
-    A worker's refusal arrives as text, and each model server words it differently.
-    """
-    return isinstance(error, LocalError) and bool(
-        _PROMPT_FIELD.fullmatch(error.field) and _OVERFLOW.search(error.message)
-    )
+    """Return whether `error` says that the prompt is too long."""
+    if not isinstance(error, LocalError) or not _PROMPT_FIELD.fullmatch(error.field):
+        return False
+    return error.is_too_long if isinstance(error, PromptError) else bool(_MSGSPEC_TOO_LONG.match(error.message))
 
 
 def client_message(error: CyxError) -> str:
@@ -36,7 +27,7 @@ def client_message(error: CyxError) -> str:
     if not is_context_overflow(error):
         return str(error)
     counts = ""
-    if match := _COUNTS.search(str(error)):
-        tokens, context = map(int, match.groups())
+    if isinstance(error, PromptError) and error.token_counts is not None:
+        tokens, context = error.token_counts
         counts = f": {tokens} tokens > {min(context, tokens - 1)} maximum"  # the answer needs one token
     return f"prompt is too long{counts}. The input is longer than the model's context length. {error}"

@@ -78,9 +78,7 @@ def validate_task(task: InferTask, prompt_field: str = "messages") -> InferTask:
         check_task(task)
     except LocalError as error:
         name = error.field.removeprefix("task.").partition("[")[0]
-        raise LocalError(
-            error.message, field=(_REQUEST_FIELDS | {"prompts": prompt_field}).get(name, name), fix=error.fix
-        ) from None
+        raise error.for_field((_REQUEST_FIELDS | {"prompts": prompt_field}).get(name, name)) from None
     return task
 
 

@@ -13,7 +13,7 @@ from starlette.types import Receive, Scope, Send
 
 from ...client.asking import ModelProviders
 from ...executor.text.model import check_task
-from ...protocol.errors import LocalError, TransientError
+from ...protocol.errors import LocalError, PromptError, TransientError
 from ...protocol.inference import InferTask
 from ...protocol.limits.compute import PROMPTS_MAX
 from ...scheduler.wire.supervision import plain_nursery
@@ -21,7 +21,7 @@ from ..limits import EMBEDDING_BATCH_BYTES, TEXTS_MAX
 from ..routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
 from .reply import Answer, billing_metadata, json_response, watch_disconnect
 
-_PROMPT_ERROR = re.compile(r"(?s)task\.prompts\[(\d+)\]: (.*)")
+_PROMPT_FIELD = re.compile(r"task\.prompts\[(\d+)\]")
 
 
 EmbeddingInput = str | Annotated[list[Any], Meta(extra_json_schema={"items": {"type": "string"}, "minItems": 1})]
@@ -106,13 +106,10 @@ class EmbeddingsApp:
 
     def _locate_error(self, error: LocalError, start: int) -> LocalError:
         """Rewrite an error about a task's prompt, even a worker's, so that it names the text's index in the request."""
-        from_worker = error.field == "prompt"
-        match = _PROMPT_ERROR.fullmatch(error.message if from_worker else f"{error.field}: {error.message}")
-        if match is None:
-            return error
-        return LocalError(
-            match[2], field=f"{self.inputs.field}[{start + int(match[1])}]", fix="" if from_worker else error.fix
-        )
+        index = error.index if isinstance(error, PromptError) else None
+        if match := _PROMPT_FIELD.fullmatch(error.field):
+            index = int(match[1])
+        return error if index is None else error.for_field(f"{self.inputs.field}[{start + index}]")
 
 
 def _split_batches(texts: tuple[str, ...]) -> Iterator[tuple[int, tuple[str, ...]]]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import msgspec
 
 from ...client.asking import ModelProviders, conversation_request
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, PromptError
 from ...protocol.inference import InferTask, max_billable_tokens
 from ...protocol.limits.compute import GENERATED_TOKEN_UNITS
 from ...protocol.units import MicroCyx
@@ -54,7 +54,9 @@ def fit_task(request: InferenceRequest, providers: ModelProviders, budget: Micro
     size = prompt_bytes(task)
     if not task.cut and size > max(PROMPT_UNCHECKED_BYTES, PROMPT_BYTES_PER_TOKEN_MAX * providers.context):
         message = f"has {size} bytes, and the context of the model is {providers.context} tokens"
-        raise LocalError(message, field="prompt", fix="shorten it, or choose a model with a longer context")
+        raise PromptError(
+            message, field="prompt", fix="shorten it, or choose a model with a longer context", is_too_long=True
+        )
     limit = task.num_predict
     if (
         request.default_limit

@@ -66,7 +66,7 @@ async def find_model_device(plan: SlotPlan) -> ModelDevice:
     except LocalError as error:
         return ModelDevice(on_cpu, is_usable=False, problem=error.message, fix=error.fix)
     except ExecutionFailed as error:
-        problem = str(error).partition(" (fix: ")[0]
+        problem = error.message
         fix = llama_library_fix(problem) or f"check the GPU's driver, or run {installer_command('--llama', 'cpu')}"
         return ModelDevice(on_cpu, is_usable=False, problem=problem, fix=fix)
     if gpus:

@@ -141,7 +141,7 @@ async def _ask_running_network(folder: NetworkFolder, change: ListChange) -> Non
             await transport.request(signer, MANAGE_PROTOCOL, codec.encode(change), timeout_s=ENROL_TIMEOUT_S)
         except PeerUnreachable as error:
             text = f"the network did not confirm the change, and may be starting or stopping: {error}"
-            raise PeerUnreachable(f"{text} (fix: run this command again)") from None
+            raise PeerUnreachable(text, fix="run this command again") from None
 
 
 def _current_invite(folder: NetworkFolder) -> Invite:

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
+import structlog
 from msgspec.structs import replace
 
 from ...client.network.enrolment import FOUNDER_KEY_FILE, Enrolment, home_key, invite_token, preferred_name
@@ -35,6 +36,7 @@ from .notices import log_warning
 from .state import CURRENT_INVITE, NetworkFolder, NetworkState, write_private
 
 LIST_FILE = "signed.members"
+log = structlog.get_logger()
 _SALT_BYTES = 16
 
 

@@ -6,7 +6,7 @@ become busy declines the award.
 
 from __future__ import annotations
 
-from enum import IntEnum, unique
+from enum import Enum, IntEnum, auto, unique
 from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
@@ -94,6 +94,22 @@ class Reason(IntEnum):
     DEVICE = 15
     GPUS = 16  # it cannot lease as many equal slots as the job has ranks
     GATED = 17  # it cannot download the order's gated weights, and could take the job if they were uploaded
+
+
+class DeclineCause(Enum):
+    """Tells apart the declines that share a `Reason`. Protocol 3 has no field for it; see `legacy.hints`."""
+
+    NO_DATA = auto()
+    SLOW_UPLINK = auto()
+    JOB_TOO_LONG = auto()
+    JUROR_FEES = auto()
+    BID_EXPIRED = auto()
+    GPU_MEMORY = auto()
+    JOB_KIND = auto()
+    IGNORED_BUYER = auto()
+    REFUSED_CLAIM = auto()
+    DOWNLOAD_LIMIT = auto()
+    STAKE_LIMIT = auto()
 
 
 class NoBid(JobMessage, frozen=True):

@@ -21,6 +21,7 @@ from ...protocol.envelope.envelope import Signed, open_any
 from ...protocol.errors import LocalError, PeerUnreachable, RemoteError, TransientError
 from ...protocol.evidence.replies import Reply
 from ...protocol.inference import InferTask, max_quiet_s
+from ...protocol.legacy.refusals import prompt_refusal
 from ...protocol.limits.conversation import ANSWER_SILENT_S, REJOIN_DELAYS_S
 from ...protocol.limits.shared import FRAME_MAX_BYTES, MICRO
 from ...protocol.messages.conversation import Answered, Piece, Prompt, Replay, Stop
@@ -264,8 +265,7 @@ class Conversation:
             except PeerUnreachable:
                 await self.reset_stream()  # each stream begins with the last signature
         if answered.outcome == "refused":
-            fix = "" if "(fix: " in answered.reason else "change the prompt, or use another worker"
-            raise LocalError(answered.reason, field="prompt", fix=fix)
+            raise prompt_refusal(answered.reason)
         if answered.outcome == "failed":
             raise TransientError(f"the worker has failed: {answered.reason}")
         return answered

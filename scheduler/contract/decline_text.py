@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from ...protocol.messages.trade import Reason
+from ...protocol.legacy.hints import decline_cause
+from ...protocol.messages.trade import DeclineCause, Reason
 
 PASSED_OVER = "PASSED OVER"  # The reason logged for an auction winner that did not start.
 NO_OWNER_ADVICE = "Only the buyer can change this."
@@ -103,56 +104,41 @@ DECLINES: Mapping[Reason, DeclineText] = {
         "Get access to the model on the hub, log in, and run the node with --gated-models.",
     ),
 }
-SPECIAL_CASES: tuple[tuple[Reason, str, Mapping[str, str]], ...] = (
-    (
-        Reason.SLOW,
-        "could not download your data",
-        {
-            "label": "unable to download the data",
-            "buyer": "keep this machine online, check it with `cyxnode doctor`, or send less data",
-            "owner": "The buyer's connection failed or is too slow. If all buyers fail, run `cyxnode doctor`.",
-        },
-    ),
-    (
-        Reason.SLOW,
-        "to upload the checkpoints",
-        {
-            "buyer": "train fewer weights (as with LoRA), or save fewer checkpoints",
-            "owner": "If the uplink is faster than the node assumes, set --uplink.",
-        },
-    ),
-    (
-        Reason.SLOW,
-        "longer than a bid allows",
-        {"buyer": "make the job smaller, or wait for a faster node", "owner": "The job needs faster hardware."},
-    ),
-    (Reason.PRICE, "with the jurors' fees", {"buyer": "raise --max-cost or --budget"}),
-    (Reason.PRICE, "the bid has expired", {"buyer": "submit again", "owner": "Its price rose after the bid."}),
-    (Reason.MEMORY, "GPU memory", {"owner": "Close other programs that use the GPU."}),
-    (
-        Reason.MODEL,
-        "does not accept",
-        {
-            "buyer": "choose a model that `cyxnode market models` lists",
-            "owner": "Add the model with `cyxnode models add`.",
-        },
-    ),
-    (
-        Reason.ORDER,
-        "earlier orders never started",
-        {"label": "ignoring this buyer for a while", "buyer": "submit again after that time"},
-    ),
-    (
-        Reason.ORDER,
-        "a claim for this buyer was refused",
-        {
-            "label": "declining this buyer after a refused claim",
-            "buyer": "submit again after that time or with --no-jury, or ask the node's owner for --allow-buyer",
-            "owner": "If you trust this buyer, restart the node with --allow-buyer and the buyer's id.",
-        },
-    ),
-)
-"""Overrides for reasons with several causes. Each applies if the node's hint contains the given phrase."""
+CAUSE_TEXTS: Mapping[DeclineCause, Mapping[str, str]] = {
+    DeclineCause.NO_DATA: {
+        "label": "unable to download the data",
+        "buyer": "keep this machine online, check it with `cyxnode doctor`, or send less data",
+        "owner": "The buyer's connection failed or is too slow. If all buyers fail, run `cyxnode doctor`.",
+    },
+    DeclineCause.SLOW_UPLINK: {
+        "buyer": "train fewer weights (as with LoRA), or save fewer checkpoints",
+        "owner": "If the uplink is faster than the node assumes, set --uplink.",
+    },
+    DeclineCause.JOB_TOO_LONG: {
+        "buyer": "make the job smaller, or wait for a faster node",
+        "owner": "The job needs faster hardware.",
+    },
+    DeclineCause.JUROR_FEES: {"buyer": "raise --max-cost or --budget"},
+    DeclineCause.BID_EXPIRED: {"buyer": "submit again", "owner": "Its price rose after the bid."},
+    DeclineCause.GPU_MEMORY: {"owner": "Close other programs that use the GPU."},
+    DeclineCause.JOB_KIND: {
+        "buyer": "choose a model that `cyxnode market models` lists",
+        "owner": "Add the model with `cyxnode models add`.",
+    },
+    DeclineCause.IGNORED_BUYER: {"label": "ignoring this buyer for a while", "buyer": "submit again after that time"},
+    DeclineCause.REFUSED_CLAIM: {
+        "label": "declining this buyer after a refused claim",
+        "buyer": "submit again after that time or with --no-jury, or ask the node's owner for --allow-buyer",
+        "owner": "If you trust this buyer, restart the node with --allow-buyer and the buyer's id.",
+    },
+    DeclineCause.DOWNLOAD_LIMIT: {
+        "label": "at the daily download limit",
+        "buyer": "submit again in a few hours, or choose a model that the node already has",
+        "owner": "Downloads that led to no contract have used up the allowance. It refills over a day.",
+    },
+    DeclineCause.STAKE_LIMIT: {"owner": MORE_STAKE},
+}
+"""The texts that a cause replaces in those of its reason."""
 SILENT_WINNER = DeclineText("silent after the award", "check your connection with `cyxnode doctor`, and submit again")
 UNKNOWN = DeclineText("declining", "ask the node's owner what `cyxnode status` says")
 
@@ -162,10 +148,8 @@ def decline_text(code: str, hint: str = "") -> DeclineText:
     if code not in Reason.__members__:
         return SILENT_WINNER if code == PASSED_OVER else UNKNOWN
     reason = Reason[code]
-    overrides = next(
-        (texts for case_reason, phrase, texts in SPECIAL_CASES if case_reason is reason and phrase in hint), {}
-    )
-    return replace(DECLINES[reason], **overrides)
+    cause = decline_cause(reason, hint)
+    return DECLINES[reason] if cause is None else replace(DECLINES[reason], **CAUSE_TEXTS[cause])
 
 
 def counted(count: int, label: str) -> str:

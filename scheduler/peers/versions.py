@@ -13,12 +13,12 @@ from ...protocol.envelope import codec
 from ...protocol.envelope.envelope import PROTOCOL_VERSION, Envelope, envelope_message, open_any
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, Refusal, VersionMismatch
+from ...protocol.legacy.refusals import may_be_version_1, refuser_version
 from ...protocol.limits.presence import OBSERVER_FORGETS_MS, PROBE_TIMEOUT_S
 from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId
 from ..wire.wire import PEERS
 
-_VERSION_1_REFUSAL = "internal error"  # A version 1 node's response to any envelope of a later version.
 _VERSION_1_REQUEST = msgspec.msgpack.encode({"capability": b"", "heartbeat": b"", "execution_class": b"", "wanted": []})
 _RELEASES = {1: "0.2.0", 2: "0.3.0"}  # by protocol version
 _INCOMPATIBLE_PEERS_MAX = 64
@@ -73,8 +73,8 @@ async def version_behind(
         return error.theirs
     if not isinstance(error, Refusal):
         return None
-    if str(error) != _VERSION_1_REFUSAL:
-        peer_version = VersionMismatch.refuser_version(error)
+    if not may_be_version_1(error):
+        peer_version = refuser_version(error)
         return peer_version if peer_version != PROTOCOL_VERSION else None
     signature = key.sign(envelope_message(genesis, "PeersRequest", _VERSION_1_REQUEST, 1))
     request = codec.encode(Envelope(1, "PeersRequest", key.node_id, _VERSION_1_REQUEST, signature))

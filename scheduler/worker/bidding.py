@@ -29,10 +29,11 @@ from ...protocol.contract.statements import job_id
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.gossip import trade_topic
 from ...protocol.evidence.ranking import AwardAudit, asked, terms_of
+from ...protocol.legacy.hints import decline_cause
 from ...protocol.limits import trade as limits
 from ...protocol.limits.deal import LEAVING_S
 from ...protocol.limits.shared import AMOUNT_MAX, SLOT_MS
-from ...protocol.messages.trade import Announce, Bid, NoBid, Reason
+from ...protocol.messages.trade import Announce, Bid, DeclineCause, NoBid, Reason
 from ...protocol.ports.compute import Compute, ComputeMode
 from ...protocol.precision import PRECISIONS
 from ...protocol.slots import DeviceSlot, SlotKind, main_slot
@@ -358,7 +359,8 @@ class Bidder:
             fix = decline_text(Reason(response.reason).name, cause).owner.format(name="NAME")
             write_log = (
                 log.warning
-                if response.reason in OPERATOR_REASONS or response.hint.startswith(STAKE_LIMIT_HINT)
+                if response.reason in OPERATOR_REASONS
+                or decline_cause(response.reason, cause) is DeclineCause.STAKE_LIMIT
                 else log.info
             )
             write_log("no bid", job=base58(job), peer=base58(buyer), cause=cause, fix=fix)

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...protocol.contract.pools import precision_of
+from ...protocol.legacy.hints import with_wait
 from ...protocol.limits.conversation import STATED_WAIT_MIN_MS
-from ...protocol.messages.busy_hint import with_wait
 from ...protocol.order import AnswerOrder
 from ...protocol.pool_ids import model_pool
 from ...protocol.slots import DeviceSlot, JobDemand, main_slot

@@ -88,7 +88,7 @@ class ModelServerClient:
         try:
             yield
         except (httpx2.ConnectError, httpx2.ConnectTimeout):
-            raise TransientError(f"no model server answers at {self.url} (fix: {self._start_hint})") from None
+            raise TransientError(f"no model server answers at {self.url}", fix=self._start_hint) from None
         except httpx2.ReadTimeout:
             message = f"timeout: the model server at {self.url} sent nothing for {self._silence_max_s:g} s"
             raise TransientError(message) from None

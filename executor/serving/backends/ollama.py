@@ -205,7 +205,7 @@ class OllamaInference:
         digests = await self.digests()
         digest = digests.get(name, digests.get(f"{name}:latest"))
         if digest is None:
-            raise ExecutionFailed(f"the model server has no {name} (fix: ollama pull {name})")
+            raise ExecutionFailed(f"the model server has no {name}", fix=f"ollama pull {name}")
         return digest
 
     async def model_details(self, name: str) -> tuple[str, int]:

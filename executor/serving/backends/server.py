@@ -199,7 +199,7 @@ class ServerInference:
                 url = self._client.url
                 status = response.status_code
                 fix = "give its base URL, ending in /v1"
-                raise ExecutionFailed(f"{url} is not a model server: GET models returns {status} (fix: {fix})")
+                raise ExecutionFailed(f"{url} is not a model server: GET models returns {status}", fix=fix)
             models = msgspec.json.decode(response.content, type=ServerModels).data
         return {model.id: model.max_model_len or (model.meta and model.meta.n_ctx) or 0 for model in models}
 

@@ -165,8 +165,9 @@ class Chats:
         except CyxError as error:
             if not stop_requested.is_set():
                 reply.state = "busy" if isinstance(error, NodesBusy) else "failed"
-                reply.fix = error.fix if isinstance(error, LocalError) else ""
-                reply.error = str(error).removesuffix(f" (fix: {reply.fix})").removeprefix("model: ")
+                reply.fix = error.fix
+                field_name = error.field if isinstance(error, LocalError) else ""
+                reply.error = error.message if field_name in ("", "model") else f"{field_name}: {error.message}"
         if stop_requested.is_set() and reply.state != "complete":
             reply.state = "stopped"
         reply.loading = None

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 
 from ....common.text import clock_text, plain
 from ....protocol.errors import TransientError
-from ....protocol.messages.busy_hint import split_wait
+from ....protocol.legacy.hints import split_wait
 from ....protocol.messages.trade import NoBid, Reason
-
-_OLDER_HINT = re.compile(r"(another job is running), for about ([0-9]{1,7}) minutes?")  # of release 0.4.0
 
 
 class NodesBusy(TransientError):
@@ -23,17 +20,12 @@ class NodesBusy(TransientError):
 
 def is_long_wait(decline: NoBid) -> bool:
     """Return whether a node is paused or has a long job. A node that is busy with other chats bids again soon."""
-    has_end = _cause_and_wait(decline.hint)[1] is not None
+    has_end = split_wait(decline.hint)[1] is not None
     return decline.reason == Reason.DRAINING or (decline.reason == Reason.BUSY and has_end)
 
 
 def busy_error(model: str, hints: Iterable[str], now_ms: int) -> NodesBusy:
     """Return the error that names the earliest end among the hints of one or more nodes."""
-    cause, wait_s = min(map(_cause_and_wait, hints), key=lambda entry: (entry[1] is None, entry[1] or 0))
+    cause, wait_s = min(map(split_wait, hints), key=lambda entry: (entry[1] is None, entry[1] or 0))
     state = "unavailable" if wait_s is None else f"busy until about {clock_text(now_ms + 1_000 * wait_s, now_ms)}"
     return NodesBusy(plain(f"every node that can serve {model} is {state}: {cause}"), wait_s)
-
-
-def _cause_and_wait(hint: str) -> tuple[str, int | None]:
-    match = _OLDER_HINT.fullmatch(hint)
-    return (match[1], 60 * int(match[2])) if match else split_wait(hint)

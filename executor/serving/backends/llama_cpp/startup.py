@@ -32,7 +32,7 @@ def import_library() -> Any:
         import xllamacpp
     except ImportError as error:
         fix = llama_library_fix(str(error)) or "run cyxnode doctor"
-        raise ExecutionFailed(f"llama.cpp does not start: {error} (fix: {fix})") from None
+        raise ExecutionFailed(f"llama.cpp does not start: {error}", fix=fix) from None
     if backend_path := os.environ.get("GGML_BACKEND_PATH"):
         ctypes.CDLL(xllamacpp.xllamacpp.__file__).ggml_backend_load(os.fsencode(backend_path))
     return xllamacpp

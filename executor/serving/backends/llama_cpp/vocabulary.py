@@ -57,7 +57,7 @@ class Vocabulary:
             function.argtypes = arguments
         parameters = self._library.llama_model_default_params()
         if any(parameters.optional_pointers) or parameters.vocab_only or not parameters.use_extra_bufts:
-            raise ExecutionFailed(f"this version of llama.cpp is not supported (fix: {extra_command('llama')})")
+            raise ExecutionFailed("this version of llama.cpp is not supported", fix=extra_command("llama"))
         parameters.devices = (_Pointer * 1)()  # an empty list
         parameters.vocab_only = True
         self._model = self._library.llama_model_load_from_file(os.fsencode(path), parameters)

@@ -73,11 +73,11 @@ def read_torch(registered: RegisteredModel) -> ModelFiles:
         raise ExecutionFailed(f"the model file cannot be opened: {error.filename}: {error.strerror}") from None
     if sha256(weights).digest() != manifest.digest:
         raise ExecutionFailed(
-            f"{registered.weights_path} does not match the model's manifest (fix: add the model again)"
+            f"{registered.weights_path} does not match the model's manifest", fix="add the model again"
         )
     if cid_of(program) != manifest.program_cid:
         raise ExecutionFailed(
-            f"{registered.program_path} does not match the model's manifest (fix: add the model again)"
+            f"{registered.program_path} does not match the model's manifest", fix="add the model again"
         )
     return ModelFiles(manifest, program, weights)
 

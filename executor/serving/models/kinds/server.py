@@ -72,7 +72,7 @@ class ServerSource:
                 raise ExecutionFailed(f"the model server at {server} no longer has {name}")
             if digest not in (digest_of(name), digest_of(name, await template_suffix(backend, name))):
                 fix = "add it again"
-                raise ExecutionFailed(f"the chat template of the model server's {name} has changed (fix: {fix})")
+                raise ExecutionFailed(f"the chat template of the model server's {name} has changed", fix=fix)
             features = await backend.features()
         warm = True
         vram_bytes = 0

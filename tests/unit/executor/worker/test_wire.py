@@ -93,12 +93,12 @@ def test_frames_are_bounded_before_they_are_read() -> None:
 
 @pytest.mark.parametrize(
     "error",
-    [LocalError("m", field="model.nodes[0]", fix="f"), RemoteError("state"), ExecutionFailed("died")],
+    [LocalError("m", field="model.nodes[0]", fix="f"), RemoteError("state"), ExecutionFailed("died", fix="f")],
 )
 def test_errors_keep_their_kind(error: LocalError | RemoteError | ExecutionFailed) -> None:
     back = wire.from_failure(wire.to_failure(error))
     assert type(back) is type(error)
-    assert str(back) == str(error)
+    assert (str(back), back.message, back.fix) == (str(error), error.message, error.fix)
 
 
 def test_filter_has_whole_instructions_and_short_jumps() -> None:

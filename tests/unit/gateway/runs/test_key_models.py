@@ -12,7 +12,7 @@ from cyxnode.gateway.runs.adapters import store_adapter
 from cyxnode.gateway.runs.results import new_checkpoint
 from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
 from cyxnode.protocol.envelope.cid import cid_of
-from cyxnode.protocol.messages.busy_hint import with_wait
+from cyxnode.protocol.legacy.hints import with_wait
 from cyxnode.protocol.messages.hosting import HostStatus
 from cyxnode.protocol.units import base58
 from gateway_world import opened

@@ -13,17 +13,18 @@ from cyxnode.cli.job.text import explanation_json, explanation_lines
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
 from cyxnode.dashboard.diagnosis import NodeFacts, diagnose
+from cyxnode.protocol.legacy.hints import PHRASES
 from cyxnode.protocol.limits.shared import TEXT_MAX_CHARS
 from cyxnode.protocol.limits.trade import HINT_MAX_CHARS
 from cyxnode.protocol.messages.trade import NoBid, Reason
 from cyxnode.scheduler.buyer.auction.declines import why_unsold, with_fix
-from cyxnode.scheduler.contract.decline_text import DECLINES, PASSED_OVER, SPECIAL_CASES, decline_text
+from cyxnode.scheduler.contract.decline_text import DECLINES, PASSED_OVER, decline_text
 from cyxnode.scheduler.contract.events import Declined, Reached
 from cyxnode.scheduler.worker.bid_log import BidOutcome
 from cyxnode.scheduler.worker.quoting import Unfit
 
 CODE = re.compile(rf"\b({'|'.join([*Reason.__members__, PASSED_OVER, 'UNSOLD'])})\b")
-CASES = [*((reason, "its own words") for reason in Reason), *((reason, words) for reason, words, _ in SPECIAL_CASES)]
+CASES = [*((reason, "its own words") for reason in Reason), *PHRASES.values()]
 NODE = bytes(32)
 
 
@@ -51,8 +52,10 @@ def test_every_reader_gets_the_cause_and_a_step_but_no_code(reason, hint):
 
 def test_the_words_that_select_a_step_are_those_that_workers_send():
     source = "".join(path.read_text() for path in Path(cyxnode.scheduler.worker.__file__).parent.glob("*.py"))
-    assert DECLINES.keys() == set(Reason) and not [words for _, words, _ in SPECIAL_CASES if words not in source]
+    assert DECLINES.keys() == set(Reason) and not [words for _, words in PHRASES.values() if words not in source]
     assert "--uplink" not in decline_text("SLOW", "the first steps take more than 60 s on this node").owner
+    text = decline_text("MODEL", "this node has reached its limit for unpaid downloads, 5 MB a day")
+    assert "download limit" in text.label and "--hub" not in text.buyer + text.owner
 
 
 def test_every_flag_and_command_in_a_step_exists():

@@ -19,8 +19,8 @@ from cyxnode.executor.slot_set import SlotSet
 from cyxnode.node.desktop import Devices
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.legacy.hints import split_wait
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S, RESPONSE_GRACE_S
-from cyxnode.protocol.messages.busy_hint import split_wait
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.scheduler.buyer.terms import terms_of
