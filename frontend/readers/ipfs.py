@@ -33,8 +33,8 @@ def downloaded(uri: str) -> Iterator[Path]:
         yield path
     except LocalError as error:
         message, field, fix = (text.replace(str(path), uri) for text in (error.message, error.field, error.fix))
-            if (message, fix) == (error.message, error.fix):
-                raise error.for_field(field) from None
+        if (message, fix) == (error.message, error.fix):
+            raise error.for_field(field) from None
         raise LocalError(message, field=field, fix=fix) from None
 
 

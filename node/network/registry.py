@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-import structlog
 from msgspec.structs import replace
 
 from ...client.network.enrolment import FOUNDER_KEY_FILE, Enrolment, home_key, invite_token, preferred_name
@@ -36,7 +35,6 @@ from .notices import log_warning
 from .state import CURRENT_INVITE, NetworkFolder, NetworkState, write_private
 
 LIST_FILE = "signed.members"
-log = structlog.get_logger()
 _SALT_BYTES = 16
 
 
@@ -62,7 +60,8 @@ class MemberRegistry:
         if self._stored is None:
             with suppress(OSError):  # A new network has no list, and `_commit` reports a folder that is not writable.
                 path = set_aside(folder.path / LIST_FILE, ".damaged")
-                log.warning("the member list is damaged", kept_as=str(path), fix="check `cyxnode network status`")
+                fix = "check the members with `cyxnode network status`, and send the new invite to missing ones"
+                warn(f"the member list is damaged, and is kept as {path} (fix: {fix})")
             salt = b"" if state.begins_open else secrets.token_bytes(_SALT_BYTES)
             self._commit(MemberList(closed=not state.begins_open, invite_salt=salt))
         self.enrol(self._founder, preferred_name(home))

@@ -78,7 +78,7 @@ class RankLink:
         while True:
             reply = decode_frame(self._read(frame_length(self._read(HEADER.size))), _REPLIES)
             if isinstance(reply, WorkerFailure):
-                raise DeviceFailed(f"rank {self.rank} failed: {reply.message}")
+                raise DeviceFailed(f"rank {self.rank} failed: {reply.message}", fix=reply.fix)
             if isinstance(reply, kind):
                 return reply
 

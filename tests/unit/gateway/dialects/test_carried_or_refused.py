@@ -18,6 +18,7 @@ from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.json_text import replace_lone_surrogates
+from cyxnode.protocol.legacy.refusals import prompt_refusal
 from cyxnode.protocol.limits.compute import DIALOGUE_MAX_BYTES, TURNS_MAX
 from scripted_worker import Worker, ask
 
@@ -114,13 +115,13 @@ def test_an_overflow_has_the_words_that_clients_match(path: str) -> None:
         b"the request exceeds the available context size, try increasing it",
     )
     for reason in (*(str(server_error(400, said, 0)) for said in servers), refused_by_engine()):
-        response = error_response(path, LocalError(reason, field="prompt"))
+        response = error_response(path, prompt_refusal(reason))
         body = bytes(response.body).decode()
         assert response.status_code == 400
         assert "prompt is too long" in body and "is longer than the model's context length" in body
         assert ('"code":"context_length_exceeded"' in body) is (path == "/v1/chat/completions")
     assert "prompt is too long: 300 tokens > 256 maximum" in body
-    other = LocalError(str(server_error(400, b"invalid grammar", 0)), field="prompt")
+    other = prompt_refusal(str(server_error(400, b"invalid grammar", 0)))
     assert b"too long" not in error_response(path, other).body
 
 

@@ -128,6 +128,7 @@ async def test_a_damaged_list_neither_opens_the_network_nor_revives_an_invite(ne
     network.start(begins_open=True)
     (network.folder.path / LIST_FILE).write_bytes(b"damaged")
     network.start()
+    assert (network.folder.path / f"{LIST_FILE}.damaged").read_bytes() == b"damaged"
     assert network.registry.members.closed
     with pytest.raises(InviteRevoked):
         await network.join("ann", network.terms)
