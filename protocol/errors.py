@@ -35,6 +35,7 @@ class LocalError(CyxError):
         super().__init__(f"{field}: {message}" if field else message, fix=fix)
         self.message = message
         self.field = field
+        self.fix = fix
 
     def for_field(self, field: str) -> LocalError:
         """Return the same problem under the name that the user knows the field by."""
