@@ -11,9 +11,9 @@ from .causes import cause_of
 
 
 class CyxError(Exception):
-    """Root of every error that cyxnode raises on purpose.
+    """Root of every error that cyxnode raises on purpose. `str(error)` is one line for a person.
 
-    `str(error)` is one line for a person. Code reads the class, `message` and `fix` instead.
+    Code reads the class, `message` and `fix` instead.
     """
 
     exit_code = 1
