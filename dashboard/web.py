@@ -100,18 +100,18 @@ async def index(_: Request) -> Response:
     return _file("index.html", HEADERS)
 
 
-async def _asset(request: Request) -> Response:
+async def asset(request: Request) -> Response:
     name = request.path_params["name"]
     if not ASSET_NAME.fullmatch(name):
         raise HTTPException(404)
     return _file(f"assets/{name}", ASSET_HEADERS)
 
 
-async def _licenses(_: Request) -> Response:
+async def licenses(_: Request) -> Response:
     return _file("licenses.txt", HEADERS)
 
 
-ASSET_ROUTES = (Route(ASSETS_PREFIX + "{name}", _asset), Route(LICENSES_PATH, _licenses))
+ASSET_ROUTES = (Route(ASSETS_PREFIX + "{name}", asset), Route(LICENSES_PATH, licenses))
 
 
 def is_page_file(path: str) -> bool:

@@ -13,6 +13,7 @@ from typing import Any
 import httpx
 from trio.testing import MockClock
 
+from api_contract import checked
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.text.model import ModelManifest
 from cyxnode.gateway.app import GatewayContext, gateway
@@ -50,7 +51,7 @@ async def opened(
             Budgets(keys),
             JobSession(world.service, nursery, folder),
         )
-        url = await nursery.start(partial(serve_app, gateway(office), "127.0.0.1", 0))
+        url = await nursery.start(partial(serve_app, checked(gateway(office)), "127.0.0.1", 0))
         yield Gateway(url, keys.add("test"), office, world)
         nursery.cancel_scope.cancel()
 

@@ -14,6 +14,7 @@ import pytest
 import trio
 from msgspec import structs
 
+from api_contract import checked
 from cyxnode.client.record.describing import spec_settings
 from cyxnode.client.requester.adapter import AdapterPlan
 from cyxnode.client.requester.session import JobSession
@@ -64,7 +65,7 @@ class RunsWorld:
             market = Market(service)
             self.session = JobSession(service, nursery, self.folder)
             context = GatewayContext(market, Router(service, market, nursery), Budgets(self.keys), self.session)
-            transport = httpx.ASGITransport(gateway(context))
+            transport = httpx.ASGITransport(checked(gateway(context)))
             headers = {"x-api-key": self.secret}
             async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1/v1", headers=headers) as http:
                 yield http

@@ -5,14 +5,13 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
 
 from ...executor.data.columns import IGNORED, Columns
 from ...executor.limits import EXAMPLES_MAX
-from ...protocol.errors import LocalError, LocatedError
+from ...protocol.errors import LocalError
 from ..jobs.preview import Runs, decoded_runs
 from ..readers.chat_records import read_records
 from ..readers.chat_template import Example
@@ -21,81 +20,15 @@ from ..readers.detection import is_chats
 from ..readers.opening import opened
 from ..spec import FinetuneSpec
 from .base_model import BaseModel
+from .data_report import DataReport, Lengths, Sample, valid_unicode
 from .lora import length_limit, tokenize_source
 from .objectives import ObjectiveChoice
 from .starting_adapter import starting_point
 
 SAMPLES_MAX = 20
-PROBLEMS_LISTED_MAX = 100
 HISTOGRAM_BINS_MAX = 32
 REPORT_INTERVAL_S = 0.25
 _TOKENIZER_SETTINGS = ("model", "revision", "adapter", "chat_template")
-
-
-@dataclass(frozen=True, slots=True)
-class Sample:
-    """One decoded example. A preference pair has two named sequences, and any other example has one named ""."""
-
-    place: str
-    tokens: int
-    trained_tokens: int
-    sequences: dict[str, Runs]
-
-
-@dataclass(frozen=True, slots=True)
-class Problem:
-    """An error for which training would refuse the data. `place` is empty if it concerns the whole source."""
-
-    place: str
-    message: str
-    fix: str
-
-
-@dataclass(frozen=True, slots=True)
-class Lengths:
-    """The distribution of tokens per sequence. The histogram's first bin begins at `shortest`."""
-
-    shortest: int
-    median: int
-    longest: int
-    bin_width: int
-    histogram: list[int]
-
-    @staticmethod
-    def of(counts: Counter[int]) -> Lengths:
-        lengths, weights = np.array(sorted(counts.items())).T
-        shortest = int(lengths[0])
-        longest = int(lengths[-1])
-        median = int(lengths[np.searchsorted(weights.cumsum(), weights.sum() / 2)])
-        width = (longest - shortest) // HISTOGRAM_BINS_MAX + 1
-        histogram = np.bincount((lengths - shortest) // width, weights)
-        return Lengths(shortest, median, longest, width, [int(count) for count in histogram])
-
-
-@dataclass(slots=True)
-class DataReport:
-    """What has been found in the data so far. `samples` are the first examples."""
-
-    architecture: str
-    context: int | None
-    has_chat_template: bool
-    objective: str = ""
-    examples: int = 0
-    tokens: int = 0
-    trained_tokens: int = 0
-    lengths: Lengths | None = None
-    samples: list[Sample] = field(default_factory=list)
-    longest_sample: Sample | None = None
-    problem_count: int = 0
-    problems: list[Problem] = field(default_factory=list)
-    is_aborted: bool = False  # Whether an error made the rest of the source unreadable.
-    notes: list[str] = field(default_factory=list)
-
-    def add_problem(self, error: LocalError) -> None:
-        self.problem_count += 1
-        if len(self.problems) < PROBLEMS_LISTED_MAX:
-            place, message = (error.place, error.problem) if isinstance(error, LocatedError) else ("", error.message)
-            self.problems.append(Problem(place, _valid_unicode(message), _valid_unicode(error.fix)))
 
 
 class Inspector:
@@ -157,8 +90,8 @@ class _Scan:
 
     def summary(self) -> DataReport:
         self._report.objective = self._choice.objective.title
-        self._report.lengths = Lengths.of(self._length_counts) if self._length_counts else None
-        self._report.notes = list(map(_valid_unicode, self._encoder.notes()))
+        self._report.lengths = _lengths(self._length_counts) if self._length_counts else None
+        self._report.notes = list(map(valid_unicode, self._encoder.notes()))
         return self._report
 
     def _has_records(self, content: Any) -> bool:
@@ -219,6 +152,11 @@ class _Scan:
         return {name: decoded_runs(row, self._tokenizer) for name, row in zip(names, rows, strict=False)}
 
 
-def _valid_unicode(text: str) -> str:
-    """Replace unpaired surrogates, which a message may quote from the data."""
-    return text.encode(errors="replace").decode()
+def _lengths(counts: Counter[int]) -> Lengths:
+    lengths, weights = np.array(sorted(counts.items())).T
+    shortest = int(lengths[0])
+    longest = int(lengths[-1])
+    median = int(lengths[np.searchsorted(weights.cumsum(), weights.sum() / 2)])
+    width = (longest - shortest) // HISTOGRAM_BINS_MAX + 1
+    histogram = np.bincount((lengths - shortest) // width, weights)
+    return Lengths(shortest, median, longest, width, [int(count) for count in histogram])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal, TypedDict
 
 from .operations import OPS, Arg
 
@@ -71,7 +71,28 @@ _INITIAL_VALUES = {
 """What a new node gets for the arguments that have no default."""
 
 
-def describe_operations() -> list[dict[str, Any]]:
+class GraphArgument(TypedDict):
+    """An argument of an operation. A new node gets `initial` if there is no default."""
+
+    name: str
+    kind: Literal["int", "float", "bool", "ints"]
+    allowed: str
+    default: Any
+    initial: int | None
+    is_inferred: bool
+    help: str
+
+
+class GraphOperation(TypedDict):
+    name: str
+    group: str
+    description: str
+    min_inputs: int
+    max_inputs: int
+    arguments: list[GraphArgument]
+
+
+def describe_operations() -> list[GraphOperation]:
     """Return each operation with its group, its number of inputs and its arguments, in the palette's order."""
     return [
         {
@@ -87,7 +108,7 @@ def describe_operations() -> list[dict[str, Any]]:
     ]
 
 
-def _describe_argument(operation: str, name: str, argument: Arg) -> dict[str, Any]:
+def _describe_argument(operation: str, name: str, argument: Arg) -> GraphArgument:
     full_name = f"{operation}.{name}"
     return {
         "name": name,

@@ -23,7 +23,7 @@ from .reader import FIELD, INPUT, JsonGraphNode
 
 
 @dataclass(frozen=True, slots=True)
-class Problem:
+class GraphProblem:
     """One reason why a graph cannot be trained. `argument` names the value to change, if one is to blame."""
 
     message: str
@@ -32,21 +32,21 @@ class Problem:
 
 
 @dataclass(slots=True)
-class NodeReport:
+class GraphNodeReport:
     """What is known about a node. `inferred` has the arguments that follow from its input's shape."""
 
     shape: Shape | None = None
     parameters: int | None = None
     inferred: dict[str, Any] = field(default_factory=dict)
-    problems: list[Problem] = field(default_factory=list)
+    problems: list[GraphProblem] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
 class GraphReport:
     """The findings for each node and for the input, by id. `problems` are those of the graph as a whole."""
 
-    nodes: dict[str, NodeReport]
-    problems: list[Problem]
+    nodes: dict[str, GraphNodeReport]
+    problems: list[GraphProblem]
     parameters: int
     is_valid: bool
     model_definition: dict[str, Any]
@@ -56,7 +56,7 @@ class GraphReport:
 def inspect_graph(definition: object) -> GraphReport:
     """Check a draft. Raises LocalError only if it cannot be drawn, as with an unknown operation or a repeated id."""
     document, nodes = reader.parse_outline(definition)
-    reports = {name: NodeReport() for name in (INPUT, *nodes)}
+    reports = {name: GraphNodeReport() for name in (INPUT, *nodes)}
     dtype = None
     with _recording(reports[INPUT]):
         reports[INPUT].shape, dtype = reader.check_input(document["input"])
@@ -75,7 +75,7 @@ def inspect_graph(definition: object) -> GraphReport:
             if position := re.match(rf"{FIELD}\.nodes\[(\d+)\]", error.field):
                 reports[list(nodes)[int(position[1])]].problems.append(_problem(error))
             else:
-                problems.append(Problem(f"the model {error.message}", error.fix))
+                problems.append(GraphProblem(f"the model {error.message}", error.fix))
     parameters = sum(report.parameters or 0 for report in reports.values())
     return GraphReport(reports, problems, parameters, is_valid, completed_graph)
 
@@ -98,7 +98,7 @@ def _with_arguments(document: dict[str, Any], arguments: dict[str, dict[str, Any
     return document | {"nodes": [node | {"args": arguments[node["id"]]} for node in document["nodes"]]}
 
 
-def _inspect_node(node: JsonGraphNode, reports: dict[str, NodeReport], dtype: str | None) -> None:
+def _inspect_node(node: JsonGraphNode, reports: dict[str, GraphNodeReport], dtype: str | None) -> None:
     report = reports[node.id]
     operation = OPS[node.op]
     input_shapes = _input_shapes(node, reports)
@@ -126,19 +126,19 @@ def _inspect_node(node: JsonGraphNode, reports: dict[str, NodeReport], dtype: st
                 return
 
 
-def _input_shapes(node: JsonGraphNode, reports: dict[str, NodeReport]) -> tuple[Shape, ...]:
+def _input_shapes(node: JsonGraphNode, reports: dict[str, GraphNodeReport]) -> tuple[Shape, ...]:
     """Return the shapes of a node's inputs, or none unless all of them are connected and known."""
     try:
         reader.check_input_count(node)
     except LocalError as error:
         count = {0: "no input", 1: "only one input"}.get(len(node.inputs), f"{len(node.inputs)} inputs")
-        reports[node.id].problems.append(Problem(f"has {count}", error.fix))
+        reports[node.id].problems.append(GraphProblem(f"has {count}", error.fix))
         return ()
     shapes = tuple(shape for source in node.inputs if (shape := reports[source].shape) is not None)
     return shapes if len(shapes) == len(node.inputs) else ()
 
 
-def _valid_arguments(node: JsonGraphNode, report: NodeReport) -> dict[str, ArgValue]:
+def _valid_arguments(node: JsonGraphNode, report: GraphNodeReport) -> dict[str, ArgValue]:
     values = {}
     for name, argument in OPS[node.op].args.items():
         if name in node.args or argument.input_axis is None:
@@ -147,23 +147,25 @@ def _valid_arguments(node: JsonGraphNode, report: NodeReport) -> dict[str, ArgVa
     return values
 
 
-def _inspect_topology(nodes: dict[str, JsonGraphNode], output: str, reports: dict[str, NodeReport]) -> list[Problem]:
+def _inspect_topology(
+    nodes: dict[str, JsonGraphNode], output: str, reports: dict[str, GraphNodeReport]
+) -> list[GraphProblem]:
     """Mark the nodes of a cycle and the ends of unused branches. Returns the problems that belong to no node."""
     try:
         TopologicalSorter({name: node.inputs for name, node in nodes.items()}).prepare()
     except CycleError as error:
         for name in error.args[1][1:]:
-            reports[name].problems.append(Problem("depends on its own output", "break the cycle"))
+            reports[name].problems.append(GraphProblem("depends on its own output", "break the cycle"))
     if not output:
-        return [Problem("no layer is connected to the output", "connect the last layer")]
+        return [GraphProblem("no layer is connected to the output", "connect the last layer")]
     used_ids = {output, *(source for node in nodes.values() for source in node.inputs)}
     for name in nodes.keys() - used_ids:
-        reports[name].problems.append(Problem("its output is never used", "connect it or remove it"))
+        reports[name].problems.append(GraphProblem("its output is never used", "connect it or remove it"))
     return []
 
 
 @contextmanager
-def _recording(report: NodeReport) -> Iterator[None]:
+def _recording(report: GraphNodeReport) -> Iterator[None]:
     """Add a LocalError to a node's problems."""
     try:
         yield
@@ -173,6 +175,6 @@ def _recording(report: NodeReport) -> Iterator[None]:
             report.problems.append(problem)
 
 
-def _problem(error: LocalError, message: str = "") -> Problem:
+def _problem(error: LocalError, message: str = "") -> GraphProblem:
     argument = re.search(r"\.(?:args|input)\.(\w+)$", error.field)
-    return Problem(message or error.message, error.fix, argument[1] if argument else "")
+    return GraphProblem(message or error.message, error.fix, argument[1] if argument else "")

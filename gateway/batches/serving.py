@@ -7,13 +7,12 @@ from functools import partial
 import msgspec
 import trio
 from starlette.requests import Request
-from starlette.responses import Response
 
 from ..auth.keys import Key
 from ..dialects.fields import Body
-from ..dialects.reply import json_response
-from ..files.record_store import paginate
-from .batch import Endpoint, new_batch
+from ..routes.declaration import route
+from ..routes.pages import Page, PageQuery, paginate
+from .batch import Batch, Endpoint, new_batch
 from .runner import BatchRunner
 
 
@@ -28,7 +27,8 @@ class BatchFields(msgspec.Struct, kw_only=True):
 BATCH = Body(BatchFields, {"completion_window": ("24h",)}, ignored={"output_expires_after"})
 
 
-async def create_batch(runner: BatchRunner, request: Request) -> Response:
+@route("POST", "/v1/batches", BATCH, works_offline=False)
+async def create_batch(runner: BatchRunner, request: Request) -> Batch:
     """Create a batch from an uploaded file of requests."""
     key: Key = request.scope["key"]
     body = await BATCH.read(request)
@@ -37,20 +37,23 @@ async def create_batch(runner: BatchRunner, request: Request) -> Response:
     batch = await trio.to_thread.run_sync(partial(new_batch, files, file, body.endpoint, body.metadata))
     runner.batches(key).add(batch)
     runner.begin(key, batch)
-    return json_response(batch)
+    return batch
 
 
-async def list_batches(runner: BatchRunner, request: Request) -> Response:
+@route("GET", "/v1/batches")
+async def list_batches(runner: BatchRunner, request: Request, query: PageQuery) -> Page[Batch]:
     """List batches, newest first."""
-    return paginate(runner.batches(request.scope["key"]).all(), request)
+    return paginate(runner.batches(request.scope["key"]).all(), query)
 
 
-async def show_batch(runner: BatchRunner, request: Request) -> Response:
+@route("GET", "/v1/batches/{name}")
+async def show_batch(runner: BatchRunner, request: Request) -> Batch:
     """Get a batch and its progress."""
-    return json_response(runner.batches(request.scope["key"]).get(request.path_params["name"]))
+    return runner.batches(request.scope["key"]).get(request.path_params["name"])
 
 
-async def cancel_batch(runner: BatchRunner, request: Request) -> Response:
+@route("POST", "/v1/batches/{name}/cancel", works_offline=False)
+async def cancel_batch(runner: BatchRunner, request: Request) -> Batch:
     """Cancel a batch. Responses that are already complete are kept."""
     key: Key = request.scope["key"]
-    return json_response(runner.cancel(key, runner.batches(key).get(request.path_params["name"])))
+    return runner.cancel(key, runner.batches(key).get(request.path_params["name"]))

@@ -6,7 +6,7 @@ silently. If it is unsupported, it is accepted only with a neutral value, which 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import cache
@@ -33,13 +33,16 @@ class Body(Generic[T]):
     """The parser for one kind of request body, and the source of its schema in `GET /openapi.json`.
 
     `kind` declares the supported fields. `neutral` maps unsupported fields to the values accepted for them. The fields
-    in `ignored` may have any value.
+    in `ignored` may have any value. Only the schema uses `parts`, the parsers of nested objects, and `extra_fields`,
+    which describes the fields that the handler parses separately.
     """
 
     kind: type[T]
     neutral: Neutral = field(default_factory=dict)
     ignored: Collection[str] = ()
     max_bytes: int = GATEWAY_BODY_MAX_BYTES
+    parts: tuple[Body[Any], ...] = ()
+    extra_fields: Callable[[], dict[str, Any]] = dict
 
     async def read(self, request: Request) -> T:
         """Read and parse the request's body. Raises a LocalError that names the invalid field."""

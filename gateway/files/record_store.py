@@ -1,28 +1,22 @@
-"""Stores an API key's records as atomically written JSON files, and lists them in pages."""
+"""Stores an API key's records as atomically written JSON files."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Generic, Protocol, TypeVar
 
 import msgspec
-from starlette.requests import Request
-from starlette.responses import Response
 
 from ...common.files import write_atomically
 from ...common.records import read_json, reporting_damage
-from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import LocalError
-from ..dialects.reply import json_response
-from ..limits import PAGE_MAX, RECORDS_MAX
+from ..limits import RECORDS_MAX
 from ..refusals import Refused
 
 _ID = re.compile(r"[a-z]+[-_][0-9a-f]{24}")
-_CURSORS = BoundedDict[str, int](4_096)
-"""The creation time of the last record of each recent page, in case a client deletes it before the next page."""
 
 
 class StoredRecord(Protocol):
@@ -87,40 +81,3 @@ class RecordStore(Generic[T]):
                 if (record := read_json(path, self.kind)) is not None:
                     records.append(record)
         return sorted(records, key=lambda record: (-record.created_at, record.id))
-
-
-def paginate(
-    records: Sequence[T],
-    request: Request,
-    *,
-    default_limit: int = 20,
-    view: Callable[[T], object] = lambda record: record,
-) -> Response:
-    """Respond with one page of `records`, selected by the query parameters `limit`, `after` and `order`.
-
-    `records` must be sorted like the result of `RecordStore.all`. `view` converts each for the response.
-    """
-    after = request.query_params.get("after", "")
-    limit = request.query_params.get("limit", str(default_limit))
-    if not limit.isdecimal() or not 1 <= int(limit[:9]) <= PAGE_MAX:
-        raise LocalError(f"is {limit[:32]!r}", field="limit", fix=f"from 1 to {PAGE_MAX}")
-    order = request.query_params.get("order", "desc")
-    if order not in ("asc", "desc"):
-        raise LocalError(f"is {order[:32]!r}", field="order", fix="asc or desc")
-    remaining = records if order == "desc" else records[::-1]
-    ids = [record.id for record in remaining]
-    if after in ids:
-        remaining = remaining[ids.index(after) + 1 :]
-    elif after in _CURSORS:
-        remaining = [
-            record
-            for record in remaining
-            if ((-record.created_at, record.id) > (-_CURSORS[after], after)) == (order == "desc")
-        ]
-    elif after:
-        raise LocalError(f"{after[:64]!r} does not exist", field="after", fix="use the last id of the previous page")
-    if page := remaining[: int(limit)]:
-        _CURSORS[page[-1].id] = page[-1].created_at
-    cursors = {"first_id": page[0].id, "last_id": page[-1].id} if page else {"first_id": None, "last_id": None}
-    data = list(map(view, page))
-    return json_response({"object": "list", "data": data, "has_more": len(remaining) > len(page), **cursors})

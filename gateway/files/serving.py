@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
+from typing import Any
 
 import trio
+from msgspec import UNSET, UnsetType
 from starlette.datastructures import UploadFile
 from starlette.formparsers import MultiPartException, MultiPartParser
 from starlette.requests import ClientDisconnect, Request
@@ -14,16 +16,28 @@ from starlette.responses import FileResponse, Response
 
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError, TransientError
-from ..dialects.reply import json_response
 from ..limits import FILE_MAX_BYTES, UPLOAD_TIMEOUT_S
 from ..refusals import Refused
-from .files import UPLOAD_PURPOSES, Files
-from .record_store import paginate
+from ..routes.declaration import BINARY, BodySchema, route
+from ..routes.pages import Page, PageQuery, PageSize, paginate
+from ..routes.responses import DeletedObject
+from .files import UPLOAD_PURPOSES, File, Files
 
 _FIELDS_MAX = 8
 
 
-async def upload(files: Files, request: Request) -> Response:
+class FileQuery(PageQuery, kw_only=True):
+    limit: PageSize = 1_000
+    purpose: str | UnsetType = UNSET
+
+
+def _upload_schema() -> dict[str, Any]:
+    fields = {"file": {"type": "string", "format": "binary"}, "purpose": {"enum": list(UPLOAD_PURPOSES)}}
+    return {"type": "object", "properties": fields, "required": list(fields)}
+
+
+@route("POST", "/v1/files", BodySchema("UploadForm", _upload_schema, "multipart/form-data"))
+async def upload(files: Files, request: Request) -> File:
     """Upload a file, as a multipart form with `file` and `purpose`."""
     try:
         with trio.fail_after(UPLOAD_TIMEOUT_S):
@@ -47,7 +61,7 @@ async def upload(files: Files, request: Request) -> Response:
         if purpose not in UPLOAD_PURPOSES:
             raise LocalError("is not supported", field="purpose", fix=" or ".join(UPLOAD_PURPOSES))
         add = partial(files.add, file.filename or "", purpose, file.file)  # type: ignore[arg-type]
-        return json_response(await trio.to_thread.run_sync(add))
+        return await trio.to_thread.run_sync(add)
     finally:
         await form.close()
 
@@ -64,19 +78,19 @@ async def _read_limited(request: Request) -> AsyncGenerator[bytes, None]:
             yield part
 
 
-async def list_files(files: Files, request: Request) -> Response:
+@route("GET", "/v1/files")
+async def list_files(files: Files, query: FileQuery) -> Page[File]:
     """List files, optionally filtered by purpose."""
-    purpose = request.query_params.get("purpose")
-    return paginate(
-        [file for file in files.records.all() if purpose in (None, file.purpose)], request, default_limit=1_000
-    )
+    return paginate([file for file in files.records.all() if query.purpose in (UNSET, file.purpose)], query)
 
 
-async def show_file(files: Files, request: Request) -> Response:
+@route("GET", "/v1/files/{name}")
+async def show_file(files: Files, request: Request) -> File:
     """Get the metadata of a file."""
-    return json_response(files.records.get(request.path_params["name"]))
+    return files.records.get(request.path_params["name"])
 
 
+@route("GET", "/v1/files/{name}/content", media=(BINARY,))
 async def read_file(files: Files, request: Request) -> Response:
     """Download the content of a file."""
     return FileResponse(
@@ -84,8 +98,9 @@ async def read_file(files: Files, request: Request) -> Response:
     )
 
 
-async def remove_file(files: Files, request: Request) -> Response:
+@route("DELETE", "/v1/files/{name}")
+async def remove_file(files: Files, request: Request) -> DeletedObject:
     """Delete a file."""
     file = files.records.get(request.path_params["name"])
     files.remove(file)
-    return json_response({"id": file.id, "object": "file", "deleted": True})
+    return DeletedObject(id=file.id, object="file")

@@ -7,12 +7,12 @@ from contextlib import contextmanager
 
 import msgspec
 from starlette.requests import Request
-from starlette.responses import Response
 
 from ...protocol.errors import LocalError
+from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 from ..dialects.fields import Body, read_object
-from ..dialects.reply import json_response
 from ..refusals import Refused
+from ..routes.declaration import route
 from .looking import VisibleJobs
 
 
@@ -26,22 +26,23 @@ class RetryFields(msgspec.Struct, kw_only=True):
 RETRY = Body(RetryFields)
 
 
-async def accept_job(visible_jobs: VisibleJobs, request: Request) -> Response:
+@route("POST", "/v1/jobs/{name}/accept", works_offline=False)
+async def accept_job(visible_jobs: VisibleJobs, request: Request) -> AcceptedWork:
     """Pay for the instalments that wait for missing jurors or were refused, and take them unverified."""
     summary = await visible_jobs.find(request)
     if await read_object(request):
         raise LocalError("has fields, but this route accepts all waiting work", field="body", fix="send no body")
     with _state_conflicts():
-        return json_response(await visible_jobs.session.accept(summary.job_id))
+        return await visible_jobs.session.accept(summary.job_id)
 
 
-async def retry_job(visible_jobs: VisibleJobs, request: Request) -> Response:
+@route("POST", "/v1/jobs/{name}/retry", RETRY, status=204, works_offline=False)
+async def retry_job(visible_jobs: VisibleJobs, request: Request) -> None:
     """Offer the rest of a job again after a refused or failed claim."""
     summary = await visible_jobs.find(request)
     body = RETRY.parse(await read_object(request))
     with _state_conflicts():
         await visible_jobs.session.retry(summary.job_id, same_workers=body.same_workers, no_jury=body.no_jury)
-    return Response(status_code=204)
 
 
 @contextmanager

@@ -3,33 +3,37 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
-import msgspec
 import trio
 from starlette.requests import Request
 from starlette.responses import FileResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from ...client.json_keys import with_standard_keys
 from ...client.limits import JOBS_LISTED_MAX
 from ...client.record.store import RunRecord
 from ...client.requester.job_index import RESULTS
-from ...client.requester.queue import QueuedJob
+from ...client.requester.queue import NetworkQueue, QueuedJob
 from ...client.requester.session import JobSession
 from ...client.requester.summary import JobSummary
 from ...client.requester.worker_figures import saved_worker_figures
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
+from ...scheduler.buyer.receipts import Receipt
 from ...scheduler.buyer.request import JobUpdate, Stage
 from ...scheduler.wire.supervision import plain_nursery
 from ..auth.keys import Key, Keys
-from ..dialects.reply import encode_event, json_response
+from ..dialects.reply import encode_event
 from ..refusals import Refused
-from ..runs.serving import curves_response
+from ..routes.declaration import BINARY, EVENTS, route
+from ..routes.responses import Items
+from ..runs.objects import CurvePoints
+from ..runs.serving import NodeQuery, read_curves
 from ..runs.stored import KeyRuns
+from .objects import Job, JobDetail
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,23 +71,23 @@ class VisibleJobs:
         """Return the record of a job's run, if it has one."""
         return self.session.job_index.record(self.session.job_index.find(summary.job_id))
 
-    def settings(self, summary: JobSummary) -> dict[str, object]:
-        """Return a training job's settings and data hashes. The settings are None if they are not recorded."""
-        record = self.record(summary)
+    def with_settings(self, job: JobDetail) -> JobDetail:
+        """Add a training job's settings and data hashes. The settings are None if they are not recorded."""
+        record = self.record(job)
         if record is None or (settings := record.settings()) is None:
-            return {"settings": None, "data_hashes": {}}
-        return {
-            "settings": KeyRuns(self.keys, self.key).public_settings(settings.spec),
-            "data_hashes": {name: source.hash for name, source in settings.data.items()},
-        }
+            return replace(job, settings=None, data_hashes={})
+        hashes = {name: source.hash for name, source in settings.data.items()}
+        return replace(job, settings=KeyRuns(self.keys, self.key).public_settings(settings.spec), data_hashes=hashes)
 
 
-async def list_jobs(visible_jobs: VisibleJobs, _: Request) -> Response:
+@route("GET", "/v1/jobs")
+async def list_jobs(visible_jobs: VisibleJobs) -> Items[Job]:
     """List jobs, newest first."""
-    return json_response({"data": [_job_json(summary) for summary in await visible_jobs.summaries()]})
+    return Items(data=[_job_object(summary) for summary in await visible_jobs.summaries()])
 
 
-async def show_queue(visible_jobs: VisibleJobs, _: Request) -> Response:
+@route("GET", "/v1/queue")
+async def show_queue(visible_jobs: VisibleJobs) -> NetworkQueue:
     """Get the queue of each provider. Only an owner key sees the ids, names and members of other keys' jobs."""
     queue = await visible_jobs.session.queue()
     if not visible_jobs.key.sees_all:
@@ -94,30 +98,36 @@ async def show_queue(visible_jobs: VisibleJobs, _: Request) -> Response:
 
         providers = (replace(provider, jobs=tuple(map(visible, provider.jobs))) for provider in queue.providers)
         queue = replace(queue, providers=tuple(providers))
-    return json_response(asdict(queue))
+    return queue
 
 
-async def show_job(visible_jobs: VisibleJobs, request: Request) -> Response:
+@route("GET", "/v1/jobs/{name}")
+async def show_job(visible_jobs: VisibleJobs, request: Request) -> JobDetail:
     """Get the status and result of a job."""
     summary = await visible_jobs.find(request)
-    body = _job_json(summary) | {"metrics": visible_jobs.session.metrics.get(summary.number)}
-    body["started_at"] = _iso_time(visible_jobs.session.job_index.find(summary.job_id).stages.get("started"))
+    session = visible_jobs.session
+    job = JobDetail(
+        **_fields_of(_job_object(summary)),
+        metrics=session.metrics.get(summary.number),
+        started_at=_iso_time(session.job_index.find(summary.job_id).stages.get("started")),
+    )
     if summary.kind == "train":
-        body |= visible_jobs.settings(summary)
+        job = visible_jobs.with_settings(job)
     if summary.status == JobPhase.SETTLED.value:
-        files = visible_jobs.session.job_index.results(await visible_jobs.session.ended(summary.job_id))
-        body["receipt_id"] = summary.job_id if "receipt" in files else None
-        body |= saved_worker_figures(files)
+        files = session.job_index.results(await session.ended(summary.job_id))
+        job = replace(job, receipt_id=summary.job_id if "receipt" in files else None, **saved_worker_figures(files))
         if "answers" in files:
-            body["result"] = (await visible_jobs.session.result(summary.job_id)).answers
-    return json_response(body)
+            job = replace(job, result=(await session.result(summary.job_id)).answers)
+    return job
 
 
-async def show_job_curves(visible_jobs: VisibleJobs, request: Request) -> Response:
+@route("GET", "/v1/jobs/{name}/curves")
+async def show_job_curves(visible_jobs: VisibleJobs, request: Request, query: NodeQuery) -> dict[str, CurvePoints]:
     """Get the whole curve of each metric of a training job's run."""
-    return await curves_response(visible_jobs.record(await visible_jobs.find(request)), request)
+    return await read_curves(visible_jobs.record(await visible_jobs.find(request)), query)
 
 
+@route("GET", "/v1/jobs/{name}/result", media=(BINARY,))
 async def fetch_result(visible_jobs: VisibleJobs, request: Request) -> Response:
     """Wait for a job to end and download its result: weights or predictions as safetensors, responses as JSON."""
     name = (await visible_jobs.find(request)).job_id
@@ -130,7 +140,8 @@ async def fetch_result(visible_jobs: VisibleJobs, request: Request) -> Response:
     return FileResponse(path, headers=headers, media_type="application/octet-stream", filename=Path(path).name)
 
 
-async def show_receipt(visible_jobs: VisibleJobs, request: Request) -> Response:
+@route("GET", "/v1/jobs/{name}/receipt")
+async def show_receipt(visible_jobs: VisibleJobs, request: Request) -> Receipt:
     """Get the receipt of a job, which anyone can check with `cyxnode receipt verify`."""
     summary = await visible_jobs.find(request)
     if summary.kind == "converse":
@@ -140,10 +151,11 @@ async def show_receipt(visible_jobs: VisibleJobs, request: Request) -> Response:
     result = await visible_jobs.session.result(summary.job_id)
     if result.receipt is None:
         raise Refused(404, f"{result.job} has no receipt: {result.reason or result.status}", field="job_id")
-    return json_response(dict(result.receipt))
+    return dict(result.receipt)
 
 
-async def cancel_job(visible_jobs: VisibleJobs, request: Request) -> Response:
+@route("DELETE", "/v1/jobs/{name}", status=204)
+async def cancel_job(visible_jobs: VisibleJobs, request: Request) -> None:
     """Cancel a job. Completed work is paid."""
     summary = await visible_jobs.find(request)
     if summary.kind == "converse":
@@ -154,9 +166,9 @@ async def cancel_job(visible_jobs: VisibleJobs, request: Request) -> Response:
             fix="stop sending requests, and it ends by itself",
         )
     await visible_jobs.session.cancel(summary.job_id)
-    return Response(status_code=204)
 
 
+@route("GET", "/v1/jobs/{name}/events", media=(EVENTS,))
 async def watch_job(visible_jobs: VisibleJobs, request: Request) -> _EventStream:
     """Stream a job's events as server-sent events, from the oldest one stored until the job ends."""
     name = (await visible_jobs.find(request)).job_id
@@ -208,18 +220,21 @@ def _encode_job_event(job_event: JobUpdate) -> bytes:
     return encode_event(job_event, "stage" if isinstance(job_event, Stage) else "progress")
 
 
-def _job_json(summary: JobSummary) -> dict[str, object]:
-    """Return a job's JSON as the command line prints it, with a simplified `status` and the detailed one in `phase`."""
+def _job_object(summary: JobSummary) -> Job:
     is_waiting = summary.activity.state in ("queued", "downloading")
     status = "pending" if summary.worker == "" or is_waiting else "running"
     if summary.status in {phase.value for phase in FINAL}:
         status = "completed" if summary.status == JobPhase.SETTLED.value else "failed"
-    return {
-        **with_standard_keys(msgspec.to_builtins(summary)),
-        "phase": summary.status,
-        "status": status,
-        "completed_at": _iso_time(summary.completed_at_ms),
-    }
+    return Job(
+        **_fields_of(replace(summary, status=status)),
+        detached=summary.left,
+        phase=summary.status,
+        completed_at=_iso_time(summary.completed_at_ms),
+    )
+
+
+def _fields_of(summary: JobSummary) -> dict[str, Any]:
+    return {field.name: getattr(summary, field.name) for field in fields(summary)}
 
 
 def _iso_time(unix_ms: int | None) -> str | None:

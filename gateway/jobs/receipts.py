@@ -9,17 +9,16 @@ from __future__ import annotations
 import msgspec
 import structlog
 from starlette.requests import Request
-from starlette.responses import Response
 
 from ...protocol import stored
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
-from ...scheduler.buyer.receipts import answer_receipt
+from ...scheduler.buyer.receipts import Receipt, answer_receipt
 from ...scheduler.wire.party import Party
 from ..auth.keys import Key
-from ..dialects.reply import json_response
 from ..limits import RECEIPTS_MAX
 from ..refusals import Refused
+from ..routes.declaration import route
 from ..routing.response_stream import CompletedResponse
 from .looking import VisibleJobs
 
@@ -56,7 +55,8 @@ def keep_receipt(party: Party, key: Key, response: CompletedResponse) -> None:
         log.warning("receipt not kept", job=base58(response.job), cause=str(error))
 
 
-async def show_answer_receipt(visible_jobs: VisibleJobs, request: Request) -> Response:
+@route("GET", "/v1/answers/{name}/receipt")
+async def show_answer_receipt(visible_jobs: VisibleJobs, request: Request) -> Receipt:
     """Get the receipt of a response, which anyone can check with `cyxnode receipt verify`."""
     name = request.path_params["name"]
     key = visible_jobs.key
@@ -72,4 +72,4 @@ async def show_answer_receipt(visible_jobs: VisibleJobs, request: Request) -> Re
         raise Refused(
             404, "the response's contract is no longer stored", field="receipt_id", fix="fetch receipts sooner"
         ) from None
-    return json_response(answer_receipt(job_log, service.purchases.chain, stub.signed, stub.at_ms))
+    return answer_receipt(job_log, service.purchases.chain, stub.signed, stub.at_ms)

@@ -9,11 +9,10 @@ from typing import Any, Literal
 import msgspec
 import trio
 from starlette.requests import Request
-from starlette.responses import Response
 
 from ...client.asking import ModelProviders, absence_after_wait, inference_request, restrict_to
 from ...client.requester.packed import read_packed
-from ...frontend.spec.graph_request import graph_spec
+from ...frontend.spec.graph_request import graph_request_schema, graph_spec
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
 from ...protocol.limits.job import PROVIDER_POLL_S
@@ -22,14 +21,15 @@ from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.terms import JobTerms, terms_of
 from ..auth.keys import Key
 from ..dialects.fields import Body, read_object
-from ..dialects.reply import json_response
 from ..dialects.sampling import SamplingFields, Temperature
 from ..dialects.tasks import Text, output_token_limit, parse_output_schema, validate_task
 from ..files.files import Files
 from ..refusals import Refused
+from ..routes.declaration import BodySchema, route
 from ..routing.market import Market
 from ..runs.runner import Runner
 from ..terms import terms_given, with_terms
+from .objects import SubmittedJob
 
 IGNORED_FIELDS = frozenset(["client_key", "metadata", "timestamp"])
 
@@ -63,7 +63,14 @@ JOB = Body(with_terms(JobFields, (*_CAPTURE_TERMS, "instalment", "required_devic
 TRAINING = Body(with_terms(TrainingFields, _CAPTURE_TERMS), ignored=IGNORED_FIELDS)
 
 
-async def submit(runner: Runner, request: Request) -> Response:
+def _graph_schema() -> dict[str, Any]:
+    schema = graph_request_schema()
+    schema["properties"] |= {name: {} for name in sorted(IGNORED_FIELDS)}
+    return schema
+
+
+@route("POST", "/v1/jobs", JOB, TRAINING, BodySchema("GraphJobRequest", _graph_schema), status=202, works_offline=False)
+async def submit(runner: Runner, request: Request) -> SubmittedJob:
     """Submit an inference or training job. Returns just before the job is announced."""
     key: Key = request.scope["key"]
     fields = await read_object(request)
@@ -77,15 +84,17 @@ async def submit(runner: Runner, request: Request) -> Response:
     return _accepted(runner, job_id, runner.market.service.starts_in_s(job) or 0)
 
 
-def _accepted(runner: Runner, job_id: str, starts_in_s: float, **extra_fields: object) -> Response:
+def _accepted(runner: Runner, job_id: str, starts_in_s: float) -> SubmittedJob:
     now = datetime.now(UTC)
-    times = {"submitted_at": now.isoformat(), "estimated_start": (now + timedelta(seconds=starts_in_s)).isoformat()}
-    verification = runner.orders.session.job_index.find(job_id).verification
-    body = {"job_id": job_id, "status": "pending", "verification": verification, **times, **extra_fields}
-    return json_response(body, status=202)
+    return SubmittedJob(
+        job_id=job_id,
+        verification=runner.orders.session.job_index.find(job_id).verification,
+        submitted_at=now.isoformat(),
+        estimated_start=(now + timedelta(seconds=starts_in_s)).isoformat(),
+    )
 
 
-async def _submit_graph(runner: Runner, key: Key, fields: dict[str, Any]) -> Response:
+async def _submit_graph(runner: Runner, key: Key, fields: dict[str, Any]) -> SubmittedJob:
     """Start a run, and wait until it has its job. A run that is refused before then is not kept."""
     if "type" in fields and "job_type" not in fields:
         fields["job_type"] = fields.pop("type")
@@ -99,7 +108,10 @@ async def _submit_graph(runner: Runner, key: Key, fields: dict[str, Any]) -> Res
     if active_run.error is not None and not run.jobs:
         runner.remove(key, run)
         raise active_run.error
-    return _accepted(runner, run.jobs[0], active_run.starts_in_s, notes=active_run.notes, run_id=run.id)
+    job = _accepted(runner, run.jobs[0], active_run.starts_in_s)
+    job.notes = active_run.notes
+    job.run_id = run.id
+    return job
 
 
 async def _training_request(market: Market, files: Files, body: TrainingFields) -> JobRequest:

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 
 import msgspec
 from starlette.requests import Request
-from starlette.responses import Response
 
 from ...protocol.units import base58
 from ..auth.keys import Key
-from ..dialects.reply import json_response
 from ..limits import ANSWERS_LISTED_MAX
+from ..routes.declaration import route
+from ..routes.responses import Items
 from ..routing.response_stream import CompletedResponse
 
 
@@ -63,7 +63,11 @@ class ResponseHistory:
             )
         )
 
-    async def show(self, request: Request) -> Response:
-        """List the recent responses that the request's API key may see, newest first."""
-        key: Key = request.scope["key"]
-        return json_response({"data": [record for record in self._recent if key.sees_all or record.key == key.name]})
+    def visible_to(self, key: Key) -> list[ResponseRecord]:
+        return [record for record in self._recent if key.sees_all or record.key == key.name]
+
+
+@route("GET", "/v1/answers")
+async def list_answers(history: ResponseHistory, request: Request) -> Items[ResponseRecord]:
+    """List the recent responses that the request's API key may see, newest first."""
+    return Items(history.visible_to(request.scope["key"]))

@@ -5,21 +5,23 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
 from ...client.cache import Cache
-from ..auth.keys import Key
-from ..refusals import Refused
+from ..routes.declaration import OwnerOnly, route
 from .answers import ResponseHistory
 
+Caches = Mapping[str, Cache[Any, Any]]
+_OWNER = OwnerOnly(
+    "may not read the metrics, because they cover the requests of all keys",
+    "use the API key that the gateway printed when it started",
+    needs_header=False,
+)
 
-async def metrics(answers: ResponseHistory, caches: Mapping[str, Cache[Any, Any]], request: Request) -> Response:
+
+@route("GET", "/metrics", media=("text/plain",), access=_OWNER)
+async def metrics(answers: ResponseHistory, caches: Caches) -> Response:
     """Return the counters. They cover all API keys, so only an owner key may read them."""
-    key: Key = request.scope["key"]
-    if not key.sees_all:
-        message = "may not read the metrics, because they cover the requests of all keys"
-        raise Refused(403, message, field="api_key", fix="use the API key that the gateway printed when it started")
     counters = {
         "answers_total": answers.count,
         "generated_tokens_total": answers.tokens,

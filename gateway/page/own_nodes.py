@@ -8,6 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from msgspec import Struct
+
 from ...client.cache import Cache
 from ...client.profile import load_key
 from ...client.requester.session import JobSession
@@ -18,14 +20,22 @@ from ...protocol.units import NodeId, base58
 from ..limits import OWN_NODES_MAX, OWN_NODES_TTL_S
 
 
+class OwnNode(Struct, kw_only=True):
+    id: str
+    name: str
+    earned_micro_cyx: int
+    balance_micro_cyx: int
+    stake_micro_cyx: int
+
+
 @dataclass(slots=True)
 class OwnNodes:
     """Reports on the staked identities in the gateway's home."""
 
     session: JobSession
-    cache: Cache[None, list[dict[str, object]]] = field(default_factory=lambda: Cache(1, OWN_NODES_TTL_S))
+    cache: Cache[None, list[OwnNode]] = field(default_factory=lambda: Cache(1, OWN_NODES_TTL_S))
 
-    async def report(self) -> list[dict[str, object]]:
+    async def report(self) -> list[OwnNode]:
         """Return each node's earnings, balance and stake, sorted by name."""
         rows = self.cache.get(None)
         if rows is None:
@@ -33,7 +43,7 @@ class OwnNodes:
             self.cache.put(None, rows)
         return rows
 
-    async def _read(self) -> list[dict[str, object]]:
+    async def _read(self) -> list[OwnNode]:
         rows = []
         ledger = self.session.service.party.ledger
         for path in sorted(self.session.folder.parent.glob("*/key.json"))[:OWN_NODES_MAX]:
@@ -46,9 +56,15 @@ class OwnNodes:
                 earned = await run_in_thread(_earned, path.parent, network, purse.done)
             except LocalError:
                 continue  # the dashboard's status says what is wrong with that identity
-            money = {"earned": earned, "balance": purse.balance, "stake": purse.stake}
-            figures = {f"{name}_micro_cyx": amount for name, amount in money.items()}
-            rows.append({"id": base58(node), "name": path.parent.name, **figures})
+            rows.append(
+                OwnNode(
+                    id=base58(node),
+                    name=path.parent.name,
+                    earned_micro_cyx=earned,
+                    balance_micro_cyx=purse.balance,
+                    stake_micro_cyx=purse.stake,
+                )
+            )
         return rows
 
 

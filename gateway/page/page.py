@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
+from msgspec import Meta, Struct
 from msgspec.structs import replace
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
@@ -9,11 +12,26 @@ from starlette.responses import PlainTextResponse, Response
 from ...dashboard.bought import bought_row
 from ...dashboard.earnings import now_ms
 from ...dashboard.home import HomeReader
+from ...dashboard.limits import JOBS_SHOWN, JOBS_SHOWN_MAX
 from ...dashboard.status import Status
-from ...dashboard.web import HEADERS, index, jobs_limit, json_response
+from ...dashboard.web import (
+    ASSETS_PREFIX,
+    HEADERS,
+    LICENSES_PATH,
+    STATUS_PATH,
+    asset,
+    index,
+    licenses,
+)
 from ..jobs.looking import VisibleJobs
+from ..routes.declaration import route
 
 
+class StatusQuery(Struct, kw_only=True):
+    limit: Annotated[int, Meta(ge=1, le=JOBS_SHOWN_MAX)] = JOBS_SHOWN
+
+
+@route("GET", "/", media=("text/html", "text/plain"), access="public")
 async def greet(request: Request) -> Response:
     """Serve the dashboard to a browser, and to other clients the health check text that Ollama's clients expect."""
     if "text/html" not in request.headers.get("accept", ""):
@@ -24,14 +42,27 @@ async def greet(request: Request) -> Response:
     return Response(body, page.status_code, HEADERS, page.media_type)
 
 
-async def status(reader: HomeReader, visible_jobs: VisibleJobs, request: Request) -> Response:
+@route("GET", ASSETS_PREFIX + "{name}", media=("text/css", "text/javascript"), access="public")
+async def show_asset(request: Request) -> Response:
+    """Get a script or a style sheet of the page."""
+    return await asset(request)
+
+
+@route("GET", LICENSES_PATH, media=("text/plain",), access="public")
+async def show_licenses(request: Request) -> Response:
+    """Get the licenses of the libraries in the page."""
+    return await licenses(request)
+
+
+@route("GET", STATUS_PATH, headers=HEADERS)
+async def status(reader: HomeReader, visible_jobs: VisibleJobs, query: StatusQuery) -> Status:
     """Return the dashboard's status report, restricted to what the request's API key may see."""
     name = visible_jobs.session.folder.name
-    limit = jobs_limit(request)
+    limit = query.limit
     if visible_jobs.key.sees_all:
-        return json_response(replace(await reader.status(limit), gateway=name))
+        return replace(await reader.status(limit), gateway=name)
     summaries = await visible_jobs.summaries()
     jobs = tuple(bought_row(summary, name) for summary in summaries[:limit])
     report = Status(at_ms=now_ms(), jobs=jobs, more_jobs=len(summaries) > limit, gateway=name)
     # Omit the network's problems, because they may name the owner's endpoints.
-    return json_response(replace(reader.with_network(report, []), network=None))
+    return replace(reader.with_network(report, []), network=None)

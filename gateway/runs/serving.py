@@ -7,29 +7,36 @@ from functools import partial
 from typing import Any
 
 import trio
+from msgspec import Struct
 from starlette.requests import Request
-from starlette.responses import Response
 
-from ...client.record.entries import RunSettings
+from ...client.record.entries import RunEvent, RunSettings
 from ...client.record.repeating import Rerun
 from ...client.record.store import RunRecord
 from ...frontend.spec import FinetuneSpec, GraphSpec, JobSpec
 from ...frontend.spec.schema import json_schema
 from ...protocol.errors import LocalError
 from ..dialects.fields import read_object
-from ..dialects.reply import json_response
-from ..files.record_store import paginate
 from ..limits import PAGE_MAX
 from ..refusals import Refused
+from ..routes.declaration import BodySchema, route
+from ..routes.pages import Page, PageQuery, paginate
+from ..routes.query import WholeNumber
+from ..routes.responses import DeletedObject, Listing
+from .objects import CurvePoints, Run, RunCheckpoint
 from .runner import Runner
 from .stored import StoredRun
 from .verdicts import run_activity
 
 KINDS: dict[str, type[JobSpec]] = {FinetuneSpec.kind: FinetuneSpec, GraphSpec.kind: GraphSpec}
-_SHOWN_FIELDS = (
-    "id", "kind", "status", "created_at", "finished_at", "error", "settings", "data_hashes", "rerun_of", "steps",
-    "jobs", "result_files", "best_step", "start_comparison", "verification", "waiting",
-)  # fmt: skip
+
+
+class NodeQuery(Struct, kw_only=True):
+    node: WholeNumber = 0
+
+
+class EventQuery(NodeQuery, kw_only=True):
+    after: WholeNumber = 0
 
 
 def spec_of_run(body: Mapping[str, Any]) -> JobSpec:
@@ -52,18 +59,33 @@ def run_schemas() -> dict[str, dict[str, Any]]:
     return schemas
 
 
-async def show_schemas(_: Runner, request: Request) -> Response:
+def any_settings(name: str, description: str) -> BodySchema:
+    """Describe a body of settings that no single schema restricts."""
+    return BodySchema(name, lambda: {"type": "object", "description": description, "properties": {}, "required": []})
+
+
+RUN_BODIES = (
+    BodySchema("FinetuneSpec", lambda: run_schemas()[FinetuneSpec.kind]),
+    BodySchema("GraphSpec", lambda: run_schemas()[GraphSpec.kind]),
+)
+_CHANGES = any_settings("RunChanges", "The settings to change, from the schema of the run's kind.")
+
+
+@route("GET", "/v1/run_schemas")
+async def show_schemas() -> dict[str, dict[str, Any]]:
     """Get the JSON Schema of each kind of run, with the type, range, default and help text of every setting."""
-    return json_response(run_schemas())
+    return run_schemas()
 
 
-async def create_run(runner: Runner, request: Request) -> Response:
+@route("POST", "/v1/runs", *RUN_BODIES, status=202, works_offline=False)
+async def create_run(runner: Runner, request: Request) -> Run:
     """Start a fine-tuning, or the training of a model graph, from its settings."""
     spec = spec_of_run(await read_object(request))
-    return json_response(_run_json(runner, runner.create(request.scope["key"], spec).run), status=202)
+    return _run_object(runner, runner.create(request.scope["key"], spec).run)
 
 
-async def rerun(runner: Runner, request: Request) -> Response:
+@route("POST", "/v1/runs/{name}/rerun", _CHANGES, status=202, works_offline=False)
+async def rerun(runner: Runner, request: Request) -> Run:
     """Repeat a run with the changes in the body. A setting that is null is removed."""
     run = _find_run(runner, request)
     earlier = RunSettings(kind=run.kind, spec=run.settings or run.spec, given=run.given_settings)
@@ -75,76 +97,89 @@ async def rerun(runner: Runner, request: Request) -> Response:
         given=list(repetition.given.given()),
         data_hashes={name: digest for name, digest in run.data_hashes.items() if name not in repetition.changed},
     )
-    return json_response(_run_json(runner, active_run.run), status=202)
+    return _run_object(runner, active_run.run)
 
 
-async def list_runs(runner: Runner, request: Request) -> Response:
+@route("GET", "/v1/runs")
+async def list_runs(runner: Runner, request: Request, query: PageQuery) -> Page[Run]:
     """List runs, newest first."""
-    return paginate(runner.runs_of(request.scope["key"]).records.all(), request, view=partial(_run_json, runner))
+    return paginate(runner.runs_of(request.scope["key"]).records.all(), query).map(partial(_run_object, runner))
 
 
-async def show_run(runner: Runner, request: Request) -> Response:
+@route("GET", "/v1/runs/{name}")
+async def show_run(runner: Runner, request: Request) -> Run:
     """Get a run's status, resolved settings, data hashes, warnings and result."""
     run = _find_run(runner, request)
     record = runner.record_of(run)
     events = [] if record is None else await trio.to_thread.run_sync(partial(record.events, metrics=False))
-    return json_response(
-        _run_json(runner, run) | {"notes": [event.detail for event in events if event.level == "warn"]}
-    )
+    response = _run_object(runner, run)
+    response.notes = [event.detail for event in events if event.level == "warn"]
+    return response
 
 
-async def cancel_run(runner: Runner, request: Request) -> Response:
+@route("POST", "/v1/runs/{name}/cancel", works_offline=False)
+async def cancel_run(runner: Runner, request: Request) -> Run:
     """Cancel a run. Completed work is paid."""
-    return json_response(_run_json(runner, await runner.cancel(_find_run(runner, request))))
+    return _run_object(runner, await runner.cancel(_find_run(runner, request)))
 
 
-async def remove_run(runner: Runner, request: Request) -> Response:
+@route("DELETE", "/v1/runs/{name}")
+async def remove_run(runner: Runner, request: Request) -> DeletedObject:
     """Remove a finished run from the list. Its files and jobs stay."""
     run = _find_run(runner, request)
     if run.is_active:
         raise Refused(409, "has not ended", field="run_id", fix="cancel it, and wait for its jobs to end")
     runner.remove(request.scope["key"], run)
-    return json_response({"id": run.id, "object": "run", "deleted": True})
+    return DeletedObject(id=run.id, object="run")
 
 
-async def list_run_events(runner: Runner, request: Request) -> Response:
+@route("GET", "/v1/runs/{name}/events")
+async def list_run_events(runner: Runner, request: Request, query: EventQuery) -> Listing[RunEvent]:
     """List a run's stages, notes and metrics, oldest first. `after` is the number of the last event already seen."""
     record = runner.record_of(_find_run(runner, request))
-    after = query_number(request, "after")
-    node = query_number(request, "node")
-    events = [] if record is None else await trio.to_thread.run_sync(partial(record.events, after, node=node))
-    return json_response({"object": "list", "data": events[:PAGE_MAX], "has_more": len(events) > PAGE_MAX})
+    events = (
+        [] if record is None else await trio.to_thread.run_sync(partial(record.events, query.after, node=query.node))
+    )
+    return Listing(data=events[:PAGE_MAX], has_more=len(events) > PAGE_MAX)
 
 
-async def show_run_curves(runner: Runner, request: Request) -> Response:
+@route("GET", "/v1/runs/{name}/curves")
+async def show_run_curves(runner: Runner, request: Request, query: NodeQuery) -> dict[str, CurvePoints]:
     """Get the whole curve of each metric of a run."""
-    return await curves_response(runner.record_of(_find_run(runner, request)), request)
+    return await read_curves(runner.record_of(_find_run(runner, request)), query)
 
 
-async def curves_response(record: RunRecord | None, request: Request) -> Response:
-    """Respond with the steps and values of each metric, for the node that the query names."""
-    node = query_number(request, "node")
-    curves = {} if record is None else await trio.to_thread.run_sync(partial(record.curves, node=node))
-    return json_response({name: curve._asdict() for name, curve in curves.items()})
+async def read_curves(record: RunRecord | None, query: NodeQuery) -> dict[str, CurvePoints]:
+    """Return the steps and values of each metric, for the node that the query names."""
+    curves = {} if record is None else await trio.to_thread.run_sync(partial(record.curves, node=query.node))
+    return {name: CurvePoints(steps=curve.steps, values=curve.values) for name, curve in curves.items()}
 
 
 def _find_run(runner: Runner, request: Request) -> StoredRun:
     return runner.runs_of(request.scope["key"]).records.get(request.path_params["name"])
 
 
-def query_number(request: Request, name: str) -> int:
-    text = request.query_params.get(name, "0")
-    if not text.isdecimal() or len(text) > 15:
-        raise LocalError(f"is {text[:32]!r}", field=name, fix="give a whole number from 0")
-    return int(text)
-
-
-def _run_json(runner: Runner, run: StoredRun) -> dict[str, Any]:
+def _run_object(runner: Runner, run: StoredRun) -> Run:
     run = runner.with_verdict(run)
-    return {name: getattr(run, name) for name in _SHOWN_FIELDS} | {
-        "object": "run",
-        "activity": run_activity(run, runner.orders.session),
-        "given": run.given_settings,
-        "worse_than_start": run.worse_than_start,
-        "checkpoints": [{"step": saved.step_number, "result_file": saved.result_file} for saved in run.checkpoints],
-    }
+    return Run(
+        id=run.id,
+        kind=run.kind,
+        status=run.status,
+        created_at=run.created_at,
+        finished_at=run.finished_at,
+        error=run.error,
+        settings=run.settings,
+        data_hashes=run.data_hashes,
+        rerun_of=run.rerun_of,
+        steps=run.steps,
+        jobs=run.jobs,
+        result_files=run.result_files,
+        best_step=run.best_step,
+        start_comparison=run.start_comparison,
+        verification=run.verification,
+        waiting=run.waiting,
+        worse_than_start=run.worse_than_start,
+        activity=run_activity(run, runner.orders.session),
+        given=run.given_settings,
+        checkpoints=[RunCheckpoint(step=saved.step_number, result_file=saved.result_file) for saved in run.checkpoints],
+    )

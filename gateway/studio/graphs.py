@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from io import BytesIO
 from pathlib import PureWindowsPath
@@ -11,22 +10,22 @@ from typing import Annotated, Any
 
 import msgspec
 import trio
+from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
 from starlette.requests import Request
-from starlette.responses import Response
 
-from ...frontend.graphs.catalogue import describe_operations
+from ...frontend.graphs.catalogue import GraphOperation, describe_operations
 from ...frontend.graphs.code import pytorch_code
-from ...frontend.graphs.inspection import inspect_graph
+from ...frontend.graphs.inspection import GraphReport, inspect_graph
 from ...frontend.graphs.reader import ID_PATTERN, parse_graph
-from ...frontend.graphs.templates import EXAMPLES, TEMPLATES
+from ...frontend.graphs.templates import EXAMPLES, TEMPLATES, Template
 from ...frontend.limits import JOB_DOCUMENT_MAX_BYTES
 from ...frontend.spec.graph_draft import GraphDraft, read_draft, write_draft
 from ...protocol.errors import LocalError
 from ..dialects.fields import Body
-from ..dialects.reply import json_response
 from ..files.files import File, Files
 from ..refusals import Refused
+from ..routes.declaration import route
 
 
 class GraphFields(msgspec.Struct, kw_only=True):
@@ -41,51 +40,93 @@ class GraphFileFields(msgspec.Struct, kw_only=True):
     files: Annotated[dict[str, str], msgspec.Meta(min_length=1)]
 
 
+class GraphExample(Struct, kw_only=True):
+    """An example dataset. `file_bytes` is null if it needs no generated file."""
+
+    name: str
+    title: str
+    description: str
+    input: dict[str, Any]
+    file_bytes: int | None
+
+
+class GraphCatalogue(Struct, kw_only=True):
+    operations: list[GraphOperation]
+    templates: tuple[Template, ...]
+    examples: list[GraphExample]
+    id_pattern: str
+    file_max_bytes: int
+
+
+class GraphCode(Struct, kw_only=True):
+    code: str
+
+
+class GraphJobFile(Struct, kw_only=True):
+    text: str
+    data_file: str | None
+
+
+class ExampleSettings(Struct, kw_only=True):
+    dataset_uri: str
+    target: str | UnsetType = UNSET
+
+
 _GRAPH = Body(GraphFields, max_bytes=JOB_DOCUMENT_MAX_BYTES)
 _DRAFT = Body(GraphDraft, max_bytes=JOB_DOCUMENT_MAX_BYTES)
 _FILES = Body(GraphFileFields, max_bytes=3 * JOB_DOCUMENT_MAX_BYTES)
 
 
-async def show_catalogue(_: Files, request: Request) -> Response:
+@route("GET", "/v1/studio/graphs/catalogue")
+async def show_catalogue() -> GraphCatalogue:
     """Get the operations of a model graph, the templates and the example datasets."""
     examples = [
-        {
-            "name": name,
-            "title": example.title,
-            "description": example.description,
-            "input": example.input,
-            "file_bytes": len(example.generate().encode()) if example.generate else None,
-        }
+        GraphExample(
+            name=name,
+            title=example.title,
+            description=example.description,
+            input=example.input,
+            file_bytes=len(example.generate().encode()) if example.generate else None,
+        )
         for name, example in EXAMPLES.items()
     ]
-    limits = {"id_pattern": ID_PATTERN.pattern, "file_max_bytes": JOB_DOCUMENT_MAX_BYTES}
-    return json_response({"operations": describe_operations(), "templates": TEMPLATES, "examples": examples, **limits})
+    return GraphCatalogue(
+        operations=describe_operations(),
+        templates=TEMPLATES,
+        examples=examples,
+        id_pattern=ID_PATTERN.pattern,
+        file_max_bytes=JOB_DOCUMENT_MAX_BYTES,
+    )
 
 
-async def check_graph(_: Files, request: Request) -> Response:
+@route("POST", "/v1/studio/graphs/check", _GRAPH)
+async def check_graph(request: Request) -> GraphReport:
     """Get the shape, parameter count and problems of each node of a graph, which may be unfinished."""
     body = await _GRAPH.read(request)
-    return json_response(await trio.to_thread.run_sync(inspect_graph, body.model_definition))
+    return await trio.to_thread.run_sync(inspect_graph, body.model_definition)
 
 
-async def export_code(_: Files, request: Request) -> Response:
+@route("POST", "/v1/studio/graphs/code", _GRAPH)
+async def export_code(request: Request) -> GraphCode:
     """Get a graph as the source code of a PyTorch module."""
     body = await _GRAPH.read(request)
     code = await trio.to_thread.run_sync(lambda: pytorch_code(parse_graph(body.model_definition)))
-    return json_response({"code": code})
+    return GraphCode(code=code)
 
 
-async def save_graph(files: Files, request: Request) -> Response:
+@route("POST", "/v1/studio/graphs/save", _DRAFT)
+async def save_graph(files: Files, request: Request) -> GraphJobFile:
     """Convert the editor's draft to a job file, which expects uploaded data beside it as `data_file`."""
     draft = await _DRAFT.read(request)
     upload = _find_upload(files, str(draft.settings.get("dataset_uri")))
     if upload:
         draft = replace(draft, settings=draft.settings | {"dataset_uri": _file_name(upload)})
     text = await trio.to_thread.run_sync(write_draft, draft, upload.id if upload else "")
-    return json_response({"text": text, "data_file": _file_name(upload) if upload else None})
+    return GraphJobFile(text=text, data_file=_file_name(upload) if upload else None)
 
 
-async def open_graph(files: Files, request: Request) -> Response:
+@route("POST", "/v1/studio/graphs/open", _FILES)
+async def open_graph(files: Files, request: Request) -> GraphDraft:
     """Convert a graph or a job file to a draft for the editor."""
     body = await _FILES.read(request)
     try:
@@ -96,10 +137,11 @@ async def open_graph(files: Files, request: Request) -> Response:
     upload = _find_upload(files, upload_id)
     if upload and _file_name(upload) == draft.settings.get("dataset_uri"):
         draft = replace(draft, settings=draft.settings | {"dataset_uri": upload.id})
-    return json_response(draft)
+    return draft
 
 
-async def use_example(files: Files, request: Request) -> Response:
+@route("POST", "/v1/studio/graphs/examples/{name}")
+async def use_example(files: Files, request: Request) -> ExampleSettings:
     """Get the settings that select an example dataset. A generated one is added to the key's files, once."""
     name = request.path_params["name"]
     if name not in EXAMPLES:
@@ -108,7 +150,7 @@ async def use_example(files: Files, request: Request) -> Response:
     uri = name
     if example.generate is not None:
         uri = (await trio.to_thread.run_sync(_store_once, files, name, example.generate().encode())).id
-    return json_response({"dataset_uri": uri, **example.settings})
+    return ExampleSettings(dataset_uri=uri, **example.settings)
 
 
 def _store_once(files: Files, name: str, content: bytes) -> File:
@@ -126,19 +168,3 @@ def _find_upload(files: Files, file_id: str) -> File | None:
 
 def _file_name(file: File) -> str:
     return PureWindowsPath(file.filename).name
-
-
-GRAPH_ROUTES: dict[tuple[str, str], Callable[[Files, Request], Awaitable[Response]]] = {
-    ("GET", "/v1/studio/graphs/catalogue"): show_catalogue,
-    ("POST", "/v1/studio/graphs/check"): check_graph,
-    ("POST", "/v1/studio/graphs/code"): export_code,
-    ("POST", "/v1/studio/graphs/save"): save_graph,
-    ("POST", "/v1/studio/graphs/open"): open_graph,
-    ("POST", "/v1/studio/graphs/examples/{name}"): use_example,
-}
-GRAPH_BODIES: dict[Callable[..., Any], Body[Any]] = {
-    check_graph: _GRAPH,
-    export_code: _GRAPH,
-    save_graph: _DRAFT,
-    open_graph: _FILES,
-}

@@ -1,28 +1,27 @@
-"""The routes that manage the home's group and its own nodes. `OwnerMiddleware` admits only owner keys to them."""
+"""The routes that manage the home's group and its own nodes. Only an owner key reaches them."""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import trio
+from msgspec import Struct
 from starlette.requests import Request
-from starlette.responses import Response
 
 from ...common.platforms import is_linux, needs_linux
-from ...node.checks.background import BackgroundChecks
+from ...node.checks.background import BackgroundChecks, CheckRun
 from ...node.network.managing import ChangeResult, close_network, remove_member, valid_invite
-from ...node.network.overview import group_overview, is_founder, node_controls, node_names
+from ...node.network.overview import GroupOverview, NodeControls, group_overview, is_founder, node_controls, node_names
 from ...node.owner.chosen_hours import choose_hours
 from ...node.owner.hours import parse_hours
 from ...node.owner.pausing import pause_node, resume_node
 from ...protocol.errors import LocalError
 from ..dialects.fields import Body, read_object
-from ..dialects.reply import json_response
 from ..refusals import Refused
+from ..routes.declaration import OwnerOnly, route
 
 CHECKS_FILE = "checks.json"  # in the folder of the gateway's identity
 DEFAULT_NODE = "node"
@@ -47,6 +46,30 @@ class CheckFields(msgspec.Struct, kw_only=True):
     node: str | None = None
 
 
+class GroupInvite(Struct, kw_only=True):
+    """The invite file, and the commands that join the network with it."""
+
+    file_name: str
+    text: str
+    fingerprint: str
+    issued_at_s: int
+    warnings: Sequence[str]
+    sell_command: str
+    buy_command: str
+
+
+class MembershipChange(Struct, kw_only=True):
+    """The names of the remaining members, and whether the network is running."""
+
+    removed: str | None
+    homes: list[str]
+    running: bool
+    warnings: list[str]
+
+
+_OWNER = OwnerOnly(
+    "is not this home's own key", "use the link or the key that `cyxnode studio` or `cyxnode gateway` prints"
+)
 PAUSE = Body(PauseFields, max_bytes=BODY_MAX_BYTES)
 HOURS = Body(HoursFields, max_bytes=BODY_MAX_BYTES)
 CHECK = Body(CheckFields, max_bytes=BODY_MAX_BYTES)
@@ -76,35 +99,38 @@ class GroupContext:
         return self.home / name
 
 
-async def show_group(group: GroupContext, _: Request) -> Response:
+@route("GET", "/v1/group", access=_OWNER)
+async def show_group(group: GroupContext) -> GroupOverview:
     """Return the member list, what this home may do, and the pause and hours of its nodes."""
-    return json_response(await trio.to_thread.run_sync(group_overview, group.home))
+    return await trio.to_thread.run_sync(group_overview, group.home)
 
 
-async def show_invite(group: GroupContext, _: Request) -> Response:
+@route("GET", "/v1/group/invite", headers={"cache-control": "no-store"}, access=_OWNER)
+async def show_invite(group: GroupContext) -> GroupInvite:
     """Return the invite file, with which anybody can join the network."""
     group.require_founder()
     file = await trio.to_thread.run_sync(valid_invite, group.home)
-    fields = {
-        "file_name": file.name,
-        "text": file.text,
-        "fingerprint": file.invite.fingerprint,
-        "issued_at_s": file.invite.issued_at_s,
-        "warnings": file.warnings,
-        "sell_command": f"cyxnode up {shlex.quote(file.name)}",
-        "buy_command": f"cyxnode network join {shlex.quote(file.name)}",
-    }
-    return json_response(fields, headers={"cache-control": "no-store"})
+    return GroupInvite(
+        file_name=file.name,
+        text=file.text,
+        fingerprint=file.invite.fingerprint,
+        issued_at_s=file.invite.issued_at_s,
+        warnings=file.warnings,
+        sell_command=f"cyxnode up {shlex.quote(file.name)}",
+        buy_command=f"cyxnode network join {shlex.quote(file.name)}",
+    )
 
 
-async def replace_invite(group: GroupContext, _: Request) -> Response:
+@route("POST", "/v1/group/invite/replace", access=_OWNER)
+async def replace_invite(group: GroupContext) -> MembershipChange:
     """Revoke the invite and write a new one. Enrolled homes stay members, and an open network is closed."""
     group.require_founder()
     async with group.change_lock:
         return _change_response(await close_network(group.home, new_invite=True), None)
 
 
-async def remove_home(group: GroupContext, request: Request) -> Response:
+@route("DELETE", "/v1/group/members/{name}", access=_OWNER)
+async def remove_home(group: GroupContext, request: Request) -> MembershipChange:
     """Remove the member with this key or name, and replace the invite."""
     group.require_founder()
     async with group.change_lock:
@@ -112,24 +138,27 @@ async def remove_home(group: GroupContext, request: Request) -> Response:
     return _change_response(result, member.name)
 
 
-def _change_response(result: ChangeResult, removed_name: str | None) -> Response:
+def _change_response(result: ChangeResult, removed_name: str | None) -> MembershipChange:
     names = [home.name for home in result.members.homes]
     warnings = [result.warning] if result.warning else []
-    return json_response({"removed": removed_name, "homes": names, "running": result.is_running, "warnings": warnings})
+    return MembershipChange(removed=removed_name, homes=names, running=result.is_running, warnings=warnings)
 
 
-async def pause(group: GroupContext, request: Request) -> Response:
+@route("POST", "/v1/group/nodes/{name}/pause", PAUSE, access=_OWNER)
+async def pause(group: GroupContext, request: Request) -> NodeControls:
     """Stop a node's work until it is resumed, also across restarts."""
     fields = await PAUSE.read(request)
     return await _control(group, request, lambda folder: pause_node(folder, after_job=fields.after_job))
 
 
-async def resume(group: GroupContext, request: Request) -> Response:
+@route("POST", "/v1/group/nodes/{name}/resume", access=_OWNER)
+async def resume(group: GroupContext, request: Request) -> NodeControls:
     """End a node's pause. Its other rules, such as its hours, still apply."""
     return await _control(group, request, resume_node)
 
 
-async def set_hours(group: GroupContext, request: Request) -> Response:
+@route("PUT", "/v1/group/nodes/{name}/hours", HOURS, access=_OWNER)
+async def set_hours(group: GroupContext, request: Request) -> NodeControls:
     """Set the hours in which a node works. A running node follows without a restart."""
     fields = await read_object(request, HOURS.max_bytes)
     text = HOURS.parse(fields).hours
@@ -139,41 +168,28 @@ async def set_hours(group: GroupContext, request: Request) -> Response:
     return await _control(group, request, lambda folder: choose_hours(folder, hours))
 
 
-async def _control(group: GroupContext, request: Request, change: Callable[[Path], object]) -> Response:
+async def _control(group: GroupContext, request: Request, change: Callable[[Path], object]) -> NodeControls:
     """Apply a change to the folder of the request's node, and respond with the node's new state."""
     folder = group.node_folder(request.path_params["name"])
     await trio.to_thread.run_sync(change, folder)
-    return json_response(await trio.to_thread.run_sync(node_controls, folder))
+    return await trio.to_thread.run_sync(node_controls, folder)
 
 
-async def start_checks(group: GroupContext, request: Request) -> Response:
+@route("POST", "/v1/group/checks", CHECK, access=_OWNER)
+async def start_checks(group: GroupContext, request: Request) -> CheckRun:
     """Start the checks of `cyxnode doctor`, unless they are running."""
     name = (await CHECK.read(request)).node
     if not is_linux():
         raise needs_linux("`cyxnode doctor`")
     if name is None:
-        return json_response(group.checks.start(next(iter(node_names(group.home)), DEFAULT_NODE)))
+        return group.checks.start(next(iter(node_names(group.home)), DEFAULT_NODE))
     run = group.checks.start(group.node_folder(name).name)
     if run.node != name:
         raise Refused(409, f"{run.node} is being checked", field="node", fix="wait until those checks have ended")
-    return json_response(run)
+    return run
 
 
-async def show_checks(group: GroupContext, _: Request) -> Response:
+@route("GET", "/v1/group/checks", access=_OWNER)
+async def show_checks(group: GroupContext) -> CheckRun:
     """Return the state and the findings of the latest checks."""
-    return json_response(group.checks.latest)
-
-
-GroupEndpoint = Callable[[GroupContext, Request], Awaitable[Response]]
-GROUP_ROUTES: dict[tuple[str, str], GroupEndpoint] = {
-    ("GET", "/v1/group"): show_group,
-    ("GET", "/v1/group/invite"): show_invite,
-    ("POST", "/v1/group/invite/replace"): replace_invite,
-    ("DELETE", "/v1/group/members/{name}"): remove_home,
-    ("POST", "/v1/group/nodes/{name}/pause"): pause,
-    ("POST", "/v1/group/nodes/{name}/resume"): resume,
-    ("PUT", "/v1/group/nodes/{name}/hours"): set_hours,
-    ("POST", "/v1/group/checks"): start_checks,
-    ("GET", "/v1/group/checks"): show_checks,
-}
-GROUP_BODIES: dict[Callable[..., Any], Body[Any]] = {pause: PAUSE, set_hours: HOURS, start_checks: CHECK}
+    return group.checks.latest

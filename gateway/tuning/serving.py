@@ -5,28 +5,38 @@ from __future__ import annotations
 import secrets
 from dataclasses import replace
 
+import msgspec
 import trio
 from starlette.requests import Request
-from starlette.responses import Response
 
 from ...frontend.spec import UNSET, FinetuneSpec
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import TERMS
 from ..auth.keys import Key
 from ..dialects.fields import read_object
-from ..dialects.reply import json_response
-from ..files.record_store import paginate
 from ..refusals import Refused
+from ..routes.declaration import route
+from ..routes.pages import Page, PageQuery, PageSize, paginate
 from ..runs.runner import Runner
 from ..runs.stored import StoredRun
 from .legacy import older_events
-from .translation import FILE_FIELDS, openai_fields, spec_of_request
+from .objects import Event, Tuning, TuningCheckpoint
+from .translation import FILE_FIELDS, TUNING, openai_fields, spec_of_request
 from .views import checkpoints_of, events_of, tuning_of
 
 _ID_FIELD = "fine_tuning_job_id"
 
 
-async def create_tuning(runner: Runner, request: Request) -> Response:
+class TuningQuery(PageQuery, kw_only=True):
+    metadata: dict[str, str] = msgspec.field(default_factory=dict)
+
+
+class CheckpointQuery(PageQuery, kw_only=True):
+    limit: PageSize = 10
+
+
+@route("POST", "/v1/fine_tuning/jobs", TUNING, works_offline=False)
+async def create_tuning(runner: Runner, request: Request) -> Tuning:
     """Create a fine-tuning job."""
     key: Key = request.scope["key"]
     body = await read_object(request)
@@ -42,46 +52,48 @@ async def create_tuning(runner: Runner, request: Request) -> Response:
     active_run = runner.create(
         key, spec, route="fine_tuning", metadata=fields.metadata, suffix=fields.suffix, written_terms=terms
     )
-    return json_response(tuning_of(runner.with_verdict(active_run.run)))
+    return tuning_of(runner.with_verdict(active_run.run))
 
 
-async def list_tunings(runner: Runner, request: Request) -> Response:
+@route("GET", "/v1/fine_tuning/jobs")
+async def list_tunings(runner: Runner, request: Request, query: TuningQuery) -> Page[Tuning]:
     """List fine-tuning jobs, newest first."""
-    metadata_filter = {
-        (name[9:-1], value) for name, value in request.query_params.items() if name.startswith("metadata[")
-    }
     runs = [
         run
         for run in runner.runs_of(request.scope["key"]).records.all()
-        if run.kind == FinetuneSpec.kind and metadata_filter <= (run.metadata or {}).items()
+        if run.kind == FinetuneSpec.kind and query.metadata.items() <= (run.metadata or {}).items()
     ]
-    return paginate(runs, request, view=lambda run: tuning_of(runner.with_verdict(run)))
+    return paginate(runs, query).map(lambda run: tuning_of(runner.with_verdict(run)))
 
 
-async def show_tuning(runner: Runner, request: Request) -> Response:
+@route("GET", "/v1/fine_tuning/jobs/{name}")
+async def show_tuning(runner: Runner, request: Request) -> Tuning:
     """Get the status of a fine-tuning job."""
-    return json_response(tuning_of(runner.with_verdict(_find_tuning(runner, request))))
+    return tuning_of(runner.with_verdict(_find_tuning(runner, request)))
 
 
-async def cancel_tuning(runner: Runner, request: Request) -> Response:
+@route("POST", "/v1/fine_tuning/jobs/{name}/cancel", works_offline=False)
+async def cancel_tuning(runner: Runner, request: Request) -> Tuning:
     """Cancel a fine-tuning job. Completed work is paid."""
-    return json_response(tuning_of(runner.with_verdict(await runner.cancel(_find_tuning(runner, request)))))
+    return tuning_of(runner.with_verdict(await runner.cancel(_find_tuning(runner, request))))
 
 
-async def list_events(runner: Runner, request: Request) -> Response:
+@route("GET", "/v1/fine_tuning/jobs/{name}/events")
+async def list_events(runner: Runner, request: Request, query: PageQuery) -> Page[Event]:
     """List the events of a fine-tuning job, newest first."""
     run = _find_tuning(runner, request)
     events = older_events(runner.runs_of(request.scope["key"]), run.id)
     if (record := runner.record_of(run)) is not None:
         await trio.to_thread.run_sync(events.extend, events_of(run, record))
-    return paginate(events[::-1], request)
+    return paginate(events[::-1], query)
 
 
-async def list_checkpoints(runner: Runner, request: Request) -> Response:
+@route("GET", "/v1/fine_tuning/jobs/{name}/checkpoints")
+async def list_checkpoints(runner: Runner, request: Request, query: CheckpointQuery) -> Page[TuningCheckpoint]:
     """List the checkpoints of a fine-tuning job that are paid so far, the last step first."""
     run = _find_tuning(runner, request)
     checkpoints = await trio.to_thread.run_sync(lambda: list(checkpoints_of(run, runner.record_of(run))))
-    return paginate(checkpoints, request, default_limit=10)
+    return paginate(checkpoints, query)
 
 
 def _find_tuning(runner: Runner, request: Request) -> StoredRun:

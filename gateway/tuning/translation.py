@@ -12,8 +12,10 @@ import msgspec
 
 from ...frontend.spec import FinetuneSpec
 from ...frontend.spec.finetune import DPO_LEARNING_RATE, LEARNING_RATE
+from ...frontend.spec.schema import json_schema
 from ...protocol.errors import LocalError
 from ..dialects.fields import Body
+from ..routes.schemas import reference
 
 FILE_FIELDS = {"data": "training_file", "validation": "validation_file"}  # OpenAI's names for these settings
 OBJECTIVES = {"supervised": "sft", "dpo": "dpo"}
@@ -48,9 +50,20 @@ class MethodOptions(msgspec.Struct, kw_only=True):
     hyperparameters: dict[str, Any] = {}
 
 
-TUNING = Body(TuningFields, {"integrations": ([],)})
-METHOD = Body(MethodFields, {"reinforcement": ()})
+def _setting_schemas() -> dict[str, Any]:
+    settings = json_schema(FinetuneSpec, remote=True)["properties"]
+    own_names = ("kind", "data", *TuningFields.__struct_fields__)
+    return {name: settings[name] for name in settings if name not in own_names} | {"method": reference("MethodFields")}
+
+
 METHOD_OPTIONS = Body(MethodOptions)
+METHOD = Body(
+    MethodFields,
+    {"reinforcement": ()},
+    parts=(METHOD_OPTIONS,),
+    extra_fields=lambda: dict.fromkeys(OBJECTIVES, reference("MethodOptions")),
+)
+TUNING = Body(TuningFields, {"integrations": ([],)}, parts=(METHOD,), extra_fields=_setting_schemas)
 _OPENAI_NAMES = frozenset([*TuningFields.__struct_fields__, *TUNING.neutral])
 
 

@@ -136,6 +136,8 @@ class Surface(dict):
             if route.path == "/v1/run_schemas":
                 self._add_run_settings(json.loads(trio.run(route.endpoint, MagicMock()).body))
             for method in set(route.methods or ["GET"]) - {"HEAD"}:
+                if openapi["paths"].get(route.path_format, {}).get(method.lower(), {}).get("x-private"):
+                    continue
                 name = f"route {method} " + re.sub(r"\{.*?\}", "{}", route.path)
                 self[name] = {}
                 forms = _request_forms(openapi, route.path_format, method.lower())

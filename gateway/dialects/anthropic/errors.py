@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
+from msgspec import Struct
+
 from ....protocol.errors import CyxError
 from ...refusals import status_of
 from ..context_overflow import client_message
@@ -17,8 +21,20 @@ _ERROR_TYPES = {
 }
 
 
-def error_body(error: CyxError) -> object:
+class AnthropicErrorDetail(Struct, kw_only=True):
+    type: str
+    message: str
+    fix: str | None
+
+
+class AnthropicError(Struct, kw_only=True):
+    type: Literal["error"] = "error"
+    error: AnthropicErrorDetail
+    request_id: None = None
+
+
+def error_body(error: CyxError) -> AnthropicError:
     """Return the JSON body for `error`. This format has no key for the invalid field, so the message names it."""
     status = status_of(error)
     kind = _ERROR_TYPES.get(status, "invalid_request_error" if status < 500 else "api_error")
-    return {"type": "error", "error": {"type": kind, "message": client_message(error)}, "request_id": None}
+    return AnthropicError(error=AnthropicErrorDetail(type=kind, message=client_message(error), fix=error.fix or None))

@@ -12,6 +12,7 @@ from starlette.responses import Response
 from ....protocol.errors import LocalError
 from ....protocol.inference import InferTask
 from ...limits import PROMPT_BODY_MAX_BYTES
+from ...routes.declaration import EVENTS, JSON, route
 from ...routing.market import Market
 from ...routing.model_limits import capable_providers
 from ...routing.response_stream import InferenceRequest
@@ -146,6 +147,7 @@ COUNT_TOKENS = Body(Dialogue, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BY
 MESSAGE = Body(MessageFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
 
 
+@route("POST", "/v1/messages", MESSAGE, media=(JSON, EVENTS))
 async def message(answer: Answer, request: Request) -> ReplyApp:
     """Create a message (Anthropic API)."""
     body = await MESSAGE.read(request)
@@ -157,6 +159,7 @@ async def message(answer: Answer, request: Request) -> ReplyApp:
     )
 
 
+@route("POST", "/v1/messages/count_tokens", COUNT_TOKENS, media=(JSON,))
 async def count_tokens(market: Market, request: Request) -> Response:
     """Estimate the number of input tokens from earlier requests, since only nodes have the tokenizer."""
     body = await COUNT_TOKENS.read(request)

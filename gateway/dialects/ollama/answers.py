@@ -16,6 +16,7 @@ from starlette.types import ASGIApp
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, TokenLogprobs
 from ...limits import PROMPT_BODY_MAX_BYTES
+from ...routes.declaration import JSON, JSON_LINES, route
 from ...routing.market import Market
 from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseToolCall
 from ..content import content_turn, parse_image
@@ -130,11 +131,14 @@ class Options(SamplingFields, kw_only=True):
         return max(self.num_predict, -1) or None
 
 
-CHAT = Body(OllamaChatFields, NEUTRAL_VALUES | {"images": ([],)}, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
-GENERATE = Body(GenerateFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
 OPTIONS = Body(Options, _OPTIONS_NEUTRAL, _OPTIONS_IGNORED)
+CHAT = Body(
+    OllamaChatFields, NEUTRAL_VALUES | {"images": ([],)}, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, parts=(OPTIONS,)
+)
+GENERATE = Body(GenerateFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, parts=(OPTIONS,))
 
 
+@route("POST", "/api/chat", CHAT, media=(JSON, JSON_LINES))
 async def chat(market: Market, answer: Answer, request: Request) -> ASGIApp:
     """Generate a chat response (Ollama API)."""
     body = await CHAT.read(request)
@@ -159,6 +163,7 @@ async def chat(market: Market, answer: Answer, request: Request) -> ASGIApp:
     return ReplyApp(answer, [_generation(body.model, task, options, formatter)], body.stream)
 
 
+@route("POST", "/api/generate", GENERATE, media=(JSON, JSON_LINES))
 async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
     """Generate a completion for one prompt (Ollama API)."""
     body = await GENERATE.read(request)

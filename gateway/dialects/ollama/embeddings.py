@@ -9,6 +9,7 @@ from collections.abc import Sequence
 import msgspec
 from starlette.requests import Request
 
+from ...routes.declaration import JSON, route
 from ...routing.market import Market
 from ..fields import Body
 from ..reply import Answer
@@ -37,6 +38,7 @@ EMBED = Body(EmbedFields, ignored=IGNORED_FIELDS)
 EMBED_ONE = Body(EmbeddingsFields, ignored=IGNORED_FIELDS)
 
 
+@route("POST", "/api/embed", EMBED, media=(JSON,))
 async def embed(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create embeddings (Ollama API)."""
     body = await EMBED.read(request)
@@ -54,6 +56,7 @@ async def embed(market: Market, answer: Answer, request: Request) -> EmbeddingsA
     return EmbeddingsApp(answer, body.model, model, texts, format_body)
 
 
+@route("POST", "/api/embeddings", EMBED_ONE, media=(JSON,))
 async def embed_one(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create the embedding of one text (legacy Ollama API)."""
     body = await EMBED_ONE.read(request)

@@ -11,6 +11,7 @@ from starlette.responses import Response
 from ....client.asking import ModelProviders
 from ....executor.limits import MODEL_IDLE_MAX_S
 from ....protocol.errors import LocalError
+from ...routes.declaration import JSON, route
 from ...routing.market import Market
 from ...routing.model_limits import capabilities
 from ..fields import Body
@@ -29,16 +30,19 @@ class ShowFields(msgspec.Struct):
 SHOW = Body(ShowFields, ignored={"options", "system", "template", "verbose"})
 
 
+@route("GET", "/api/version", media=(JSON,), access="public")
 async def version(_: Market, __: Request) -> Response:
     """Get the Ollama API version that the gateway reports."""
     return json_response({"version": VERSION})
 
 
+@route("GET", "/api/tags", media=(JSON,))
 async def tags(market: Market, _: Request) -> Response:
     """List the models that live nodes serve (Ollama API)."""
     return json_response({"models": [_card(providers) for providers in await market.models()]})
 
 
+@route("GET", "/api/ps", media=(JSON,))
 async def running(market: Market, _: Request) -> Response:
     """List the models that a node has loaded. `expires_at` is the latest time at which an idle one is unloaded."""
     warm = [providers for providers in await market.models() if any(offer.warm for offer in providers.nodes.values())]
@@ -48,6 +52,7 @@ async def running(market: Market, _: Request) -> Response:
     )
 
 
+@route("POST", "/api/show", SHOW, media=(JSON,))
 async def show(market: Market, request: Request) -> Response:
     """Get the details of a model (Ollama API)."""
     body = await SHOW.read(request)

@@ -15,6 +15,7 @@ from starlette.requests import Request
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import TokenLogprobs
 from ...limits import PROMPT_BODY_MAX_BYTES
+from ...routes.declaration import EVENTS, JSON, route
 from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseToolCall
 from ..dialogue import Messages, turn_of
 from ..fields import Body
@@ -123,6 +124,7 @@ class ChatFields(SamplingFields, kw_only=True):
 CHAT = Body(ChatFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
 
 
+@route("POST", "/v1/chat/completions", CHAT, media=(JSON, EVENTS))
 async def chat(answer: Answer, request: Request) -> ReplyApp:
     """Create a chat completion (OpenAI API)."""
     body = await CHAT.read(request)

@@ -13,6 +13,7 @@ from starlette.requests import Request
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, TokenLogprobs
 from ...limits import CHOICES_MAX, PROMPT_BODY_MAX_BYTES
+from ...routes.declaration import EVENTS, JSON, route
 from ...routing.response_stream import CompletedResponse, InferenceRequest
 from ..fields import Body
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
@@ -48,6 +49,7 @@ class CompletionFields(SamplingFields, kw_only=True):
 COMPLETION = Body(CompletionFields, NEUTRAL_VALUES, ignored={"user"}, max_bytes=PROMPT_BODY_MAX_BYTES)
 
 
+@route("POST", "/v1/completions", COMPLETION, media=(JSON, EVENTS))
 async def complete(answer: Answer, request: Request) -> ReplyApp:
     """Create a text completion, without a chat template (OpenAI API)."""
     body = await COMPLETION.read(request)

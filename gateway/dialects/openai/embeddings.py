@@ -11,6 +11,7 @@ from typing import Literal
 import msgspec
 from starlette.requests import Request
 
+from ...routes.declaration import JSON, route
 from ...routing.market import Market
 from ..fields import Body
 from ..reply import Answer
@@ -29,6 +30,7 @@ class EmbeddingFields(msgspec.Struct, kw_only=True):
 EMBEDDING = Body(EmbeddingFields, ignored={"user"})
 
 
+@route("POST", "/v1/embeddings", EMBEDDING, media=(JSON,))
 async def embed(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create embeddings (OpenAI API)."""
     body = await EMBEDDING.read(request)

@@ -10,6 +10,7 @@ from starlette.responses import Response
 from ....client.asking import ModelProviders
 from ....protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
 from ....protocol.limits.shared import MICRO
+from ...routes.declaration import JSON, route
 from ...routing.market import Market
 from ...routing.model_limits import capabilities
 from ..reply import json_response
@@ -24,6 +25,7 @@ _CAPABILITIES = {
 """The keys of a model's `capabilities`, which follow Anthropic's format, and Ollama's term for each."""
 
 
+@route("GET", "/v1/models", media=(JSON,))
 async def list_models(market: Market, _: Request) -> Response:
     """List the models that live nodes serve (OpenAI API)."""
     cards = [_card(providers, market.usd_per_cyx) for providers in await market.models()]
@@ -31,6 +33,7 @@ async def list_models(market: Market, _: Request) -> Response:
     return json_response({"object": "list", "data": cards, "has_more": False, **cursors})
 
 
+@route("GET", "/v1/models/{name:path}", media=(JSON,))
 async def show_model(market: Market, request: Request) -> Response:
     """Get the details of a model (OpenAI API)."""
     return json_response(_card(await market.find(request.path_params["name"]), market.usd_per_cyx))

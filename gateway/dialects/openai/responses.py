@@ -11,6 +11,7 @@ from starlette.requests import Request
 from ....protocol.errors import LocalError
 from ....protocol.inference import Turn
 from ...limits import PROMPT_BODY_MAX_BYTES
+from ...routes.declaration import EVENTS, JSON, route
 from ...routing.response_stream import InferenceRequest
 from ..content import Content, content_turn, parse_content
 from ..dialogue import DialogueMessage, earlier_call, turn_of
@@ -199,6 +200,7 @@ def _tool_config(body: ResponseFields, request_tools: ResponseTools) -> Tools:
     return tools_of(functions, choice, forced_name, single=not body.parallel_tool_calls)
 
 
+@route("POST", "/v1/responses", RESPONSE, media=(JSON, EVENTS))
 async def respond(answer: Answer, request: Request) -> ReplyApp:
     """Create a response (OpenAI Responses API). The gateway stores no conversation state."""
     body = await RESPONSE.read(request)

@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Annotated
 
 import msgspec
 import trio
-from msgspec import Meta, inspect
+from msgspec import Meta, Struct, inspect
 from starlette.requests import Request
-from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ....protocol.errors import LocalError
 from ....scheduler.wire.supervision import plain_nursery
 from ...dialects.fields import Body
-from ...dialects.reply import encode_event, json_response, watch_disconnect
+from ...dialects.reply import encode_event, watch_disconnect
 from ...dialects.sampling import DEFAULT_TEMPERATURE, DEFAULT_TOP_K
+from ...routes.declaration import EVENTS, route
+from ...routes.responses import Deleted, Items
 from ...runs.stored import KeyRuns
 from .chats import Chats
-from .choices import choice_groups
-from .stored import Chat, ChatSettings, Exchange, Reply
+from .choices import ChoiceGroup, choice_groups
+from .stored import Chat, ChatHeader, ChatSettings, Exchange, Reply
 
 COLUMNS_MAX = 3
 EVENT_INTERVAL_S = 0.05
@@ -37,22 +37,32 @@ class PromptFields(msgspec.Struct, kw_only=True):
     replaces_last: bool = False
 
 
+class ChatChoices(Struct, kw_only=True):
+    groups: list[ChoiceGroup]
+    defaults: ChatSettings
+    columns_max: int
+
+
 PROMPT = Body(PromptFields)
 
 
-async def list_choices(chats: Chats, request: Request) -> Response:
+@route("GET", "/v1/studio/chat_models")
+async def list_choices(chats: Chats, request: Request) -> ChatChoices:
     """List the fine-tunes, checkpoints, bases and served models to chat with, and the default settings."""
     groups = await choice_groups(KeyRuns(chats.keys, request.scope["key"]), chats.session, chats.market)
     defaults = ChatSettings(temperature=DEFAULT_TEMPERATURE, top_p=1, top_k=DEFAULT_TOP_K, repetition_penalty=1)
-    return json_response({"groups": groups, "defaults": defaults, "columns_max": COLUMNS_MAX})
+    return ChatChoices(groups=groups, defaults=defaults, columns_max=COLUMNS_MAX)
 
 
-async def list_chats(chats: Chats, request: Request) -> Response:
+@route("GET", "/v1/studio/chats")
+async def list_chats(chats: Chats, request: Request) -> Items[ChatHeader]:
     """List the stored chats, the most recently used first."""
-    return json_response({"data": await trio.to_thread.run_sync(chats.headers, request.scope["key"])})
+    return Items(data=await trio.to_thread.run_sync(chats.headers, request.scope["key"]))
 
 
-async def send_prompt(chats: Chats, request: Request) -> Response:
+@route("POST", "/v1/studio/chats", PROMPT, status=202)
+@route("POST", "/v1/studio/chats/{name}", PROMPT, status=202)
+async def send_prompt(chats: Chats, request: Request) -> Chat:
     """Send a prompt to several models, in a new chat or the one in the path. They reply in the background."""
     try:
         body = await PROMPT.read(request)
@@ -62,25 +72,29 @@ async def send_prompt(chats: Chats, request: Request) -> Response:
         raise LocalError("is empty", field="prompt", fix="write a message")
     exchange = Exchange(prompt=body.prompt, settings=body.settings, replies=[Reply(model=name) for name in body.models])
     chat = chats.ask(request.scope["key"], request.path_params.get("name"), exchange, replaces_last=body.replaces_last)
-    return json_response(chat, status=202)
+    return chat
 
 
-async def show_chat(chats: Chats, request: Request) -> Response:
+@route("GET", "/v1/studio/chats/{name}")
+async def show_chat(chats: Chats, request: Request) -> Chat:
     """Get a chat with all its prompts, replies and costs."""
-    return json_response(chats.get(request.scope["key"], request.path_params["name"]))
+    return chats.get(request.scope["key"], request.path_params["name"])
 
 
-async def stop_chat(chats: Chats, request: Request) -> Response:
+@route("POST", "/v1/studio/chats/{name}/stop")
+async def stop_chat(chats: Chats, request: Request) -> Chat:
     """Stop a chat's replies. Their text so far is kept and paid for."""
-    return json_response(await chats.stop(request.scope["key"], request.path_params["name"]))
+    return await chats.stop(request.scope["key"], request.path_params["name"])
 
 
-async def remove_chat(chats: Chats, request: Request) -> Response:
+@route("DELETE", "/v1/studio/chats/{name}")
+async def remove_chat(chats: Chats, request: Request) -> Deleted:
     """Stop and delete a chat."""
     await chats.remove(request.scope["key"], request.path_params["name"])
-    return json_response({"id": request.path_params["name"], "deleted": True})
+    return Deleted(id=request.path_params["name"])
 
 
+@route("GET", "/v1/studio/chats/{name}/events", media=(EVENTS,))
 async def watch_chat(chats: Chats, request: Request) -> ASGIApp:
     """Stream a chat, and then its last exchange after each change, until all replies have ended."""
     return partial(_stream, chats.get(request.scope["key"], request.path_params["name"]))
@@ -114,15 +128,3 @@ async def _stream(chat: Chat, scope: Scope, receive: Receive, send: Send) -> Non
             await trio.sleep(EVENT_INTERVAL_S)
         await send({"type": "http.response.body", "body": encode_event(exchange, "end"), "more_body": False})
         nursery.cancel_scope.cancel()
-
-
-CHAT_ROUTES: dict[tuple[str, str], Callable[[Chats, Request], Awaitable[ASGIApp]]] = {
-    ("GET", "/v1/studio/chat_models"): list_choices,
-    ("GET", "/v1/studio/chats"): list_chats,
-    ("POST", "/v1/studio/chats"): send_prompt,
-    ("GET", "/v1/studio/chats/{name}"): show_chat,
-    ("POST", "/v1/studio/chats/{name}"): send_prompt,
-    ("DELETE", "/v1/studio/chats/{name}"): remove_chat,
-    ("POST", "/v1/studio/chats/{name}/stop"): stop_chat,
-    ("GET", "/v1/studio/chats/{name}/events"): watch_chat,
-}

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import trio
+from msgspec import convert
 
 from ....frontend.spec import FinetuneSpec
 from ...capture.messages import CaptureTask
@@ -15,7 +16,13 @@ from ...capture.process import CaptureProcess
 from ...limits import FORM_IDLE_S, PREVIEW_PROCESSES_MAX
 from ...runs.sources import check_sources, with_local_paths
 from ...runs.stored import KeyRuns
-from .settings import error_json
+from .objects import (
+    FailedTask,
+    PreviewState,
+    ReadyPreview,
+    WorkingTask,
+)
+from .settings import setting_error
 from .tasks import Task, Tasks
 
 PREVIEW_SETTINGS = ("model", "revision", "adapter", "chat_template", "data", "max_length", "objective")
@@ -31,20 +38,18 @@ class Previews:
         self._limiter = trio.CapacityLimiter(PREVIEW_PROCESSES_MAX)
         self._idle = dict[CaptureProcess, trio.CancelScope]()
 
-    def poll(self, runs: KeyRuns, form: str, spec: FinetuneSpec) -> dict[str, Any]:
+    def poll(self, runs: KeyRuns, form: str, spec: FinetuneSpec) -> PreviewState:
         """Return the state of a preview. Without data, it only loads the tokenizer. Raises LocalError."""
         spec = FinetuneSpec(**{name: getattr(spec, name) for name in PREVIEW_SETTINGS})
         spec.check_complete(["data"])
         check_sources(spec, runs)
         task = self._tasks.poll(runs, form, spec.given(), partial(self._preview, runs, spec))
         if task.error is not None:
-            return {"status": "failed", "error": error_json(runs.public_error(task.error, spec.given()))}
-        state: dict[str, Any] = {"status": "working", **task.progress()}
-        if task.result is not None:
-            state = {"status": "ready", "report": task.result}
+            return FailedTask(error=setting_error(runs.public_error(task.error, spec.given())))
+        state = task.progress() if task.result is None else {"report": task.result}
         for problem in state.get("report", {}).get("problems", ()):
             problem.update(runs.public_settings(problem))
-        return state
+        return convert(state, WorkingTask) if task.result is None else convert(state, ReadyPreview)
 
     async def _preview(self, runs: KeyRuns, spec: FinetuneSpec, task: Task[Report]) -> Report:
         local_spec = await trio.to_thread.run_sync(with_local_paths, spec, runs)

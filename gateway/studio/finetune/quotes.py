@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
-from msgspec import structs
+from msgspec import convert, structs
 
 from ....client.requester.estimate import Estimate, scale_estimate
 from ....frontend.spec import JobSpec
@@ -31,8 +31,14 @@ from ...runs.planning import Planner
 from ...runs.runner import Runner
 from ...runs.sources import check_spec
 from ...runs.stored import KeyRuns, StoredRun
+from .objects import (
+    FailedTask,
+    QuoteState,
+    ReadyQuote,
+    WorkingTask,
+)
 from .providers import has_enough_gpus, provider_fits
-from .settings import error_json
+from .settings import setting_error
 from .tasks import Task, Tasks
 
 _MARKET_TERMS = ("run_name", "budget", "max_cost", "value_of_time", "wait")  # A capture does not depend on these.
@@ -86,7 +92,7 @@ class Quotes:
         self._captures = Tasks[Capture](self._session.nursery)
         self._advice = Tasks[CyxError](self._session.nursery)
 
-    async def poll(self, runs: KeyRuns, form: str, spec: JobSpec) -> dict[str, Any]:
+    async def poll(self, runs: KeyRuns, form: str, spec: JobSpec) -> QuoteState:
         """Return the state of a quote at current prices. It has an `id` if it can be started. Raises LocalError."""
         files = check_spec(spec, runs)
         spec.terms().restricted_to(self._runner.market.only)
@@ -95,28 +101,31 @@ class Quotes:
         self._advice.abandon(runs, form, but=inputs)
         task = self._captures.poll(runs, form, inputs, partial(self._capture, runs, job_spec))
         if task.error is not None:
-            return {"status": "failed", "error": error_json(runs.public_error(task.error, spec.given()))}
+            return FailedTask(error=setting_error(runs.public_error(task.error, spec.given())))
         if (capture := task.result) is None:
-            return {"status": "working", **task.progress()}
+            return convert(task.progress(), WorkingTask)
         request, estimate = await self._estimate(capture, spec)
-        state = {
-            "status": "ready",
-            "steps": request.units * (capture.run.rounds or 1),
-            "memory_mb": request.memory_mb,
-            "precision": request.order.precision,
-            "notes": [_with_file_names(runs.without_paths(note), files.values()) for note in capture.notes],
-            "estimate": estimate,
-            "providers": await provider_fits(self._session.service, request),
-        }
+        quote = ReadyQuote(
+            steps=request.units * (capture.run.rounds or 1),
+            memory_mb=request.memory_mb,
+            precision=request.order.precision,
+            notes=[_with_file_names(runs.without_paths(note), files.values()) for note in capture.notes],
+            estimate=estimate,
+            providers=await provider_fits(self._session.service, request),
+        )
         try:
             offer = self._offer(runs, spec, request, estimate)
         except NoNodeFits as refusal:
             advice = self._advice.poll(runs, form, inputs, partial(self._advise, runs, job_spec, refusal))
             error = advice.result if isinstance(advice.result, LocalError) else refusal
-            return state | {"refusal": error_json(error), "is_advising": not (advice.result or advice.error)}
+            quote.refusal = setting_error(error)
+            quote.is_advising = not (advice.result or advice.error)
         except LocalError as refusal:
-            return state | {"refusal": error_json(refusal)}
-        return state | {"id": capture.id_of(offer), "limit_micro_cyx": offer.cost_limit}
+            quote.refusal = setting_error(refusal)
+        else:
+            quote.id = capture.id_of(offer)
+            quote.limit_micro_cyx = offer.cost_limit
+        return quote
 
     async def start(self, runs: KeyRuns, quote_id: str) -> StoredRun:
         """Start a quote, or return the run that it has already started. Raises Refused if it no longer holds."""

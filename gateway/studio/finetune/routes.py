@@ -2,23 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from typing import Any
 
 import trio
+from msgspec import Struct
 from starlette.requests import Request
-from starlette.responses import Response
 
 from ....frontend.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ...dialects.fields import read_object
-from ...dialects.reply import json_response
+from ...files.files import File
 from ...limits import FILE_MAX_BYTES
+from ...routes.declaration import BodySchema, route
 from ...runs.runner import Runner
-from ...runs.serving import run_schemas, spec_of_run
+from ...runs.serving import RUN_BODIES, any_settings, run_schemas, spec_of_run
 from ...runs.stored import KeyRuns
+from .objects import (
+    CheckedSettings,
+    FormDescription,
+    PreviewState,
+    QuoteState,
+    RunCommand,
+    StartedRun,
+)
 from .previews import PREVIEW_SETTINGS, Previews
 from .quotes import Quotes
-from .settings import command_json, error_json, setting_errors
+from .settings import run_command, setting_error, setting_errors
 from .suggestions import SUGGESTED_MODELS, example_file
 
 _FORM_ID_MAX_CHARS = 64
@@ -36,64 +45,60 @@ class RunForms:
         return self._runner.runs_of(request.scope["key"])
 
 
-async def show_form(forms: RunForms, request: Request) -> Response:
+class FormQuery(Struct, kw_only=True):
+    form: str = ""  # identifies the caller, whose earlier task is abandoned
+
+
+def _preview_schema() -> dict[str, Any]:
+    settings = run_schemas()[FinetuneSpec.kind]["properties"]
+    return {"type": "object", "properties": {name: settings[name] for name in PREVIEW_SETTINGS}, "required": ["model"]}
+
+
+@route("GET", "/v1/studio/form")
+async def show_form() -> FormDescription:
     """Get what a form for a run needs: the schemas, suggested models and the size limit of an upload."""
-    return json_response(
-        {
-            "schemas": run_schemas(),
-            "models": SUGGESTED_MODELS,
-            "preview_settings": PREVIEW_SETTINGS,
-            "file_max_bytes": FILE_MAX_BYTES,
-        }
+    return FormDescription(
+        schemas=run_schemas(), models=SUGGESTED_MODELS, preview_settings=PREVIEW_SETTINGS, file_max_bytes=FILE_MAX_BYTES
     )
 
 
-async def add_example(forms: RunForms, request: Request) -> Response:
+@route("POST", "/v1/studio/example")
+async def add_example(forms: RunForms, request: Request) -> File:
     """Add the example conversations to the key's files."""
-    return json_response(await trio.to_thread.run_sync(example_file, forms.runs_of(request).files))
+    return await trio.to_thread.run_sync(example_file, forms.runs_of(request).files)
 
 
-async def check_settings(forms: RunForms, request: Request) -> Response:
+@route("POST", "/v1/studio/settings", any_settings("UncheckedSettings", "A run's settings, which may be wrong."))
+async def check_settings(forms: RunForms, request: Request) -> CheckedSettings:
     """List the errors in a run's settings, which may be incomplete."""
     errors = await trio.to_thread.run_sync(setting_errors, await read_object(request), forms.runs_of(request))
-    return json_response({"status": "ready", "errors": list(map(error_json, errors))})
+    return CheckedSettings(errors=list(map(setting_error, errors)))
 
 
-async def show_command(forms: RunForms, request: Request) -> Response:
+@route("POST", "/v1/studio/command", *RUN_BODIES)
+async def show_command(forms: RunForms, request: Request) -> RunCommand:
     """Write a run's settings as a command."""
-    return json_response(command_json(spec_of_run(await read_object(request)), forms.runs_of(request)))
+    return run_command(spec_of_run(await read_object(request)), forms.runs_of(request))
 
 
-async def poll_preview(forms: RunForms, request: Request) -> Response:
+@route("POST", "/v1/studio/previews", BodySchema("PreviewRequest", _preview_schema))
+async def poll_preview(forms: RunForms, request: Request, query: FormQuery) -> PreviewState:
     """Preview and check a fine-tuning's data. Repeat the request while its status is `working`."""
     spec = spec_of_run(await read_object(request))
     if not isinstance(spec, FinetuneSpec):
         raise LocalError("has no preview", field="kind", fix="give finetune")
-    return json_response(forms.previews.poll(forms.runs_of(request), _form_id(request), spec))
+    return forms.previews.poll(forms.runs_of(request), query.form[:_FORM_ID_MAX_CHARS], spec)
 
 
-async def poll_quote(forms: RunForms, request: Request) -> Response:
+@route("POST", "/v1/studio/quotes", *RUN_BODIES, works_offline=False)
+async def poll_quote(forms: RunForms, request: Request, query: FormQuery) -> QuoteState:
     """Get a run's providers, start, duration and cost. Repeat the request while its status is `working`."""
     spec = spec_of_run(await read_object(request))
-    return json_response(await forms.quotes.poll(forms.runs_of(request), _form_id(request), spec))
+    return await forms.quotes.poll(forms.runs_of(request), query.form[:_FORM_ID_MAX_CHARS], spec)
 
 
-async def start_quote(forms: RunForms, request: Request) -> Response:
+@route("POST", "/v1/studio/quotes/{name}/start", status=202, works_offline=False)
+async def start_quote(forms: RunForms, request: Request) -> StartedRun:
     """Start the run of a quote. Repeating the request returns the same run."""
     run = await forms.quotes.start(forms.runs_of(request), request.path_params["name"])
-    return json_response({"id": run.id, "object": "run"}, status=202)
-
-
-def _form_id(request: Request) -> str:
-    return request.query_params.get("form", "")[:_FORM_ID_MAX_CHARS]
-
-
-FORM_ROUTES: dict[tuple[str, str], Callable[[RunForms, Request], Awaitable[Response]]] = {
-    ("GET", "/v1/studio/form"): show_form,
-    ("POST", "/v1/studio/example"): add_example,
-    ("POST", "/v1/studio/settings"): check_settings,
-    ("POST", "/v1/studio/command"): show_command,
-    ("POST", "/v1/studio/previews"): poll_preview,
-    ("POST", "/v1/studio/quotes"): poll_quote,
-    ("POST", "/v1/studio/quotes/{name}/start"): start_quote,
-}
+    return StartedRun(id=run.id, object="run")

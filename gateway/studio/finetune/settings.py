@@ -13,12 +13,17 @@ from ....protocol.errors import LocalError
 from ...runs.serving import spec_of_run
 from ...runs.sources import MODEL_SETTINGS, check_sources, check_spec, upload_suffix
 from ...runs.stored import KeyRuns
+from .objects import (
+    CommandDownload,
+    RunCommand,
+    SettingError,
+)
 
 _ERRORS_MAX = 64
 
 
-def error_json(error: LocalError) -> dict[str, str]:
-    return {"field": error.field, "message": error.message, "fix": error.fix}
+def setting_error(error: LocalError) -> SettingError:
+    return SettingError(field=error.field, message=error.message, fix=error.fix)
 
 
 def setting_errors(body: Mapping[str, Any], runs: KeyRuns) -> list[LocalError]:
@@ -38,10 +43,10 @@ def setting_errors(body: Mapping[str, Any], runs: KeyRuns) -> list[LocalError]:
     return errors
 
 
-def command_json(spec: JobSpec, runs: KeyRuns) -> dict[str, Any]:
+def run_command(spec: JobSpec, runs: KeyRuns) -> RunCommand:
     """Return the command for a spec, the texts that it reads, and the key's files that it needs. Raises LocalError."""
     settings = spec.given()
-    downloads = dict[str, dict[str, Any]]()
+    downloads = dict[str, CommandDownload]()
     for name, file in check_spec(spec, runs).items():
         is_adapter = name in MODEL_SETTINGS
         path = re.sub(r"[\x00-\x1f/\\:]|^[-~]", "_", file.filename)
@@ -52,6 +57,6 @@ def command_json(spec: JobSpec, runs: KeyRuns) -> dict[str, Any]:
         if path in command_of(spec).files or path.lower() in map(str.lower, downloads):
             path = f"{name}-{path}"
         settings[name] = f"./{path}" if is_adapter else path
-        downloads[path] = {"id": file.id, "path": path, "is_archive": is_adapter}
+        downloads[path] = CommandDownload(id=file.id, path=path, is_archive=is_adapter)
     command = command_of(type(spec)(**settings))
-    return {"line": command.line, "files": command.files, "downloads": list(downloads.values())}
+    return RunCommand(line=command.line, files=command.files, downloads=list(downloads.values()))

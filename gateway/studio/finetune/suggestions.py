@@ -5,13 +5,22 @@ from __future__ import annotations
 from io import BytesIO
 from pathlib import Path
 
+from msgspec import Struct
+
 from ...files.files import File, Files
 
+
+class SuggestedModel(Struct, frozen=True):
+    id: str
+    title: str
+    note: str
+
+
 SUGGESTED_MODELS = (
-    {"id": "HuggingFaceTB/SmolLM2-135M-Instruct", "title": "SmolLM2 135M", "note": "Runs on a CPU"},
-    {"id": "HuggingFaceTB/SmolLM2-360M-Instruct", "title": "SmolLM2 360M", "note": "Small GPU"},
-    {"id": "meta-llama/Llama-3.2-1B-Instruct", "title": "Llama 3.2 1B", "note": "8 GB GPU, gated"},
-    {"id": "Qwen/Qwen3-4B", "title": "Qwen3 4B", "note": "12 GB GPU"},
+    SuggestedModel("HuggingFaceTB/SmolLM2-135M-Instruct", "SmolLM2 135M", "Runs on a CPU"),
+    SuggestedModel("HuggingFaceTB/SmolLM2-360M-Instruct", "SmolLM2 360M", "Small GPU"),
+    SuggestedModel("meta-llama/Llama-3.2-1B-Instruct", "Llama 3.2 1B", "8 GB GPU, gated"),
+    SuggestedModel("Qwen/Qwen3-4B", "Qwen3 4B", "12 GB GPU"),
 )
 _EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "chats.jsonl"
 

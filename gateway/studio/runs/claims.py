@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Any
 
 from ....client.network.roster import load_roster
 from ....client.record.run_view import stored_contract
@@ -16,6 +15,11 @@ from ....protocol.units import NodeId, base58
 from ....scheduler.buyer.log.checks import read_checks
 from ....scheduler.buyer.log.job_log import JobLog
 from .catalogue import link_of
+from .objects import (
+    ClaimOutcome,
+    NamedNode,
+    RunClaim,
+)
 
 
 class NodeNames:
@@ -27,25 +31,25 @@ class NodeNames:
             self._members = session.service.party.wire.members
         self._names = {member.node: member.name for member in load_roster(session.folder.parent).members}
 
-    def of(self, nodes: Iterable[bytes]) -> list[dict[str, str]]:
+    def of(self, nodes: Iterable[bytes]) -> list[NamedNode]:
         return [
-            {
-                "id": base58(node),
-                "member": plain_name(self._members.home_of(NodeId(node)) or ""),
-                "name": self._names.get(node, ""),
-            }
+            NamedNode(
+                id=base58(node),
+                member=plain_name(self._members.home_of(NodeId(node)) or ""),
+                name=self._names.get(node, ""),
+            )
             for node in dict.fromkeys(nodes)
         ]
 
 
-def claim_rows(job_log: JobLog, names: NodeNames) -> Iterator[dict[str, Any]]:
+def claim_rows(job_log: JobLog, names: NodeNames) -> Iterator[RunClaim]:
     """Yield a job's recorded claims in order, with steps counted over the whole run.
 
     `outcome` is the basis of the payment, "open", "failed", or "unknown" until a paid claim is downloaded.
     """
     link = link_of(job_log)
     contracts = [record.contract for record in job_log.account.contracts if record.contract is not None]
-    unpaid_outcomes: dict[tuple[bytes, bytes], str] = {
+    unpaid_outcomes: dict[tuple[bytes, bytes], ClaimOutcome] = {
         (contract.job, contract.unpaid_claim): "failed" for contract in contracts
     }
     if (current := stored_contract(job_log)) is not None and current.claim is not None:
@@ -53,14 +57,14 @@ def claim_rows(job_log: JobLog, names: NodeNames) -> Iterator[dict[str, Any]]:
     for job in dict.fromkeys(announcement.job for announcement in job_log.jobs):
         checks = read_checks(job_log.journal, job)
         for digest, check in sorted(checks.items(), key=lambda entry: entry[1].first_step):
-            yield {
-                "id": f"{base58(job)}/{digest.hex()[:16]}",
-                "node": link.node,
-                "first_step": link.steps_before + check.first_step,
-                "last_step": link.steps_before + check.last_step,
-                "drawn_steps": [link.steps_before + step for step in check.drawn_steps],
-                "outcome": check.basis or unpaid_outcomes.get((job, digest), "unknown"),
-                "jury": names.of(check.jury),
-                "approvers": names.of(check.approvers),
-                "is_confirmed": check.is_confirmed,
-            }
+            yield RunClaim(
+                id=f"{base58(job)}/{digest.hex()[:16]}",
+                node=link.node,
+                first_step=link.steps_before + check.first_step,
+                last_step=link.steps_before + check.last_step,
+                drawn_steps=[link.steps_before + step for step in check.drawn_steps],
+                outcome=check.basis or unpaid_outcomes.get((job, digest), "unknown"),
+                jury=names.of(check.jury),
+                approvers=names.of(check.approvers),
+                is_confirmed=check.is_confirmed,
+            )

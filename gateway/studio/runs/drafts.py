@@ -21,6 +21,9 @@ from ...refusals import Refused
 from ...runs.adapters import PREFIX
 from ...runs.serving import KINDS
 from .catalogue import Training
+from .objects import (
+    RunDraft,
+)
 from .outputs import Output
 from .views import file_stem
 
@@ -29,7 +32,7 @@ _DECIDED_BY_ADAPTER = ("rank", "alpha", "dropout", "target_modules")
 _NAME_STEM_MAX_CHARS = 56
 
 
-def draft_of(training: Training, adapter: Output | None, used_names: set[str]) -> dict[str, Any]:
+def draft_of(training: Training, adapter: Output | None, used_names: set[str]) -> RunDraft:
     """Return the settings that the user gave, for `POST /v1/runs`. This blocks, and raises LocalError.
 
     The gateway reads no local data, so the files of a job from the command line are copied to the key's files.
@@ -61,7 +64,7 @@ def draft_of(training: Training, adapter: Output | None, used_names: set[str]) -
         notes.append("Training continues from the adapter's weights, with a new optimizer state and schedule.")
     if training.name:
         settings["run_name"] = _unused_name(training.name, used_names)
-    return {"kind": earlier.kind, "name": training.name or training.id, "settings": settings, "notes": notes}
+    return RunDraft(kind=earlier.kind, name=training.name or training.id, settings=settings, notes=notes)
 
 
 def _data_source(training: Training, source: str, recorded: DataSource | None, notes: list[str]) -> str:

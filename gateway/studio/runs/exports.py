@@ -11,10 +11,11 @@ import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 import msgspec
 import trio
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from ....frontend.exporting.export import DTYPES, GGUF_TYPES
@@ -39,6 +40,18 @@ class ExportFields(msgspec.Struct, frozen=True, kw_only=True):
     step: Annotated[int, msgspec.Meta(ge=1)] | None = None
 
 
+class ExportReport(msgspec.Struct, frozen=True, kw_only=True):
+    """What `cyxnode export --json` has printed."""
+
+    path: str
+    modelfile: str | None
+    ollama_command: str | None
+    weight_type: str | UnsetType | None = UNSET
+    update_kept: float | UnsetType | None = UNSET
+    rounding_noise: float | UnsetType | None = UNSET
+    notes: list[str] | UnsetType = UNSET
+
+
 class Export(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     created_at: int
@@ -48,7 +61,7 @@ class Export(msgspec.Struct, frozen=True, kw_only=True):
     status: Literal["queued", "running", "completed", "failed"] = "queued"
     error: str = ""
     bytes: int = 0
-    report: dict[str, Any] | None = None  # what `cyxnode export --json` has printed
+    report: ExportReport | None = None
 
 
 class Exporter:
@@ -111,7 +124,7 @@ class Exporter:
                     self.records.put(replace(export, status="running"))
                     try:
                         export = await self._run_command(export)
-                    except (OSError, json.JSONDecodeError) as error:
+                    except (OSError, json.JSONDecodeError, msgspec.ValidationError) as error:
                         export = replace(export, status="failed", error=cause_of(error))
                     if export.status == "failed":  # A killed process leaves its temporary files.
                         await _delete(self._folder(export))
@@ -139,7 +152,8 @@ class Exporter:
         if process.returncode:
             return replace(export, status="failed", error=cause_of_exit(process.returncode, process.stderr))
         size = sum(path.stat().st_size for path in self.files(export).values())
-        return replace(export, status="completed", bytes=size, report=json.loads(process.stdout))
+        report = msgspec.convert(json.loads(process.stdout), ExportReport)
+        return replace(export, status="completed", bytes=size, report=report)
 
 
 def tar_chunks(files: dict[str, Path]) -> Iterator[bytes]:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import PurePath
 from typing import Any
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from ....client.local.models import name_of
 from ....client.network.display import Display
@@ -25,10 +25,24 @@ from ...runs.serving import KINDS
 from ...runs.verdicts import with_verdict
 from .catalogue import Training, link_of
 from .claims import NodeNames, claim_rows
+from .objects import (
+    Decision,
+    DecisionChoice,
+    RunAction,
+    RunDetail,
+    RunJob,
+    RunOutput,
+    RunRow,
+)
 from .outputs import Output, outputs_of
 
 EVENTS_SHOWN_MAX = 200
-_DECISIONS = {NO_JURORS: ["accept"], REFUSED: ["accept", "retry"], STOPPED: ["retry"], NO_JURY_TO_SELL: []}
+_DECISIONS: dict[str, list[DecisionChoice]] = {
+    NO_JURORS: ["accept"],
+    REFUSED: ["accept", "retry"],
+    STOPPED: ["retry"],
+    NO_JURY_TO_SELL: [],
+}
 
 
 async def summaries_of(training: Training) -> list[JobSummary]:
@@ -36,7 +50,7 @@ async def summaries_of(training: Training) -> list[JobSummary]:
     return [summary for summary in summaries if summary is not None]
 
 
-def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -> dict[str, Any]:
+def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -> RunRow:
     """Return what the list shows of a training."""
     run = training.stored
     settings = {} if training.settings is None else training.settings.spec
@@ -46,28 +60,28 @@ def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -
     ended_at_ms = max((job_log.ended_at_ms for job_log in training.job_logs), default=0)
     if run is not None and run.finished_at and not ended_at_ms:
         ended_at_ms = 1_000 * run.finished_at
-    return {
-        "id": training.id,
-        "name": training.name,
-        "kind": training.kind,
-        "what": "" if current is None else current.what,
-        "model": _source_name(training, settings.get("model") or settings.get("job")),
-        "data": _source_name(training, settings.get("data") or settings.get("dataset_uri")),
-        "state": _state(training, current),
-        "is_active": training.is_active,
-        "activity": current.activity if current is not None and current.completed_at_ms is None else None,
-        "created_at_ms": training.created_at_ms,
-        "ended_at_ms": None if training.is_active else ended_at_ms or None,
-        "cost_micro_cyx": sum(cost or 0 for cost in costs) if is_cost_known else None,
-        "locked_micro_cyx": sum(summary.locked_micro_cyx for summary in summaries),
-        "verification": _verification(training),
-        "workers": names.of(job_log.bound.worker for job_log in training.job_logs if job_log.bound is not None),
-        "trend": _trend(training),
-        "chat_model": _result_model(training),
-    }
+    return RunRow(
+        id=training.id,
+        name=training.name,
+        kind=training.kind,
+        what="" if current is None else current.what,
+        model=_source_name(training, settings.get("model") or settings.get("job")),
+        data=_source_name(training, settings.get("data") or settings.get("dataset_uri")),
+        state=_state(training, current),
+        is_active=training.is_active,
+        activity=current.activity if current is not None and current.completed_at_ms is None else None,
+        created_at_ms=training.created_at_ms,
+        ended_at_ms=None if training.is_active else ended_at_ms or None,
+        cost_micro_cyx=sum(cost or 0 for cost in costs) if is_cost_known else None,
+        locked_micro_cyx=sum(summary.locked_micro_cyx for summary in summaries),
+        verification=_verification(training),
+        workers=names.of(job_log.bound.worker for job_log in training.job_logs if job_log.bound is not None),
+        trend=_trend(training),
+        chat_model=_result_model(training),
+    )
 
 
-def run_detail(training: Training, summaries: list[JobSummary], events: list[RunEvent]) -> dict[str, Any]:
+def run_detail(training: Training, summaries: list[JobSummary], events: list[RunEvent]) -> RunDetail:
     """Return all that a training's page shows, except for its curves and exports."""
     run = training.stored
     settings = training.settings
@@ -82,25 +96,26 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
     events = [event for event in events if display.shows_prices or event.name not in MONEY_STAGES]
     warnings = _warnings(training, current)
     notes = dict.fromkeys(_event_text(training, event, display) for event in events if event.level == "warn")
-    return run_row(training, summaries, names) | {
-        "settings": None if settings is None else _shown_settings(training, settings.spec | settings.objects),
-        "given": [] if settings is None else list(settings.given),
-        "data_hashes": hashes if run is None else run.data_hashes,
-        "steps": steps if run is None else run.steps,
-        "best_step": best_step if run is None else run.best_step,
-        "nodes": 1 + max((link.node for link in links), default=0),
-        "error": run.error["message"] if run is not None and run.error else "",
-        "warnings": warnings,
-        "notes": [note for note in notes if note not in warnings],
-        "actions": list(_actions(training, summaries, outputs)),
-        "decisions": list(_decisions(training, summaries)),
-        "result": _output_json(training, None, outputs[None]) if None in outputs else None,
-        "checkpoints": [_output_json(training, step, outputs[step]) for step in sorted(filter(None, outputs))],
-        "claims": [row for job_log in training.job_logs for row in claim_rows(job_log, names)],
-        "approvers": names.of(juror for job_log in training.job_logs for juror in job_log.opinions),
-        "jobs": [_job_json(training, summary) for summary in summaries],
-        "events": [(event.at_ms, _event_text(training, event, display)) for event in events[-EVENTS_SHOWN_MAX:]],
-    }
+    return RunDetail(
+        **asdict(run_row(training, summaries, names)),
+        settings=None if settings is None else _shown_settings(training, settings.spec | settings.objects),
+        given=[] if settings is None else list(settings.given),
+        data_hashes=hashes if run is None else run.data_hashes,
+        steps=steps if run is None else run.steps,
+        best_step=best_step if run is None else run.best_step,
+        nodes=1 + max((link.node for link in links), default=0),
+        error=run.error["message"] if run is not None and run.error else "",
+        warnings=warnings,
+        notes=[note for note in notes if note not in warnings],
+        actions=list(_actions(training, summaries, outputs)),
+        decisions=list(_decisions(training, summaries)),
+        result=_run_output(training, None, outputs[None]) if None in outputs else None,
+        checkpoints=[_run_output(training, step, outputs[step]) for step in sorted(filter(None, outputs))],
+        claims=[row for job_log in training.job_logs for row in claim_rows(job_log, names)],
+        approvers=names.of(juror for job_log in training.job_logs for juror in job_log.opinions),
+        jobs=[_run_job(training, summary) for summary in summaries],
+        events=[(event.at_ms, _event_text(training, event, display)) for event in events[-EVENTS_SHOWN_MAX:]],
+    )
 
 
 def file_stem(training: Training, step: int | None = None) -> str:
@@ -192,7 +207,7 @@ def _warnings(training: Training, current: JobSummary | None) -> list[str]:
     return list(dict.fromkeys(map(training.runs.without_paths, filter(None, texts))))
 
 
-def _actions(training: Training, summaries: list[JobSummary], outputs: dict[int | None, Output]) -> Iterator[str]:
+def _actions(training: Training, summaries: list[JobSummary], outputs: dict[int | None, Output]) -> Iterator[RunAction]:
     run = training.stored
     if run is not None:
         if run.is_active and run.status != "cancelled":
@@ -213,9 +228,10 @@ def _actions(training: Training, summaries: list[JobSummary], outputs: dict[int 
         yield "export"
 
 
-def _decisions(training: Training, summaries: list[JobSummary]) -> Iterator[dict[str, Any]]:
+def _decisions(training: Training, summaries: list[JobSummary]) -> Iterator[Decision]:
     """Yield each job that waits for its buyer. The terms of a retry can change only while no process follows it."""
     job_logs = {job_log.number: job_log for job_log in training.job_logs}
+    choices: list[DecisionChoice]
     for summary in summaries:
         if (wait := job_logs[summary.number].wait) is not None:
             cause = wait.cause
@@ -225,19 +241,19 @@ def _decisions(training: Training, summaries: list[JobSummary]) -> Iterator[dict
             choices = _DECISIONS[NO_JURORS]
         else:
             continue
-        yield {"job_id": summary.job_id, "cause": cause, "choices": choices, "can_change_terms": summary.left}
+        yield Decision(job_id=summary.job_id, cause=cause, choices=choices, can_change_terms=summary.left)
 
 
-def _output_json(training: Training, step: int | None, output: Output) -> dict[str, Any]:
+def _run_output(training: Training, step: int | None, output: Output) -> RunOutput:
     filename = file_stem(training, step) + (".zip" if output.chat_model else ".safetensors")
-    return {"step": step, "chat_model": output.chat_model, "filename": filename}
+    return RunOutput(step=step, chat_model=output.chat_model, filename=filename)
 
 
-def _job_json(training: Training, summary: JobSummary) -> dict[str, Any]:
+def _run_job(training: Training, summary: JobSummary) -> RunJob:
     job_log = next(job_log for job_log in training.job_logs if job_log.number == summary.number)
     row = with_history(bought_row(summary, training.session.folder.name), job_log, running=not summary.left)
     has_receipt = "receipt" in training.session.job_index.results(job_log)
-    return asdict(row) | {"curve": [], "charts": {}, "money": summary.money, "has_receipt": has_receipt}
+    return RunJob(**asdict(replace(row, curve=(), charts={})), money=summary.money, has_receipt=has_receipt)
 
 
 def _event_text(training: Training, event: RunEvent, display: Display) -> str:

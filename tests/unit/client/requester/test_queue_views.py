@@ -1,6 +1,5 @@
 """The queue and the list of jobs follow detached jobs on a simulated members' network."""
 
-import json
 from contextlib import aclosing
 from types import SimpleNamespace
 
@@ -61,9 +60,9 @@ async def test_every_view_follows_detached_jobs_through_the_queue(autojump_clock
         row = JobRow(job_id=last_job.name, role="bought", status="detached")
         assert with_activity(row, None, queue.providers, queue.at_ms).activity.position == 2
         guest = VisibleJobs(ada, SimpleNamespace(jobs=lambda key: [last_job.name]), SimpleNamespace(sees_all=False))
-        guest_jobs = json.loads((await show_queue(guest, None)).body)["providers"][0]["jobs"]
-        assert [job["job_id"] + job["member"] + job["name"] for job in guest_jobs[:2]] == ["", ""]
-        assert guest_jobs[2]["name"] == "short"
+        guest_jobs = (await show_queue(guest)).providers[0].jobs
+        assert [job.job_id + job.member + job.name for job in guest_jobs[:2]] == ["", ""]
+        assert guest_jobs[2].name == "short"
 
         slots = queue.providers[0].jobs[0].slots
         provider.node.pause(dict.fromkeys(slots, "a game is running"), slots)

@@ -10,9 +10,9 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from cyxnode.gateway.app import error_response
 from cyxnode.gateway.auth.gate import ANONYMOUS_KEY, AuthMiddleware
 from cyxnode.gateway.auth.keys import Keys
+from cyxnode.gateway.errors import error_response
 from cyxnode.protocol.errors import LocalError
 
 HOST = {"host": "127.0.0.1:8321"}

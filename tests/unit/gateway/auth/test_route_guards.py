@@ -10,6 +10,8 @@ from cyxnode.dashboard.home import HomeReader
 from cyxnode.dashboard.web import dashboard_routes, loopback_app
 from cyxnode.gateway.app import gateway
 from cyxnode.gateway.batches.internal_request import post_internally
+from cyxnode.gateway.routes.declaration import declared_in
+from cyxnode.gateway.studio import group
 from gateway_world import opened_with_stopped_clock
 
 PUBLIC_PATHS = {"/", "/api/version", "/openapi.json", "/assets/x", "/licenses.txt", "/v1/studio/access"}
@@ -28,11 +30,8 @@ def requests_of(routes):
 
 
 def group_requests(app):
-    """Find the group's routes by the module that serves them, in case one lies outside the guarded path."""
-    routes = inner_app(app).routes
-    return requests_of(
-        route for route in routes if ".group" in getattr(route.endpoint, "func", route.endpoint).__module__
-    )
+    paths = {declaration.path for declaration in declared_in([group])}
+    return requests_of(route for route in inner_app(app).routes if route.path in paths or "/group" in route.path)
 
 
 def client_of(app, key="", **headers):
@@ -96,8 +95,9 @@ async def test_a_batch_does_not_reach_the_group(tmp_path, autojump_clock):
             file = await client.post("/v1/files", data={"purpose": "batch"}, files={"file": line})
             batch = await client.post("/v1/batches", json={"input_file_id": file.json()["id"], "endpoint": path})
             assert batch.json()["error"]["param"] == "endpoint"
+            status = 403 if ("POST", path) in group_requests(app) else 405
             for key in (*keys.owners(), keys.authenticate(owner_key)):
-                assert (await post_internally(inner_app(app), key, path, b"{}"))[0] == 403
+                assert (await post_internally(inner_app(app), key, path, b"{}"))[0] == status
 
 
 async def test_a_keyless_port_has_no_route_that_changes_anything(tmp_path, autojump_clock):

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from cyxnode.executor.serving.backends.openai_api import prompt_fields, server_error
 from cyxnode.executor.text.writing import encode_prompts
-from cyxnode.gateway.app import error_response
 from cyxnode.gateway.dialects import anthropic, ollama, openai
+from cyxnode.gateway.errors import error_response
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask

@@ -19,7 +19,7 @@ from cyxnode.gateway.batches.batch import lines_of
 from cyxnode.gateway.dialects import anthropic, ollama, openai
 from cyxnode.gateway.dialects.fields import read_object
 from cyxnode.gateway.files.files import File, Files
-from cyxnode.gateway.files.record_store import paginate
+from cyxnode.gateway.routes.pages import PageQuery, paginate
 from cyxnode.protocol.errors import LocalError
 from scripted_worker import Worker, ask
 
@@ -180,8 +180,7 @@ def test_paging_goes_on_after_a_record_that_was_deleted(order: str) -> None:
     left = [File(id=f"file-{at}", filename="", purpose="batch", bytes=0, created_at=9 - at // 3) for at in range(7)]
     expected, seen, after = [one.id for one in left][:: 1 if order == "desc" else -1], list[str](), ""
     while len(seen) < len(expected):
-        request = Request({"type": "http", "query_string": f"limit=2&order={order}&after={after}".encode()})
-        page = [one["id"] for one in json.loads(bytes(paginate(left, request).body))["data"]]
+        page = [file.id for file in paginate(left, PageQuery(limit=2, order=order, after=after)).data]
         seen, after = seen + page, page[-1]
         left = [one for one in left if one.id != after]
     assert seen == expected

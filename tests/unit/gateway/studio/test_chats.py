@@ -7,6 +7,7 @@ import httpx
 import pytest
 import trio
 
+from api_contract import checked
 from cyxnode.gateway.app import gateway
 from cyxnode.gateway.studio.chat import chats
 from cyxnode.gateway.studio.chat.stored import ChatSettings, Exchange, Reply, dialogue
@@ -21,7 +22,7 @@ SCRIPT = [{"reasoning": "Hm."}, *20 * [{"text": "la "}]]
 
 
 def client(service):
-    transport = httpx.ASGITransport(gateway(service.office))
+    transport = httpx.ASGITransport(checked(gateway(service.office)))
     return httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1", headers={"x-api-key": service.key})
 
 

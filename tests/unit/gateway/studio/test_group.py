@@ -2,7 +2,6 @@
 
 import subprocess
 import sys
-from functools import partial
 from pathlib import Path
 
 import httpx
@@ -10,17 +9,19 @@ import pytest
 import trio
 from msgspec.structs import replace
 from starlette.applications import Starlette
-from starlette.routing import Route
 
 import other_platforms
+from api_contract import checked
 from commands import in_process
 from cyxnode.client.network.joining import join_network
 from cyxnode.client.profile import save_key
-from cyxnode.gateway.app import error_response
 from cyxnode.gateway.auth.gate import AuthMiddleware
 from cyxnode.gateway.auth.keys import Keys
-from cyxnode.gateway.auth.owner import OwnerMiddleware
-from cyxnode.gateway.studio.group import GROUP_ROUTES, GroupContext
+from cyxnode.gateway.errors import error_response
+from cyxnode.gateway.routes.declaration import declared_in
+from cyxnode.gateway.routes.serving import bind, shared
+from cyxnode.gateway.studio import group as group_routes
+from cyxnode.gateway.studio.group import GroupContext
 from cyxnode.ledger.client import routes
 from cyxnode.node.checks import background
 from cyxnode.node.network.addresses import peer_address
@@ -78,10 +79,9 @@ def open_client(home, nursery, *, is_owner=True, no_key=False):
     keys = Keys(home / "requester" / "keys")
     secret = keys.add(f"key{len(keys.all())}", sees_all=is_owner)
     group = GroupContext(home / "requester", nursery)
-    table = [Route(path, partial(handler, group), methods=[method]) for (method, path), handler in GROUP_ROUTES.items()]
+    table = [bind(declaration, shared(group)) for declaration in declared_in([group_routes])]
     app = Starlette(routes=table, exception_handlers={CyxError: lambda _, error: error_response("", error)})
-    app.add_middleware(OwnerMiddleware, error_response)
-    transport = httpx.ASGITransport(AuthMiddleware(app, keys, error_response, open=no_key))
+    transport = httpx.ASGITransport(checked(AuthMiddleware(app, keys, error_response, open=no_key)))
     return httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1", headers={"x-api-key": secret})
 
 
@@ -104,7 +104,7 @@ async def finished_checks(client):
 async def test_every_route_needs_an_owner_key(home, nursery, no_key):
     (home / "config.toml").write_text("[broken")  # Even a check that slipped through would end before it connects.
     async with open_client(home, nursery, is_owner=False, no_key=no_key) as guest:
-        for method, path in GROUP_ROUTES:
+        for method, path in ((route.method, route.path) for route in declared_in([group_routes])):
             url = path.format(name="node")
             assert (await guest.request(method, url)).status_code == 403, path
             assert (await guest.request(method, url, headers={"x-api-key": ""})).status_code in (401, 403), path

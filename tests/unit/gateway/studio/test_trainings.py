@@ -13,7 +13,8 @@ from cyxnode.client.record.store import RunRecord
 from cyxnode.client.requester.adapter import WEIGHTS, AdapterPlan
 from cyxnode.executor.inprocess.hash_chain import Misbehavior
 from cyxnode.frontend.spec import FinetuneSpec
-from cyxnode.gateway.studio.runs.routes import TRAINING_ROUTES
+from cyxnode.gateway.routes.declaration import declared_in
+from cyxnode.gateway.studio.runs import routes
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.juror import verification
@@ -117,7 +118,7 @@ async def test_a_run_is_continued_by_its_own_key_only(tmp_path, monkeypatch, aut
 
         http.headers["x-api-key"] = world.keys.add("other")
         assert (await http.get("/studio/runs")).json()["data"] == []
-        for method, route in list(TRAINING_ROUTES)[1:]:
+        for method, route in [(declaration.method, declaration.path) for declaration in declared_in([routes])][1:]:
             for name in (run["id"], *run["jobs"]):
                 response = await http.request(method, route.removeprefix("/v1").format(name=name))
                 assert response.status_code == (403 if "exports" in route else 404)

@@ -1,0 +1,52 @@
+"""The responses of the routes under `/v1/runs`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Literal
+
+from msgspec import UNSET, Struct, UnsetType
+
+from ...client.record.activity import JobActivity
+from ...protocol.evidence.verification import Verification
+from ...scheduler.contract.start_comparison import StartComparison
+from .stored import Status
+
+
+class RunCheckpoint(Struct, kw_only=True):
+    step: int
+    result_file: str
+
+
+class Run(Struct, kw_only=True):
+    """A run that was ordered by its settings. Only the route of a single run adds its warnings, as `notes`."""
+
+    id: str
+    object: Literal["run"] = "run"
+    kind: str
+    status: Status
+    created_at: int
+    finished_at: int | None
+    error: dict[str, Any] | None
+    settings: dict[str, Any] | None
+    given: dict[str, Any]
+    data_hashes: dict[str, str]
+    rerun_of: str | None
+    steps: int | None
+    jobs: list[str]
+    result_files: list[str]
+    checkpoints: list[RunCheckpoint]
+    best_step: int | None
+    start_comparison: StartComparison | None
+    worse_than_start: bool | None
+    verification: Verification | None
+    waiting: str
+    activity: JobActivity | None
+    notes: list[str] | UnsetType = UNSET
+
+
+class CurvePoints(Struct, kw_only=True):
+    """The values of a metric by step. A value that is not finite is null."""
+
+    steps: Sequence[int]
+    values: Sequence[float | None]
