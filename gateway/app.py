@@ -147,7 +147,7 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
         Answer: lambda request: partial(context.answer, request.scope["key"]),
         Market: lambda request: context.market_of(request.scope["key"]),
         VisibleJobs: lambda request: VisibleJobs(session, context.keys, request.scope["key"]),
-        Files: lambda request: Files(context.keys.folder_of(request.scope["key"])),
+        Files: lambda request: KeyRuns(context.keys, request.scope["key"]).files,
     }
     offline_message = session.message if isinstance(session, OfflineSession) else None
     app.routes.extend(bind(declaration, suppliers, offline_message) for declaration in DECLARATIONS)

@@ -9,6 +9,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.limits.deal import RESULTS_KEPT_S, WORKER_SILENT_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
+from ...protocol.units import base58
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase, Outcome
 from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
@@ -55,6 +56,13 @@ class RunView:
     def __str__(self) -> str:
         detail = self.activity.detail if self.state == self.activity.state else str(self.activity)
         return f"{self.label}, {detail}" if detail and self.outcome is None else self.label
+
+
+def run_name(job_log: JobLog) -> str:
+    """Return the name of a job's run. Without one, that is the start of its first id, which finds the job too."""
+    if job_log.placed is not None and job_log.placed.name:
+        return job_log.placed.name
+    return base58(job_log.jobs[0].job)[:ID_SHOWN] if job_log.jobs else job_log.name
 
 
 def job_activity(job_log: JobLog, now_ms: int, *, running: bool, report: JobActivity | None = None) -> JobActivity:

@@ -125,6 +125,8 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
     except (OSError, ValueError, KeyError) as error:
         raise LocalError(f"its files cannot be read: {error}", field="job", fix="restore them") from None
     reason = plain(job_log.shortcoming)  # a worker may have written this text, and callers print it
+    if job_log.is_deleted:
+        reason = "its run was deleted"
     metrics = {} if job_log.worked is None else job_log.worked[1].metrics.named(ended=True)
     view = RunView.of(job_log, SystemClock().unix_ms(), running=True)
     result = Result(

@@ -38,6 +38,11 @@ class Key(msgspec.Struct, frozen=True, kw_only=True):
     per_minute: int = 0
     sees_all: bool = False  # an owner key, which sees all of the identity's jobs and not only its own
 
+    @property
+    def has_quota(self) -> bool:
+        """Whether what it stores is limited. Only the disk limits the owner."""
+        return not self.sees_all
+
 
 @dataclass(frozen=True, slots=True)
 class Keys:

@@ -48,11 +48,11 @@ class BatchRunner:
 
     def files(self, key: Key) -> Files:
         """Return the key's files."""
-        return Files(self.keys.folder_of(key))
+        return Files(self.keys.folder_of(key), key.has_quota)
 
     def batches(self, key: Key) -> RecordStore[Batch]:
         """Return the key's batch records."""
-        return RecordStore(self.keys.folder_of(key) / "batches", Batch, "batch_id")
+        return RecordStore(self.keys.folder_of(key) / "batches", Batch, "batch_id", key.has_quota)
 
     def resume(self) -> None:
         """Restart all unfinished batches."""

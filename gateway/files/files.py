@@ -41,11 +41,12 @@ class Files:
     """The files of one API key, stored under `folder`."""
 
     folder: Path
+    has_quota: bool = True
 
     @property
     def records(self) -> RecordStore[File]:
         """The files' metadata."""
-        return RecordStore(self.folder / "files", File, "file_id")
+        return RecordStore(self.folder / "files", File, "file_id", self.has_quota)
 
     def path(self, file: File) -> Path:
         """Return the path of a file's content."""
@@ -65,10 +66,14 @@ class Files:
 
     def check_quota(self, size: int) -> None:
         """Raise LocalError if `size` more bytes would exceed the key's quota."""
+        if not self.has_quota:
+            return
         used_bytes = sum(file.bytes for file in self.records.all())
         if used_bytes + size > FILES_MAX_BYTES:
             message = f"has {size} bytes, and {used_bytes} are already stored"
-            raise LocalError(message, field="file", fix=f"at most {FILES_MAX_BYTES} bytes in total: delete some files")
+            raise LocalError(
+                message, field="file", fix=f"at most {FILES_MAX_BYTES} bytes in total: delete some files or runs"
+            )
 
     def _add(self, name: str, purpose: Purpose, content: IO[bytes]) -> File:
         size = content.seek(0, 2)

@@ -38,10 +38,11 @@ class RecordStore(Generic[T]):
     folder: Path
     kind: type[T]
     id_field: str
+    has_quota: bool = True
 
     def add(self, record: T) -> T:
         """Store a new record. Raises LocalError if the store is full."""
-        if self.count() >= RECORDS_MAX:
+        if self.has_quota and self.count() >= RECORDS_MAX:
             raise LocalError(f"the limit of {RECORDS_MAX} is reached", field=self.id_field, fix="delete unused ones")
         self.put(record)
         return record

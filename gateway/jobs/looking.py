@@ -13,6 +13,7 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, Response
 from starlette.types import Receive, Scope, Send
 
+from ...client.legacy.status_words import jobs_api_status
 from ...client.limits import JOBS_LISTED_MAX
 from ...client.record.store import RunRecord
 from ...client.requester.job_index import RESULTS
@@ -21,7 +22,7 @@ from ...client.requester.session import JobSession
 from ...client.requester.summary import JobSummary
 from ...client.requester.worker_figures import saved_worker_figures
 from ...scheduler.buyer.log.job_log import JobLog
-from ...scheduler.buyer.log.phases import FINAL, JobPhase
+from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.receipts import Receipt
 from ...scheduler.buyer.request import JobUpdate, Stage
 from ...scheduler.wire.supervision import plain_nursery
@@ -135,7 +136,8 @@ async def fetch_result(visible_jobs: VisibleJobs, request: Request) -> Response:
     job_log = await visible_jobs.session.ended(name)
     path = next((path for kind, path in job_index.results(job_log).items() if kind in RESULTS), None)
     if path is None:
-        raise Refused(404, f"{name} has no result: {job_log.shortcoming or job_log.phase.value}", field="job_id")
+        cause = "its run was deleted" if job_log.is_deleted else job_log.shortcoming or job_log.outcome
+        raise Refused(404, f"{name} has no result: {cause}", field="job_id")
     headers = {"x-cyxnode-verification": str(job_log.verification)}
     return FileResponse(path, headers=headers, media_type="application/octet-stream", filename=Path(path).name)
 
@@ -221,12 +223,8 @@ def _encode_job_event(job_event: JobUpdate) -> bytes:
 
 
 def _job_object(summary: JobSummary) -> Job:
-    is_waiting = summary.activity.state in ("queued", "downloading")
-    status = "pending" if summary.worker == "" or is_waiting else "running"
-    if summary.status in {phase.value for phase in FINAL}:
-        status = "completed" if summary.status == JobPhase.SETTLED.value else "failed"
     return Job(
-        **_fields_of(replace(summary, status=status)),
+        **_fields_of(replace(summary, status=jobs_api_status(summary))),
         detached=summary.left,
         phase=summary.status,
         completed_at=_iso_time(summary.completed_at_ms),

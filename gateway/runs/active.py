@@ -29,6 +29,7 @@ from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobPaused
 from ...scheduler.buyer.log.delays import RUNNING
+from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.request import JobRequest, Measured, Stage
 from ..auth.orders import Orders
 from ..capture.messages import CapturedRun
@@ -86,7 +87,7 @@ class ActiveRun:
         self._update(status="cancelled", finished_at=int(time.time()))
         await self._driver.cancel()
 
-    def fail(self, error: CyxError) -> None:
+    def fail(self, error: CyxError, outcome: Outcome | None = None) -> None:
         """End the run with an error, which names the key's files by their ids."""
         if isinstance(error, LocalError):
             error = self._runs.public_error(error, self.run.spec)
@@ -94,7 +95,9 @@ class ActiveRun:
         if self.run.status != "cancelled":
             self._write_record(lambda record: record.add_note(str(self.error), "error"))
         self._end(
-            status="failed", error={"code": "failed", "message": str(error), "param": getattr(error, "field", None)}
+            outcome or (Outcome.CANCELLED if self.run.status == "cancelled" else Outcome.FAILED),
+            status="failed",
+            error={"code": "failed", "message": str(error), "param": getattr(error, "field", None)},
         )
 
     @property
@@ -156,7 +159,9 @@ class ActiveRun:
         return plan
 
     async def _place(self, request: JobRequest) -> str:
-        terms = request.terms.updated(self.run.quoted_terms).restricted_to(self._market.only)
+        terms = request.terms.updated(self.run.quoted_terms | {"run_name": self.run.name}).restricted_to(
+            self._market.only
+        )
         request = dataclasses.replace(request, terms=terms)
         if self._job_count > 1 and not self.run.jobs:
             await self._orders.check_affordable(self._runs.key, request, self._job_count)
@@ -200,7 +205,8 @@ class ActiveRun:
         await self._planner.close()
         result = outcome.result
         if not result.weights:
-            raise ExecutionFailed(f"the job produced no result: {result.reason or result.status}")
+            error = ExecutionFailed(f"the job produced no result: {result.reason or result.status}")
+            return self.fail(error, None if result.outcome is None or result.outcome.is_success else result.outcome)
         self._update(
             best_step=result.best_step, start_comparison=result.start_comparison, verification=result.verification
         )
@@ -221,7 +227,7 @@ class ActiveRun:
         if result.reason:
             self._warn(f"the run ended early: {result.reason}")
         is_served = self.run.route == "fine_tuning" and self._runs.key.sees_all and self.run.status != "cancelled"
-        self._end(status="succeeded", served_model=await self._serve(result) if is_served else None)
+        self._end(result.outcome, status="succeeded", served_model=await self._serve(result) if is_served else None)
 
     async def _serve(self, result: Result) -> str | None:
         """Register the fine-tuned model for this home's nodes, and return its name once one of them serves it.
@@ -261,11 +267,11 @@ class ActiveRun:
             self.notes.append(text)
             self._write_record(lambda record: record.add_note(text, "warn"))
 
-    def _end(self, **changes: object) -> None:
+    def _end(self, outcome: Outcome | None, **changes: object) -> None:
         if self.run.status == "cancelled":
-            self._update(is_active=False)
+            self._update(is_active=False, outcome=outcome)
         else:
-            self._update(is_active=False, finished_at=int(time.time()), **changes)
+            self._update(is_active=False, outcome=outcome, finished_at=int(time.time()), **changes)
         self.placed.set()
 
     def _update(self, **changes: object) -> None:

@@ -19,6 +19,7 @@ from ..files.files import File
 from ..refusals import Refused
 from .adapters import PREFIX, adapter_file_ids, find_adapter, model_name, unpack_adapter
 from .stored import KeyRuns, StoredRun
+from .verdicts import view_of
 
 JOB_FETCH_WAIT_S = 30.0  # how long a request waits for the adapter of a detached job; the download then goes on
 
@@ -67,7 +68,7 @@ class KeyModels:
         file_id = next(iter(file_ids.values()), None) if name.is_base else file_ids.get(model_name(run, name.step))
         if file_id is None:
             missing = "adapter" if name.step is None else f"checkpoint of step {name.step}"
-            problem = f"{run.id} has the status {run.status}, and no {missing}"
+            problem = f"{run.id} is {view_of(run, self.session).label}, and has no {missing}"
             raise Refused(404, problem, field="model", fix="see GET /v1/models")
         file = find_adapter(self.runs, file_id, "model")
         if (adapter := self.stored.cache.get(file.id)) is None:
@@ -87,6 +88,8 @@ class KeyModels:
     async def _of_job(self, name: AdapterName) -> HostedModel | None:
         if (job_log := find_job(self.session.job_index, name.source)) is None:
             return None
+        if job_log.is_deleted:  # Its adapter may still be cached.
+            raise Refused(404, "its run was deleted", field="model", fix="see GET /v1/models")
         if name.is_base and not job_log.ended:  # A checkpoint names the base too, so it need not wait for the result.
             name = replace(name, step=min(self.session.checkpoints(job_log.name), default=None))
         key = f"{job_log.name}:{name.step}:{name.is_base}"
@@ -105,4 +108,4 @@ class KeyModels:
 
 def _is_named(run: StoredRun, source: str) -> bool:
     is_prefix = len(source) >= JOB_PREFIX_MIN_CHARS and any(job.startswith(source) for job in run.jobs)
-    return is_prefix or source in (model_name(run), run.id, run.spec.get("run_name"))
+    return is_prefix or source in (model_name(run), run.id, run.name)

@@ -8,7 +8,9 @@ from typing import Any, Literal
 from msgspec import UNSET, Struct, UnsetType
 
 from ...client.record.activity import JobActivity
+from ...client.record.states import JobState
 from ...protocol.evidence.verification import Verification
+from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.contract.start_comparison import StartComparison
 from .stored import Status
 
@@ -24,6 +26,9 @@ class Run(Struct, kw_only=True):
     id: str
     object: Literal["run"] = "run"
     kind: str
+    name: str
+    job_state: JobState
+    outcome: Outcome | None
     status: Status
     created_at: int
     finished_at: int | None

@@ -9,6 +9,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
+from ...client.record.run_view import RunView
 from ...client.record.store import RunRecord
 from ...frontend.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import ExecutionFailed, LocalError
@@ -21,7 +24,7 @@ from .active import ActiveRun
 from .planning import ModelSlots
 from .sources import MODEL_SETTINGS, check_spec
 from .stored import KeyRuns, StoredRun
-from .verdicts import with_verdict
+from .verdicts import view_of, with_verdict
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +46,9 @@ class Runner:
 
     def with_verdict(self, run: StoredRun) -> StoredRun:
         return with_verdict(run, self.orders.session.job_index)
+
+    def view_of(self, run: StoredRun) -> RunView:
+        return view_of(run, self.orders.session)
 
     def create(self, key: Key, spec: JobSpec, **details: Any) -> ActiveRun:
         """Store and start a run. `details` are fields of `StoredRun`. Raises LocalError if the key may not order it."""
@@ -80,6 +86,17 @@ class Runner:
             return run
         await active_run.cancel()
         return active_run.run
+
+    def rename(self, key: Key, run: StoredRun, name: str) -> None:
+        """Replace a run's `run_name`, also for the jobs that it has yet to order."""
+        changes: dict[str, Any] = {
+            "spec": run.spec | {"run_name": name},
+            "given": list(dict.fromkeys([*run.given, "run_name"])),
+            "settings": run.settings and run.settings | {"run_name": name},
+        }
+        self.runs_of(key).update(run.id, **changes)
+        if (active_run := self._active.get(run.id)) is not None:
+            active_run.run = replace(active_run.run, **changes)
 
     def remove(self, key: Key, run: StoredRun) -> None:
         """Forget a finished run. Its files stay, and so does its record if a job refers to that."""

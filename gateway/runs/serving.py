@@ -26,7 +26,6 @@ from ..routes.responses import DeletedObject, Listing
 from .objects import CurvePoints, Run, RunCheckpoint
 from .runner import Runner
 from .stored import StoredRun
-from .verdicts import run_activity
 
 KINDS: dict[str, type[JobSpec]] = {FinetuneSpec.kind: FinetuneSpec, GraphSpec.kind: GraphSpec}
 
@@ -161,9 +160,13 @@ def _find_run(runner: Runner, request: Request) -> StoredRun:
 
 def _run_object(runner: Runner, run: StoredRun) -> Run:
     run = runner.with_verdict(run)
+    view = runner.view_of(run)
     return Run(
         id=run.id,
         kind=run.kind,
+        name=run.name,
+        job_state=view.state,
+        outcome=view.outcome,
         status=run.status,
         created_at=run.created_at,
         finished_at=run.finished_at,
@@ -179,7 +182,7 @@ def _run_object(runner: Runner, run: StoredRun) -> Run:
         verification=run.verification,
         waiting=run.waiting,
         worse_than_start=run.worse_than_start,
-        activity=run_activity(run, runner.orders.session),
+        activity=view.activity if run.is_active and run.jobs else None,
         given=run.given_settings,
         checkpoints=[RunCheckpoint(step=saved.step_number, result_file=saved.result_file) for saved in run.checkpoints],
     )

@@ -10,8 +10,10 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
+from ...client.local.models import name_of
 from ...protocol.errors import LocalError
 from ...protocol.evidence.verification import Verification
+from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.contract.start_comparison import StartComparison
 from ..auth.keys import Key, Keys
 from ..files.files import Files
@@ -56,7 +58,8 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     suffix: str | None = None
     written_terms: dict[str, Any] = {}  # OpenAI's job object repeats the terms exactly as they were sent.
     starting_file: str | None = None  # the adapter that it continues from
-    status: Status = "preparing"
+    status: Status = "preparing"  # OpenAI's word for it. `view_of` gives the state.
+    outcome: Outcome | None = None  # Releases up to 0.5.0 stored none.
     is_active: bool = True
     """Whether the gateway still has work to do. A cancelled run is active until its partial result is stored."""
     steps: int | None = None
@@ -71,6 +74,15 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     served_model: str | None = None
     error: dict[str, Any] | None = None
     finished_at: int | None = None
+
+    @property
+    def name(self) -> str:
+        """The name that its user has given, or else one of its model's name and the end of its id."""
+        if own_name := self.spec.get("run_name") or self.suffix:
+            return str(own_name)
+        model = self.spec.get("model", self.kind)
+        stem = model.split(":")[1] if model.startswith("ft:") else "adapter" if model.startswith("file-") else model
+        return f"{name_of(stem)[:40]}-{self.id[-6:]}"
 
     @property
     def given_settings(self) -> dict[str, Any]:
@@ -94,11 +106,11 @@ class KeyRuns:
 
     @property
     def files(self) -> Files:
-        return Files(self.folder)
+        return Files(self.folder, self.key.has_quota)
 
     @property
     def records(self) -> RecordStore[StoredRun]:
-        return RecordStore(self.folder / "runs", StoredRun, "run_id")
+        return RecordStore(self.folder / "runs", StoredRun, "run_id", self.key.has_quota)
 
     def add(self, run: StoredRun) -> None:
         """Store a new run. The jobs API has no limit, so its oldest finished run makes room in a full store."""

@@ -1,15 +1,17 @@
-"""Reads from a run's jobs what was verified of it, and what it waits for."""
+"""Reads from a run's jobs its state, what was verified of it, and what it waits for."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
 from ...client.record.activity import JobActivity
-from ...client.record.run_view import job_activity
+from ...client.record.run_view import RunView
+from ...client.record.states import JobState
 from ...client.requester.job_index import JobIndex
 from ...client.requester.session import JobSession
 from ...protocol.errors import LocalError
 from ...protocol.evidence.verification import PaidUnits, combined_verification, verification_of
+from ...scheduler.buyer.log.phases import Outcome
 from .stored import StoredRun
 
 
@@ -28,8 +30,24 @@ def with_verdict(run: StoredRun, job_index: JobIndex) -> StoredRun:
     return replace(run, verification=verification, waiting=next(waits, ""))
 
 
-def run_activity(run: StoredRun, session: JobSession) -> JobActivity | None:
-    """Return what the run's latest job is doing, or None if it has no job yet or has ended."""
-    if not run.is_active or not run.jobs or (job_log := session.job_index.lookup(run.jobs[-1])) is None:
-        return None
-    return job_activity(job_log, session.service.party.wire.clock.unix_ms(), running=True)
+def view_of(run: StoredRun, session: JobSession) -> RunView:
+    """Return a run's state, which is that of its newest open job while it has one."""
+    if not run.is_active:
+        return RunView(JobState.ENDED, run.outcome or _older_outcome(run, session.job_index))
+    job_logs = filter(None, map(session.job_index.lookup, reversed(run.jobs[-(run.spec.get("nodes") or 1) :])))
+    if (job_log := next((job_log for job_log in job_logs if not job_log.ended), None)) is not None:
+        view = session.view(job_log)
+    else:
+        view = RunView(JobState.SAVING if run.jobs else JobState.PREPARING, activity=JobActivity(JobState.ENDED))
+    return RunView(JobState.CANCELLING, activity=view.activity) if run.status == "cancelled" else view
+
+
+def _older_outcome(run: StoredRun, job_index: JobIndex) -> Outcome:
+    """Return the outcome of a run that stored none. Its job tells why it has delivered less than all its steps."""
+    job_log = job_index.lookup(run.jobs[-1]) if run.jobs else None
+    outcome = None if job_log is None else job_log.outcome
+    if run.status == "succeeded":
+        return outcome or Outcome.COMPLETED
+    if run.status == "cancelled":
+        return Outcome.CANCELLED
+    return Outcome.FAILED if outcome is None or outcome.is_success else outcome

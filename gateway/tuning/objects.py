@@ -6,8 +6,10 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from ...client.record.states import JobState
 from ...protocol.evidence.verification import Verification
 from ...protocol.units import Precision
+from ...scheduler.buyer.log.phases import Outcome
 
 Status = Literal["validating_files", "queued", "running", "succeeded", "failed", "cancelled"]
 Auto = Literal["auto"]
@@ -68,6 +70,8 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     best_step: int | None = None
     starting_file: str | None = None  # the adapter's file id, if `model` is itself fine-tuned
     status: Status = "validating_files"
+    job_state: JobState = JobState.UNKNOWN
+    outcome: Outcome | None = None
     object: Literal["fine_tuning.job"] = "fine_tuning.job"
     organization_id: str = "cyxnode"
     contract: str | None = None

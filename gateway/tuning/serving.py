@@ -52,7 +52,7 @@ async def create_tuning(runner: Runner, request: Request) -> Tuning:
     active_run = runner.create(
         key, spec, route="fine_tuning", metadata=fields.metadata, suffix=fields.suffix, written_terms=terms
     )
-    return tuning_of(runner.with_verdict(active_run.run))
+    return _tuning(runner, active_run.run)
 
 
 @route("GET", "/v1/fine_tuning/jobs")
@@ -63,19 +63,19 @@ async def list_tunings(runner: Runner, request: Request, query: TuningQuery) -> 
         for run in runner.runs_of(request.scope["key"]).records.all()
         if run.kind == FinetuneSpec.kind and query.metadata.items() <= (run.metadata or {}).items()
     ]
-    return paginate(runs, query).map(lambda run: tuning_of(runner.with_verdict(run)))
+    return paginate(runs, query).map(lambda run: _tuning(runner, run))
 
 
 @route("GET", "/v1/fine_tuning/jobs/{name}")
 async def show_tuning(runner: Runner, request: Request) -> Tuning:
     """Get the status of a fine-tuning job."""
-    return tuning_of(runner.with_verdict(_find_tuning(runner, request)))
+    return _tuning(runner, _find_tuning(runner, request))
 
 
 @route("POST", "/v1/fine_tuning/jobs/{name}/cancel", works_offline=False)
 async def cancel_tuning(runner: Runner, request: Request) -> Tuning:
     """Cancel a fine-tuning job. Completed work is paid."""
-    return tuning_of(runner.with_verdict(await runner.cancel(_find_tuning(runner, request))))
+    return _tuning(runner, await runner.cancel(_find_tuning(runner, request)))
 
 
 @route("GET", "/v1/fine_tuning/jobs/{name}/events")
@@ -102,3 +102,7 @@ def _find_tuning(runner: Runner, request: Request) -> StoredRun:
     if run.kind != FinetuneSpec.kind:
         raise Refused(404, "is not a fine-tuning", field=_ID_FIELD, fix=f"see GET /v1/runs/{run.id}")
     return run
+
+
+def _tuning(runner: Runner, run: StoredRun) -> Tuning:
+    return tuning_of(runner.with_verdict(run), runner.view_of(run))

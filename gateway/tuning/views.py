@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ...client.record.entries import VALIDATION_PREFIX
+from ...client.record.run_view import RunView
 from ...client.record.store import RunRecord
 from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.terms import TERMS
@@ -18,7 +19,7 @@ from .translation import FILE_FIELDS, MULTIPLIER, rate_of
 _NOT_BATCH_METRICS = ("step", "epoch", "learning_rate", "batch_", "total_")
 
 
-def tuning_of(run: StoredRun) -> Tuning:
+def tuning_of(run: StoredRun, view: RunView) -> Tuning:
     """Return a run's job object. A hyperparameter is "auto" until the capture has decided it."""
     settings = run.settings or run.spec
     common: dict[str, Any] = {
@@ -50,6 +51,8 @@ def tuning_of(run: StoredRun) -> Tuning:
         best_step=run.best_step,
         starting_file=run.starting_file,
         status="validating_files" if run.status == "preparing" else run.status,
+        job_state=view.state,
+        outcome=view.outcome,
         contract=run.jobs[-1] if run.jobs else None,
         result_files=run.result_files,
         fine_tuned_model=run.served_model or (model_name(run) if run.status == "succeeded" else None),

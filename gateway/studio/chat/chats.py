@@ -120,7 +120,7 @@ class Chats:
         self._store(key).remove(chat_id)
 
     def _store(self, key: Key) -> RecordStore[Chat]:
-        return RecordStore(self.keys.folder_of(key) / "chats", Chat, "chat_id")
+        return RecordStore(self.keys.folder_of(key) / "chats", Chat, "chat_id", key.has_quota)
 
     def _check_limits(self, store: RecordStore[Chat], chat: Chat, exchange_count: int) -> None:
         if chat.id in self.active:

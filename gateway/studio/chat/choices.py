@@ -10,8 +10,9 @@ from typing import Literal
 import msgspec
 import trio
 
-from ....client.limits import ID_SHOWN, JOBS_LISTED_MAX
+from ....client.limits import JOBS_LISTED_MAX
 from ....client.record.entries import RunLink
+from ....client.record.run_view import run_name
 from ....client.requester.adapter import AdapterPlan
 from ....client.requester.offline import Offline
 from ....client.requester.session import JobSession
@@ -64,7 +65,7 @@ async def _served_names(market: Market) -> list[str]:
 
 def _of_run(run: StoredRun, file_ids: set[str]) -> ChoiceGroup:
     name = model_name(run)
-    label = run.spec.get("run_name") or run.suffix or f"Run {run.id[-8:]}"
+    label = run.name
     base = run.spec["model"]
     if run.starting_file is not None and base.startswith((PREFIX, "file-")):
         base = label
@@ -84,14 +85,15 @@ def _other_trainings(session: JobSession, stored_runs: list[StoredRun]) -> Itera
         record = RunLink.decode(submission.run).id if submission.run else str(number)
         if record not in seen_records and (job_log := read_job_log(journal, number)) is not None and job_log.job:
             seen_records.add(record)
-            yield job_log
+            if not submission.is_deleted:
+                yield job_log
 
 
 def _of_job(job_log: JobLog, session: JobSession) -> ChoiceGroup | None:
     submission = job_log.placed
     assert submission is not None
     name = job_log.name
-    label = submission.name or f"Job {name[:ID_SHOWN]}"
+    label = run_name(job_log)
     base = label
     if submission.run and RunLink.decode(submission.run).round_index is not None:
         record = session.job_index.record(job_log)

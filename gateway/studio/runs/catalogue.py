@@ -9,6 +9,7 @@ from functools import cached_property
 import structlog
 
 from ....client.record.entries import RunLink, RunSettings
+from ....client.record.run_view import RunView, run_name
 from ....client.record.store import RunRecord
 from ....client.requester.session import JobSession
 from ....protocol.errors import LocalError
@@ -16,6 +17,7 @@ from ....protocol.units import base58
 from ....scheduler.buyer.log.job_log import JobLog, numbers_named, read_job_log, read_submissions
 from ...refusals import Refused
 from ...runs.stored import KeyRuns, StoredRun
+from ...runs.verdicts import view_of
 
 log = structlog.get_logger()
 
@@ -40,10 +42,16 @@ class Training:
 
     @property
     def name(self) -> str:
+        return run_name(self.job_logs[0]) if self.stored is None else self.stored.name
+
+    @property
+    def view(self) -> RunView:
         if self.stored is not None:
-            return str(self.stored.spec.get("run_name") or self.stored.suffix or "")
-        submission = self.job_logs[0].placed
-        return "" if submission is None else submission.name
+            return view_of(self.stored, self.session)
+        view = self.session.view(max(self.job_logs, key=lambda job_log: (not job_log.ended, job_log.number)))
+        if view.outcome is None or not self.has_rounds or self.record is None or self.settings is None:
+            return view
+        return RunView(view.state, self.record.outcome() or view.outcome, view.activity)
 
     @property
     def kind(self) -> str:
@@ -122,6 +130,12 @@ class Catalogue:
                     return self._of_jobs(numbers)
         raise Refused(404, f"there is no run {name[:64]!r}", field="run_id", fix="choose one from the list of runs")
 
+    def used_names(self) -> set[str]:
+        names = {run.name for run in self.runs.records.all()}
+        if self.runs.key.sees_all:
+            names |= {submission.name for _, submission in read_submissions(self.session.service.party.journal)}
+        return names
+
     def _other_jobs(self, stored_runs: list[StoredRun]) -> list[list[int]]:
         """Return the numbers of the visible training jobs outside of `stored_runs`, by run and newest first."""
         key = self.runs.key
@@ -130,7 +144,8 @@ class Catalogue:
         stored_records = {run.record for run in stored_runs}
         groups = defaultdict[str | int, list[int]](list)
         for number, submission in read_submissions(self.session.service.party.journal):
-            if submission.kind == "train" and (key.sees_all or number in own_numbers) and number not in stored_numbers:
+            is_visible = (key.sees_all or number in own_numbers) and not submission.is_deleted
+            if submission.kind == "train" and is_visible and number not in stored_numbers:
                 groups[RunLink.decode(submission.run).id if submission.run else number].append(number)
         return [numbers for record_id, numbers in groups.items() if record_id not in stored_records]
 

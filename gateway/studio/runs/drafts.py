@@ -20,7 +20,7 @@ from ...limits import FILE_MAX_BYTES
 from ...refusals import Refused
 from ...runs.adapters import PREFIX
 from ...runs.serving import KINDS
-from .catalogue import Training
+from .catalogue import Training, link_of
 from .objects import (
     RunDraft,
 )
@@ -32,7 +32,7 @@ _DECIDED_BY_ADAPTER = ("rank", "alpha", "dropout", "target_modules")
 _NAME_STEM_MAX_CHARS = 56
 
 
-def draft_of(training: Training, adapter: Output | None, used_names: set[str]) -> RunDraft:
+def draft_of(training: Training, adapter: Output | None, used_names: set[str], steps_left: int = 0) -> RunDraft:
     """Return the settings that the user gave, for `POST /v1/runs`. This blocks, and raises LocalError.
 
     The gateway reads no local data, so the files of a job from the command line are copied to the key's files.
@@ -61,10 +61,31 @@ def draft_of(training: Training, adapter: Output | None, used_names: set[str]) -
                 notes.append(f"Choose {name} again: {error}")
     if adapter is not None:
         settings = _continued(training, settings, adapter)
-        notes.append("Training continues from the adapter's weights, with a new optimizer state and schedule.")
-    if training.name:
+        notes.append("Training continues from the adapter's weights, with a new optimizer state, schedule and epoch.")
+        if steps_left:
+            settings = _limited_to(steps_left, settings)
+            notes.append(f"The run did not finish, so this does its remaining {steps_left:,} steps.")
+    if "run_name" in settings or training.stored is None or training.stored.suffix:
         settings["run_name"] = _unused_name(training.name, used_names)
-    return RunDraft(kind=earlier.kind, name=training.name or training.id, settings=settings, notes=notes)
+    return RunDraft(kind=earlier.kind, name=training.name, settings=settings, notes=notes)
+
+
+def remaining_steps(training: Training, step: int | None) -> int:
+    """Return the steps that a cancelled or failed run lacks after its checkpoint of `step`, or after its result."""
+    outcome = training.view.outcome
+    if outcome is None or outcome.is_success or not training.job_logs or training.has_rounds:
+        return 0
+    job_log = training.job_logs[-1]
+    if step is None and job_log.worked is not None:
+        step = int(job_log.worked[1].metrics.named(ended=True).get("best_step", 0))
+    return max(0, link_of(job_log).steps - (step or job_log.paid_units))
+
+
+def _limited_to(steps: int, settings: dict[str, Any]) -> dict[str, Any]:
+    settings = {name: value for name, value in settings.items() if name != "epochs"} | {"max_steps": steps}
+    if isinstance(warmup := settings.get("warmup"), int):
+        settings["warmup"] = min(warmup, steps - 1)
+    return settings
 
 
 def _data_source(training: Training, source: str, recorded: DataSource | None, notes: list[str]) -> str:

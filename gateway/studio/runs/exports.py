@@ -68,7 +68,7 @@ class Exporter:
     """Keeps each export in a folder of its own below `folder`, until it is removed."""
 
     def __init__(self, folder: Path, nursery: trio.Nursery) -> None:
-        self.records = RecordStore(folder.absolute(), Export, "export_id")
+        self.records = RecordStore(folder.absolute(), Export, "export_id", has_quota=False)
         self._nursery = nursery
         self._turn = trio.StrictFIFOLock()
         self._tasks: dict[str, tuple[trio.CancelScope, trio.Event]] = {}

@@ -7,12 +7,14 @@ from typing import Any, Literal
 from msgspec import Struct
 
 from ....client.record.activity import JobActivity
+from ....client.record.states import JobState
 from ....dashboard.status import JobRow
 from ....protocol.evidence.verification import Basis, Verification
 from ....scheduler.buyer.log.account import Money
+from ....scheduler.buyer.log.phases import Outcome
 from ...runs.objects import CurvePoints
 
-RunAction = Literal["cancel", "remove", "follow", "duplicate", "continue", "export"]
+RunAction = Literal["cancel", "remove", "delete", "follow", "duplicate", "continue", "export"]
 DecisionChoice = Literal["accept", "retry"]
 ClaimOutcome = Literal[Basis, "open", "failed"]
 
@@ -72,6 +74,8 @@ class RunRow(Struct, kw_only=True):
     what: str
     model: str
     data: str
+    job_state: JobState
+    outcome: Outcome | None
     state: str
     is_active: bool
     activity: JobActivity | None

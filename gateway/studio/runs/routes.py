@@ -21,7 +21,6 @@ from ....client.record.views import journal_curves, write_csv
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.units import JobId
-from ....scheduler.buyer.log.job_log import read_submissions
 from ....scheduler.wire.supervision import supervised
 from ...auth.owner import is_owner
 from ...dialects.fields import Body
@@ -34,8 +33,9 @@ from ...runs.runner import Runner
 from ...runs.serving import NodeQuery
 from .catalogue import Catalogue, Training
 from .claims import NodeNames
-from .drafts import draft_of
+from .drafts import draft_of, remaining_steps
 from .exports import WEIGHT_TYPES, Export, Exporter, ExportFields, tar_chunks
+from .managing import delete_training, rename_training
 from .objects import (
     CurvePage,
     RunDetail,
@@ -55,6 +55,10 @@ class RunDraftFields(msgspec.Struct, kw_only=True):
 
     continues: bool = False
     step: Annotated[int, msgspec.Meta(ge=1)] | None = None
+
+
+class RunNameFields(Struct, kw_only=True):
+    name: str
 
 
 class RunListQuery(Struct, kw_only=True):
@@ -84,6 +88,7 @@ _MAY_EXPORT = OwnerOnly(
 _MAY_DOWNLOAD = replace(_MAY_EXPORT, needs_header=False)  # A download link needs an export's random id instead.
 
 _DRAFT = Body(RunDraftFields)
+_NAME = Body(RunNameFields)
 _EXPORT = Body(ExportFields)
 
 
@@ -204,6 +209,24 @@ async def cancel_training(screen: RunsScreen, request: Request) -> RunId:
     return RunId(id=training.id)
 
 
+@route("PUT", "/v1/studio/runs/{name}/name", _NAME)
+async def change_name(screen: RunsScreen, request: Request) -> RunId:
+    """Rename a training, for the commands and the chat too."""
+    screen.find(request)  # An unknown run is reported before a faulty body.
+    name = (await _NAME.read(request)).name
+    training = screen.find(request)  # It may have got a job while the body arrived.
+    rename_training(training, name, screen.catalogue(request).used_names(), screen.runner)
+    return RunId(id=training.id)
+
+
+@route("DELETE", "/v1/studio/runs/{name}")
+async def remove_training(screen: RunsScreen, request: Request) -> Deleted:
+    """Delete a training that has ended, with its result, checkpoints, exports and record. Its receipts stay."""
+    training = screen.find(request)
+    await delete_training(training, screen.runner, screen.exporter)
+    return Deleted(training.id)
+
+
 @route("POST", "/v1/studio/runs/{name}/follow", status=202)
 async def follow_training(screen: RunsScreen, request: Request) -> RunId:
     """Follow a detached job in the background, and fetch its metrics and result as `cyxnode job result` does."""
@@ -231,10 +254,9 @@ async def draft_from_training(screen: RunsScreen, request: Request) -> RunDraft:
     if body.step is not None and not body.continues:
         raise LocalError("applies only to a continued run", field="step", fix="set continues to true")
     adapter = find_output(training, body.step, is_adapter=True) if body.continues else None
-    names = {run.spec.get("run_name", "") for run in training.runs.records.all()}
-    if training.runs.key.sees_all:
-        names |= {submission.name for _, submission in read_submissions(screen.session.service.party.journal)}
-    return await trio.to_thread.run_sync(draft_of, training, adapter, names)
+    steps_left = remaining_steps(training, body.step)
+    names = screen.catalogue(request).used_names()
+    return await trio.to_thread.run_sync(draft_of, training, adapter, names, steps_left)
 
 
 @route("POST", "/v1/studio/runs/{name}/exports", _EXPORT, status=202, access=_MAY_EXPORT)

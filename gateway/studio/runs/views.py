@@ -9,9 +9,11 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
+from ....client.legacy.status_words import studio_state
 from ....client.local.models import name_of
 from ....client.network.display import Display
 from ....client.record.entries import RunEvent
+from ....client.record.states import JobState
 from ....client.requester.progress import MONEY_STAGES, stage_text
 from ....client.requester.summary import JobSummary
 from ....dashboard.bought import bought_row, with_history
@@ -19,6 +21,7 @@ from ....frontend.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ....protocol.evidence.verification import Verification, combined_verification
 from ....protocol.limits.shared import MICRO
+from ....scheduler.buyer.log.phases import Outcome
 from ....scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED
 from ...refusals import Refused
 from ...runs.serving import KINDS
@@ -60,6 +63,7 @@ def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -
     ended_at_ms = max((job_log.ended_at_ms for job_log in training.job_logs), default=0)
     if run is not None and run.finished_at and not ended_at_ms:
         ended_at_ms = 1_000 * run.finished_at
+    view = training.view
     return RunRow(
         id=training.id,
         name=training.name,
@@ -67,7 +71,9 @@ def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -
         what="" if current is None else current.what,
         model=_source_name(training, settings.get("model") or settings.get("job")),
         data=_source_name(training, settings.get("data") or settings.get("dataset_uri")),
-        state=_state(training, current),
+        job_state=view.state,
+        outcome=view.outcome,
+        state=studio_state(view, current, None if run is None else run.status),
         is_active=training.is_active,
         activity=current.activity if current is not None and current.completed_at_ms is None else None,
         created_at_ms=training.created_at_ms,
@@ -140,24 +146,6 @@ def _trend(training: Training) -> list[tuple[int, float]]:
     return validation if len(validation) > 2 else [(step, loss / MICRO) for step, loss, _ in metrics.curve]
 
 
-def _state(training: Training, current: JobSummary | None) -> str:
-    run = training.stored
-    if run is not None:
-        if run.status == "cancelled" and run.is_active:
-            return "cancelling"
-        if not run.is_active or current is None:
-            return "completed" if run.status == "succeeded" else run.status
-        if current.completed_at_ms is not None:
-            return "saving"
-        if current.activity.state == "unknown":  # The gateway is offline, and will resume the run by itself.
-            return "unknown"
-    if current is None:
-        return "unknown"
-    status = bought_row(current, "").status
-    state = current.activity.state
-    return status if state in ("ended", "unknown") or (state, status) == ("running", "verifying") else state
-
-
 def _verification(training: Training) -> Verification | None:
     if training.stored is not None:
         return with_verdict(training.stored, training.session.job_index).verification if training.stored.jobs else None
@@ -198,7 +186,7 @@ def _warnings(training: Training, current: JobSummary | None) -> list[str]:
     texts = [] if run is None or run.start_comparison is None else [run.start_comparison.warning]
     if current is not None:
         is_shown_elsewhere = current.left or current.waiting or (run is not None and run.error)
-        is_as_requested = _state(training, current) == "cancelled" and not current.locked_micro_cyx
+        is_as_requested = training.view.outcome is Outcome.CANCELLED and not current.locked_micro_cyx
         if current.reason and not (is_shown_elsewhere or is_as_requested):
             texts.append(f"the run ended early: {current.reason}" if current.completed_at_ms else current.reason)
         if run is None and current.start_comparison is not None and not training.has_rounds:
@@ -219,6 +207,8 @@ def _actions(training: Training, summaries: list[JobSummary], outputs: dict[int 
             yield "cancel"
         if any(summary.left or (summary.result and None not in outputs) for summary in summaries[-1:]):
             yield "follow"
+    if not training.is_active:
+        yield "delete"
     has_adapter = any(output.chat_model for output in outputs.values())
     if training.kind in KINDS and (run is not None or training.for_owner):
         yield "duplicate"
@@ -236,7 +226,7 @@ def _decisions(training: Training, summaries: list[JobSummary]) -> Iterator[Deci
         if (wait := job_logs[summary.number].wait) is not None:
             cause = wait.cause
             choices = ["retry"] if wait.stage == NO_JURY_TO_SELL and summary.left else _DECISIONS[wait.stage]
-        elif summary.activity.state == "waiting for a juror":  # Only its worker knows this of a detached job.
+        elif summary.activity.state == JobState.WAITING_FOR_JUROR:  # Only its worker knows this of a detached job.
             cause = summary.activity.detail
             choices = _DECISIONS[NO_JURORS]
         else:

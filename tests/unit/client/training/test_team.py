@@ -175,6 +175,7 @@ def test_patience_ends_it() -> None:
     stubborn.result = lambda job: Result(job, "settled", "", 0, _trained(stubborn.wishes[0]), (), None)  # type: ignore[method-assign]
     result, jobs, _, _ = run(team, stubborn)
     assert len(jobs) == 2 and "validation loss did not improve" in result.reason
+    assert result.outcome == "stopped early"
 
 
 @pytest.mark.parametrize(

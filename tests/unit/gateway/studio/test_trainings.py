@@ -106,7 +106,7 @@ async def test_a_run_is_continued_by_its_own_key_only(tmp_path, monkeypatch, aut
     async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
         run = await run_with(http, await start_run(http, rank=4, save_steps=10, run_name="a"))
         path = f"/studio/runs/{run['id']}"
-        assert (await detail_of(http, run["jobs"][0]))["actions"] == ["duplicate", "continue"]
+        assert (await detail_of(http, run["jobs"][0]))["actions"] == ["delete", "duplicate", "continue"]
         assert (await http.post(f"{path}/draft")).json()["settings"] == run["given"] | {"run_name": "a-v2"}
         settings = (await http.post(f"{path}/draft", json={"continues": True, "step": 10})).json()["settings"]
         continued = await run_with(http, (await http.post("/runs", json=settings)).json()["id"], "settings")
