@@ -154,6 +154,13 @@ typed: $(READY)
 layered: $(READY)
 	$(BIN)/lint-imports --no-logo
 
+# The page's types follow from the gateway's routes. Only the checks need them, so they are not committed.
+.PHONY: web-types
+web-types: $(WEB_READY)
+	mkdir -p web/generated && $(BIN)/python -P -m cyxnode.gateway.description >web/generated/openapi.json
+	$(DENO) task types
+
+web-linted web-typed: web-types
 web-formatted web-linted web-typed: web-%: $(WEB_READY)
 	$(DENO) task $*
 

@@ -90,7 +90,7 @@ class Bundle:
             (copy / name).parent.mkdir(parents=True, exist_ok=True)
             (copy / name).write_bytes(content)
         download_fix = "try again while npm's registry is reachable, or name a mirror in NPM_CONFIG_REGISTRY"
-        _run([deno, "install", "--quiet", "--frozen"], copy, download_fix)
+        _run([deno, "install", "--quiet", "--frozen", "--prod"], copy, download_fix)
         _run([deno, "run", "--quiet", "-A", "npm:vite", "build", "--logLevel", "error"], copy, "correct it in web/")
         self._publish(copy / "dist", _digest(sources))
 

@@ -3,15 +3,13 @@
 import { api, keyRefusals, online } from "./client";
 import { type ApiError, toApiError } from "./errors";
 import { apiKey, rememberKey } from "./key";
+import type { Schemas } from "./routes";
 import { readLocal } from "./storage";
 import { Store, useStore } from "./store";
 
-interface AccessReport {
-  level: "owner" | "key" | "open" | "readonly" | "none" | "unknown";
-  key_name: string;
-  /** Identifies the key's storage on the server, so that unsaved drafts never reach another key or home. */
-  workspace: string;
-}
+type AccessReport = Omit<Schemas["AccessReport"], "level"> & {
+  level: Schemas["AccessReport"]["level"] | "readonly" | "unknown";
+};
 
 export interface Access {
   level: AccessReport["level"];
@@ -42,7 +40,7 @@ let retryTimer: ReturnType<typeof setTimeout> | undefined;
 export async function checkAccess(): Promise<void> {
   const key = apiKey.get();
   try {
-    const report = await api.get<AccessReport>("/v1/studio/access");
+    const report = await api.get("/v1/studio/access");
     if (key !== apiKey.get()) return;
     if (report.key_name) rememberKey();
     accessError.set(null);

@@ -2,6 +2,7 @@
 
 import { ApiError, parseError } from "./errors";
 import { apiKey } from "./key";
+import { type AnyArguments, fillPath, type Method, type Options, type Path, type Result } from "./routes";
 import { Store, useStore } from "./store";
 
 export interface RequestOptions {
@@ -62,18 +63,23 @@ export async function request(path: string, { body, signal, ...options }: Reques
   return response;
 }
 
-export async function requestJson<T>(path: string, options: RequestOptions): Promise<T> {
-  const response = await request(path, options);
-  const text = await response.text().catch(failConnection);
-  return JSON.parse(text || "null") as T;
-}
-
 type CallOptions = Pick<RequestOptions, "signal" | "keepalive">;
 
-export const api = {
-  get: <T>(path: string, options?: CallOptions) => requestJson<T>(path, { ...options }),
-  post: <T>(path: string, body: unknown = {}, options?: CallOptions) => requestJson<T>(path, { body, ...options }),
-  put: <T>(path: string, body: unknown, options?: CallOptions) =>
-    requestJson<T>(path, { method: "PUT", body, ...options }),
-  delete: <T>(path: string, options?: CallOptions) => requestJson<T>(path, { method: "DELETE", ...options }),
-};
+/** Call a route, and return its JSON response with the type that the server declares. */
+export async function call<M extends Method, P extends Path<M>>(
+  method: M,
+  path: P,
+  options: AnyArguments & CallOptions = {},
+): Promise<Result<M, P>> {
+  const { signal, keepalive } = options;
+  const body = options.body ?? options.input ?? (method === "post" ? {} : undefined);
+  const response = await request(fillPath(path, options), { method: method.toUpperCase(), body, signal, keepalive });
+  const text = await response.text().catch(failConnection);
+  return JSON.parse(text || "null") as Result<M, P>;
+}
+
+function caller<M extends Method>(method: M) {
+  return <P extends Path<M>>(path: P, ...[options]: Options<M, P, CallOptions>) => call(method, path, options);
+}
+
+export const api = { get: caller("get"), post: caller("post"), put: caller("put"), delete: caller("delete") };

@@ -4,14 +4,12 @@
 import { access } from "./access";
 import { api } from "./client";
 import { type ApiError, toApiError } from "./errors";
+import type { Schemas } from "./routes";
 import { readLocal, writeLocal } from "./storage";
 import { Store } from "./store";
 
 /** A draft that was never edited has the time 0. */
-interface Version {
-  value: unknown;
-  edited_at_ms: number;
-}
+type Version = Schemas["DraftOutput"];
 
 export interface DraftState {
   /** "local" means that only this browser has the latest edit, and "unsaved" that only this tab has it. */
@@ -19,6 +17,7 @@ export interface DraftState {
   error: ApiError | null;
 }
 
+const PATH = "/v1/studio/drafts/{name}";
 const NO_VERSION: Version = { value: null, edited_at_ms: 0 };
 const SAVED: DraftState = { status: "saved", error: null };
 const SAVING: DraftState = { status: "saving", error: null };
@@ -37,7 +36,7 @@ export class DraftSync {
   isLoaded = false;
 
   readonly #workspace: string;
-  readonly #path: string;
+  readonly #name: string;
   readonly #backupName: string;
   #savedAtMs = 0;
   #isSmall = true;
@@ -47,7 +46,7 @@ export class DraftSync {
   /** Without a `workspace` the port is read-only, and the draft stays in the browser. */
   constructor(workspace: string, name: string) {
     this.#workspace = workspace;
-    this.#path = `/v1/studio/drafts/${encodeURIComponent(name)}`;
+    this.#name = name;
     this.#backupName = `draft.${workspace}.${name}`;
     this.version.set(this.#readBackup());
     this.loading = this.#load();
@@ -78,7 +77,7 @@ export class DraftSync {
   async refresh(): Promise<ApiError | null> {
     if (!this.#isSignedIn) return null;
     try {
-      const stored = await api.get<Version>(this.#path, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+      const stored = await api.get(PATH, { name: this.#name, signal: AbortSignal.timeout(TIMEOUT_MS) });
       if (stored.edited_at_ms > this.version.get().edited_at_ms) this.version.set(stored);
       this.#markSaved(stored.edited_at_ms);
       return null;
@@ -90,7 +89,7 @@ export class DraftSync {
   async delete(): Promise<void> {
     await this.loading;
     const deletion = this.#saving.then(async () => {
-      if (this.#isSignedIn) await api.delete(this.#path);
+      if (this.#isSignedIn) await api.delete(PATH, { name: this.#name });
       writeLocal(this.#backupName, null);
       this.#savedAtMs = 0;
       this.version.set(NO_VERSION);
@@ -136,7 +135,7 @@ export class DraftSync {
     }
     try {
       const options = { keepalive: isClosing && this.#isSmall, signal: AbortSignal.timeout(TIMEOUT_MS) };
-      const stored = await api.put<Pick<Version, "edited_at_ms">>(this.#path, version, options);
+      const stored = await api.put(PATH, { name: this.#name, body: version, ...options });
       this.#markSaved(version.edited_at_ms);
       if (stored.edited_at_ms > version.edited_at_ms) await this.refresh();
     } catch (cause) {

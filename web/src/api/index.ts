@@ -1,11 +1,13 @@
 export { type Access, useAccess } from "./access";
 export { type Action, useAction } from "./action";
-export { api, request, useOnline } from "./client";
+export { api, call, request, useOnline } from "./client";
 export { deleteDraft, useDraft } from "./drafts";
 export type { DraftState } from "./draftSync";
 export { ApiError, toApiError } from "./errors";
 export { readEvents, type ServerEvent } from "./events";
 export { useShowsPrices } from "./prices";
-export { type Resource, useResource } from "./resource";
+export { type Resource, usePolledQuery } from "./queries";
+export { usePostResource, useResource } from "./resource";
+export { type Result, type Schemas, urlOf, type WithDocuments } from "./routes";
 export { showMoreJobs, useCanShowMoreJobs, useStatus } from "./status";
 export { download, saveText, upload } from "./transfers";

@@ -2,34 +2,27 @@
 
 import { createContext, use } from "react";
 
-import { type Resource, useResource } from "./resource";
+import type { Resource } from "./queries";
+import { useResource } from "./resource";
+import type { Schemas } from "./routes";
 import { Store, useStore } from "./store";
 
-/** The part of the report that the frame shows. */
-export interface StatusSummary {
-  live: boolean;
-  shows_prices: boolean;
-  outages: string[];
-  jobs: { job_id: string; kind: string; active: boolean }[];
-  identities: { is_node: boolean; earnings: object | null }[];
-  earnings: { today: { earned_micro_cyx: number } };
-  network: { problems: { fix: string }[] } | null;
-}
+export type Status = Schemas["Status"];
 
 const POLL_MS = 2000;
 const TIMEOUT_MS = 15_000;
 const JOBS_MAX = 320;
 const jobsLimit = new Store(20);
 
-export const StatusContext = createContext<Resource<unknown> | null>(null);
+export const StatusContext = createContext<Resource<Status> | null>(null);
 
-export function useStatusPoll(): Resource<StatusSummary> {
-  const path = `/dashboard/status?limit=${String(useStore(jobsLimit))}`;
-  return useResource(path, { pollMs: POLL_MS, timeoutMs: TIMEOUT_MS, keepPrevious: true });
+export function useStatusPoll(): Resource<Status> {
+  const query = { limit: useStore(jobsLimit) };
+  return useResource("/dashboard/status", { query, pollMs: POLL_MS, timeoutMs: TIMEOUT_MS, keepPrevious: true });
 }
 
-export function useStatus<T = StatusSummary>(): Resource<T> {
-  return use(StatusContext) as Resource<T>;
+export function useStatus(): Resource<Status> {
+  return use(StatusContext)!;
 }
 
 export function showMoreJobs(): void {

@@ -1,6 +1,7 @@
 // Uploads and downloads. Neither holds a file in the page's memory.
 
 import { api, authorization, connectionError, request, responseError } from "./client";
+import type { Path, Result } from "./routes";
 
 interface UploadOptions {
   onProgress?: (fraction: number) => void;
@@ -10,7 +11,11 @@ interface UploadOptions {
 const OBJECT_URL_LIFETIME_MS = 60_000;
 
 /** Post a file and return the JSON response. This uses XMLHttpRequest, because fetch reports no upload progress. */
-export async function upload<T>(path: string, body: FormData | Blob, options: UploadOptions = {}): Promise<T> {
+export async function upload<P extends Path<"post">>(
+  path: P,
+  body: FormData | Blob,
+  options: UploadOptions = {},
+): Promise<Result<"post", P>> {
   const { onProgress, signal } = options;
   signal?.throwIfAborted();
   const transfer = new XMLHttpRequest();
@@ -25,7 +30,7 @@ export async function upload<T>(path: string, body: FormData | Blob, options: Up
   signal?.throwIfAborted();
   if (transfer.status === 0) throw connectionError();
   if (transfer.status >= 400) throw responseError(transfer.status, transfer.responseText);
-  return JSON.parse(transfer.responseText) as T;
+  return JSON.parse(transfer.responseText) as Result<"post", P>;
 }
 
 /** Let the browser save the response of a GET route. A link cannot carry the key, so it carries a one-use ticket. */
@@ -33,7 +38,7 @@ export async function download(path: string, filename: string): Promise<void> {
   // The browser would report a refusal only as a failed download, without the reason.
   const probe = await request(path);
   await probe.body?.cancel();
-  const { url } = await api.post<{ url: string }>("/v1/studio/downloads", { path });
+  const { url } = await api.post("/v1/studio/downloads", { body: { path } });
   saveUrl(url, filename);
 }
 

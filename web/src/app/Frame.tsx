@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from "react";
 import { useAccess, useShowsPrices } from "../api";
 import { signOut } from "../api/key";
 import { togglePrices } from "../api/prices";
-import { StatusContext, type StatusSummary, useStatus, useStatusPoll } from "../api/status";
+import { StatusContext, type Status, useStatus, useStatusPoll } from "../api/status";
 import { useStore } from "../api/store";
 import { Button, ConfirmDialog, formatCount, formatCyx, IconButton, useTheme } from "../ui";
 import { toggleTheme } from "../ui/theme";
@@ -79,7 +79,7 @@ export function Frame() {
   );
 }
 
-function earnedToday(report: StatusSummary | undefined): string {
+function earnedToday(report: Status | undefined): string {
   if (!report?.shows_prices || !report.identities.some((identity) => identity.is_node && identity.earnings)) return "";
   return `${formatCyx(report.earnings.today.earned_micro_cyx)} today`;
 }

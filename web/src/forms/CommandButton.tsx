@@ -3,15 +3,11 @@
 import { Download, Terminal } from "lucide-react";
 import { useState } from "react";
 
-import { api, download, saveText, useAction } from "../api";
+import { api, download, saveText, type Schemas, urlOf, useAction } from "../api";
 import { Button, CodeBlock, Dialog, ErrorNotice, Row, Stack } from "../ui";
 import type { Settings } from "./schema";
 
-interface Command {
-  line: string;
-  files: Record<string, string>;
-  downloads: { id: string; path: string; is_archive: boolean }[];
-}
+type Command = Schemas["RunCommand"];
 
 async function copy(text: string): Promise<boolean> {
   try {
@@ -25,10 +21,12 @@ async function copy(text: string): Promise<boolean> {
 export function CommandButton({ body, disabled }: { body: Settings; disabled: boolean }) {
   const [command, setCommand] = useState<Command & { isCopied: boolean }>();
   const copying = useAction(async () => {
-    const response = await api.post<Command>("/v1/studio/command", body);
+    const response = await api.post("/v1/studio/command", { input: body });
     setCommand({ ...response, isCopied: await copy(response.line) });
   });
-  const saving = useAction((id: string, name: string) => download(`/v1/files/${id}/content`, name));
+  const saving = useAction((id: string, name: string) =>
+    download(urlOf("/v1/files/{name}/content", { name: id }), name),
+  );
   const texts = Object.entries(command?.files ?? {});
   const downloads = command?.downloads ?? [];
   return (

@@ -3,7 +3,7 @@
 import { FileText, Trash2, Upload, X } from "lucide-react";
 import { type DragEvent, type ReactNode, useEffect, useRef, useState } from "react";
 
-import { api, upload, useAction, useResource } from "../api";
+import { api, type Schemas, upload, useAction, useResource } from "../api";
 import {
   Button,
   ConfirmDialog,
@@ -20,12 +20,7 @@ import {
 import { useFormDescription } from "./schema";
 import "./forms.css";
 
-export interface StoredFile {
-  id: string;
-  filename: string;
-  bytes: number;
-  created_at: number;
-}
+export type StoredFile = Schemas["File"];
 
 interface Props {
   label: string;
@@ -39,7 +34,7 @@ interface Props {
 }
 
 function useUploads(purpose: Props["purpose"], value: string | undefined) {
-  const files = useResource<{ data: StoredFile[] }>(`/v1/files?purpose=${purpose}`);
+  const files = useResource("/v1/files", { query: { purpose } });
   const { reload } = files;
   useEffect(() => {
     if (value) reload();
@@ -77,7 +72,7 @@ export function FileDrop({ label, hint, purpose, value, onChange, error, actions
     form.set("file", file);
     const onProgress = (fraction: number) => setProgress({ name: file.name, fraction });
     onProgress(0);
-    const { id } = await upload<StoredFile>("/v1/files", form, { onProgress });
+    const { id } = await upload("/v1/files", form, { onProgress });
     latestOnChange.current(id);
   });
 
@@ -190,7 +185,7 @@ function EarlierUploads({
         danger
         onClose={() => setFileToDelete(undefined)}
         onConfirm={async () => {
-          await api.delete(`/v1/files/${fileToDelete?.id}`);
+          if (fileToDelete) await api.delete("/v1/files/{name}", { name: fileToDelete.id });
           onDeleted();
         }}
       >

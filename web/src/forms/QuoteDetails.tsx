@@ -16,8 +16,8 @@ import {
 import { capitalized, problemText } from "./schema";
 import type { Provider, ReadyQuote } from "./useQuote";
 
-function rangeText(bounds: number[], format: (value: number) => string): string {
-  return [...new Set(bounds.map((bound) => format(bound)))].join(" – ");
+function rangeText(bounds: (number | null)[], format: (value: number) => string): string {
+  return [...new Set(bounds.filter((bound) => bound !== null).map((bound) => format(bound)))].join(" – ");
 }
 
 function roughDuration(seconds: number): string {

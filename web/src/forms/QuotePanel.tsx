@@ -29,7 +29,7 @@ export function QuotePanel({ quote, missing }: Props) {
     const settings = JSON.stringify(quote.body);
     if (attempt.current?.settings !== settings) attempt.current = { id, settings };
     try {
-      const run = await api.post<{ id: string }>(`/v1/studio/quotes/${attempt.current.id}/start`);
+      const run = await api.post("/v1/studio/quotes/{name}/start", { name: attempt.current.id });
       navigate(`/runs/${run.id}`);
     } catch (error) {
       if (error instanceof ApiError && !error.offline && error.status < 500) attempt.current = undefined;
@@ -103,7 +103,7 @@ function QuoteStatus({ quote: { task, check, isReady }, missing }: Props) {
   return (
     <>
       <Progress label="Preparing the quote" value={null} />
-      <p className="muted">{capitalized(task.data?.phase ?? "preparing the job")}…</p>
+      <p className="muted">{capitalized(task.phase ?? "preparing the job")}…</p>
     </>
   );
 }

@@ -1,6 +1,6 @@
 /** The JSON Schema of a run's settings, and the conversion between a setting and the text of its input. */
 
-import { useResource } from "../api";
+import { type Resource, type Schemas, useResource, type WithDocuments } from "../api";
 
 export type Kind = "finetune" | "graph";
 /** The body of `POST /v1/runs` without its kind. A setting that is absent has its default. */
@@ -23,23 +23,17 @@ export interface Property extends ValueSchema {
   "x-aliases"?: string[];
 }
 
-export interface FormDescription {
-  schemas: Record<Kind, { properties: Record<string, Property> }>;
-  models: { id: string; title: string; note: string }[];
-  preview_settings: string[];
-  file_max_bytes: number;
-}
+export type FormDescription = WithDocuments<
+  Schemas["FormDescription"],
+  { schemas: Record<Kind, { properties: Record<string, Property> }> }
+>;
 
-export interface Problem {
-  field?: string | null;
-  message: string;
-  fix?: string | null;
-}
+export type Problem = Schemas["SettingError"];
 
 const NUMBER = /^[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?$/i;
 
 export function useFormDescription() {
-  return useResource<FormDescription>("/v1/studio/form");
+  return useResource("/v1/studio/form") as Resource<FormDescription>;
 }
 
 /** Returns the settings with `changes`, in which undefined removes a setting. */
@@ -51,7 +45,7 @@ export function capitalized(text: string): string {
   return text.replace(/^[a-z]+(?=[ :]|$)/, (word) => word.charAt(0).toUpperCase() + word.slice(1));
 }
 
-export function problemText({ message, fix }: Problem): string {
+export function problemText({ message, fix }: Omit<Problem, "field">): string {
   return capitalized(message.replace(/\.$/, "")) + (fix ? `. Fix: ${fix}.` : ".");
 }
 

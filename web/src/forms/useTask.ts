@@ -1,33 +1,26 @@
 /** Follows work that the server does for a form, by repeating the request until its status is no longer "working". */
 
-import { useEffect, useState } from "react";
+import { useState } from "react";
 
-import { api, ApiError } from "../api";
+import { type ApiError, call, type Result, usePolledQuery } from "../api";
 import type { Problem } from "./schema";
 
 const WORKING_POLL_MS = 300;
 const RETRY_MS = 3000;
 
-export interface TaskState {
-  status: "working" | "ready" | "failed";
-  phase?: string;
-  error?: Problem;
-}
+type TaskPath = "/v1/studio/settings" | "/v1/studio/previews" | "/v1/studio/quotes";
+type TaskState = Result<"post", TaskPath>;
 
-export interface Task<T> {
+export interface Task<P extends TaskPath> {
   /** The response for the current body, and never for an earlier one. */
-  data?: T;
+  data?: Result<"post", P>;
   /** The latest response for any body. */
-  latest?: T;
+  latest?: Result<"post", P>;
+  /** What the server is doing, while it works. */
+  phase?: string;
   problem?: Problem;
   isOffline: boolean;
   retry: () => void;
-}
-
-interface Outcome<T> {
-  request?: string;
-  latest?: T;
-  error?: ApiError;
 }
 
 function newFormId(): string {
@@ -35,51 +28,39 @@ function newFormId(): string {
 }
 
 /** With `refreshMs`, a result is fetched again at this interval while the page is visible. A null body asks nothing. */
-export function useTask<T extends TaskState>(
-  path: string,
-  body: object | null,
-  debounceMs = 0,
-  refreshMs = 0,
-): Task<T> {
+export function useTask<P extends TaskPath>(path: P, input: object | null, debounceMs = 0, refreshMs = 0): Task<P> {
   const [form, setForm] = useState(newFormId);
-  const [outcome, setOutcome] = useState<Outcome<T>>({});
-  const request = body && JSON.stringify([`${path}?form=${form}`, body]);
-
-  useEffect(() => {
-    if (request === null) return;
-    const [url, json] = JSON.parse(request) as [string, object];
-    const controller = new AbortController();
-    const { signal } = controller;
-    let timer = 0;
-    const schedule = (action: () => unknown, delayMs: number) => (timer = window.setTimeout(action, delayMs));
-    const refresh = () => (document.hidden ? schedule(refresh, WORKING_POLL_MS) : poll());
-    const poll = async (): Promise<void> => {
-      try {
-        const latest = await api.post<T>(url, json, { signal });
-        if (signal.aborted) return;
-        setOutcome({ request, latest });
-        if (latest.status === "working") schedule(poll, WORKING_POLL_MS);
-        else if (latest.status === "ready" && refreshMs) schedule(refresh, refreshMs);
-      } catch (error) {
-        if (signal.aborted) return;
-        if (!(error instanceof ApiError)) throw error;
-        setOutcome({ request, error });
-        if (error.offline || error.status === 429 || error.status >= 500) schedule(poll, RETRY_MS);
-      }
-    };
-    schedule(poll, debounceMs);
-    return () => {
-      controller.abort();
-      window.clearTimeout(timer);
-    };
-  }, [request, debounceMs, refreshMs]);
-
-  const { latest: data, error }: Outcome<T> = outcome.request === request ? outcome : {};
+  const {
+    data: response,
+    error,
+    loading,
+  } = usePolledQuery({
+    id: input && JSON.stringify([path, form, input]),
+    load: (signal) => call("post", path, { query: { form }, body: input, signal }),
+    pauseMs: (outcome) => pauseAfter(outcome.data, outcome.error, refreshMs),
+    debounceMs,
+    keepPrevious: true,
+  });
+  const latest = error ? undefined : response;
+  const data = loading || !input ? undefined : latest;
+  const { phase, failure } = progressOf(data);
   return {
     data,
-    latest: outcome.latest,
-    problem: error?.offline ? undefined : (error ?? data?.error),
+    latest,
+    phase,
+    problem: error?.offline ? undefined : (error ?? failure),
     isOffline: error?.offline ?? false,
     retry: () => setForm(newFormId()),
   };
+}
+
+function pauseAfter(state: TaskState | undefined, error: ApiError | null, refreshMs: number): number {
+  if (error) return error.offline || error.status === 429 || error.status >= 500 ? RETRY_MS : 0;
+  if (state?.status === "working") return WORKING_POLL_MS;
+  return state?.status === "ready" && !document.hidden ? refreshMs : 0;
+}
+
+function progressOf(state: TaskState | undefined): { phase?: string; failure?: Problem } {
+  if (state?.status === "working") return { phase: state.phase };
+  return state?.status === "failed" ? { failure: state.error } : {};
 }

@@ -7,7 +7,7 @@ import { firstColumns } from "./choices";
 import { ModelBar, NameDialog } from "./ModelBar";
 import { parseSettings, SettingsDialog } from "./SettingsDialog";
 import { Transcript } from "./Transcript";
-import { type Chat, chatPath, CHATS_PATH, type Choices, type Draft } from "./types";
+import type { Chat, Choices, Draft } from "./types";
 
 interface ConversationProps {
   chat: Chat | undefined;
@@ -28,16 +28,18 @@ export function Conversation({ chat, choices, draft, onEdit, onSent }: Conversat
   const models = draft.models ?? last?.replies.map((reply) => reply.model) ?? firstColumns(choices);
   const settings = draft.settings ?? last?.settings ?? {};
   const prompt = draft.prompt ?? "";
-  const path = chat ? chatPath(chat.id) : CHATS_PATH;
   const isAnswering = last?.replies.some((reply) => reply.state === "active") ?? false;
   const canSend = isOnline && !isAnswering && models.length > 0 && prompt.trim() !== "";
   const changeCount = Object.values(settings).filter((value) => value !== "" && value !== null).length;
 
   const send = useAction(async (text: string, replacesLast: boolean) => {
     messageBox.current?.focus();
-    const body = { prompt: text, models, settings: parseSettings(settings), replaces_last: replacesLast };
+    const input = { prompt: text, models, settings: parseSettings(settings), replaces_last: replacesLast };
     try {
-      onSent(await api.post<Chat>(path, body), replacesLast ? "" : text);
+      const sending = chat
+        ? api.post("/v1/studio/chats/{name}", { name: chat.id, input })
+        : api.post("/v1/studio/chats", { input });
+      onSent(await sending, replacesLast ? "" : text);
     } catch (error) {
       if (toApiError(error).field.startsWith("settings.")) setShowsSettings(true);
       throw error;
@@ -45,7 +47,7 @@ export function Conversation({ chat, choices, draft, onEdit, onSent }: Conversat
   });
   const stop = useAction(() => {
     messageBox.current?.focus();
-    return api.post(`${path}/stop`);
+    return chat && api.post("/v1/studio/chats/{name}/stop", { name: chat.id });
   });
 
   function handleKey(event: KeyboardEvent) {

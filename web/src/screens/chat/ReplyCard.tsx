@@ -1,7 +1,7 @@
 import { Download, Info, LoaderCircle } from "lucide-react";
 import { useState } from "react";
 
-import { download, useAction, useShowsPrices } from "../../api";
+import { download, urlOf, useAction, useShowsPrices } from "../../api";
 import {
   Badge,
   Button,
@@ -107,7 +107,9 @@ export function ReplyCard({ reply, exchange, choice }: ReplyProps & { choice: Ch
 }
 
 function Details({ reply, exchange, onClose }: ReplyProps & { onClose: () => void }) {
-  const receipt = useAction(() => download(`/v1/answers/${reply.receipt}/receipt`, `${reply.receipt}.json`));
+  const receipt = useAction(() =>
+    download(urlOf("/v1/answers/{name}/receipt", { name: reply.receipt }), `${reply.receipt}.json`),
+  );
   const settings = { ...exchange.settings, seed: exchange.seed };
   const givenSettings = NUMBER_SETTINGS.filter(({ name }) => name in settings);
   return (

@@ -9,7 +9,7 @@ import { Button, ConfirmDialog, Dialog, EmptyState, ErrorNotice, LinkButton, Loa
 import { ChatList } from "./ChatList";
 import { firstColumns } from "./choices";
 import { Conversation } from "./Conversation";
-import { type Chat, type ChatHeader, chatPath, CHATS_PATH, type Choices, type Draft } from "./types";
+import type { Chat, ChatHeader, Choices, Draft } from "./types";
 import { useChat } from "./useChat";
 
 const POLL_MS = 10_000;
@@ -25,8 +25,8 @@ export default function ChatScreen() {
   const [drafts, setDrafts] = useDraft<Drafts>("chat", {});
   const [showsHistory, setShowsHistory] = useState(false);
   const [chatToDelete, setChatToDelete] = useState<ChatHeader | null>(null);
-  const choices = useResource<Choices>("/v1/studio/chat_models", { pollMs: POLL_MS });
-  const headers = useResource<{ data: ChatHeader[] }>(CHATS_PATH, { pollMs: POLL_MS });
+  const choices = useResource("/v1/studio/chat_models", { pollMs: POLL_MS });
+  const headers = useResource("/v1/studio/chats", { pollMs: POLL_MS });
   const { chat, setChat, error } = useChat(
     id,
     headers.data?.data.find((header) => header.id === id)?.updated_at_ms ?? 0,
@@ -54,7 +54,7 @@ export default function ChatScreen() {
 
   async function deleteChat(header: ChatHeader) {
     if (header.id === id) navigate("/chat", { replace: true });
-    await api.delete(chatPath(header.id));
+    await api.delete("/v1/studio/chats/{name}", { name: header.id });
     setDrafts((all) => ({ ...all, [header.id]: undefined }));
     headers.reload();
   }

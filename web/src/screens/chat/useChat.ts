@@ -1,7 +1,7 @@
 import { useEffect, useState } from "react";
 
-import { type ApiError, readEvents, request, toApiError } from "../../api";
-import { type Chat, chatPath, type Exchange } from "./types";
+import { type ApiError, readEvents, request, toApiError, urlOf } from "../../api";
+import type { Chat, Exchange } from "./types";
 
 const RECONNECT_MS = 2000;
 
@@ -21,7 +21,9 @@ export function useChat(id: string | undefined, listedAtMs: number) {
     const follow = async () => {
       try {
         let current: Chat | undefined;
-        for await (const { event, data } of readEvents(await request(`${chatPath(id)}/events`, { signal }))) {
+        for await (const { event, data } of readEvents(
+          await request(urlOf("/v1/studio/chats/{name}/events", { name: id }), { signal }),
+        )) {
           if (signal.aborted) return;
           current = current
             ? { ...current, exchanges: [...current.exchanges.slice(0, -1), JSON.parse(data) as Exchange] }

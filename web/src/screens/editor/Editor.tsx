@@ -1,7 +1,7 @@
 import { Code, Download, FilePlus2, FolderOpen, Play, Trash2 } from "lucide-react";
 import { useRef, useState, useSyncExternalStore } from "react";
 import { flushSync } from "react-dom";
-import { useOnline, useResource } from "../../api";
+import { type Resource, useOnline, usePostResource } from "../../api";
 import { Button, ErrorNotice, Page, Stack, Tabs } from "../../ui";
 import { Canvas, nodeIdOf } from "./Canvas";
 import { CodeDialog, TemplateDialog } from "./dialogs";
@@ -13,7 +13,7 @@ import { Overview, ProblemList } from "./Overview";
 import { Palette } from "./Palette";
 import { Toolbar } from "./Toolbar";
 import { TrainPanel } from "./TrainPanel";
-import { type Catalogue, type Graph, INPUT, type Operation, OUTPUT, type Point, type Report, ROUTES } from "./types";
+import { type Catalogue, type Graph, INPUT, type Operation, OUTPUT, type Point, type Report } from "./types";
 import type { CameraTarget } from "./useCamera";
 import { useDocuments } from "./useDocuments";
 import { useHistory } from "./useHistory";
@@ -38,11 +38,11 @@ export function Editor({ catalogue }: { catalogue: Catalogue }) {
   const history = useHistory();
   const { model, edit } = history;
   const { graph } = model;
-  const check = useResource<Report>(`${ROUTES}/check`, {
+  const check = usePostResource("/v1/studio/graphs/check", {
     body: { model_definition: graph },
     debounceMs: 60,
     keepPrevious: true,
-  });
+  }) as Resource<Report>;
   const isOnline = useOnline();
   const report = check.error || (check.loading && !isOnline) ? undefined : check.data;
   const validGraph = report?.is_valid && !check.loading ? report.model_definition : undefined;

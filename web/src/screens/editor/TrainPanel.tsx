@@ -24,7 +24,7 @@ interface Props {
 export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
   const source = formatValue(model.settings.dataset_uri);
   const fileId = /^file-[0-9a-f]+$/.test(source) ? source : undefined;
-  const { data: file } = useResource<{ filename: string; bytes: number }>(fileId ? `/v1/files/${fileId}` : null);
+  const { data: file } = useResource(fileId ? "/v1/files/{name}" : null, { name: fileId ?? "" });
   const example = catalogue.examples.find(({ name, file_bytes }) =>
     file_bytes === null ? name === source : name === file?.filename && file_bytes === file.bytes,
   );

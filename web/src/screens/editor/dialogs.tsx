@@ -1,7 +1,7 @@
 import { Download } from "lucide-react";
-import { saveText, useResource } from "../../api";
+import { saveText, usePostResource } from "../../api";
 import { Button, CodeBlock, Dialog, Loaded } from "../../ui";
-import { type Graph, ROUTES, type Template } from "./types";
+import type { Graph, Template } from "./types";
 
 interface TemplateProps {
   open: boolean;
@@ -38,7 +38,9 @@ export function TemplateDialog({ open, templates, onChoose, onClose }: TemplateP
 
 /** Shows a valid graph as PyTorch code. It is closed while there is no `graph`. */
 export function CodeDialog({ graph, onClose }: { graph: Graph | undefined; onClose: () => void }) {
-  const source = useResource<{ code: string }>(graph ? `${ROUTES}/code` : null, { body: { model_definition: graph } });
+  const source = usePostResource(graph ? "/v1/studio/graphs/code" : null, {
+    body: graph && { model_definition: graph },
+  });
   const code = source.data?.code ?? "";
   return (
     <Dialog

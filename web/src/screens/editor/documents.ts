@@ -2,7 +2,7 @@
 
 import { api, saveText } from "../../api";
 import { formatBytes } from "../../ui";
-import { type Model, ROUTES, type Template, type Values } from "./types";
+import type { Model, Template, Values } from "./types";
 
 export const JOB_FILE = "model.json";
 
@@ -16,20 +16,17 @@ export async function openFiles(files: File[], maxBytes: number): Promise<Model>
     const bytes = new Uint8Array(await file.arrayBuffer());
     contents.set(file.name, btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join("")));
   }
-  return api.post<Model>(`${ROUTES}/open`, { files: Object.fromEntries(contents) });
+  return api.post("/v1/studio/graphs/open", { body: { files: Object.fromEntries(contents) } }) as Promise<Model>;
 }
 
 export async function openRun(id: string, maxBytes: number): Promise<Model & { notes: string[] }> {
-  const run = await api.post<{ kind: string; settings: Values; notes: string[] }>(
-    `/v1/studio/runs/${encodeURIComponent(id)}/draft`,
-    {},
-  );
+  const run = await api.post("/v1/studio/runs/{name}/draft", { name: id });
   if (run.kind !== "graph") throw new Error("This run did not train a model graph, so the editor cannot open it.");
   return { ...(await openFiles([new File([JSON.stringify(run.settings)], JOB_FILE)], maxBytes)), notes: run.notes };
 }
 
 export function exampleSettings(name: string): Promise<Values> {
-  return api.post<Values>(`${ROUTES}/examples/${encodeURIComponent(name)}`);
+  return api.post("/v1/studio/graphs/examples/{name}", { name });
 }
 
 export async function openTemplate({ graph, settings, example }: Template): Promise<Model> {
@@ -38,7 +35,7 @@ export async function openTemplate({ graph, settings, example }: Template): Prom
 
 /** Downloads the job file, and returns the name of the data file that it expects beside it, if any. */
 export async function saveModel(model: Model): Promise<string | null> {
-  const file = await api.post<{ text: string; data_file: string | null }>(`${ROUTES}/save`, model);
+  const file = await api.post("/v1/studio/graphs/save", { body: model });
   saveText(JOB_FILE, file.text);
   return file.data_file;
 }

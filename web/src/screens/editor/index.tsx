@@ -1,13 +1,13 @@
 import "@xyflow/react/style.css";
 import "./editor.css";
 import { ReactFlowProvider } from "@xyflow/react";
-import { useResource } from "../../api";
+import { type Resource, useResource } from "../../api";
 import { Loaded, Page } from "../../ui";
 import { Editor } from "./Editor";
-import { type Catalogue, ROUTES } from "./types";
+import type { Catalogue } from "./types";
 
 export default function EditorScreen() {
-  const catalogue = useResource<Catalogue>(`${ROUTES}/catalogue`);
+  const catalogue = useResource("/v1/studio/graphs/catalogue") as Resource<Catalogue>;
   if (!catalogue.data)
     return (
       <Page title="Model editor">

@@ -1,6 +1,7 @@
 /** The documents of the editor's routes. `docs/graph.md` describes the graph. */
 
-export const ROUTES = "/v1/studio/graphs";
+import type { Schemas, WithDocuments } from "../../api";
+
 export const INPUT = "input";
 /** The canvas node that stands for the graph's output. No layer can have this id, since ids are lower case. */
 export const OUTPUT = "Output";
@@ -15,83 +16,26 @@ export interface Layer {
   args: Values;
 }
 
-export interface Graph {
+export type Graph = {
   version: number;
   input: { shape: unknown; dtype: unknown };
   nodes: Layer[];
   output: string;
-}
+};
 
-export interface Model {
-  graph: Graph;
-  settings: Values;
-  positions: Record<string, Point>;
-}
+export type Model = WithDocuments<Schemas["GraphDraftOutput"], { graph: Graph }>;
 
-export interface Argument {
-  name: string;
-  kind: "int" | "float" | "bool" | "ints";
-  allowed: string;
-  default: unknown;
-  initial: unknown;
-  is_inferred: boolean;
-  help: string;
-}
+export type Argument = Schemas["GraphArgument"];
+export type Operation = Schemas["GraphOperation"];
+export type Example = WithDocuments<Schemas["GraphExample"], { input: Graph["input"] }>;
 
-export interface Operation {
-  name: string;
-  group: string;
-  description: string;
-  min_inputs: number;
-  max_inputs: number;
-  arguments: Argument[];
-}
+export type Template = WithDocuments<Schemas["Template"], { graph: Graph }>;
 
-export interface Example {
-  name: string;
-  title: string;
-  description: string;
-  input: Graph["input"];
-  /** The size of its generated file, or null if the server knows the dataset by name. */
-  file_bytes: number | null;
-}
+export type Catalogue = WithDocuments<Schemas["GraphCatalogue"], { templates: Template[]; examples: Example[] }>;
 
-export interface Template {
-  title: string;
-  description: string;
-  example: string;
-  graph: Graph;
-  settings: Values;
-}
-
-export interface Catalogue {
-  operations: Operation[];
-  templates: Template[];
-  examples: Example[];
-  id_pattern: string;
-  file_max_bytes: number;
-}
-
-export interface Problem {
-  message: string;
-  fix: string;
-  argument: string;
-}
-
-export interface NodeReport {
-  shape: number[] | null;
-  parameters: number | null;
-  inferred: Values;
-  problems: Problem[];
-}
-
-export interface Report {
-  nodes: Record<string, NodeReport>;
-  problems: Problem[];
-  parameters: number;
-  is_valid: boolean;
-  model_definition: Graph;
-}
+export type Problem = Schemas["GraphProblem"];
+export type NodeReport = Schemas["GraphNodeReport"];
+export type Report = WithDocuments<Schemas["GraphReport"], { model_definition: Graph }>;
 
 /** Applies a change as one undo step. Changes with the same `group` in quick succession share a step. */
 export type Edit = (change: (model: Model) => Model, group?: string) => void;

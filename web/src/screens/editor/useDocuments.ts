@@ -1,5 +1,5 @@
 import { useEffect, useEffectEvent, useState } from "react";
-import { download, useAction } from "../../api";
+import { download, urlOf, useAction } from "../../api";
 import { navigate, useRoute } from "../../app/router";
 import { toast } from "../../ui";
 import { JOB_FILE, openFiles, openRun, openTemplate, saveModel } from "./documents";
@@ -41,7 +41,7 @@ export function useDocuments(
     else {
       setNote({
         text: `Saved. To train it from a terminal, put ${dataFile} beside it and run ${command}.`,
-        downloadData: () => action.run(() => download(`/v1/files/${source}/content`, dataFile)),
+        downloadData: () => action.run(() => download(urlOf("/v1/files/{name}/content", { name: source }), dataFile)),
       });
     }
   }

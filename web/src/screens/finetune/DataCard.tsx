@@ -3,7 +3,7 @@
 import { Sparkles } from "lucide-react";
 
 import { api, useAccess, useAction } from "../../api";
-import { FileDrop, type StoredFile } from "../../forms/FileDrop";
+import { FileDrop } from "../../forms/FileDrop";
 import { type Settings, textOf, useFormDescription } from "../../forms/schema";
 import { Button, Card, CodeBlock, Disclosure, ErrorNotice, Stack } from "../../ui";
 import { DataPreview } from "./DataPreview";
@@ -31,7 +31,7 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
   const validationPreview = usePreview(validationFile ? { ...settings, data: validationFile } : null);
   const example = useAction(async () => {
     if (!settings.model) onChange({ model: smallestModel });
-    onChange({ data: (await api.post<StoredFile>("/v1/studio/example")).id });
+    onChange({ data: (await api.post("/v1/studio/example")).id });
   });
   const previewOf = (task: Preview) =>
     settings.model ? (

@@ -6,7 +6,7 @@ import type { Lengths, Preview, Report } from "./preview";
 import { Samples } from "./Samples";
 
 export function DataPreview({ preview }: { preview: Preview }) {
-  const { problem, data } = preview;
+  const { problem, data, report } = preview;
   if (preview.isOffline) return <p className="muted">The preview returns when the studio can be reached.</p>;
   if (problem?.field)
     return <p className="muted">There is no preview until the {problem.field.replaceAll("_", " ")} is corrected.</p>;
@@ -24,13 +24,12 @@ export function DataPreview({ preview }: { preview: Preview }) {
       </Notice>
     );
   }
-  if (!data?.report) return <Loading label={capitalized(data?.phase ?? "reading the data")} />;
-  const { report } = data;
+  if (!report) return <Loading label={capitalized(preview.phase ?? "reading the data")} />;
   return (
     <Stack gap={4}>
       <div role="status">
         <Row gap={2}>
-          {data.status === "working" ? (
+          {data?.status === "working" ? (
             <Badge tone="accent" dot>
               Checking the rest…
             </Badge>

@@ -16,7 +16,7 @@ interface Props {
 export function ModelCard({ model, preview, error, onChange }: Props) {
   const suggestions = useFormDescription().data?.models ?? [];
   const { seesAll } = useAccess();
-  const report = preview.data?.report;
+  const report = preview.report;
   return (
     <Card title="Model">
       <Stack gap={3}>

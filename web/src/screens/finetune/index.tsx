@@ -3,7 +3,7 @@
 import { RotateCcw } from "lucide-react";
 import { useEffect, useEffectEvent, useState } from "react";
 
-import { api, type ApiError, useDraft } from "../../api";
+import { api, type ApiError, type Schemas, useDraft } from "../../api";
 import { navigate, useRoute } from "../../app/router";
 import { QuotePanel } from "../../forms/QuotePanel";
 import { capitalized, type Settings, textOf, updated, valueOf } from "../../forms/schema";
@@ -23,12 +23,7 @@ interface Draft {
   replacement?: { title: string; notes: string[]; previous: Settings };
 }
 
-interface RunCopy {
-  kind: string;
-  name: string;
-  settings: Settings;
-  notes: string[];
-}
+type RunCopy = Schemas["RunDraft"];
 
 type Replace = (settings: Settings, title: string, notes?: string[]) => void;
 
@@ -123,7 +118,7 @@ function RunLoader({
     const controller = new AbortController();
     const { signal } = controller;
     const body = { continues, step: valueOf(step ?? "", { type: "integer" }) };
-    api.post<RunCopy>(`/v1/studio/runs/${encodeURIComponent(run)}/draft`, body, { signal }).then(
+    api.post("/v1/studio/runs/{name}/draft", { name: run, input: body, signal }).then(
       (copy) => signal.aborted || open(copy),
       (failure: ApiError) => signal.aborted || setError(failure),
     );
@@ -144,8 +139,8 @@ function RunLoader({
 function missingText(settings: Settings, preview: Preview): string {
   const lacking = [!settings.model && "a model", !settings.data && "a file"].filter(Boolean).join(" and ");
   if (lacking) return `Choose ${lacking} to see whose GPU fits, when the run starts and how long it takes.`;
-  if (preview.problem || preview.data?.report?.problem_count) return "Correct the errors to get a quote.";
-  return preview.data?.report ? "" : "Waiting for the first examples…";
+  if (preview.problem || preview.report?.problem_count) return "Correct the errors to get a quote.";
+  return preview.report ? "" : "Waiting for the first examples…";
 }
 
 function Form({ settings, onEdit }: { settings: Settings; onEdit: (edit: (settings: Settings) => Settings) => void }) {

@@ -26,12 +26,12 @@ const TONES = { failure: "bad", warning: "warn", ok: "good" } as const;
 
 /** Runs the checks of `cyxnode doctor`, and shows their findings with the worst first. */
 export function ChecksTab({ group }: { group: Group | undefined }) {
-  const checks = useResource<Checks>(group?.can.check ? CHECKS_PATH : null, { pollMs: POLL_MS });
+  const checks = useResource(group?.can.check ? CHECKS_PATH : null, { pollMs: POLL_MS });
   const [choice, choose] = useState<string>();
   const node =
     choice ?? (group?.nodes.find(({ name }) => name === (checks.data?.node ?? "node")) ?? group?.nodes[0])?.name;
   const start = useAction(async () => {
-    await api.post(CHECKS_PATH, { node });
+    await api.post(CHECKS_PATH, { body: { node } });
     checks.reload();
   });
   if (!group) return <Loading />;

@@ -1,5 +1,5 @@
 import { Download } from "lucide-react";
-import { download, useAction, useResource } from "../../api";
+import { download, urlOf, useAction, useResource } from "../../api";
 import {
   Card,
   ErrorNotice,
@@ -24,8 +24,8 @@ const NODE_SUFFIX = /:(\w{8})\w{24,36}$/;
 
 /** Shows the gateway's money, its latest completions, and the models and nodes that it can buy from. */
 export function GatewayTab() {
-  const network = useResource<Market>("/v1/network", { pollMs: POLL_MS });
-  const answers = useResource<{ data: Completion[] }>("/v1/answers", { pollMs: POLL_MS });
+  const network = useResource("/v1/network", { pollMs: POLL_MS });
+  const answers = useResource("/v1/answers", { pollMs: POLL_MS });
   return (
     <Loaded resource={network}>
       {(market) => (
@@ -66,7 +66,9 @@ function Funds({ market }: { market: Market }) {
 }
 
 function Completions({ completions, market }: { completions: Completion[]; market: Market }) {
-  const save = useAction((id: string) => download(`/v1/answers/${id}/receipt`, `${id}.receipt.json`));
+  const save = useAction((id: string) =>
+    download(urlOf("/v1/answers/{name}/receipt", { name: id }), `${id}.receipt.json`),
+  );
   return (
     <Card
       title="Completions"

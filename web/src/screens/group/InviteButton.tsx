@@ -2,7 +2,7 @@ import { Download, UserPlus } from "lucide-react";
 import { useState } from "react";
 import { api, saveText, useAction, useResource } from "../../api";
 import { Button, CodeBlock, ConfirmDialog, Dialog, ErrorNotice, Loaded, Notice, Prose, Stack, toast } from "../../ui";
-import type { Controls, Group, Invite, MembershipChange } from "./group";
+import type { Controls, Group, Invite } from "./group";
 
 const INVITE_PATH = "/v1/group/invite";
 const POLL_MS = 2000;
@@ -12,10 +12,10 @@ export function InviteButton({ controls: { group, reload } }: { controls: Contro
   const [isOpen, setOpen] = useState(false);
   const [isReplacing, setReplacing] = useState(false);
   const [warnings, setWarnings] = useState<string[]>([]);
-  const invite = useResource<Invite>(isOpen ? INVITE_PATH : null, { pollMs: POLL_MS });
+  const invite = useResource(isOpen ? INVITE_PATH : null, { pollMs: POLL_MS });
 
   async function replace() {
-    const change = await api.post<MembershipChange>(`${INVITE_PATH}/replace`);
+    const change = await api.post("/v1/group/invite/replace");
     setWarnings(change.warnings);
     reload();
     toast("The old invite is revoked");
@@ -88,7 +88,7 @@ export function InviteButton({ controls: { group, reload } }: { controls: Contro
 function Steps({ invite }: { invite: Invite }) {
   const save = useAction(async () => {
     // The invite on the screen may have been revoked since it was loaded.
-    const current = await api.get<Invite>(INVITE_PATH);
+    const current = await api.get(INVITE_PATH);
     saveText(current.file_name, current.text);
   });
   return (

@@ -15,7 +15,7 @@ import {
   toast,
 } from "../../ui";
 import { joinFacts } from "./format";
-import type { Controls, Group, Home, MembershipChange } from "./group";
+import type { Controls, Group, Home } from "./group";
 import { ClosingWarning } from "./InviteButton";
 import { ProviderRow } from "./ProviderRow";
 import type { NetworkStatus, Provider } from "./status";
@@ -33,7 +33,7 @@ export function Members({ network, controls }: { network: NetworkStatus; control
   const restriction = group && whyNoControls(group);
 
   async function remove(home: Home) {
-    const change = await api.delete<MembershipChange>(`/v1/group/members/${home.key}`);
+    const change = await api.delete("/v1/group/members/{name}", { name: home.key });
     setWarnings(change.warnings);
     controls?.reload();
     toast(`Removed ${home.name}`);

@@ -1,6 +1,6 @@
 import { Clock, Hourglass, Pause, Play } from "lucide-react";
 import { useState } from "react";
-import { api, useAction } from "../../api";
+import { api, type Schemas, useAction } from "../../api";
 import { Button, ErrorNotice, Prose, Row } from "../../ui";
 import type { Controls, NodeRules } from "./group";
 import { HoursDialog } from "./HoursDialog";
@@ -8,14 +8,19 @@ import { HoursDialog } from "./HoursDialog";
 /** Pauses and resumes one of the home's nodes, and sets its hours. */
 export function NodeControls({ rules, controls }: { rules: NodeRules; controls: Controls }) {
   const [isEditingHours, setEditingHours] = useState(false);
-  const path = `/v1/group/nodes/${encodeURIComponent(rules.name)}`;
 
   async function apply(change: Promise<unknown>) {
     await change;
     controls.reload();
   }
 
-  const command = useAction((verb: "pause" | "resume", body: object = {}) => apply(api.post(`${path}/${verb}`, body)));
+  const command = useAction((verb: "pause" | "resume", body?: Schemas["PauseFields"]) =>
+    apply(
+      verb === "pause"
+        ? api.post("/v1/group/nodes/{name}/pause", { name: rules.name, body })
+        : api.post("/v1/group/nodes/{name}/resume", { name: rules.name }),
+    ),
+  );
   const isPaused = rules.pause === "now";
   const isDraining = rules.pause === "after_job";
   // Each button changes its label in place, so that it keeps the keyboard focus.
@@ -67,7 +72,7 @@ export function NodeControls({ rules, controls }: { rules: NodeRules; controls: 
         <HoursDialog
           rules={rules}
           timezone={controls.group.timezone}
-          onSave={(hours) => apply(api.put(`${path}/hours`, { hours }))}
+          onSave={(hours) => apply(api.put("/v1/group/nodes/{name}/hours", { name: rules.name, body: { hours } }))}
           onClose={() => {
             setEditingHours(false);
           }}

@@ -4,7 +4,7 @@ import { ErrorNotice, Loaded, Notice, Page, Prose, Stack, Tabs } from "../../ui"
 import { ChecksTab } from "./ChecksTab";
 import { EarningsTab } from "./EarningsTab";
 import { GatewayTab } from "./GatewayTab";
-import type { Controls, Group } from "./group";
+import type { Controls } from "./group";
 import { InviteButton } from "./InviteButton";
 import { OverviewTab } from "./OverviewTab";
 import type { Status } from "./status";
@@ -14,9 +14,9 @@ import "./group.css";
 const POLL_MS = 3000;
 
 export default function GroupScreen() {
-  const status = useStatus<Status>();
+  const status = useStatus();
   const { isOwner } = useAccess();
-  const group = useResource<Group>(isOwner ? "/v1/group" : null, { pollMs: POLL_MS });
+  const group = useResource(isOwner ? "/v1/group" : null, { pollMs: POLL_MS });
   const controls = group.data ? { group: group.data, reload: group.reload } : null;
   const networkName = status.data?.network?.name;
   return (

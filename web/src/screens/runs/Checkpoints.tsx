@@ -62,7 +62,7 @@ export function Checkpoints({
     {
       header: validation ? "Validation loss" : "Batch loss",
       numeric: true,
-      cell: ({ step }) => formatNumber(valueAt(validation ?? curves?.loss, step)),
+      cell: ({ step }) => formatNumber(valueAt(validation ?? curves?.loss, step ?? 0)),
     },
     { header: <span className="visually-hidden">Actions</span>, cell: actions },
   ];
@@ -72,7 +72,13 @@ export function Checkpoints({
   else if (run.is_active) empty = "A checkpoint appears when the instalment that contains it is paid.";
   return (
     <Card title="Checkpoints" flush className="runs-long-table">
-      <Table label="Checkpoints" rows={run.checkpoints} rowKey={({ step }) => step} columns={columns} empty={empty} />
+      <Table
+        label="Checkpoints"
+        rows={run.checkpoints}
+        rowKey={({ filename }) => filename}
+        columns={columns}
+        empty={empty}
+      />
     </Card>
   );
 }

@@ -8,6 +8,8 @@ const OUTCOMES: Record<Claim["outcome"], { label: string; tone: Tone }> = {
   jurors: { label: "approved", tone: "good" },
   buyer: { label: "accepted unverified", tone: "warn" },
   "no jury": { label: "no jury", tone: "warn" },
+  "worker's home": { label: "approved by the worker's own home", tone: "warn" },
+  "own home": { label: "approved by your own nodes", tone: "good" },
   open: { label: "awaits approval", tone: "accent" },
   failed: { label: "failed, not paid", tone: "bad" },
   unknown: { label: "not known", tone: "neutral" },

@@ -1,11 +1,11 @@
 import { type ReactNode, useEffect, useMemo, useState } from "react";
 
-import { type Resource, showMoreJobs, useAccess, useResource, useStatus, useShowsPrices } from "../../api";
+import { showMoreJobs, useAccess, useResource, useStatus, useShowsPrices } from "../../api";
 import { Swatch } from "../../charts/LineChart";
 import { Card, ErrorNotice, formatCount, formatNumber, Notice, Page, shortId, Switch, Table } from "../../ui";
 import { CurvesCard } from "./CurvesCard";
 import { chartsOfComparison, jobCurves } from "./metrics";
-import { dotted, findJob, isJobKey, jobLink, jobState, jobTitle, runPath, runTitle, shortRunId } from "./names";
+import { dotted, findJob, isJobKey, jobLink, jobState, jobTitle, runTitle, shortRunId } from "./names";
 import { costText, signedAmount, State } from "./parts";
 import { settingsOf, SettingValue } from "./Settings";
 import type { Job, Run, Status } from "./types";
@@ -124,7 +124,7 @@ function RunLoader({
   id: string;
   onLoad: (update: (runs: Record<string, Run>) => Record<string, Run>) => void;
 }) {
-  const { data, error }: Resource<Run> = useResource(runPath(id), { pollMs: 10_000 });
+  const { data, error } = useResource("/v1/studio/runs/{name}", { name: id, pollMs: 10_000 });
   useEffect(() => {
     if (data) onLoad((runs) => ({ ...runs, [id]: data }));
   }, [id, data, onLoad]);
@@ -135,7 +135,7 @@ export function ComparePage({ ids }: { ids: string[] }) {
   const { canChange } = useAccess();
   const runIds = canChange ? ids.filter((id) => !isJobKey(id)) : [];
   const jobKeys = ids.filter((id) => !runIds.includes(id));
-  const report = useStatus<Status>().data;
+  const report = useStatus().data;
   const status = jobKeys.length ? report : undefined; // Each new report would redraw long curves.
   const [runs, setRuns] = useState<Record<string, Run>>({});
   const source = useCurves(runIds);

@@ -33,8 +33,9 @@ export function DecisionNotice({ decision, onDecided }: { decision: Decision; on
   const [openChoice, setOpenChoice] = useState("");
   const [terms, setTerms] = useState({ same_workers: false, no_jury: false });
   const close = () => setOpenChoice("");
-  const decide = async (body: object) => {
-    await api.post(`/v1/jobs/${decision.job_id}/${openChoice}`, body);
+  const name = decision.job_id;
+  const decide = async (request: Promise<unknown>) => {
+    await request;
     toast(openChoice === "accept" ? "The work is accepted" : "The rest is offered again");
     onDecided();
   };
@@ -52,7 +53,7 @@ export function DecisionNotice({ decision, onDecided }: { decision: Decision; on
         open={openChoice === "accept"}
         title="Accept the work unverified?"
         confirmLabel="Accept and pay"
-        onConfirm={() => decide({})}
+        onConfirm={() => decide(api.post("/v1/jobs/{name}/accept", { name }))}
         onClose={close}
       >
         You pay for all steps that wait for jurors or were refused by them. The receipt says “not verified” for those
@@ -62,7 +63,7 @@ export function DecisionNotice({ decision, onDecided }: { decision: Decision; on
         open={openChoice === "retry"}
         title="Offer the remaining steps again?"
         confirmLabel="Offer again"
-        onConfirm={() => decide(terms)}
+        onConfirm={() => decide(api.post("/v1/jobs/{name}/retry", { name, body: terms }))}
         onClose={close}
       >
         <Stack gap={2}>

@@ -1,7 +1,7 @@
 import { Trash2 } from "lucide-react";
 import { useState } from "react";
 
-import { api } from "../../api";
+import { api, urlOf } from "../../api";
 import {
   Button,
   Card,
@@ -20,7 +20,7 @@ import {
   Select,
   Stack,
 } from "../../ui";
-import { dotted, runPath } from "./names";
+import { dotted } from "./names";
 import { DownloadButton, State } from "./parts";
 import type { Export, ExportList, Output } from "./types";
 
@@ -36,7 +36,8 @@ interface ExportDialogProps {
 
 export function ExportDialog({ runId, output: { step }, weightTypes, onStarted, onClose }: ExportDialogProps) {
   const [options, setOptions] = useState({ format: "merged" as Format, weight_type: "", base: "" });
-  const start = () => api.post(`${runPath(runId)}/exports`, { ...options, step }).then(onStarted);
+  const start = () =>
+    api.post("/v1/studio/runs/{name}/exports", { name: runId, body: { ...options, step } }).then(onStarted);
   return (
     <ConfirmDialog
       open
@@ -64,8 +65,10 @@ export function ExportDialog({ runId, output: { step }, weightTypes, onStarted, 
             value={options.weight_type}
             onChange={(event) => setOptions({ ...options, weight_type: event.target.value })}
           >
-            <option value="">Default ({options.format === "gguf" ? weightTypes?.gguf[0] : "as the base model"})</option>
-            {weightTypes?.[options.format].map((type) => (
+            <option value="">
+              Default ({options.format === "gguf" ? weightTypes?.gguf?.[0] : "as the base model"})
+            </option>
+            {weightTypes?.[options.format]?.map((type) => (
               <option key={type}>{type}</option>
             ))}
           </Select>
@@ -83,7 +86,6 @@ export function ExportDialog({ runId, output: { step }, weightTypes, onStarted, 
 function ExportEntry({ entry, onChange }: { entry: Export; onChange: () => void }) {
   const [isRemoving, setRemoving] = useState(false);
   const { name, report, status, error } = entry;
-  const path = `/v1/studio/exports/${entry.id}`;
   return (
     <Stack gap={2}>
       <Row justify="between">
@@ -93,7 +95,11 @@ function ExportEntry({ entry, onChange }: { entry: Export; onChange: () => void 
         </Row>
         <Row>
           {report && (
-            <DownloadButton size="small" path={`${path}/content`} filename={`${name}.tar`}>
+            <DownloadButton
+              size="small"
+              path={urlOf("/v1/studio/exports/{name}/content", { name: entry.id })}
+              filename={`${name}.tar`}
+            >
               Download ({formatBytes(entry.bytes)})
             </DownloadButton>
           )}
@@ -130,7 +136,7 @@ function ExportEntry({ entry, onChange }: { entry: Export; onChange: () => void 
         open={isRemoving}
         title="Delete this export?"
         confirmLabel="Delete the export"
-        onConfirm={() => api.delete(path).then(onChange)}
+        onConfirm={() => api.delete("/v1/studio/exports/{name}", { name: entry.id }).then(onChange)}
         onClose={() => setRemoving(false)}
       >
         It is stopped if it is still running, and its files are deleted. The adapter stays.

@@ -82,7 +82,7 @@ function columnsOf(status: Status, showsPrices: boolean): Column<Job>[] {
 
 export function JobList() {
   const showsPrices = useShowsPrices();
-  const resource = useStatus<Status>();
+  const resource = useStatus();
   const canShowMore = useCanShowMoreJobs();
   const [role, setRole] = useState("");
   const [search, setSearch] = useState("");

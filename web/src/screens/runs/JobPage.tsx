@@ -2,7 +2,7 @@
 
 import { SearchX } from "lucide-react";
 
-import { api, showMoreJobs, useAccess, useCanShowMoreJobs, useResource, useStatus } from "../../api";
+import { api, showMoreJobs, urlOf, useAccess, useCanShowMoreJobs, useResource, useStatus } from "../../api";
 import {
   Button,
   Card,
@@ -23,34 +23,33 @@ import { JobFacts } from "./JobFacts";
 import { chartsOfRun, jobCurves } from "./metrics";
 import { dotted, findJob, isGatewayJob, jobState, jobTitle } from "./names";
 import { DownloadButton, Events, State } from "./parts";
-import type { Job, Money, Status } from "./types";
-
-interface EndedJob {
-  money: Money;
-  verified_by: string[];
-  receipt_id?: string | null;
-  result: string | { text: string }[];
-}
+import type { Job } from "./types";
 
 const BACK = { href: "#/runs?tab=jobs", label: "All jobs" };
 const RESULT_SUFFIXES: Record<string, string> = { infer: "answers.json", predict: "outputs.safetensors" };
 
 function JobView({ job, isOwn }: { job: Job; isOwn: boolean }) {
-  const path = `/v1/jobs/${job.job_id}`;
-  const { data: ended, error, reload } = useResource<EndedJob>(isOwn && !job.active ? path : null, { pollMs: 5000 });
+  const {
+    data: ended,
+    error,
+    reload,
+  } = useResource(isOwn && !job.active ? "/v1/jobs/{name}" : null, { name: job.job_id, pollMs: 5000 });
   const charts = chartsOfRun(jobCurves(job));
   const actions = isOwn && job.kind !== "converse" && (
     <>
-      {job.active && <CancelButton noun="job" onConfirm={() => api.delete(path)} />}
+      {job.active && <CancelButton noun="job" onConfirm={() => api.delete("/v1/jobs/{name}", { name: job.job_id })} />}
       {ended?.receipt_id && (
         <>
           <DownloadButton
-            path={`${path}/result`}
+            path={urlOf("/v1/jobs/{name}/result", { name: job.job_id })}
             filename={`${job.job_id}.${RESULT_SUFFIXES[job.kind] ?? "safetensors"}`}
           >
             Result
           </DownloadButton>
-          <DownloadButton path={`${path}/receipt`} filename={`${job.job_id}.receipt.json`}>
+          <DownloadButton
+            path={urlOf("/v1/jobs/{name}/receipt", { name: job.job_id })}
+            filename={`${job.job_id}.receipt.json`}
+          >
             Receipt
           </DownloadButton>
         </>
@@ -92,7 +91,7 @@ function JobView({ job, isOwn }: { job: Job; isOwn: boolean }) {
             <Stack gap={2}>
               {ended.result.map((response, index) => (
                 <pre key={index} className="runs-response">
-                  {response.text.trimStart()}
+                  {String(response.text).trimStart()}
                 </pre>
               ))}
             </Stack>
@@ -107,7 +106,7 @@ function JobView({ job, isOwn }: { job: Job; isOwn: boolean }) {
 }
 
 export function JobPage({ id }: { id: string }) {
-  const status = useStatus<Status>();
+  const status = useStatus();
   const { canChange } = useAccess();
   const canShowMore = useCanShowMoreJobs();
   const job = status.data && findJob(status.data.jobs, id);

@@ -2,7 +2,7 @@ import { useAccess, useResource, useStatus } from "../../api";
 import { Card, ErrorNotice, formatCount, Grid, Notice, Progress, Row, Stack } from "../../ui";
 import { dotted, jobLink, jobTitle, nodeLabel } from "./names";
 import { State } from "./parts";
-import type { Provider, QueuedJob, Status } from "./types";
+import type { QueuedJob, Status } from "./types";
 
 const KINDS: Record<string, string> = { train: "Training", predict: "Predictions", infer: "Inference" };
 
@@ -32,8 +32,8 @@ function QueueEntry({ job, status }: { job: QueuedJob; status: Status | undefine
 /** Shows whose job runs where, and who is next. A network without a member list has no queue. */
 export function Queue() {
   const { canChange } = useAccess();
-  const status = useStatus<Status>().data;
-  const queue = useResource<{ providers: Provider[]; problems: string[] }>(canChange ? "/v1/queue" : null, {
+  const status = useStatus().data;
+  const queue = useResource(canChange ? "/v1/queue" : null, {
     pollMs: 4000,
   });
   const providers = queue.data?.providers ?? status?.network?.queues ?? [];

@@ -1,11 +1,11 @@
 import { Copy, Download, MessageSquare, Package, StepForward, Trash2 } from "lucide-react";
 import { useState } from "react";
 
-import { api } from "../../api";
+import { api, urlOf } from "../../api";
 import { navigate } from "../../app/router";
 import { Button, ConfirmDialog, Dialog, LinkButton, shortId } from "../../ui";
 import { CancelButton } from "./Decisions";
-import { chatLink, outputPath, runPath } from "./names";
+import { chatLink, outputPath } from "./names";
 import { DownloadButton } from "./parts";
 import type { Output, Run } from "./types";
 
@@ -28,7 +28,10 @@ function Downloads({ run: { id, result, jobs, nodes }, node }: { run: Run; node:
         </li>
       )}
       <li>
-        <DownloadButton path={`${runPath(id)}/metrics?node=${node}`} filename={`${id}-metrics.csv`}>
+        <DownloadButton
+          path={urlOf("/v1/studio/runs/{name}/metrics", { name: id, query: { node } })}
+          filename={`${id}-metrics.csv`}
+        >
           Metrics
         </DownloadButton>
         All recorded steps{nodes > 1 && ` of node ${node + 1}`}, as CSV.
@@ -37,13 +40,13 @@ function Downloads({ run: { id, result, jobs, nodes }, node }: { run: Run; node:
         .filter((job) => job.has_receipt)
         .map(({ job_id: job }) => (
           <li key={job}>
-            <DownloadButton path={`/v1/jobs/${job}/receipt`} filename={`${job}.receipt.json`}>
+            <DownloadButton path={urlOf("/v1/jobs/{name}/receipt", { name: job })} filename={`${job}.receipt.json`}>
               Receipt
             </DownloadButton>
             The signed evidence of job {shortId(job)}.
             {(jobs.length > 1 || result?.chat_model) && (
               <>
-                <DownloadButton path={`/v1/jobs/${job}/result`} filename={`${job}.safetensors`}>
+                <DownloadButton path={urlOf("/v1/jobs/{name}/result", { name: job })} filename={`${job}.safetensors`}>
                   Job's weights
                 </DownloadButton>
                 The weights that belong to that receipt.
@@ -59,11 +62,14 @@ export function RunActions({ run, node, onChange, onExport }: RunActionsProps) {
   const [dialog, setDialog] = useState("");
   const { id, actions, result } = run;
   const close = () => setDialog("");
-  const remove = () => api.delete(`/v1/runs/${id}`).then(() => navigate("/runs"));
+  const remove = () => api.delete("/v1/runs/{name}", { name: id }).then(() => navigate("/runs"));
   return (
     <>
       {actions.includes("cancel") && (
-        <CancelButton noun="run" onConfirm={() => api.post(`${runPath(id)}/cancel`).then(onChange)} />
+        <CancelButton
+          noun="run"
+          onConfirm={() => api.post("/v1/studio/runs/{name}/cancel", { name: id }).then(onChange)}
+        />
       )}
       {actions.includes("remove") && (
         <Button icon={Trash2} onClick={() => setDialog("remove")}>

@@ -85,7 +85,8 @@ export function RunList() {
   const showsPrices = useShowsPrices();
   const [limit, setLimit] = useState(PAGE_SIZE);
   const [search, setSearch] = useState("");
-  const list = useResource<{ data: RunRow[]; has_more: boolean }>(`/v1/studio/runs?limit=${limit}`, {
+  const list = useResource("/v1/studio/runs", {
+    query: { limit },
     pollMs: 2000,
     keepPrevious: true,
   });

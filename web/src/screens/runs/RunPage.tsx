@@ -33,11 +33,11 @@ import { DecisionNotice } from "./Decisions";
 import { ExportDialog, Exports } from "./Exports";
 import { JobFacts } from "./JobFacts";
 import { chartsOfRun } from "./metrics";
-import { nodeLabel, runPath, runSubtitle, runTitle } from "./names";
+import { nodeLabel, runSubtitle, runTitle } from "./names";
 import { Events, State } from "./parts";
 import { RunActions } from "./RunActions";
 import { Settings } from "./Settings";
-import type { ExportList, Output, Run } from "./types";
+import type { Output, Run } from "./types";
 import { type Curves, useCurves } from "./useCurves";
 
 const BACK = { href: "#/runs", label: "Runs" };
@@ -93,7 +93,7 @@ function Summary({ run, curves, nowMs }: { run: Run; curves: Curves | undefined;
 }
 
 function Notices({ run, onChange }: { run: Run; onChange: () => void }) {
-  const follow = useAction(() => api.post(`${runPath(run.id)}/follow`).then(onChange));
+  const follow = useAction(() => api.post("/v1/studio/runs/{name}/follow", { name: run.id }).then(onChange));
   return (
     <>
       {run.error && (
@@ -163,10 +163,10 @@ function History({ run }: { run: Run }) {
 export function RunPage({ id }: { id: string }) {
   const [node, setNode] = useState(0);
   const [exported, setExported] = useState<Output | null>(null);
-  const resource = useResource<Run>(runPath(id), { pollMs: POLL_MS });
+  const resource = useResource("/v1/studio/runs/{name}", { name: id, pollMs: POLL_MS });
   const { data: run, reload, updatedAt } = resource;
   const hasExports = useAccess().isOwner && (run?.kind === "finetune" || run?.actions.includes("export"));
-  const exports = useResource<ExportList>(hasExports ? `${runPath(id)}/exports` : null, { pollMs: POLL_MS });
+  const exports = useResource(hasExports ? "/v1/studio/runs/{name}/exports" : null, { name: id, pollMs: POLL_MS });
   // A run of another program looks ended between its rounds, so each further job loads the curves again.
   const source = useCurves([id], node, String(run?.jobs.length || 1));
   const curves = source?.byRun[id];

@@ -1,16 +1,17 @@
 // The titles and addresses of runs, jobs and nodes.
 
+import { urlOf } from "../../api";
 import { shortId } from "../../ui";
 import type { Job, NamedNode, Output, RunRow, Status } from "./types";
 
 const KINDS: Record<string, string> = { finetune: "Fine-tuning", graph: "Model graph" };
 
-export const runPath = (id: string) => `/v1/studio/runs/${encodeURIComponent(id)}`;
 export const runTitle = (run: RunRow) => run.name || run.model || KINDS[run.kind] || run.what;
 export const shortRunId = (id: string) => (/^(ftjob|run)-/.test(id) ? id.slice(-8) : shortId(id));
 export const dotted = (...parts: (string | false)[]) => parts.filter(Boolean).join(" · ");
 export const chatLink = (model: string) => `#/chat?model=${encodeURIComponent(model)}`;
-export const outputPath = (id: string, { step }: Output) => `${runPath(id)}/output${step ? `?step=${step}` : ""}`;
+export const outputPath = (id: string, { step }: Output) =>
+  urlOf("/v1/studio/runs/{name}/output", { name: id, query: { step: step || undefined } });
 
 export function runSubtitle(run: RunRow): string {
   const parts = [run.model, run.name && run.model ? "" : (KINDS[run.kind] ?? run.what), run.data, shortRunId(run.id)];

@@ -1,19 +1,19 @@
 // Loads the whole curves of runs once, and then only the new steps of those that are active.
 
-import { useEffect, useState } from "react";
+import { useMemo } from "react";
 
-import { api, type ApiError, toApiError } from "../../api";
+import { api, type ApiError, type Schemas, toApiError, usePolledQuery } from "../../api";
 import { type Curve, indexAt } from "../../charts/curve";
-import { runPath } from "./names";
 
 export type Curves = Record<string, Curve>;
 
-interface CurvePage {
+type CurvePage = Schemas["CurvePage"];
+
+/** What has been loaded of one run. `page` is the latest response. */
+interface Progress {
   curves: Curves;
-  first_step: number;
-  cursor: string;
-  is_active: boolean;
-  is_thinned: boolean;
+  page?: CurvePage;
+  error?: ApiError;
 }
 
 export interface RunCurves {
@@ -26,10 +26,12 @@ const POLL_MS = 1500;
 const NO_POINTS: Curve = { steps: [], values: [] };
 
 /** Drop the points whose values are not finite, for which JSON has null. */
-function finitePoints(curve: Curve): Curve {
-  const { steps, values } = curve;
-  if (!(values as unknown[]).includes(null)) return curve;
-  return { steps: steps.filter((_, index) => Number.isFinite(values[index])), values: values.filter(Number.isFinite) };
+function finitePoints({ steps, values }: Schemas["CurvePoints"]): Curve {
+  if (values.every((value) => value !== null)) return { steps, values };
+  return {
+    steps: steps.filter((_, index) => values[index] !== null),
+    values: values.filter((value) => value !== null),
+  };
 }
 
 /** Replace the points from the page's first step on. */
@@ -45,53 +47,43 @@ function merged(earlier: Curves, page: CurvePage): Curves {
   return curves;
 }
 
+const isDue = (progress: Progress) => progress.page?.is_active !== false;
+
+function useCurvePart(ids: string[] | null, part: "losses" | "others", node: number, revision: string) {
+  async function advance(name: string, signal: AbortSignal, earlier: Progress = { curves: {} }): Promise<Progress> {
+    if (!isDue(earlier)) return earlier;
+    try {
+      const query = { part, node, cursor: earlier.page?.cursor ?? "" };
+      const page = await api.get("/v1/studio/runs/{name}/curves", { name, query, signal });
+      return { page, curves: merged(earlier.curves, page) };
+    } catch (cause) {
+      return { ...earlier, error: toApiError(cause) };
+    }
+  }
+
+  return usePolledQuery<Map<string, Progress>>({
+    id: ids && JSON.stringify(["curves", ids, part, node, revision]),
+    load: async (signal, earlier) => {
+      const entries = (ids ?? []).map(async (id) => [id, await advance(id, signal, earlier?.get(id))] as const);
+      return new Map(await Promise.all(entries));
+    },
+    pauseMs: ({ data }) => (!document.hidden && [...(data?.values() ?? [])].some(isDue) ? POLL_MS : 0),
+    keepPrevious: true,
+  });
+}
+
 /** Return null until the losses are there. They load before the other metrics. A new `revision` loads all again. */
 export function useCurves(ids: string[], node = 0, revision = ""): RunCurves | null {
-  const [result, setResult] = useState<RunCurves | null>(null);
-  const idsText = ids.join("/");
-
-  useEffect(() => {
-    const controller = new AbortController();
-    const { signal } = controller;
-    const runIds = idsText.split("/").filter(Boolean);
-    const pages = new Map<string, CurvePage>();
-    const errors = new Map<string, ApiError>();
-    const isDue = (id: string, part: string) => pages.get(id + part)?.is_active !== false;
-    const curvesOf = (id: string) => ({ ...pages.get(`${id}losses`)?.curves, ...pages.get(`${id}others`)?.curves });
-    let timer: ReturnType<typeof setTimeout> | undefined;
-
-    async function load(id: string, part: string) {
-      const earlier = pages.get(id + part);
-      const query = new URLSearchParams({ part, node: String(node), cursor: earlier?.cursor ?? "" });
-      try {
-        const page = await api.get<CurvePage>(`${runPath(id)}/curves?${query.toString()}`, { signal });
-        pages.set(id + part, { ...page, curves: merged(earlier?.curves ?? {}, page) });
-        errors.delete(id + part);
-      } catch (cause) {
-        errors.set(id + part, toApiError(cause));
-      }
-    }
-
-    async function poll() {
-      for (const part of document.hidden && pages.size ? [] : ["losses", "others"]) {
-        await Promise.all(runIds.filter((id) => isDue(id, part)).map((id) => load(id, part)));
-        if (signal.aborted) return;
-        setResult({
-          byRun: Object.fromEntries(runIds.map((id) => [id, curvesOf(id)])),
-          isThinned: [...pages.values()].some((page) => page.is_thinned),
-          error: [...errors.values()][0] ?? null,
-        });
-      }
-      if (runIds.some((id) => isDue(id, "losses") || isDue(id, "others")))
-        timer = setTimeout(() => void poll(), POLL_MS);
-    }
-
-    void poll();
-    return () => {
-      controller.abort();
-      clearTimeout(timer);
+  const { data: losses, loading } = useCurvePart(ids, "losses", node, revision);
+  const secondPart = useCurvePart(loading ? null : ids, "others", node, revision);
+  const others = secondPart.loading ? undefined : secondPart.data;
+  return useMemo(() => {
+    if (!losses) return null;
+    const parts = [...losses.values(), ...(others?.values() ?? [])];
+    return {
+      byRun: Object.fromEntries([...losses].map(([id, { curves }]) => [id, { ...curves, ...others?.get(id)?.curves }])),
+      isThinned: parts.some(({ page }) => page?.is_thinned),
+      error: parts.find(({ error }) => error)?.error ?? null,
     };
-  }, [idsText, node, revision]);
-
-  return result;
+  }, [losses, others]);
 }
