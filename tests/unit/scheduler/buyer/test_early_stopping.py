@@ -62,5 +62,6 @@ async def test_a_job_ends_early_and_keeps_what_was_done(autojump_clock: MockCloc
                 run.on_event(job, Progress(job=job, sent_at_ms=0, step_time_us=1, moments=(ended,)))
         (result,) = results
         assert result.phase is JobPhase.CANCELLED and result.result
+        assert run.recorder.job_log.outcome == "stopped early"
         assert result.reason.startswith("validation loss did not improve for 2 epochs")
         assert result.receipt is not None and 0 < result.receipt["units"]["paid"] < 1_000
