@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 from collections.abc import Callable
+from enum import Enum
 from typing import Any
 
 import cyxnode
@@ -17,6 +18,8 @@ RECORDS = (
     "Estimate",
     "JobSummary",
     "JobActivity",
+    "JobState",
+    "Outcome",
     "NetworkQueue",
     "ProviderQueue",
     "QueuedJob",
@@ -89,7 +92,9 @@ def _members(cls: type) -> list[str]:
 
 def _record(name: str) -> str:
     cls = getattr(cyxnode, name)
-    members = [member for member, value in vars(cls).items() if isinstance(value, property)]
+    if issubclass(cls, Enum):
+        return f"- `{name}`, an enum of strings: " + ", ".join(f"`{member}`" for member in cls)
+    members = [member for member, value in vars(cls).items() if isinstance(value, property) and member != "view"]
     fields = inspect.signature(cls).parameters
     return f"- `{name}`: " + ", ".join(f"`{attribute}`" for attribute in (*fields, *members))
 

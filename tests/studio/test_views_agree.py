@@ -143,8 +143,7 @@ def check_page(studio, page, route, cases):
 
 def test_every_view_shows_the_same_state_and_outcome(tmp_path, page):
     home = tmp_path / "home"
-    folder = home / "requester"
-    home.mkdir()
+    _, folder = find_account(home=home, rpc=ABSENT_CHAIN).profile.identity()
     (home / "config.toml").write_text(f'rpc = "{ABSENT_CHAIN}"\n')
     with closing(open_buyer_journal(folder / "journal")) as journal, ProgramFiles(folder).joined() as programs:
         jobs = {write_job(journal, programs, index, case): case for index, case in enumerate(CASES)}

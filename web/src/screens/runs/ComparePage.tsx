@@ -5,7 +5,7 @@ import { Swatch } from "../../charts/LineChart";
 import { Card, ErrorNotice, formatCount, formatNumber, Notice, Page, shortId, Switch, Table } from "../../ui";
 import { CurvesCard } from "./CurvesCard";
 import { chartsOfComparison, jobCurves } from "./metrics";
-import { dotted, findJob, isJobKey, jobLink, jobState, jobTitle, runTitle, shortRunId } from "./names";
+import { dotted, findJob, isJobKey, jobLink, jobState, jobTitle, runState, shortRunId } from "./names";
 import { costText, signedAmount, State } from "./parts";
 import { settingsOf, SettingValue } from "./Settings";
 import type { Job, Run, Status } from "./types";
@@ -32,10 +32,10 @@ function subjectOfRun(run: Run, curves: Curves, color: number): Subject {
   return {
     color,
     curves,
-    label: runTitle(run),
+    label: run.name,
     subtitle: shortRunId(run.id),
     href: `#/runs/${run.id}`,
-    state: run.state,
+    state: runState(run),
     amount: (run.cost_micro_cyx ? "−" : "") + costText(run),
     settings: settingsOf(run),
   };

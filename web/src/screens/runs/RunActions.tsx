@@ -1,4 +1,4 @@
-import { Copy, Download, MessageSquare, Package, StepForward, Trash2 } from "lucide-react";
+import { Copy, Download, MessageSquare, Package, Pencil, StepForward, Trash2 } from "lucide-react";
 import { useState } from "react";
 
 import { api, urlOf } from "../../api";
@@ -7,6 +7,7 @@ import { Button, ConfirmDialog, Dialog, LinkButton, shortId } from "../../ui";
 import { CancelButton } from "./Decisions";
 import { chatLink, outputPath } from "./names";
 import { DownloadButton } from "./parts";
+import { RenameDialog } from "./RenameDialog";
 import type { Output, Run } from "./types";
 
 interface RunActionsProps {
@@ -62,7 +63,7 @@ export function RunActions({ run, node, onChange, onExport }: RunActionsProps) {
   const [dialog, setDialog] = useState("");
   const { id, actions, result } = run;
   const close = () => setDialog("");
-  const remove = () => api.delete("/v1/runs/{name}", { name: id }).then(() => navigate("/runs"));
+  const remove = () => api.delete("/v1/studio/runs/{name}", { name: id }).then(() => navigate("/runs"));
   return (
     <>
       {actions.includes("cancel") && (
@@ -71,9 +72,12 @@ export function RunActions({ run, node, onChange, onExport }: RunActionsProps) {
           onConfirm={() => api.post("/v1/studio/runs/{name}/cancel", { name: id }).then(onChange)}
         />
       )}
-      {actions.includes("remove") && (
-        <Button icon={Trash2} onClick={() => setDialog("remove")}>
-          Remove
+      <Button icon={Pencil} onClick={() => setDialog("rename")}>
+        Rename
+      </Button>
+      {actions.includes("delete") && (
+        <Button icon={Trash2} onClick={() => setDialog("delete")}>
+          Delete
         </Button>
       )}
       {actions.includes("duplicate") && (
@@ -104,15 +108,17 @@ export function RunActions({ run, node, onChange, onExport }: RunActionsProps) {
       <Dialog open={dialog === "download"} title="Download" onClose={close}>
         <Downloads run={run} node={node} />
       </Dialog>
+      {dialog === "rename" && <RenameDialog run={run} onRenamed={onChange} onClose={close} />}
       <ConfirmDialog
         danger
-        open={dialog === "remove"}
-        title="Remove this run?"
-        confirmLabel="Remove the run"
+        open={dialog === "delete"}
+        title="Delete this run?"
+        confirmLabel="Delete the run"
         onConfirm={remove}
         onClose={close}
       >
-        It ordered no job. Its settings are deleted, and its uploaded files stay.
+        Its result, checkpoints, exports and curves are deleted for good. Its receipt, your uploaded data and any output
+        folder that you chose stay.
       </ConfirmDialog>
     </>
   );

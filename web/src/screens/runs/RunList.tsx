@@ -18,7 +18,7 @@ import {
   Stack,
   Table,
 } from "../../ui";
-import { nodeLabel, runSubtitle, runTitle } from "./names";
+import { nodeLabel, runSubtitle, runState } from "./names";
 import { costText, NameCell, State, UnverifiedMark } from "./parts";
 import { CompareBox, CompareButtons } from "./Selection";
 import type { RunRow } from "./types";
@@ -29,17 +29,17 @@ function columnsAt(nowMs: number, showsPrices: boolean): Column<RunRow>[] {
   return [
     {
       header: <span className="visually-hidden">Compare</span>,
-      cell: (run) => <CompareBox id={run.id} title={runTitle(run)} />,
+      cell: (run) => <CompareBox id={run.id} title={run.name} />,
     },
     {
       header: "Run",
-      cell: (run) => <NameCell href={`#/runs/${run.id}`} title={runTitle(run)} subtitle={runSubtitle(run)} />,
+      cell: (run) => <NameCell href={`#/runs/${run.id}`} title={run.name} subtitle={runSubtitle(run)} />,
     },
     {
       header: "State",
       cell: (run) => (
         <>
-          <State {...run.activity} state={run.state} />
+          <State {...run.activity} state={runState(run)} />
           <UnverifiedMark verification={run.verification} />
         </>
       ),
@@ -91,7 +91,7 @@ export function RunList() {
     keepPrevious: true,
   });
   const matches = (run: RunRow) =>
-    [runTitle(run), runSubtitle(run), run.id, run.state, run.verification?.verdict, ...run.workers.map(nodeLabel)]
+    [run.name, runSubtitle(run), run.id, runState(run), run.verification?.verdict, ...run.workers.map(nodeLabel)]
       .join(" ")
       .toLowerCase()
       .includes(search.trim().toLowerCase());

@@ -33,7 +33,7 @@ import { DecisionNotice } from "./Decisions";
 import { ExportDialog, Exports } from "./Exports";
 import { JobFacts } from "./JobFacts";
 import { chartsOfRun } from "./metrics";
-import { nodeLabel, runSubtitle, runTitle } from "./names";
+import { nodeLabel, runSubtitle, runState } from "./names";
 import { Events, State } from "./parts";
 import { RunActions } from "./RunActions";
 import { Settings } from "./Settings";
@@ -181,7 +181,7 @@ export function RunPage({ id }: { id: string }) {
   const nodes = Array.from({ length: run.nodes }, (_, value) => ({ value, label: `Node ${value + 1}` }));
   const description = (
     <Row className="runs-subtitle">
-      <State state={run.state} />
+      <State state={runState(run)} />
       {run.verification && <Verdict verification={run.verification} />}
       <span>{runSubtitle(run)}</span>
     </Row>
@@ -193,7 +193,7 @@ export function RunPage({ id }: { id: string }) {
   };
   return (
     <Page
-      title={runTitle(run)}
+      title={run.name}
       description={description}
       back={BACK}
       className="runs-page"

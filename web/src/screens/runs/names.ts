@@ -6,7 +6,6 @@ import type { Job, NamedNode, Output, RunRow, Status } from "./types";
 
 const KINDS: Record<string, string> = { finetune: "Fine-tuning", graph: "Model graph" };
 
-export const runTitle = (run: RunRow) => run.name || run.model || KINDS[run.kind] || run.what;
 export const shortRunId = (id: string) => (/^(ftjob|run)-/.test(id) ? id.slice(-8) : shortId(id));
 export const dotted = (...parts: (string | false)[]) => parts.filter(Boolean).join(" · ");
 export const chatLink = (model: string) => `#/chat?model=${encodeURIComponent(model)}`;
@@ -14,8 +13,8 @@ export const outputPath = (id: string, { step }: Output) =>
   urlOf("/v1/studio/runs/{name}/output", { name: id, query: { step: step || undefined } });
 
 export function runSubtitle(run: RunRow): string {
-  const parts = [run.model, run.name && run.model ? "" : (KINDS[run.kind] ?? run.what), run.data, shortRunId(run.id)];
-  return dotted(...parts.filter((part) => part !== runTitle(run)));
+  const parts = [run.model, run.model ? "" : (KINDS[run.kind] ?? run.what), run.data, shortRunId(run.id)];
+  return dotted(...parts.filter((part) => part !== run.name));
 }
 
 /** A node chooses its own name, so the name never stands without its owner or its id. */
@@ -44,7 +43,6 @@ export function jobLink(job: Job, status: Status): string {
   return `#/runs/${isGatewayJob(job, status) && job.kind === "train" ? job.job_id : encodeURIComponent(jobKey(job))}`;
 }
 
-/** Return a job's activity, unless its status says more, as "verifying" does for a running job. */
-export function jobState({ activity, status }: Job): string {
-  return !activity || (activity.state === "running" && status !== "detached") ? status : activity.state;
-}
+export const runState = (run: RunRow) => run.outcome ?? run.job_state;
+/** A job that a node of this home has worked on or verified has the status of its contract. */
+export const jobState = (job: Job) => job.outcome ?? job.job_state ?? job.status;

@@ -4,15 +4,9 @@ import { Download } from "lucide-react";
 import type { ComponentProps } from "react";
 
 import { download, toApiError, useAction } from "../../api";
-import { Badge, Button, formatCyxAmount, formatPercent, formatTime, toast, type Tone } from "../../ui";
+import { Badge, Button, formatCyxAmount, formatPercent, formatTime, toast } from "../../ui";
+import { toneOf } from "../tones";
 import type { Job, RunRow, TimedEvent, Verification } from "./types";
-
-const STATES: [Tone, string[]][] = [
-  ["good", ["completed", "paid", "ready", "verified", "idle"]],
-  ["accent", ["running", "downloading", "preparing", "submitted", "verifying", "saving", "busy"]],
-  ["warn", ["paused", "waiting", "waiting for a juror", "unsold", "withdrawn", "detached", "interrupted", "not paid"]],
-  ["bad", ["failed", "stopped", "slashed", "worker offline"]],
-];
 
 interface StateProps {
   state: string;
@@ -22,7 +16,7 @@ interface StateProps {
 
 export function State({ state, progress, detail }: StateProps) {
   return (
-    <Badge dot tone={STATES.find(([, states]) => states.includes(state))?.[0]} title={detail}>
+    <Badge dot tone={toneOf(state)} title={detail}>
       <span className="runs-state">{state}</span>
       {state === "running" && !!progress && ` ${formatPercent(progress)}`}
     </Badge>
