@@ -106,8 +106,8 @@ def check_commands(home, cases):
         return in_process(home, *arguments).stdout
 
     listing = {row["job_id"]: row for row in map(json.loads, output("job", "list", "--json").splitlines())}
-    report = {row["job_id"]: row for row in json.loads(output("status", "--json"))["jobs"]}
-    tables = output("job", "list"), output("status")
+    report = {row["job_id"]: row for row in json.loads(output("status", "--limit=50", "--json"))["jobs"]}
+    tables = output("job", "list"), output("status", "--limit=50")
     for job, case in cases.items():
         commands = ["status", "explain"] + ["result"] * (case.is_followed and case.run_status != "succeeded")
         bodies = [json.loads(output("job", command, job, "--json")) for command in commands]
