@@ -64,6 +64,27 @@ def write_atomically(path: Path, data: bytes | memoryview, *, mode: int = 0o666,
         file.write(data)
 
 
+@contextmanager
+def output_file(path: Path) -> Iterator[BinaryIO]:
+    """Open a path that the user has named, through `atomic_file` unless it is a pipe or a device. Raises OSError.
+
+    A symbolic link is followed, and a private file stays private.
+    """
+    if path.is_relative_to("/dev") or (path.exists() and not path.is_file()):
+        with path.open("wb") as stream:
+            yield stream
+    else:
+        mode = path.stat().st_mode & 0o777 if path.exists() else 0o666
+        with atomic_file(Path(os.path.realpath(path)), mode=mode) as file:
+            yield file
+
+
+def write_output(path: Path, text: str) -> None:
+    """Write `text` in UTF-8 through `output_file`."""
+    with output_file(path) as file:
+        file.write(text.encode())
+
+
 def write_counters(path: Path, data: bytes, *, mode: int = 0o666) -> None:
     """Write a small file whose numbers change too often to wait for the disk each time. Raises OSError.
 

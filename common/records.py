@@ -15,18 +15,42 @@ from .screen import print_notes
 T = TypeVar("T")
 RESTORE_FIX = "restore it from a backup, or delete it"
 CACHE_FIX = "none is needed, since it is rebuilt; check the disk if this happens again"
+_damage: dict[Path, tuple[tuple[int, ...], str]] = {}
+"""The files whose last read by this process failed, each with its version and the error's text."""
 
 
 def read_stored(path: Path, parse: Callable[[bytes], T], fix: str = RESTORE_FIX) -> T | None:
     """Parse a stored file, or return None if there is none. Raises DamagedRecord."""
     try:
-        return parse(path.read_bytes())
+        record = parse(path.read_bytes())
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
-        raise DamagedRecord(str(path), error.strerror, fix="check its owner and permissions") from None
+        damage = DamagedRecord(str(path), error.strerror, fix="check its owner and permissions")
     except (ValueError, RecursionError, msgspec.MsgspecError, CyxError) as error:
-        raise DamagedRecord(str(path), error, fix=fix) from None
+        damage = DamagedRecord(str(path), error, fix=fix)
+    else:
+        _damage.pop(path, None)
+        return record
+    _damage[path] = _version(path), f"{damage.message} (fix: {damage.fix})"
+    raise damage
+
+
+def known_damage(folder: Path) -> dict[Path, str]:
+    """Describe each file below `folder` that this process could not read, and that has not changed since."""
+    return {
+        path.absolute(): text
+        for path, (version, text) in sorted(_damage.copy().items())
+        if path.absolute().is_relative_to(folder.absolute()) and version and version == _version(path)
+    }
+
+
+def _version(path: Path) -> tuple[int, ...]:
+    try:
+        status = path.stat()
+    except OSError:
+        return ()
+    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
 def read_json(path: Path, kind: type[T], fix: str = RESTORE_FIX) -> T | None:
@@ -42,8 +66,13 @@ class reporting_damage:
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
         if isinstance(error, DamagedRecord):
-            _warn_once(error.message, error.fix)
+            report_damage(error)
         return isinstance(error, DamagedRecord)
+
+
+def report_damage(error: CyxError) -> None:
+    """Warn that a record cannot be read, once for each cause."""
+    _warn_once(error.message, error.fix)
 
 
 @lru_cache(maxsize=4_096)  # Lists are polled.

@@ -14,6 +14,7 @@ from ...executor.device.availability import find_gpu
 from ...executor.device.determinism import DeviceChoice, configure_environment, pin_torch
 from ...node.checks.checkup import Level
 from ...protocol.errors import LocalError
+from ...common.files import write_output
 
 if TYPE_CHECKING:
     from ...node.hardware.examination import GpuExamination, GpuResult
@@ -82,6 +83,6 @@ def _write(path: Path | None, text: str) -> None:
         return
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text, encoding="utf-8")
+        write_output(path, text)
     except OSError as error:
         raise LocalError(f"cannot write {path}: {error.strerror}", field="report", fix="choose another file") from None

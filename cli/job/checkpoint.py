@@ -81,7 +81,7 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     if latest is None:
         click.echo(f"no instalment is paid yet: see cyxnode job explain {job_log.name}", err=True)
         return WITHOUT_RESULT
-    _save(latest.result, output, adapter)
+    _save(latest.result, output, adapter, job_index.folder)
     fields = {"job_id": job_log.name, "output": str(output), "units": latest.units, "units_total": latest.units_total}
     text = f"saved {output}: after {latest.units} of {latest.units_total} {units}"
     if not latest.is_paid:
@@ -91,18 +91,18 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     return 0
 
 
-def _save(result: Buffer, output: Path, adapter: str) -> None:
+def _save(result: Buffer, output: Path, adapter: str, identity: Path) -> None:
     import msgspec
 
-    from ...client.requester.adapter import AdapterPlan, write_adapter_config, write_adapter_weights
-    from ...common.files import write_atomically
+    from ...client.requester.adapter import WEIGHTS, AdapterPlan, peft_weights, write_adapter_config
+    from ...client.requester.delivery import deliver_newer
 
     try:
         if adapter:
             write_adapter_config(msgspec.json.decode(adapter, type=AdapterPlan).config, output)
-            write_adapter_weights(result, output)
+            deliver_newer(output / WEIGHTS, peft_weights(result), identity)
         else:
-            write_atomically(output, result)
+            deliver_newer(output, result, identity)
     except OSError as error:
         fix = "free some disk space, or choose another path"
         raise LocalError(f"{output}: {error.strerror}", field="output", fix=fix) from None

@@ -22,6 +22,7 @@ from ...common.options import Heading, option
 from ...ledger.endpoint.behavior import parse_behavior
 from ...protocol.errors import LocalError
 from ...simulation.plan import IDEAL_ENDPOINT, PEERS_MIN, PROFILES, Plan
+from ...common.files import write_output
 
 INVARIANT_VIOLATED = 8
 PEERS_MAX = 5_000
@@ -360,7 +361,7 @@ def run_simulation(
         report = processes.play(plan, progress.update_run)
     progress.clear()
     if html is not None and "details" in report:
-        html.write_text(html_of(report), encoding="utf-8")
+        write_output(html, html_of(report))
         click.echo(f"wrote {html}", err=True)
     violated = bool(report["invariants_violated"])
     if as_json:

@@ -10,6 +10,8 @@ import numpy as np
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.predictions import OUTPUTS
 from ...protocol.errors import LocalError
+from ...common.files import output_file
+from typing import BinaryIO
 
 
 def write_outputs(result: Path, target: Path) -> None:
@@ -19,16 +21,22 @@ def write_outputs(result: Path, target: Path) -> None:
     written.
     """
     try:
-        if target.suffix == ".safetensors":
-            shutil.copyfile(result, target)
-            return
-        outputs = read_tensors(result.read_bytes())[OUTPUTS]
-        if target.suffix == ".npy":
-            np.save(target, outputs)
-            return
-        rows = outputs.reshape(len(outputs), -1)
-        header = ",".join(f"output_{number}" for number in range(rows.shape[1]))
-        np.savetxt(target, rows, "%.9g" if rows.dtype.kind == "f" else "%d", ",", header=header, comments="")
+        with output_file(target) as file:
+            _convert(result, target.suffix, file)
     except OSError as error:
         fix = f"free some disk space, or choose another path; the outputs are in {result}"
         raise LocalError(f"{target}: {error.strerror}", field="output", fix=fix) from None
+
+
+def _convert(result: Path, suffix: str, file: BinaryIO) -> None:
+    if suffix == ".safetensors":
+        with result.open("rb") as source:
+            shutil.copyfileobj(source, file)
+        return
+    outputs = read_tensors(result.read_bytes())[OUTPUTS]
+    if suffix == ".npy":
+        np.save(file, outputs)
+        return
+    rows = outputs.reshape(len(outputs), -1)
+    header = ",".join(f"output_{number}" for number in range(rows.shape[1]))
+    np.savetxt(file, rows, "%.9g" if rows.dtype.kind == "f" else "%d", ",", header=header, comments="")

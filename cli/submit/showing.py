@@ -14,6 +14,7 @@ from ...executor.program.outline import Layer, outline
 from ...frontend.jobs.job import PreparedJob
 from ...protocol.errors import LocalError
 from .picture import draw, operations_text, shape_text
+from ...common.files import write_output
 
 LAYERS_MAX = 40  # Above this number, submodules are merged into their parents.
 
@@ -24,7 +25,7 @@ def show(prepared: PreparedJob, title: str, diagram: Path | None, *, as_json: bo
     layers = outline(program.document, program.training, LAYERS_MAX)
     if diagram is not None:
         try:
-            diagram.write_text(draw(layers, title), encoding="utf-8")
+            write_output(diagram, draw(layers, title))
         except OSError as error:
             raise LocalError(f"{diagram}: {error.strerror}", field="picture", fix="choose another file") from None
     if as_json:

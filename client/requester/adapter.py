@@ -138,7 +138,7 @@ def _write_step(config: dict[str, Any], weights: bytes | memoryview, folder: Pat
 
 def _write_adapter(config: dict[str, Any], weights: bytes | memoryview, folder: Path, fallback: Path) -> Path:
     """Write an adapter into `folder`, or into `fallback` if `folder` holds another one. Returns the folder used."""
-    tensors = _peft_weights(weights)
+    tensors = peft_weights(weights)
     candidates = chain((folder, fallback), (Path(f"{fallback}-{number}") for number in count(2)))
     folder = next(path for path in candidates if not (path / WEIGHTS).exists() or has_content(path / WEIGHTS, tensors))
     if (folder / WEIGHTS).exists():  # The weights are written last, so the other files were delivered too.
@@ -184,10 +184,11 @@ def config_files(config: dict[str, Any], *, needs_tokenizer: bool = True) -> dic
 
 def write_adapter_weights(weights: bytes | memoryview, folder: Path) -> None:
     """Write the LoRA tensors of a job's result under PEFT's names. Raises OSError."""
-    write_atomically(folder / WEIGHTS, _peft_weights(weights))
+    write_atomically(folder / WEIGHTS, peft_weights(weights))
 
 
-def _peft_weights(weights: bytes | memoryview) -> bytes:
+def peft_weights(weights: bytes | memoryview) -> bytes:
+    """Return the LoRA tensors of a job's result as PEFT's weights file. Raises LocalError."""
     from ...executor.data.tensors import BadTensors, read_tensors, write_tensors  # numpy takes 11 MB
 
     try:

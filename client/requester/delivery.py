@@ -6,6 +6,9 @@ from pathlib import Path
 
 from ...common.files import set_aside, write_atomically
 from ...common.screen import print_notes
+import os
+from hashlib import sha256
+from ...common.files import read_or_map
 
 PREVIOUS_SUFFIX = ".previous"
 _COMPARED_BYTES = 1024**2
@@ -17,6 +20,18 @@ def deliver(path: Path, data: bytes | memoryview) -> None:
         keep_previous(path)
         path.parent.mkdir(parents=True, exist_ok=True)
         write_atomically(path, data)
+
+
+def deliver_newer(path: Path, data: bytes | memoryview, identity: Path) -> None:
+    """Like `deliver`, but replace the file if it is as the last call left it, so that checkpoints do not pile up."""
+    digest_path = identity / "output-digests" / sha256(os.fsencode(os.path.realpath(path))).hexdigest()
+    is_unedited = path.is_file() and has_content(digest_path, sha256(read_or_map(path)).digest())
+    if is_unedited:
+        write_atomically(path, data)
+    else:
+        deliver(path, data)
+    digest_path.parent.mkdir(exist_ok=True)
+    write_atomically(digest_path, sha256(data).digest())
 
 
 def keep_previous(path: Path) -> None:

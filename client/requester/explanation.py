@@ -134,8 +134,8 @@ def _notes(job_log: JobLog, now_ms: int) -> tuple[str, ...]:
     if unpaid := _inconclusive_costs(job_log):
         fees = f"their workers were not paid, and the jurors' fees were {format_cyx(sum(unpaid))} CYX"
         notes.append(f"jurors found {len(unpaid)} of its claims inconclusive: {fees}")
-    if job_log.damaged:
-        notes.append(f"{job_log.damaged} records of this job cannot be read, so this report is incomplete")
+    if damaged_count := job_log.damaged + job_log.is_delay_damaged:
+        notes.append(f"{damaged_count} records of this job cannot be read, so this report is incomplete")
     if job_log.shortened:
         notes.append("the job's event log is full: later declines and errors are not counted")
     return tuple(notes)

@@ -29,6 +29,7 @@ from ...protocol.stored import refuse_newer
 from ...scheduler.buyer.request import JobRequest
 from ..limits import PACKED_HEAD_MAX_BYTES
 from .packed_adapter import adapter_archive
+from ...common.files import output_file
 
 PACKED_VERSION = 4  # Version 3 added token streams and the choice of workers, and version 4 an adapter.
 _MAGIC = b"cyx/order/%d\n"
@@ -108,7 +109,7 @@ def write_packed(request: JobRequest, path: Path) -> None:
     else:
         version = 2
     try:
-        with path.open("wb") as file:
+        with output_file(path) as file:
             file.writelines([_MAGIC % version, len(header).to_bytes(4, "little"), header, *blobs, adapter])
     except OSError as error:
         raise LocalError(

@@ -98,7 +98,7 @@ def summarise(
     contract = job_log.bound
     money = job_log.account.money
     is_detached = not job_log.ended and not running
-    damaged_count = job_log.damaged + job_log.costs.damaged
+    damaged_count = job_log.damaged + job_log.costs.damaged + job_log.is_delay_damaged
     comparison = comparison_of(job_log, record)
     view = RunView.of(job_log, now_ms or SystemClock().unix_ms(), running=running, report=report)
     summary = JobSummary(

@@ -14,6 +14,7 @@ from typing import Any
 
 from ...common.text import plain, svg_text
 from ...scheduler.contract.training_metrics import STANDARD
+from ...common.files import write_output
 
 Row = Mapping[str, float]
 Points = list[tuple[float, float]]
@@ -79,7 +80,7 @@ class Drawing:
 
     def savefig(self, path: str | PathLike[str]) -> None:
         """Write the SVG to `path`."""
-        Path(path).write_text(self.svg, encoding="utf-8")
+        write_output(Path(path), self.svg)
 
     def _repr_svg_(self) -> str:
         return self.svg

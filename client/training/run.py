@@ -29,6 +29,8 @@ from ..requester.result import Result
 from .chart import DERIVED, draw
 from .following import end_metrics
 from .predict import Predictions, PredictOptions, capture_prediction, check_prediction, outputs, predict_on_network
+from ...common.files import move_durably
+from tempfile import TemporaryDirectory
 
 Module = TypeVar("Module", bound=nn.Module)
 
@@ -216,14 +218,12 @@ class Run:
     def save(self, folder: str | PathLike[str]) -> Path:
         """Write `model.safetensors`, `metrics.json` and `receipt.json`, or one receipt for each job; returns the
         folder. Tensors of the loss that training has changed go into `loss.safetensors`."""
-        from safetensors.torch import save_file
-
         target = Path(folder)
         target.mkdir(parents=True, exist_ok=True)
-        save_file(self.state_dict(), target / "model.safetensors")
+        _save_tensors(self.state_dict(), target / "model.safetensors")
         if loss_names := [name for name in self._trained if name.startswith(LOSS_PREFIXES)]:
             loss_tensors = {name: shared_tensor(self._trained[name]).clone() for name in loss_names}
-            save_file(loss_tensors, target / "loss.safetensors")
+            _save_tensors(loss_tensors, target / "loss.safetensors")
         write_atomically(target / "metrics.json", json.dumps(self.metrics, indent=1).encode())
         for job, receipt in zip(self.jobs, self.receipts, strict=True):
             name = "receipt.json" if len(self.jobs) == 1 else f"receipt-{job}.json"
@@ -236,3 +236,12 @@ class Run:
         metrics_text = ", ".join(f"{name} {value:.4g}" for name, value in last.items() if name not in DERIVED)
         outcome = f" for {self.money}" if self._shows_prices else f", {self.verification.verdict}"
         return f"<Run {self.job} {self.status}{outcome}: {metrics_text}>"
+
+
+def _save_tensors(tensors: dict[str, Any], path: Path) -> None:
+    """Write a safetensors file durably, without a second copy of the tensors in memory."""
+    from safetensors.torch import save_file
+
+    with TemporaryDirectory(prefix=".saving-", dir=path.parent) as staging:
+        save_file(tensors, Path(staging, path.name))
+        move_durably(Path(staging, path.name), path)

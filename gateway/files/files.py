@@ -117,8 +117,8 @@ class Files:
             except UnicodeError:
                 raise LocalError(f"is not valid {encoding} text", field=file.id, fix="save it as UTF-8") from None
 
-    def remove(self, file: File) -> None:
+    def remove(self, file_id: str) -> None:
         """Delete a file's metadata and content."""
-        self.records.remove(file.id)
-        shutil.rmtree(self.readable_path(file).parent, ignore_errors=True)
-        self.path(file).unlink(missing_ok=True)
+        self.records.remove(file_id)
+        shutil.rmtree(self.records.folder / file_id, ignore_errors=True)
+        (self.records.folder / f"{file_id}.data").unlink(missing_ok=True)

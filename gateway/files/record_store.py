@@ -52,7 +52,7 @@ class RecordStore(Generic[T]):
 
     def has(self, record_id: str) -> bool:
         """Return whether a record exists, even if it is damaged."""
-        return (self.folder / f"{record_id}.json").exists()
+        return bool(_ID.fullmatch(record_id)) and (self.folder / f"{record_id}.json").exists()
 
     def remove(self, record_id: str) -> None:
         (self.folder / f"{record_id}.json").unlink(missing_ok=True)
@@ -73,6 +73,12 @@ class RecordStore(Generic[T]):
                 404, f"{record_id[:64]!r} does not exist", field=self.id_field, fix="list them to see the valid ids"
             )
         return record
+
+    def get_for_removal(self, record_id: str) -> T | None:
+        """Like `get`, but return None for a damaged record, since that can still be deleted."""
+        with reporting_damage():
+            return self.get(record_id)
+        return None
 
     def all(self) -> list[T]:
         """Return all readable records, newest first. Damaged ones are logged."""

@@ -101,6 +101,7 @@ async def read_file(files: Files, request: Request) -> Response:
 @route("DELETE", "/v1/files/{name}")
 async def remove_file(files: Files, request: Request) -> DeletedObject:
     """Delete a file."""
-    file = files.records.get(request.path_params["name"])
-    files.remove(file)
-    return DeletedObject(id=file.id, object="file")
+    file_id = request.path_params["name"]
+    files.records.get_for_removal(file_id)
+    files.remove(file_id)
+    return DeletedObject(id=file_id, object="file")

@@ -25,6 +25,9 @@ from ...dashboard.web import (
 )
 from ..jobs.looking import VisibleJobs
 from ..routes.declaration import route
+from ...common.records import known_damage
+
+DAMAGE_NOTES_MAX = 5
 
 
 class StatusQuery(Struct, kw_only=True):
@@ -60,9 +63,21 @@ async def status(reader: HomeReader, visible_jobs: VisibleJobs, query: StatusQue
     name = visible_jobs.session.folder.name
     limit = query.limit
     if visible_jobs.key.sees_all:
-        return replace(await reader.status(limit), gateway=name)
+        report = await reader.status(limit)
+        damage = known_damage(visible_jobs.session.folder.parent)
+        notes = _first_notes([f"A stored record is damaged: {text}" for text in damage.values()])
+        return replace(report, gateway=name, notes=(*report.notes, *notes))
+    damage = known_damage(visible_jobs.keys.folder_of(visible_jobs.key))
+    fix = "delete it, or ask the gateway's owner to restore it"
+    notes = _first_notes([f"A stored record is damaged: {path.stem} (fix: {fix})" for path in damage])
     summaries = await visible_jobs.summaries()
     jobs = tuple(bought_row(summary, name) for summary in summaries[:limit])
-    report = Status(at_ms=now_ms(), jobs=jobs, more_jobs=len(summaries) > limit, gateway=name)
+    report = Status(at_ms=now_ms(), jobs=jobs, more_jobs=len(summaries) > limit, gateway=name, notes=notes)
     # Omit the network's problems, because they may name the owner's endpoints.
     return replace(reader.with_network(report, []), network=None)
+
+
+def _first_notes(notes: list[str]) -> tuple[str, ...]:
+    if len(notes) <= DAMAGE_NOTES_MAX:
+        return tuple(notes)
+    return *notes[:DAMAGE_NOTES_MAX], f"In all, {len(notes)} stored records are damaged."

@@ -100,13 +100,17 @@ class Runner:
 
     def remove(self, key: Key, run: StoredRun) -> None:
         """Forget a finished run. Its files stay, and so does its record if a job refers to that."""
-        runs = self.runs_of(key)
-        for suffix in ("json", "events", "checkpoints"):
-            runs.older_file(run.id, suffix).unlink(missing_ok=True)
-        shutil.rmtree(runs.work_folder(run.id), ignore_errors=True)
-        runs.records.remove(run.id)
+        self.runs_of(key).remove(run.id)
         if not run.jobs and (record := self.record_of(run)) is not None:
             shutil.rmtree(record.folder, ignore_errors=True)
+
+    def remove_if_damaged(self, key: Key, run_id: str) -> bool:
+        """Forget a run whose record is damaged, and return whether it was. Its jobs and files stay."""
+        runs = self.runs_of(key)
+        if run_id in self._active or not runs.records.has(run_id) or runs.records.get_for_removal(run_id) is not None:
+            return False
+        runs.remove(run_id)
+        return True
 
     def _begin(self, runs: KeyRuns, run: StoredRun) -> ActiveRun:
         if self.record_of(run) is None:

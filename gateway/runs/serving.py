@@ -125,6 +125,8 @@ async def cancel_run(runner: Runner, request: Request) -> Run:
 @route("DELETE", "/v1/runs/{name}")
 async def remove_run(runner: Runner, request: Request) -> DeletedObject:
     """Remove a finished run from the list. Its files and jobs stay."""
+    if runner.remove_if_damaged(request.scope["key"], request.path_params["name"]):
+        return DeletedObject(id=request.path_params["name"], object="run")
     run = _find_run(runner, request)
     if run.is_active:
         raise Refused(409, "has not ended", field="run_id", fix="cancel it, and wait for its jobs to end")

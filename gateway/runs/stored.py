@@ -20,6 +20,7 @@ from ..files.files import Files
 from ..files.record_store import RecordStore
 from ..limits import RECORDS_MAX
 from ..refusals import Refused, status_of
+import shutil
 
 Status = Literal["preparing", "queued", "running", "succeeded", "failed", "cancelled"]
 
@@ -124,6 +125,13 @@ class KeyRuns:
         run = replace(self.records.get(run_id), **changes)
         self.records.put(run)
         return run
+
+    def remove(self, run_id: str) -> None:
+        """Delete a stored run with its temporary files."""
+        for suffix in ("json", "events", "checkpoints"):
+            self.older_file(run_id, suffix).unlink(missing_ok=True)
+        shutil.rmtree(self.work_folder(run_id), ignore_errors=True)
+        self.records.remove(run_id)
 
     def work_folder(self, run_id: str) -> Path:
         """Return the folder for an active run's temporary files. Earlier releases used the same one."""

@@ -110,13 +110,17 @@ class Chats:
     async def stop(self, key: Key, chat_id: str) -> Chat:
         """End a chat's replies with their text so far, which is paid for."""
         chat = self.get(key, chat_id)
+        await self._end_replies(chat_id)
+        return chat
+
+    async def _end_replies(self, chat_id: str) -> None:
         while (active_chat := self.active.get(chat_id)) is not None:
             active_chat.stop_requested.set()
             await active_chat.ended.wait()
-        return chat
 
     async def remove(self, key: Key, chat_id: str) -> None:
-        await self.stop(key, chat_id)
+        self._store(key).get_for_removal(chat_id)
+        await self._end_replies(chat_id)
         self._store(key).remove(chat_id)
 
     def _store(self, key: Key) -> RecordStore[Chat]:

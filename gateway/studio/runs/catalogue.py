@@ -18,8 +18,8 @@ from ....scheduler.buyer.log.job_log import JobLog, numbers_named, read_job_log,
 from ...refusals import Refused
 from ...runs.stored import KeyRuns, StoredRun
 from ...runs.verdicts import view_of
+from ....common.records import report_damage
 
-log = structlog.get_logger()
 
 
 @dataclass(frozen=True)
@@ -88,7 +88,7 @@ class Training:
         try:
             return self.record.settings()
         except LocalError as error:  # One damaged record must not hide the other runs. Its own page shows the error.
-            log.debug("a run record is unreadable", cause=str(error))
+            report_damage(error)
             return None
         finally:
             self.record.close()

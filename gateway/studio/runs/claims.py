@@ -20,6 +20,8 @@ from .objects import (
     NamedNode,
     RunClaim,
 )
+from ....common.records import report_damage
+from ....protocol.errors import DamagedRecord
 
 
 class NodeNames:
@@ -55,7 +57,7 @@ def claim_rows(job_log: JobLog, names: NodeNames) -> Iterator[RunClaim]:
     if (current := stored_contract(job_log)) is not None and current.claim is not None:
         unpaid_outcomes[current.job, current.claim.digest] = "open"
     for job in dict.fromkeys(announcement.job for announcement in job_log.jobs):
-        checks = read_checks(job_log.journal, job)
+        checks = read_checks(job_log.journal, job, report_damage)
         for digest, check in sorted(checks.items(), key=lambda entry: entry[1].first_step):
             yield RunClaim(
                 id=f"{base58(job)}/{digest.hex()[:16]}",
@@ -68,3 +70,11 @@ def claim_rows(job_log: JobLog, names: NodeNames) -> Iterator[RunClaim]:
                 approvers=names.of(check.approvers),
                 is_confirmed=check.is_confirmed,
             )
+
+
+def claim_warnings(job_log: JobLog) -> list[str]:
+    """Return a warning for each damaged record, which `claim_rows` has to leave out."""
+    errors = list[DamagedRecord]()
+    for announcement in job_log.jobs:
+        read_checks(job_log.journal, announcement.job, errors.append)
+    return [error.message for error in errors]

@@ -90,19 +90,19 @@ class Exporter:
         try:
             await trio.to_thread.run_sync(write_files, files, self._folder(export) / "adapter")
         except OSError as error:
-            await self.remove(export)
+            await self.remove(export.id)
             raise LocalError(cause_of(error), field="home", fix="free some disk space") from None
         self._start(export)
         return export
 
-    async def remove(self, export: Export) -> None:
+    async def remove(self, export_id: str) -> None:
         """Stop an export if it is running, and delete its files."""
-        if export.id in self._tasks:
-            scope, ended = self._tasks[export.id]
+        if export_id in self._tasks:
+            scope, ended = self._tasks[export_id]
             scope.cancel()
             await ended.wait()
-        self.records.remove(export.id)
-        await _delete(self._folder(export))
+        self.records.remove(export_id)
+        await _delete(self.records.folder / export_id)
 
     def files(self, export: Export) -> dict[str, Path]:
         """Return the exported files by their relative paths."""

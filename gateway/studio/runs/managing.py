@@ -42,11 +42,11 @@ async def delete_training(training: Training, runner: Runner, exporter: Exporter
             raise Refused(409, f"is being continued by {other.name}", field="run_id", fix="wait until that has ended")
     for export in exporter.records.all():
         if export.run == training.id:
-            await exporter.remove(export)
+            await exporter.remove(export.id)
     files = training.runs.files
     for file in files.records.all():
         if file.id in file_ids:
-            await trio.to_thread.run_sync(files.remove, file)
+            await trio.to_thread.run_sync(files.remove, file.id)
     paths = [path for job_log in training.job_logs for path in deletable_paths(job_index, job_log)]
     await trio.to_thread.run_sync(delete_paths, paths)
     _change_jobs(training, name="", is_deleted=True)

@@ -222,6 +222,8 @@ async def change_name(screen: RunsScreen, request: Request) -> RunId:
 @route("DELETE", "/v1/studio/runs/{name}")
 async def remove_training(screen: RunsScreen, request: Request) -> Deleted:
     """Delete a training that has ended, with its result, checkpoints, exports and record. Its receipts stay."""
+    if screen.runner.remove_if_damaged(request.scope["key"], request.path_params["name"]):
+        return Deleted(request.path_params["name"])
     training = screen.find(request)
     await delete_training(training, screen.runner, screen.exporter)
     return Deleted(training.id)
@@ -289,9 +291,10 @@ async def download_export(screen: RunsScreen, request: Request) -> Response:
 @route("DELETE", "/v1/studio/exports/{name}", access=_MAY_EXPORT)
 async def remove_export(screen: RunsScreen, request: Request) -> Deleted:
     """Stop an export, and delete its files."""
-    export = screen.exporter.records.get(request.path_params["name"])
-    await screen.exporter.remove(export)
-    return Deleted(id=export.id)
+    export_id = request.path_params["name"]
+    screen.exporter.records.get_for_removal(export_id)
+    await screen.exporter.remove(export_id)
+    return Deleted(id=export_id)
 
 
 def _thinned_curves(training: Training) -> dict[str, Curve]:

@@ -38,6 +38,7 @@ from .objects import (
     RunRow,
 )
 from .outputs import Output, outputs_of
+from .claims import claim_warnings
 
 EVENTS_SHOWN_MAX = 200
 _DECISIONS: dict[str, list[DecisionChoice]] = {
@@ -192,6 +193,7 @@ def _warnings(training: Training, current: JobSummary | None) -> list[str]:
         if run is None and current.start_comparison is not None and not training.has_rounds:
             texts.append(current.start_comparison.warning)
         texts += current.notes
+    texts += [warning for job_log in training.job_logs for warning in claim_warnings(job_log)]
     return list(dict.fromkeys(map(training.runs.without_paths, filter(None, texts))))
 
 

@@ -14,6 +14,7 @@ from ....protocol import stored
 from ....protocol.errors import DamagedRecord
 from ....protocol.evidence.verification import Basis
 from ....protocol.ports.machine import Journal
+from collections.abc import Callable
 
 PREFIX = b"checks/"
 
@@ -38,12 +39,14 @@ def write_check(journal: Journal, job: bytes, digest: bytes, check: ClaimCheck) 
     journal.note(PREFIX + job + digest, stored.encode(check))
 
 
-def read_checks(journal: Journal, job: bytes) -> dict[bytes, ClaimCheck]:
+def read_checks(journal: Journal, job: bytes, on_damage: Callable[[DamagedRecord], None]) -> dict[bytes, ClaimCheck]:
     """Return a contract's readable records by the digests of their claims."""
     checks = {}
     for key, value in journal.items(PREFIX + job):
-        with suppress(DamagedRecord):
+        try:
             checks[key.removeprefix(PREFIX + job)] = stored.decode(value, ClaimCheck, "the jurors of a claim")
+        except DamagedRecord as error:
+            on_damage(error)
     return checks
 
 

@@ -66,9 +66,6 @@ def write_delay(journal: Journal, job: bytes, delay: Delay | None) -> None:
 
 
 def read_delay(journal: Journal, job: bytes) -> Delay | None:
-    """Return a contract's latest delay. A damaged record counts as none, since the worker can be asked again."""
+    """Return a contract's latest delay. Raises DamagedRecord."""
     value = journal.get(PREFIX + job)
-    try:
-        return stored.decode(value, Delay, "a job's delay") if value else None
-    except DamagedRecord:
-        return None
+    return stored.decode(value, Delay, "a job's delay") if value else None

@@ -103,6 +103,7 @@ class JobLog:
     accepted: frozenset[int] = frozenset()  # See `accepted.py`. It is read with the costs, for the current contract.
     wait: Wait | None = None
     delay: Delay | None = None  # Why the current worker was not computing when it was last asked.
+    is_delay_damaged: bool = False  # Unlike `damaged`, this leaves the cost known.
     task: str = ""  # What that worker was doing between two steps, in its own words.
     is_cancelling: bool = False  # Its buyer had cancelled it when the log was read, but it had not ended.
     interruption: str = ""  # Why its last worker has left it, or why no other took it. A new contract clears this.
@@ -417,7 +418,10 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
             job_log.damaged += 1
     job_log.read_costs()
     if job_log.job is not None and not job_log.ended and "paid" not in job_log.details:
-        job_log.delay = read_delay(journal, job_log.job)
+        try:
+            job_log.delay = read_delay(journal, job_log.job)
+        except DamagedRecord:
+            job_log.is_delay_damaged = True
         job_log.task = (journal.get(TASK_PREFIX + job_log.job) or b"").decode(errors="replace")
     if job_log.job is not None and not job_log.ended and EARLY_STOP not in job_log.stages:
         job_log.is_cancelling = is_cancelled(journal, job_log.job)

@@ -21,6 +21,7 @@ from ...contract.records import ContractStore
 from ...contract.watcher import ContractWatcher
 from ..log.checks import ClaimCheck, read_checks, write_check
 from .checkpoints import PaidWork
+from ....common.records import report_damage
 
 log = structlog.get_logger()
 
@@ -68,7 +69,7 @@ def record_payments(records: ContractStore, work: PaidWork) -> None:
     contract = work.contract
     if not isinstance(order, TrainOrder) or len(work.claims) > contract.claims:  # A padded history is not stored.
         return
-    checks = read_checks(records.chain.party.journal, contract.job)
+    checks = read_checks(records.chain.party.journal, contract.job, report_damage)
     payments = work.payments()
     last_step = order.before
     for claim in work.claims:
