@@ -187,7 +187,7 @@ def _group_outage(home: Path, error: ChainUnreachable) -> str:
 
     with suppress(CyxError):
         rpc = load_config(home).network.get("rpc", "")
-        if (policy := joined_policy(home, rpc)).is_group and origin(rpc) in str(error):
+        if (policy := joined_policy(home, rpc)).is_group and error.endpoint == origin(rpc):
             return policy.chain_outage
     return ""
 

@@ -77,6 +77,7 @@ class BoughtJobs:
     rows: list[JobRow] = field(default_factory=list)  # the newest first
     endpoint: str = ""  # the RPC endpoint of its last purchase
     has_sold: bool = False  # whether the journal belongs to a node
+    damaged_jobs: list[str] = field(default_factory=list)  # the names of those with unreadable records
     _costs: dict[int, _Cost] = field(default_factory=dict)
     _curves: dict[int, tuple[int, LossCurve]] = field(default_factory=dict)  # by job, with its log's last time
     _followed: set[int] = field(default_factory=set)
@@ -119,6 +120,7 @@ class BoughtJobs:
         rows = list[JobRow]()
         costs = dict[int, _Cost]()
         followed = set[int]()
+        damaged_jobs = list[str]()
         curves = dict[int, tuple[int, LossCurve]]()
         for number in numbers_kept(journal):
             cached_cost = self._costs.get(number)
@@ -130,13 +132,18 @@ class BoughtJobs:
                     followed.add(number)
                 summary = summarise(job_log, running=running)
                 day = date.fromtimestamp(job_log.ended_at_ms / 1_000) if job_log.ended else None
-                costs[number] = _Cost(day, summary.cost_micro_cyx, summary.locked_micro_cyx, _is_final(job_log))
+                is_damaged = bool(job_log.damaged or job_log.costs.damaged)
+                if is_damaged:
+                    damaged_jobs.append(job_log.name)
+                is_final = _is_final(job_log) and not is_damaged
+                costs[number] = _Cost(day, summary.cost_micro_cyx, summary.locked_micro_cyx, is_final)
                 if len(rows) < limit or running or (job_log.bound is not None and not job_log.ended):
                     row = with_history(bought_row(summary, self.folder.name), job_log, running=running)
                     curve = self._recorded_curve(job_log)
                     curves[number] = job_log.last_ms, curve
                     rows.append(replace(row, curve=curve or row.curve))
         self.rows = rows
+        self.damaged_jobs = damaged_jobs
         self._costs = costs
         self._curves = curves
         self._followed = followed

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from ..protocol.contract.draw import JURORS_MIN, majority
@@ -48,6 +48,7 @@ class NodeFacts:
     has_free_slot: bool = True
     working: bool = False
     paused: Sequence[tuple[str, str]] = ()
+    awaiting_rules: Collection[str] = ()  # the paused slots that resume once the owner's rules allow it
     all_paused: bool = False
     peers: int = 1
     partition: str = ""
@@ -117,9 +118,9 @@ def _blockers(facts: NodeFacts) -> Iterator[Diagnosis]:
     for reason in dict.fromkeys(reason for _, reason in facts.paused):
         slots = [slot for slot, slot_reason in facts.paused if slot_reason == reason]
         slot_list = "" if facts.all_paused and len(slots) == len(facts.paused) else f" ({', '.join(slots)})"
-        # PAUSE_FIX does not apply if the reason has its own advice or is not one of the owner's rules.
-        is_explained = any(marker in reason for marker in ("cyxnode ", "(fix: ", "Ray"))
-        yield Diagnosis("paused", f"Paused{slot_list}: {reason}.", "" if is_explained else PAUSE_FIX)
+        yield Diagnosis(
+            "paused", f"Paused{slot_list}: {reason}.", PAUSE_FIX if slots[0] in facts.awaiting_rules else ""
+        )
     if not facts.sells:
         yield Diagnosis("judge_only", "The node only judges.", "Start it without --judge-only to bid for jobs.")
     elif facts.peers and (shortage := missing_jurors(facts.jurors, facts.min_jurors)):

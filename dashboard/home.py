@@ -215,6 +215,9 @@ class HomeReader:
                     identity.bought.refresh(limit + 1)
                     identity.bought.has_sold |= report is not None
                 jobs += identity.bought.rows
+                if damaged_jobs := identity.bought.damaged_jobs:
+                    others = f" and {len(damaged_jobs) - 1} more" if len(damaged_jobs) > 1 else ""
+                    notes.append(f"The journal of {name} has damaged records of job {damaged_jobs[0]}{others}.")
             except CyxError as error:
                 notes.append(f"The jobs of {name} cannot be read: {error}")
             try:

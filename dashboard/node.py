@@ -191,6 +191,7 @@ class NodeObserver:
             has_free_slot=any(not slot.jobs for slot in slots),
             working=node.bidder.busy,
             paused=[(slot.id, slot.paused) for slot in slots if slot.paused],
+            awaiting_rules=node.offers.slots_awaiting_rules(),
             all_paused=all(slot.paused for slot in slots),
             peers=len(node.party.wire.transport.connected()),
             partition=node.presence.split.alarm,

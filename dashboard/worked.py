@@ -96,6 +96,7 @@ class WorkedJobs:
         claims, obstacle = self._obstacles.get(run.job, (0, ""))
         reason = f"waiting to claim: {obstacle}" if obstacle and claims == contract.claims else ""
         status: Literal["running", "verifying", "waiting"] = "waiting" if reason else "running"
+        waits_for = f"its next claim to be possible: {obstacle}" if reason else ""
         if claim is not None:
             price = claim_price(contract.terms, contract.paid_units, claim.units)
             locked = deposit(contract.terms, price, self.node.chain.config)
@@ -104,10 +105,8 @@ class WorkedJobs:
             )
             if not reason and not run.is_computing:
                 status = "verifying"
-                reason = "waiting for the jurors' approvals" if claim.jury else "waiting for jurors to be selected"
-        waits_for = (
-            f"its next claim to be possible: {obstacle}" if status == "waiting" else reason.removeprefix("waiting for ")
-        )
+                waits_for = "the jurors' approvals" if claim.jury else "jurors to be selected"
+                reason = f"waiting for {waits_for}"
         if run.unpaid.state == "refused":
             status = "waiting"
             reason = f"claim refused: {run.unpaid.reason}"

@@ -128,8 +128,8 @@ class NotReady(Refusal):
     WIRE_CODE = "not yet: "
     """The prefix that marks this refusal on the wire. It is part of the protocol and must never be reworded."""
 
-    def __init__(self, message: str, *, peer: bytes = b"") -> None:
-        super().__init__(self.WIRE_CODE + message, peer=peer)
+    def __init__(self, message: str, *, peer: bytes = b"", fix: str = "") -> None:
+        super().__init__(self.WIRE_CODE + message, peer=peer, fix=fix)
 
 
 def decode_refusal(text: str, *, peer: bytes = b"") -> Refusal:
@@ -163,6 +163,10 @@ class PeerUnreachable(TransientError):
 class ChainUnreachable(TransientError):
     """The RPC server did not answer."""
 
+    def __init__(self, *args: object, fix: str = "", endpoint: str = "") -> None:
+        super().__init__(*args, fix=fix)
+        self.endpoint = endpoint  # the server's origin, if it is known
+
 
 class RpcRefused(ChainUnreachable):
     """The RPC server does not serve this request, such as history or getProgramAccounts. Another one might."""
@@ -190,16 +194,20 @@ class ChainRejected(CyxError):
 
     exit_code = 5
 
-    def __init__(self, message: str, *, code: int | None = None, logs: tuple[str, ...] = ()) -> None:
+    def __init__(self, message: str, *, code: int | None = None, logs: tuple[str, ...] = (), fix: str = "") -> None:
         self.code = code
         self.logs = logs
-        super().__init__(message)
+        super().__init__(message, fix=fix)
 
 
 class ExecutionFailed(CyxError):
     """The computation itself failed: out of memory, diverged to NaN, killed, or the worker process died."""
 
     exit_code = 6
+
+    def __init__(self, *args: object, fix: str = "", is_out_of_memory: bool = False) -> None:
+        super().__init__(*args, fix=fix)
+        self.is_out_of_memory = is_out_of_memory  # An allocation is known to have failed. A crash only suggests that.
 
 
 class DeviceFailed(ExecutionFailed):

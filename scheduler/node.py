@@ -246,13 +246,15 @@ class Node:
 
     # pausing and leaving --------------------------------------------------------------------------------------------
 
-    def pause(self, paused: Mapping[str, str], hand_over: Collection[str]) -> None:
+    def pause(self, paused: Mapping[str, str], hand_over: Collection[str], needs_owner: Collection[str] = ()) -> None:
         """Stop accepting work on some slots, without blocking.
 
         `paused` maps each slot's name to the reason. Jobs on the slots in `hand_over` free the device, and the others
         are frozen. If all slots are freed, the node also leaves the juror pools that do not depend on it.
+        The slots in `needs_owner` do not resume by themselves.
         """
         self.offers.paused = paused
+        self.offers.needs_owner = needs_owner
         slots = self.compute.slots
         self.awards.abandon_trials(paused)
         self.queued.interrupt_trials(paused)

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from ..protocol.contract.accounts import Contract
 from ..scheduler.buyer.log.phases import JobPhase
 from ..scheduler.buyer.log.waits import NO_JURY_TO_SELL, STOPPED
+from .legacy.endings import names_spending_limit
 from .world.market_job import MarketJob
 
 
@@ -38,4 +39,4 @@ def _has_asked_its_user(record: MarketJob) -> bool:
 def is_out_of_money(record: MarketJob) -> bool:
     """Return whether the job stopped at its spending limit, or found no node to finish it within that limit."""
     reason = "" if record.result is None else record.result.reason
-    return "paused" in record.stages or "budget" in reason or "max_cost" in reason
+    return "paused" in record.stages or names_spending_limit(reason)

@@ -14,28 +14,13 @@ from typing import Any
 from ..scheduler.buyer.log.phases import JobPhase
 from ..scheduler.buyer.log.waits import NO_JURY_TO_SELL, STOPPED
 from .invariants import Auditor
+from .legacy.endings import reports_silence, stated_cause
 from .verification import FAILED_CLAIMS_PER_JOB, has_false_weights
 from .world.market_job import MarketJob
 from .world.world import World
 
 COUNTS = ("jobs", "completed", "verified", "accepted", "false_verified", "false_unverified", "failed_claims")
 UNEXPLAINED = "unexplained"
-CAUSES_BY_PHRASE = {
-    "evicted": "it was evicted, and no other worker took it",
-    "no provider is online": "no provider was reachable",
-    " busy": "the providers were busy",
-    "short of jurors": "too few jurors were online",
-    "until jurors are online": "too few jurors were online",
-    "too expensive": "the remaining providers cost more than its limit",
-    "max_cost": "the remaining providers cost more than its limit",
-    "disk space": "the providers' disks were full",
-    "free a provider's disk": "the providers' disks were full",
-    "waiting for free memory": "other programs held the providers' memory",
-    "the chain does not answer": "the founder was off",
-    "no other worker accepts": "its worker left, and no other took the job",
-}
-"""The causes of unsold jobs, by a phrase of the message that their buyer gets. The first match counts."""
-SILENCE_PHRASES = ("no node bid (fix", "no node that may take", "no worker that was awarded")
 PROMISED_SHARE = 1 - (15 / 16) ** 2
 """The chance that one of two draws of four steps misses every false step, if half of all steps are false."""
 Summary = dict[str, Any]
@@ -90,9 +75,9 @@ def _cause(world: World, job: MarketJob, failed_claims: int) -> str:
         )
     if failed_claims and job.last_stage == STOPPED:
         return "a claim failed, and no other home took the job"
-    if "started" not in job.stages and any(map(job.reason.startswith, SILENCE_PHRASES)) and _had_outage(world, job):
+    if "started" not in job.stages and reports_silence(job.reason) and _had_outage(world, job):
         return "the providers were cut off or switched off during the auction"
-    return next((cause for phrase, cause in CAUSES_BY_PHRASE.items() if phrase in job.reason), UNEXPLAINED)
+    return stated_cause(job.reason) or UNEXPLAINED
 
 
 def _had_outage(world: World, job: MarketJob) -> bool:

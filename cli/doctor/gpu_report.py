@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
+from ...common.files import write_output
 from ...executor.device.availability import find_gpu
 from ...executor.device.determinism import DeviceChoice, configure_environment, pin_torch
 from ...node.checks.checkup import Level
 from ...protocol.errors import LocalError
-from ...common.files import write_output
 
 if TYPE_CHECKING:
     from ...node.hardware.examination import GpuExamination, GpuResult
@@ -58,12 +58,14 @@ def report_on_gpu(
     click.echo(summary + (f"; the report is {path}" if path else ""), err=as_json)
     if as_json:
         levels = {True: Level.OK, False: Level.FAILURE, None: Level.WARNING}
-        click.echo(json.dumps([_json_row(result.check, levels[result.passed], result.detail) for result in results]))
+        rows = [_json_row(row.check, levels[row.passed], row.detail, row.node_options) for row in results]
+        click.echo(json.dumps(rows))
     return False not in verdicts
 
 
-def _json_row(check: str, level: Level, text: str) -> dict[str, str]:
-    return {"check": check, "level": level.value, "text": text, "fix": ""}
+def _json_row(check: str, level: Level, text: str, node_options: tuple[str, ...] = ()) -> dict[str, object]:
+    row: dict[str, object] = {"check": check, "level": level.value, "text": text, "fix": ""}
+    return row | {"node_options": node_options} if node_options else row
 
 
 def _verdict(result: GpuResult) -> str:

@@ -18,11 +18,11 @@ from typing import Any
 
 import click
 
+from ...common.files import write_output
 from ...common.options import Heading, option
 from ...ledger.endpoint.behavior import parse_behavior
 from ...protocol.errors import LocalError
 from ...simulation.plan import IDEAL_ENDPOINT, PEERS_MIN, PROFILES, Plan
-from ...common.files import write_output
 
 INVARIANT_VIOLATED = 8
 PEERS_MAX = 5_000

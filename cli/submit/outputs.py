@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
+from typing import BinaryIO
 
 import numpy as np
 
+from ...common.files import output_file
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.predictions import OUTPUTS
 from ...protocol.errors import LocalError
-from ...common.files import output_file
-from typing import BinaryIO
 
 
 def write_outputs(result: Path, target: Path) -> None:

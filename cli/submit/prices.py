@@ -34,13 +34,13 @@ def show_estimate(console: Console, estimate: Estimate, terms: JobTerms, *, limi
     Without `limits`, the job is about to be submitted and will itself report why it cannot be sold, so that reason is
     omitted. The exception is a job with a budget and no provider, which first waits for one.
     """
-    from ...client.requester.estimate import NO_PROVIDER
+    from ...client.requester.estimate import NoProviderEstimate
 
     lines = [str(estimate)]
     if estimate.reason and not limits:
-        if estimate.reason != NO_PROVIDER or not terms.budget:
+        if not isinstance(estimate, NoProviderEstimate) or not terms.budget:
             return
-        lines = [f"warning: {NO_PROVIDER}; the job waits {UNSOLD_AFTER_S:g} s for one"]
+        lines = [f"warning: {estimate.reason}; the job waits {UNSOLD_AFTER_S:g} s for one"]
     if limits and estimate.shows_prices and not estimate.reason:
         default = "" if terms.budget else " (the default, which leaves room for higher prices after a failover)"
         costs = dict.fromkeys(map(format_cyx, (estimate.cost_low_micro_cyx, estimate.cost_high_micro_cyx)))

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import click
 
+from ...common.files import write_output
 from ...common.text import plain, unmarked
 from ...executor.program.check import read_program
 from ...executor.program.outline import Layer, outline
 from ...frontend.jobs.job import PreparedJob
 from ...protocol.errors import LocalError
 from .picture import draw, operations_text, shape_text
-from ...common.files import write_output
 
 LAYERS_MAX = 40  # Above this number, submodules are merged into their parents.
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
-from ...common.files import set_aside, write_atomically
-from ...common.screen import print_notes
 import os
 from hashlib import sha256
-from ...common.files import read_or_map
+from pathlib import Path
+
+from ...common.files import read_or_map, set_aside, write_atomically
+from ...common.screen import print_notes
 
 PREVIOUS_SUFFIX = ".previous"
 _COMPARED_BYTES = 1024**2

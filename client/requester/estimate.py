@@ -61,6 +61,13 @@ class Estimate:
         return text if self.not_verified else f"{text}, and up to {fees} for jurors"
 
 
+@dataclass(frozen=True, slots=True)
+class NoProviderEstimate(Estimate):
+    """The estimate while no provider at all is online."""
+
+    reason: str = NO_PROVIDER
+
+
 def hardware_text(offer: Capability) -> str:
     """Return the models of a node's GPUs, or else its kind of device."""
     gpus = dict.fromkeys(plain_name(group.model) for group in offer.hardware if group.kind == "cuda")
@@ -83,7 +90,7 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
         if mismatch := service.presence.exchange.release_mismatch():
             return Estimate(reason=with_fix(*mismatch))
         if all(offer.judge_only for offer in service.presence.alive().values()):
-            return Estimate(reason=NO_PROVIDER)
+            return NoProviderEstimate()
         fix = "compare the job's device, region and memory with `cyxnode market nodes`"
         return Estimate(reason=f"no known node meets the job's requirements (fix: {fix})")
     if jury is not None and (refusal := jury.refusal()) is not None:

@@ -17,6 +17,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from ...common.files import output_file
 from ...protocol.contract.draw import JURORS_MAX
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import cid_of
@@ -29,7 +30,6 @@ from ...protocol.stored import refuse_newer
 from ...scheduler.buyer.request import JobRequest
 from ..limits import PACKED_HEAD_MAX_BYTES
 from .packed_adapter import adapter_archive
-from ...common.files import output_file
 
 PACKED_VERSION = 4  # Version 3 added token streams and the choice of workers, and version 4 an adapter.
 _MAGIC = b"cyx/order/%d\n"

@@ -24,6 +24,7 @@ from ...scheduler.buyer.log.waits import (
 from ...scheduler.buyer.recorder import evaluation_text
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.start_comparison import StartComparison
+from ...scheduler.legacy.stage_details import with_unit_name, without_prices
 from ..limits import ID_SHOWN
 from ..network.display import MARKET, Display
 from ..record.activity import JobActivity, delay_activity
@@ -76,16 +77,9 @@ def stage_text(name: str, detail: str, display: Display, *, unverified: bool) ->
     """Return a stage's label and text. Its stored `detail` is worded for a market."""
     label = stage_label(name, unverified=unverified)
     if not display.shows_prices:
-        match name:
-            case "awarded":
-                detail = f"to {detail.partition(':')[0]}"
-            case "started":
-                detail = detail.partition(", for ")[0]
-            case "carried" if unverified:
-                label = "done"
-                detail = f"{detail.rpartition(': ')[2]}, not verified"
-            case "completed":
-                detail = detail.removesuffix(" and paid")
+        detail = without_prices(name, detail, unverified=unverified)
+        if name == "carried" and unverified:
+            label = "done"
     return label, display.with_names(detail) if name in ("awarded", "started", "seated", "declined") else detail
 
 
@@ -221,7 +215,7 @@ class JobProgress:
         if stage.name in WAIT_STAGES:
             detail = Wait(stage.name, detail).text(self.job)
         if stage.name in ("claimed", "carried", "checkpoint"):
-            detail = detail.replace(" units", f" {self.units}")
+            detail = with_unit_name(detail, self.units)
         return stage_text(stage.name, detail, self.display, unverified=stage.unverified)
 
     def _delay_activity(self, now_s: float) -> JobActivity | None:

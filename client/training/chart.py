@@ -12,9 +12,9 @@ from os import PathLike
 from pathlib import Path
 from typing import Any
 
+from ...common.files import write_output
 from ...common.text import plain, svg_text
 from ...scheduler.contract.training_metrics import STANDARD
-from ...common.files import write_output
 
 Row = Mapping[str, float]
 Points = list[tuple[float, float]]

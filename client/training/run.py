@@ -8,11 +8,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from os import PathLike
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, TypeVar, Unpack, overload
 
 from torch import Tensor, nn
 
-from ...common.files import write_atomically
+from ...common.files import move_durably, write_atomically
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.frozen import shared_tensor
@@ -29,8 +30,6 @@ from ..requester.result import Result
 from .chart import DERIVED, draw
 from .following import end_metrics
 from .predict import Predictions, PredictOptions, capture_prediction, check_prediction, outputs, predict_on_network
-from ...common.files import move_durably
-from tempfile import TemporaryDirectory
 
 Module = TypeVar("Module", bound=nn.Module)
 

@@ -38,7 +38,7 @@ def map_file(descriptor: int, size: int) -> memoryview:
             return memoryview(mmap.mmap(descriptor, size, access=mmap.ACCESS_READ))
         address = _libc.mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, 0)
         if address == _FAILED:
-            raise ExecutionFailed(f"out of memory: a blob of {size} bytes cannot be mapped")
+            raise ExecutionFailed(f"out of memory: a blob of {size} bytes cannot be mapped", is_out_of_memory=True)
         _mapped.append(range(address, address + size))
         view: memoryview = _view(address, size, _READ_ONLY)
         return view

@@ -20,7 +20,6 @@ from ...protocol.errors import DeviceFailed, DiskFull, ExecutionFailed, OrderAtF
 if TYPE_CHECKING:
     import torch
 
-OUT_OF_MEMORY = "out of memory"  # the message prefix of a DeviceFailed that memory caused
 _NO_MEMORY = re.compile(r"allocate|out of memory|bad_alloc|ALLOC_FAILED")
 _LIBRARY = re.compile(
     r"\b(CUDA|HIP|NCCL|NVRTC|NVML|cuDNN|cuFFT)\b|\b(CUDA|CUBLAS|CUDNN|CUFFT|CUSOLVER|CUSPARSE|NVRTC)_[A-Z]"
@@ -42,10 +41,19 @@ _DEVICE_ERRORS = (
 class UnexplainedFailure(ExecutionFailed):
     """A worker process hung, exited or raised an unknown error. On a GPU, a plainer mode may avoid that."""
 
+    process_exit_code: int | None = None
 
-def is_out_of_memory(error: Exception) -> bool:
-    """Return whether an error reports a failed allocation. The guess "(out of memory?)" after a crash does not."""
-    return re.search(rf"{OUT_OF_MEMORY}(?!\?)|OutOfMemoryError", str(error)) is not None
+
+class AllocationFailed(DeviceFailed):
+    """This process has run out of memory. An error from another process has only `is_out_of_memory`."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, is_out_of_memory=True)
+
+
+def reports_no_memory(library_message: str) -> bool:
+    """Return whether a message of PyTorch, CUDA or another library reports a failed allocation."""
+    return "out of memory" in library_message or "OutOfMemoryError" in library_message
 
 
 def write_failure(message: str, error: OSError) -> DiskFull | ExecutionFailed:
@@ -59,7 +67,7 @@ def device_failure(error: BaseException) -> DeviceFailed | None:
     line = str(error).partition("\n")[0]
     classes = {kind.__name__ for kind in type(error).__mro__}
     if classes & {"MemoryError", "OutOfMemoryError"} or _NO_MEMORY.search(line):
-        return DeviceFailed(f"{OUT_OF_MEMORY}: {headline_of(error)}" if line else OUT_OF_MEMORY)
+        return AllocationFailed(f"out of memory: {headline_of(error)}" if line else "out of memory")
     if classes.intersection(_DEVICE_ERRORS) or _LIBRARY.search(line):
         return DeviceFailed(f"the device failed: {headline_of(error)}")
     return None

@@ -11,6 +11,7 @@ from gguf import GGUFWriter, RopeScalingType
 from numpy.typing import NDArray
 
 from ...protocol.errors import LocalError
+from .errors import NeedsGgufFile
 from .folder import Count, Shape
 
 Array = NDArray[np.float32]
@@ -157,4 +158,4 @@ class Architecture(Shape, frozen=True):
 
 def unsupported(feature: str) -> LocalError:
     """Return the error for a model feature that the converter does not support."""
-    return LocalError(f"its {feature} is not supported", field="from", fix="use a GGUF file")
+    return NeedsGgufFile(f"its {feature} is not supported", field="from", fix="use a GGUF file")

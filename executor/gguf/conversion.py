@@ -27,6 +27,7 @@ from ..device.determinism import ENVIRONMENT
 from ..limits import WORKER_EXIT_TIMEOUT_S, WORKER_FILE_BYTES_MAX, WORKER_HEARTBEAT_TIMEOUT_S, WORKER_READ_BYTES
 from ..worker.process import StartedProcess
 from ..worker.sandbox import Sandbox, SandboxChoice, choose_sandbox, worker_command
+from .errors import NeedsGgufFile
 
 SERVED_QUANTISATIONS = ("Q8_0", "Q5_1", "Q5_0", "Q4_1", "Q4_0")  # from the most accurate to the smallest
 
@@ -63,6 +64,7 @@ class ConversionReport(msgspec.Struct, frozen=True):
     chat: ChatSettings = ChatSettings()
     merges_adapter: bool = False  # a part of the adapter must be merged, so the converted model is private
     error: tuple[str, str, str] | None = None  # the message, field and fix of a LocalError
+    needs_gguf_file: bool = False  # that error is a NeedsGgufFile
 
 
 class Conversion:
@@ -127,5 +129,6 @@ def _read_report(errors: IO[bytes]) -> ConversionReport:
         raise ExecutionFailed(f"the converter has crashed: {shortened(last_line, 200) or 'no message'}") from None
     if report.error is not None:
         message, field, fix = report.error
-        raise LocalError(message, field=field, fix=fix)
+        error_type = NeedsGgufFile if report.needs_gguf_file else LocalError
+        raise error_type(message, field=field, fix=fix)
     return report

@@ -22,6 +22,7 @@ from ..worker.sandbox import allow_mapped, limit_memory, limit_self, limit_threa
 from .chat_settings import chat_settings
 from .conversion import SERVED_QUANTISATIONS, ConversionJob, ConversionReport
 from .encoder import EncoderShape
+from .errors import NeedsGgufFile
 from .families import read_architecture
 from .lora import LoraWeights
 from .mapped_weights import MappedWeights, Shard
@@ -74,7 +75,10 @@ def main(folder: str) -> None:
         with translate_writer_errors():
             report = convert(job, Path(folder), files[1:], output)
     except LocalError as error:
-        report = ConversionReport(error=(error.message.replace(f"{folder}/", ""), error.field, error.fix))
+        report = ConversionReport(
+            error=(error.message.replace(f"{folder}/", ""), error.field, error.fix),
+            needs_gguf_file=isinstance(error, NeedsGgufFile),
+        )
     output.flush()
     os.write(2, b"\n" + msgspec.json.encode(report))
     os._exit(0)

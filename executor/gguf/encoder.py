@@ -12,6 +12,7 @@ from msgspec import Meta
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..limits import UNIT_VECTORS_KEY
+from .errors import NeedsGgufFile
 from .folder import POOLING_FOLDER, Count, Shape, read_json
 
 POOLING = {"pooling_mode_cls_token": PoolingType.CLS, "pooling_mode_mean_tokens": PoolingType.MEAN}
@@ -92,7 +93,7 @@ def write_pooling(folder: Path, writer: GGUFWriter) -> None:
     modules = read_json(folder, "modules.json", list[Module])
     names = [module.type.rpartition(".")[2] for module in modules]
     if names not in (["Transformer", "Pooling"], ["Transformer", "Pooling", "Normalize"]):
-        raise LocalError(
+        raise NeedsGgufFile(
             f"its embeddings pass through unsupported modules: {shortened(', '.join(names), 80)}",
             field="from",
             fix="use a GGUF file",
@@ -100,7 +101,7 @@ def write_pooling(folder: Path, writer: GGUFWriter) -> None:
     pooling_config = read_json(folder, f"{POOLING_FOLDER}/config.json", dict[str, Any])
     modes = [name for name, value in pooling_config.items() if name.startswith("pooling_mode_") and value is True]
     if len(modes) != 1 or modes[0] not in POOLING:
-        raise LocalError(
+        raise NeedsGgufFile(
             f"its pooling is {shortened(', '.join(modes), 80) or 'unknown'}", field="from", fix="use a GGUF file"
         )
     writer.add_pooling_type(POOLING[modes[0]])

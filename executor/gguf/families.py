@@ -16,6 +16,7 @@ from gguf import GGUFWriter, RopeScalingType
 from ...protocol.errors import LocalError
 from .architecture import ROPE_FREQUENCIES, Architecture, Array, Rope, unsupported
 from .encoder import EncoderShape, read_encoder
+from .errors import NeedsGgufFile
 from .folder import Count, read_json
 
 _SLIDING = "sliding_attention"
@@ -451,13 +452,13 @@ def read_architecture(folder: Path) -> Architecture | EncoderShape:
     if name in _ENCODERS:
         return read_encoder(folder)
     if config.get("quantization_config") is not None:
-        raise LocalError("its weights are already quantised", field="from", fix="use the original, or a GGUF file")
+        raise NeedsGgufFile("its weights are already quantised", field="from", fix="use the original, or a GGUF file")
     if name in _MULTIMODAL and isinstance(config.get("text_config"), dict):
         config = {"model_type": _MULTIMODAL[name]} | config["text_config"]
         name = str(config["model_type"])
     if name not in FAMILIES:
         fix = f"use one of the families {', '.join([*FAMILIES, *_ENCODERS])}, or a GGUF file"
-        raise LocalError(f"its architecture {name[:40]!r} is not supported", field="from", fix=fix)
+        raise NeedsGgufFile(f"its architecture {name[:40]!r} is not supported", field="from", fix=fix)
     try:
         architecture = msgspec.convert(FAMILIES[name].DEFAULTS | config, FAMILIES[name])
     except (msgspec.ValidationError, RecursionError) as error:

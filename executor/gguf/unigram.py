@@ -13,6 +13,7 @@ import msgspec
 from gguf import GGUFWriter, TokenType
 
 from ...protocol.errors import LocalError
+from .errors import NeedsGgufFile
 from .folder import read_json
 
 BEGIN = "<s>"
@@ -89,7 +90,7 @@ def _character_map(normalizer: _UnigramNormalizer | None) -> bytes:
     except Base64Error:
         tables = []
     if len(tables) != 1:
-        raise LocalError("its tokenizer has no precompiled character map", field="from", fix="use a GGUF file")
+        raise NeedsGgufFile("its tokenizer has no precompiled character map", field="from", fix="use a GGUF file")
     return tables[0]
 
 

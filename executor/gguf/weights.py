@@ -15,6 +15,7 @@ from safetensors import SafetensorError, safe_open
 from ...protocol.errors import LocalError
 from .architecture import Architecture, Array
 from .encoder import POSITIONS, EncoderShape
+from .errors import NeedsGgufFile
 
 WEIGHTS = "model*.safetensors"
 _UNUSED = ("rotary_emb.inv_freq", "embeddings.position_ids", "pooler.dense.weight", "pooler.dense.bias")
@@ -116,7 +117,7 @@ def _sources(tensors: Iterable[StoredTensor], architecture: Architecture | Encod
         )
     if not sources:
         fix = "save it with model.save_pretrained(FOLDER), or take a GGUF file"
-        raise LocalError("it has no weights as safetensors", field="from", fix=fix)
+        raise NeedsGgufFile("it has no weights as safetensors", field="from", fix=fix)
     return sources
 
 

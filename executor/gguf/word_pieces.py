@@ -9,6 +9,7 @@ import msgspec
 from gguf import GGUFWriter, TokenType
 
 from ...protocol.errors import LocalError
+from .errors import NeedsGgufFile
 from .folder import read_json
 from .unigram import write_unigram
 
@@ -47,7 +48,9 @@ def write_word_pieces(folder: Path, size: int, writer: GGUFWriter) -> None:
     if kind == "Unigram":
         return write_unigram(folder, size, writer)
     if kind != "WordPiece":
-        raise LocalError(f"its tokenizer has the unsupported type {kind[:40]!r}", field="from", fix="use a GGUF file")
+        raise NeedsGgufFile(
+            f"its tokenizer has the unsupported type {kind[:40]!r}", field="from", fix="use a GGUF file"
+        )
     vocabulary = read_json(folder, "tokenizer.json", _WordPieceTokenizer).model.vocab
     pieces = {token_id: text for text, token_id in vocabulary.items()}
     if sorted(pieces) != list(range(size)) or not vocabulary.keys() >= set(SPECIAL):

@@ -128,7 +128,10 @@ class Device:
             return
         if self.memory is not None:
             if self.memory.free_mb < memory_mb:
-                raise DeviceBusy(f"out of memory: the job needs {memory_mb} MB, and {self.memory.free_mb} MB are free")
+                raise DeviceBusy(
+                    f"out of memory: the job needs {memory_mb} MB, and {self.memory.free_mb} MB are free",
+                    is_out_of_memory=True,
+                )
             self.memory.allocated_mb += memory_mb
             process.memory_mb = memory_mb
         process.is_loaded = True

@@ -18,6 +18,7 @@ class StepFinding:
     unverifiable: bool = False  # the step is numerically unstable, so it cannot be verified
     inconclusive: bool = False  # in the grey zone just beyond a bf16 limit
     figures: str = ""  # the distance and the limit of the check that `reason` names
+    is_dead: bool = False  # too few weights have a gradient
 
     @property
     def explanation(self) -> str:

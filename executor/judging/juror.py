@@ -259,7 +259,7 @@ class _Juror:
             raise _VerdictReached(Judgement(Verdict.FALSE, reason, unit))
         if finding.inconclusive:
             self._record_doubt(Verdict.INCONCLUSIVE, reason, unit)
-        elif finding.unverifiable and (require_stable or finding.reason == _DEAD_REASON):
+        elif finding.unverifiable and (require_stable or finding.is_dead):
             self._record_doubt(Verdict.UNCLEAR, reason, unit)
 
     def _sample_passes(self, unit: int) -> QueryGenerator[bool]:
@@ -301,12 +301,12 @@ class _Juror:
         dead_for_juror = juror_gradient is not None and self._is_dead(juror_gradient, max(1, self._min_active_entries))
         is_empty = dead_for_juror and self._compute.has_no_items(before, step)
         if dead_for_worker and not is_empty:
-            return StepFinding(math.inf, _DEAD_REASON)
+            return StepFinding(math.inf, _DEAD_REASON, is_dead=True)
         finding = yield from self._judge_gradient(self._compute, unit, before, after, juror_gradient)
         if is_empty and finding.excess <= 1:  # half of an empty batch also passes, which is no sign of instability
             return StepFinding(finding.excess)
         if not finding.invalid and dead_for_juror and self._min_active_entries:
-            return StepFinding(finding.excess, _DEAD_REASON, unverifiable=True)
+            return StepFinding(finding.excess, _DEAD_REASON, unverifiable=True, is_dead=True)
         return finding
 
     def _judge_gradient(

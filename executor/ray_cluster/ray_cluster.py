@@ -62,8 +62,8 @@ class RayCluster:
                     await self._follow(driver, nursery)
             except TransientError as error:
                 if not self._connected.is_set():
-                    fix = f"check `ray status`; join this machine with `ray start --address {address} --num-cpus 0`"
-                    fix = fix.replace("--address auto", "--address HEAD:6379")
+                    head = "HEAD:6379" if address == "auto" else address
+                    fix = f"check `ray status`; join this machine with `ray start --address {head} --num-cpus 0`"
                     raise LocalError(f"cannot connect to {address}: {error}", field="ray", fix=fix) from None
                 self._set_outage(str(error))
             await trio.sleep(RECONNECT_S)

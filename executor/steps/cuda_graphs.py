@@ -86,6 +86,7 @@ class BatchGraphs:
         self._device = kernels.device
         self._memory_bytes = max(memory_bytes, torch.cuda.max_memory_reserved(self._device)) + SEGMENTS_BYTES
         self.fallback_reason = ""
+        self.has_mismatch = False  # whether a replay has differed from the eager run
         self.captures = self.replays = 0
         self._weights = [f"w.{name}" for name in model.names]
         self._addresses: list[int] = []
@@ -121,7 +122,7 @@ class BatchGraphs:
 
     def _fall_back(self, reason: str) -> None:
         self.fallback_reason = reason
-        self._notify(Notice("CUDA graphs are off", reason, is_warning=reason == REPLAY_MISMATCH))
+        self._notify(Notice("CUDA graphs are off", reason, is_warning=self.has_mismatch))
 
     def release(self) -> None:
         """Destroy the captured graphs and free their memory pool."""
@@ -198,6 +199,7 @@ class BatchGraphs:
             self._buffers = {f"b.{name}": torch.empty_like(state[f"b.{name}"]) for name in self._model.buffers}
         result = self._replay(key, state, batch, replay_rng)
         if self._digest(result) != expected or replay_rng.position != rng.position:
+            self.has_mismatch = True
             raise _EagerFallback(REPLAY_MISMATCH)
         return result
 

@@ -14,7 +14,7 @@ import torch
 from ...protocol.errors import DeviceFailed, OrderAtFault
 from ...protocol.ports.compute import ComputeMode
 from ...protocol.units import Precision
-from ..device.failures import is_out_of_memory, translate_torch_errors
+from ..device.failures import translate_torch_errors
 from ..device.notices import Notice, Notify
 from ..device.plain_kernels import plain_kernels
 from ..judging.arithmetic import l2_norm
@@ -51,7 +51,7 @@ def compare_with_plain(
             if distance <= ROUNDING_FACTOR[precision] * _relative_distance(perturbed, reference):
                 return
     except (DeviceFailed, OrderAtFault) as error:
-        if isinstance(error, DeviceFailed) and not is_out_of_memory(error):
+        if isinstance(error, DeviceFailed) and not error.is_out_of_memory:
             raise
         if distance <= UNMEASURED_DISTANCE_MAX:
             notify(Notice("the plain mode was not compared", str(error)))

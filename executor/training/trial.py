@@ -25,7 +25,6 @@ from ...protocol.limits.trade import LONG_STEP_MFLOP, LONG_STEP_UNITS, REFERENCE
 from ...protocol.ports.compute import TrialResult
 from ...protocol.tree import state_hash
 from ..device.description import CPU
-from ..device.failures import is_out_of_memory
 from ..device.gradients import count_active, flatten, gradients_of
 from ..device.plain_kernels import plain_kernels
 from ..judging.arithmetic import select_parts
@@ -202,7 +201,7 @@ def try_training(
         return replace(result, objection=str(fault))
     except DeviceFailed as error:
         unit_mflop = result.work_mflop / order.units
-        if device != CPU and not is_out_of_memory(error):
+        if device != CPU and not error.is_out_of_memory:
             reason = fault_on_cpu(lambda: _first_unit(Computation(checked, CPU)), unit_mflop, deadline)
             if reason:
                 return replace(result, objection=reason)

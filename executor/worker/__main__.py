@@ -26,7 +26,7 @@ from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer
 from ..data.mapped import map_file
 from ..device.determinism import CpuSettings, Instructions, configure_environment
-from ..device.failures import OUT_OF_MEMORY, translate_torch_errors
+from ..device.failures import AllocationFailed, translate_torch_errors
 from ..limits import THREAD_STACK_BYTES, THREADS_PER_CORE, WORKER_TIME_MAX_S
 from ..text.model import ModelFiles
 from ..training.case import WantedChunks
@@ -310,10 +310,8 @@ class WorkerService(Service):
         try:
             with translate_torch_errors():
                 return self._drive(self._work_session().recheck(units))
-        except DeviceFailed as error:
-            if str(error).startswith(OUT_OF_MEMORY):
-                return ""
-            raise
+        except AllocationFailed:
+            return ""
 
     def _judge(self, verification: Judging) -> Finding:
         """Run a verification, forwarding its state requests to the node."""

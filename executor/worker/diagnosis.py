@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from ...protocol.errors import DeviceBusy, DeviceFailed, ExecutionFailed
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.compute import ComputeMode
-from ..device.failures import UnexplainedFailure, is_out_of_memory
+from ..device.failures import UnexplainedFailure
 from .capacity import SlotCapacity
 
 MEMORY_SLACK_BYTES = 500 * MICRO  # a CUDA context or a desktop changes the free memory by this much
@@ -45,7 +45,7 @@ class FailureDiagnosis:
 
     def error_for(self, error: ExecutionFailed, needed_bytes: int) -> ExecutionFailed:
         """Return the error to raise. `needed_bytes` is the least memory that the order needs on each device."""
-        if is_out_of_memory(error):
+        if error.is_out_of_memory:
             for capacity, start_slot in zip(self._capacities, self._start_slots, strict=True):
                 capacity.refresh()
                 slot = capacity.slot()
@@ -58,5 +58,5 @@ class FailureDiagnosis:
                 if memory.is_worth_waiting(needed_bytes, self._mode):
                     return DeviceBusy(f"other programs leave {min(sizes_mb)} of {sizes_mb[0]} MB free: {error}")
         if isinstance(error, UnexplainedFailure) and self._start_slots[0].kind == "cuda":
-            return DeviceFailed(str(error))
+            return DeviceFailed(error.message, fix=error.fix, is_out_of_memory=error.is_out_of_memory)
         return error

@@ -19,7 +19,7 @@ import trio
 
 from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import DeviceFailed, ExecutionFailed
-from ..device.failures import UnexplainedFailure
+from ..device.failures import UnexplainedFailure, reports_no_memory
 from ..device.notices import MemoryNeed, Notice
 from ..limits import (
     WORKER_EXIT_TIMEOUT_S,
@@ -196,7 +196,10 @@ class WorkerPipe:
             return error_type(f"the worker process was killed by {signal.Signals(signal_number).name}{hint}")
         tail = os.pread(self._errors, WORKER_STDERR_TAIL_BYTES, max(0, self._stderr_size() - WORKER_STDERR_TAIL_BYTES))
         last_line = tail.rstrip(b"\0").decode(errors="replace").strip().rpartition("\n")[2]
-        return UnexplainedFailure(f"the worker process exited with {code}: {shortened(last_line, 200) or 'no message'}")
+        message = f"the worker process exited with {code}: {shortened(last_line, 200) or 'no message'}"
+        error = UnexplainedFailure(message, is_out_of_memory=reports_no_memory(last_line))
+        error.process_exit_code = code
+        return error
 
     def _stderr_size(self) -> int:
         return os.lseek(self._errors, 0, os.SEEK_CUR)

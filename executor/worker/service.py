@@ -18,7 +18,7 @@ from typing import Any, NoReturn, TypeVar, cast
 
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError
-from ..device.failures import translate_torch_errors
+from ..device.failures import reports_no_memory, translate_torch_errors
 from ..limits import ORDER_BLOBS_MAX, WORKER_HEARTBEAT_INTERVAL_MS, WORKER_READ_BYTES
 from ..program.interruption import INTERRUPTION
 from .parent import REPORTS
@@ -87,6 +87,7 @@ class Service(ABC):
                 WorkerFailure(
                     "unexplained",
                     shortened(f"internal error in the worker process: {type(error).__name__}: {error}", 300),
+                    is_out_of_memory=reports_no_memory(repr(error)),
                 )
             )
 

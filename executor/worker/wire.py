@@ -217,6 +217,7 @@ class WorkerFailure:
     message: str
     field: str = ""
     fix: str = ""
+    is_out_of_memory: bool = False
 
 
 COMMANDS = {
@@ -285,7 +286,8 @@ def to_failure(error: CyxError) -> WorkerFailure:
     kind = next((kind for kind, error_type in _FAILURE_TYPES.items() if isinstance(error, error_type)), "execution")
     if isinstance(error, LocalError):
         return WorkerFailure(kind, error.message, error.field, error.fix)
-    return WorkerFailure(kind, error.message, fix=error.fix)
+    is_out_of_memory = isinstance(error, ExecutionFailed) and error.is_out_of_memory
+    return WorkerFailure(kind, error.message, fix=error.fix, is_out_of_memory=is_out_of_memory)
 
 
 def from_failure(failure: WorkerFailure) -> CyxError:
@@ -293,4 +295,6 @@ def from_failure(failure: WorkerFailure) -> CyxError:
     error_type = _FAILURE_TYPES.get(failure.kind, ExecutionFailed)
     if issubclass(error_type, LocalError):
         return error_type(failure.message, field=failure.field, fix=failure.fix)
+    if issubclass(error_type, ExecutionFailed):
+        return error_type(failure.message, fix=failure.fix, is_out_of_memory=failure.is_out_of_memory)
     return error_type(failure.message, fix=failure.fix)

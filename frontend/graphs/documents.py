@@ -11,6 +11,10 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 
 
+class UnreadableFile(LocalError):
+    """A file cannot be opened or decoded. The message names its path."""
+
+
 def read_text(path: Path, field: str, max_bytes: int) -> str:
     """Read a text file of at most `max_bytes`."""
     try:
@@ -19,9 +23,9 @@ def read_text(path: Path, field: str, max_bytes: int) -> str:
         _check_size(len(data), field, max_bytes)
         return decode_text(data)
     except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}", field=field, fix="correct the path") from None
+        raise UnreadableFile(f"{path}: {error.strerror}", field=field, fix="correct the path") from None
     except ValueError as error:
-        raise LocalError(f"{path!s:.200}: {error}", field=field, fix="save it as UTF-8") from None
+        raise UnreadableFile(f"{path!s:.200}: {error}", field=field, fix="save it as UTF-8") from None
 
 
 def decode_text(data: bytes) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from ...protocol.errors import LocalError
-from ..graphs.documents import parse_json, parse_toml, read_text
+from ..graphs.documents import UnreadableFile, parse_json, parse_toml, read_text
 from ..limits import JOB_DOCUMENT_MAX_BYTES
 from .base import Spec
 from .setting import TABLES, Setting
@@ -49,7 +49,7 @@ def _read_document(path: Path) -> Any:
             return parse_json(text, "config", JOB_DOCUMENT_MAX_BYTES)
         return parse_toml(text, "config")
     except LocalError as error:
-        message = error.message if error.message.startswith(f"{path!s:.200}") else f"{path} {error.message}"
+        message = error.message if isinstance(error, UnreadableFile) else f"{path} {error.message}"
         raise LocalError(
             message, field="config", fix="give a TOML or JSON file in UTF-8; see docs/settings.md"
         ) from None

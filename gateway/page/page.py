@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
+from ...common.records import known_damage
 from ...dashboard.bought import bought_row
 from ...dashboard.earnings import now_ms
 from ...dashboard.home import HomeReader
@@ -25,7 +26,6 @@ from ...dashboard.web import (
 )
 from ..jobs.looking import VisibleJobs
 from ..routes.declaration import route
-from ...common.records import known_damage
 
 DAMAGE_NOTES_MAX = 5
 
@@ -64,7 +64,7 @@ async def status(reader: HomeReader, visible_jobs: VisibleJobs, query: StatusQue
     limit = query.limit
     if visible_jobs.key.sees_all:
         report = await reader.status(limit)
-        damage = known_damage(visible_jobs.session.folder.parent)
+        damage = known_damage(visible_jobs.session.folder) | known_damage(visible_jobs.keys.folder)
         notes = _first_notes([f"A stored record is damaged: {text}" for text in damage.values()])
         return replace(report, gateway=name, notes=(*report.notes, *notes))
     damage = known_damage(visible_jobs.keys.folder_of(visible_jobs.key))

@@ -97,9 +97,8 @@ def _check_data(name: str, value: str, runs: KeyRuns) -> File | None:
         raise Refused(getattr(error, "status", 400), error.message, field=name, fix=error.fix) from None
     if (name, value) == ("dataset_uri", "digits") or (runs.key.sees_all and value.startswith("hf://datasets/")):
         return None
-    fix = "give the id of a file from POST /v1/files, ipfs://CID, or with the owner's key hf://datasets/OWNER/NAME"
-    if name == "validation":
-        fix = fix.replace("give", "give a fraction such as 0.1,")
+    sources = "the id of a file from POST /v1/files, ipfs://CID, or with the owner's key hf://datasets/OWNER/NAME"
+    fix = f"give a fraction such as 0.1, {sources}" if name == "validation" else f"give {sources}"
     raise LocalError("is not a dataset source that the gateway supports", field=name, fix=fix)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
@@ -20,7 +21,6 @@ from ..files.files import Files
 from ..files.record_store import RecordStore
 from ..limits import RECORDS_MAX
 from ..refusals import Refused, status_of
-import shutil
 
 Status = Literal["preparing", "queued", "running", "succeeded", "failed", "cancelled"]
 

@@ -10,6 +10,7 @@ from ...client.record.run_view import RunView
 from ...client.record.store import RunRecord
 from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.terms import TERMS
+from ...scheduler.legacy.stage_details import with_unit_name
 from ..limits import EVENTS_MAX
 from ..runs.adapters import model_name
 from ..runs.stored import StoredRun
@@ -81,7 +82,7 @@ def events_of(run: StoredRun, record: RunRecord) -> Iterator[Event]:
             yield Event(message=event.detail, level=event.level, **common)
         elif event.step is None:
             label = stage_label(event.name, unverified=event.unverified)
-            detail = event.detail.replace(" units", " steps")
+            detail = with_unit_name(event.detail, "steps")
             yield Event(message=f"{label}: {detail}" if detail else label, **common)
         elif event.step >= next_step or f"{VALIDATION_PREFIX}loss" in event.metrics:
             next_step = event.step + (run.steps or 0) / EVENTS_MAX

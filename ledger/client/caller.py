@@ -67,6 +67,13 @@ class RpcCaller:
         `build` runs only when the rate limiter admits the call, so a batch can grow until then. Raises ChainUnreachable
         or a subclass, or ChainRejected if a transaction or faucet request is refused.
         """
+        try:
+            return await self._call_with_retries(build, kind, urgent=urgent)
+        except ChainUnreachable as error:
+            error.endpoint = self._name
+            raise
+
+    async def _call_with_retries(self, build: Callable[[], RpcCall], kind: type[T], *, urgent: bool) -> T:
         tries = 0
         pause_s = 0.0
         retry_deadline = math.inf
@@ -93,7 +100,7 @@ class RpcCaller:
                     raise ChainUnreachable(self._http_text(429)) from None
 
     def malformed_response(self) -> ChainUnreachable:
-        return ChainUnreachable(f"the response of {self._name} is not Solana JSON-RPC")
+        return ChainUnreachable(f"the response of {self._name} is not Solana JSON-RPC", endpoint=self._name)
 
     async def _post(self, request: RpcCall) -> HttpResponse:
         async with self._limiter.counted(request.method):

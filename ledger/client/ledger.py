@@ -32,7 +32,7 @@ from ...protocol.limits.deal import SHORT_REGISTRATION_SLOTS
 from ...protocol.limits.shared import SLOT_MS_UNMEASURED
 from ...protocol.ports.machine import Journal, Randomness
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
-from ..contracts.errors import ERRORS, PLACE_TAKEN
+from ..contracts.errors import CAUSES_AND_FIXES, PLACE_TAKEN
 from ..contracts.instructions import InstructionEncoder, choose_place
 from ..contracts.layout import (
     CONTRACT_BYTES,
@@ -78,7 +78,7 @@ from .finality import wait_until_final
 from .past_transaction import read_transaction
 from .rpc import AccountData, HistoryRpc, RpcBehind, TransactionFault
 from .sender import send_and_confirm
-from .transaction import cause_text, instruction_error
+from .transaction import cause_and_fix, instruction_error
 
 log = structlog.get_logger()
 
@@ -419,17 +419,19 @@ class LedgerClient:
             fix = (
                 f"send SOL to {address} with `cyxnode network grant`, or on a local chain `cyxnode chain airdrop --to`"
             )
-            return ChainRejected(f"the wallet has too little SOL for the fee (fix: {fix})", logs=fault.logs)
+            return ChainRejected("the wallet has too little SOL for the fee", fix=fix, logs=fault.logs)
         failure = instruction_error(fault.error)
         if failure is None or not 0 <= failure[0] < len(instructions):
             return fault
         index, code = failure
         program = instructions[index].program_id
         if program == ED25519_PRECOMPILE:
-            return ChainRejected("a signature does not verify (fix: collect the signatures again)", logs=fault.logs)
+            return ChainRejected("a signature does not verify", fix="collect the signatures again", logs=fault.logs)
         if program != self._program or code is None:
-            return ChainRejected(cause_text(fault.error), code=code, logs=fault.logs)
-        return ChainRejected(ERRORS.get(code, str(fault)), code=code, logs=fault.logs)
+            cause, fix = cause_and_fix(fault.error)
+        else:
+            cause, fix = CAUSES_AND_FIXES.get(code, (fault.message, fault.fix))
+        return ChainRejected(cause, fix=fix, code=code, logs=fault.logs)
 
 
 def _decode(data: bytes) -> Contract:

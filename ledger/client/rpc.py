@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from ...protocol.errors import ChainRejected, ChainUnreachable
 from ..runtime.sysvars import read_clock
 from .policy import Level, SendPolicy
-from .transaction import cause_text
+from .transaction import cause_and_fix
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,9 +72,13 @@ class Simulation:
 class TransactionFault(ChainRejected):
     """A transaction was refused before it landed, or landed and failed. `error` is Solana's error as JSON."""
 
-    def __init__(self, error: Any, *, message: str = "", logs: tuple[str, ...] = (), code: int | None = None) -> None:
+    def __init__(
+        self, error: Any, *, message: str = "", fix: str = "", logs: tuple[str, ...] = (), code: int | None = None
+    ) -> None:
         self.error = error
-        super().__init__(message or cause_text(error), code=code, logs=logs)
+        if not message:
+            message, fix = cause_and_fix(error)
+        super().__init__(message, fix=fix, code=code, logs=logs)
 
 
 class RpcBehind(ChainUnreachable):

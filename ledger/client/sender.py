@@ -153,6 +153,7 @@ class _Submission:
         self._may_land = False  # whether a copy may have been forwarded
         self._refusal: ChainRejected | None = None  # raised only once no earlier copy can land
         self._last_error = ""
+        self._silent_endpoint = ""
         self._began_s = trio.current_time()
         self._processed = False  # whether the last poll found a status, so that resending is unnecessary
 
@@ -170,10 +171,11 @@ class _Submission:
                     if isinstance(error, RpcRefused) and not self._may_land:
                         raise
                     self._last_error = str(error)
+                    self._silent_endpoint = error.endpoint
                     await trio.sleep(retry_s)
                     retry_s = min(2 * retry_s, CHAIN_RETRY_MAX_S)
         if not self._may_land:
-            raise ChainUnreachable(f"{self._last_error}; nothing was sent")
+            raise ChainUnreachable(f"{self._last_error}; nothing was sent", endpoint=self._silent_endpoint)
         raise TransactionUnknown(self._transaction.signature, self._last_error or "it was not confirmed in time")
 
     @property

@@ -101,11 +101,11 @@ def error_text(error: Any) -> str:
     return f"Error processing Instruction {index}: {detail}"
 
 
-def cause_text(error: Any) -> str:
+def cause_and_fix(error: Any) -> tuple[str, str]:
     """Describe a transaction error for a user, explaining the common errors for which Solana gives only a code."""
     match error:
         case {"InstructionError": [_, {"Custom": int(code)}]} if code in _STANDARD_ERRORS:
-            return f"{_STANDARD_ERRORS[code]} ({error_text(error)})"
+            return f"{_STANDARD_ERRORS[code]} ({error_text(error)})", ""
         case {"InsufficientFundsForRent": _}:
-            return "an account would be left with less SOL than its rent (fix: send more SOL to it)"
-    return error_text(error)
+            return "an account would be left with less SOL than its rent", "send more SOL to it"
+    return error_text(error), ""

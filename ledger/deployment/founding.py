@@ -20,7 +20,7 @@ from ...protocol.units import MicroCyx, NodeId, base58
 from ..client.rpc import Rpc, TransactionFault
 from ..client.sender import LAMPORTS_PER_SIGNATURE, send_and_confirm
 from ..client.transaction import instruction_error
-from ..contracts.errors import ERRORS
+from ..contracts.errors import CAUSES_AND_FIXES
 from ..contracts.instructions import initialise
 from ..contracts.layout import CONFIG_BYTES, LOCAL_PROGRAM_ID, PROGRAM_PATH, PURSE_BYTES, config_address, decode_config
 from ..local.chain import LocalChain
@@ -49,7 +49,8 @@ async def initialise_program(rpc: Rpc, authority: Keypair, program: Pubkey, conf
         await send_and_confirm(rpc, [initialise(program, authority.pubkey(), config)], [authority])
     except TransactionFault as fault:
         _, code = instruction_error(fault.error) or (0, None)
-        raise TransactionFault(fault.error, message=ERRORS.get(code or 0, ""), logs=fault.logs) from fault
+        cause, fix = CAUSES_AND_FIXES.get(code or 0, ("", ""))
+        raise TransactionFault(fault.error, message=cause, fix=fix, logs=fault.logs) from fault
     return True
 
 

@@ -12,7 +12,7 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainRejected, ChainUnreachable, TransactionUnknown
 from ..client.rpc import FaucetRpc, Rpc
 from ..client.sender import send_and_confirm
-from ..client.transaction import cause_text
+from ..client.transaction import cause_and_fix
 from ..limits import CONFIRM_POLL_MAX_S, CONFIRM_POLL_S, CONFIRM_TIMEOUT_S
 from ..runtime.addresses import MEMO_PROGRAM, associated_token_address
 from ..runtime.token import create_associated
@@ -72,7 +72,8 @@ async def _wait_confirmed(rpc: Rpc, signature: str) -> str:
                 await trio.sleep(CONFIRM_POLL_MAX_S)
             if status is not None and status.confirmed:
                 if status.error is not None:
-                    raise ChainRejected(cause_text(status.error))
+                    cause, fix = cause_and_fix(status.error)
+                    raise ChainRejected(cause, fix=fix)
                 return signature
             await trio.sleep(CONFIRM_POLL_S)
     raise TransactionUnknown(signature, cause)

@@ -17,7 +17,7 @@ from ...protocol.contract.statements import job_id
 from ...protocol.units import JobId, NodeId, base58, format_cyx, format_sol
 from ..client.past_transaction import PastTransaction
 from ..client.replay import ACCEPT_DATA, CLAIM_DATA, TERMS_AT
-from ..client.transaction import cause_text, instruction_error
+from ..client.transaction import cause_and_fix, instruction_error
 from ..contracts import instructions as opcodes
 from ..contracts.errors import ERRORS
 from ..contracts.layout import FIRST_LOCAL_PROGRAM_ID, decode_terms
@@ -86,7 +86,8 @@ def failure_text(view: WalletView, transaction: PastTransaction) -> str:
         index, code = location
         if transaction.instructions[index].program == view.program and code in ERRORS:
             return ERRORS[code]
-    return cause_text(transaction.error)
+    cause, fix = cause_and_fix(transaction.error)
+    return f"{cause} (fix: {fix})" if fix else cause
 
 
 def job_account(view: WalletView, instruction: PastInstruction) -> bytes:

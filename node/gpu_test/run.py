@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import os
 import platform
-import re
 import shutil
 import subprocess
 import sys
@@ -117,7 +116,7 @@ class GpuTest:
 
     async def _doctor(self) -> Figures:
         checks = await self._json_of("doctor", _CLI, "doctor", "--gpu", "--json", "--report", self._files / "doctor.md")
-        self._sandbox_options = advised_options(" ".join(check["text"] for check in checks))
+        self._sandbox_options = advised_options(checks)
         return {"passed": all(check["level"] != "failure" for check in checks), "checks": checks}
 
     async def _pack(self, job_arguments: Sequence[str]) -> Figures:
@@ -168,7 +167,6 @@ class GpuTest:
         }
 
 
-def advised_options(doctor_text: str) -> list[str]:
+def advised_options(checks: Sequence[Figures]) -> list[str]:
     """Return the options that turn off the sandbox layers which stop CUDA. The test's node runs only our own job."""
-    advice = re.search(r"A node works with `cyxnode up ([^`]+)`", doctor_text)
-    return advice[1].split() if advice else []
+    return [option for check in checks for option in check.get("node_options", ())]

@@ -23,7 +23,7 @@ from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
 from . import checks, models
 from .completion import check_completion
-from .sandbox_diagnosis import advice_for, blocking_layers, open_runner_without, plan_without
+from .sandbox_diagnosis import advice_for, blocking_layers, open_runner_without, options_without, plan_without
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +33,7 @@ class GpuResult:
     check: str
     passed: bool | None  # None if the check could not run
     detail: str
+    node_options: tuple[str, ...] = ()  # the arguments of `cyxnode up` that avoid the failure
 
 
 class GpuExamination:
@@ -82,8 +83,8 @@ class GpuExamination:
             if order is not None and isinstance(error, CyxError):
                 await self._diagnose(order)
 
-    def _add(self, name: str, passed: bool | None, detail: str) -> None:
-        self.results.append(GpuResult(name, passed, detail))
+    def _add(self, name: str, passed: bool | None, detail: str, node_options: tuple[str, ...] = ()) -> None:
+        self.results.append(GpuResult(name, passed, detail, node_options))
         self._on_result(self.results[-1])
 
     async def _diagnose(self, order: Order) -> list[str]:
@@ -92,7 +93,7 @@ class GpuExamination:
             return []
         self._may_diagnose = False
         layers = await blocking_layers(order)
-        self._add("layers of the sandbox", not layers, advice_for(layers))
+        self._add("layers of the sandbox", not layers, advice_for(layers), tuple(options_without(layers or [])))
         return layers or []
 
     async def _check_device(self, runner: ProcessRunner) -> None:

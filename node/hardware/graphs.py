@@ -18,14 +18,17 @@ def compare_graphs(device: torch.device, precision: Precision) -> tuple[bool, st
     The check passes if at least one model is replayed as a graph and no replay changes the result.
     """
     problems = {}
+    has_mismatch = False
     for name in MODELS:
         compute = Computation(check_order(*fixed_order(name, precision)), device)
         expected = _train_and_hash(compute)
         with compute.graphed(STEPS_MIN) as graphs:
             if graphs is None:
                 return False, "graphs need cyxnode's own kernels"
-            problems[name] = REPLAY_MISMATCH if _train_and_hash(compute) != expected else graphs.fallback_reason
-    passed = "" in problems.values() and REPLAY_MISMATCH not in problems.values()
+            is_different = _train_and_hash(compute) != expected
+            has_mismatch |= is_different or graphs.has_mismatch
+            problems[name] = REPLAY_MISMATCH if is_different else graphs.fallback_reason
+    passed = "" in problems.values() and not has_mismatch
     return passed, "; ".join(f"{name}: {reason or 'the same bits'}" for name, reason in problems.items())
 
 

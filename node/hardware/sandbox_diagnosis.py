@@ -46,19 +46,24 @@ async def blocking_layers(order: Order) -> list[str] | None:
     return disabled
 
 
+def options_without(layers: Sequence[str]) -> list[str]:
+    """Return the arguments of `cyxnode up` that turn these layers off."""
+    options = [argument for layer in _inner_layers(layers) for argument in ("--disable-gpu-sandbox", layer)]
+    return [*options, "--sandbox", "none"] if _BUBBLEWRAP in layers else options
+
+
 def advice_for(layers: Sequence[str] | None) -> str:
     """Explain a result of `blocking_layers`, with the options that turn those layers off and what that risks."""
     if layers is None:
         return "It also fails without any sandbox, so the sandbox is not the cause."
     if not layers:
         return "Its first steps then ran in the whole sandbox, so no layer was found at fault."
-    options = [f"--disable-gpu-sandbox {layer}" for layer in _inner_layers(layers)]
+    options = " ".join(options_without(layers))
     risks = [LAYER_RISKS[layer] for layer in _inner_layers(layers)]
     if _BUBBLEWRAP in layers:
-        options.append("--sandbox none")
         risks.append(_BUBBLEWRAP_RISK)
     return (
-        f"CUDA is stopped by {' and '.join(layers)}. A node works with `cyxnode up {' '.join(options)}`, "
+        f"CUDA is stopped by {' and '.join(layers)}. A node works with `cyxnode up {options}`, "
         f"but then {'; '.join(risks)}."
     )
 

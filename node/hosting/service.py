@@ -17,6 +17,7 @@ import structlog
 import trio
 from msgspec.structs import replace
 
+from ...executor.gguf.errors import NeedsGgufFile
 from ...executor.serving.models.hosted import hosted_entry, warm_up
 from ...executor.serving.models.registry import ModelRegistry
 from ...executor.serving.models.served import ServedModel
@@ -237,7 +238,7 @@ def _failure_status(model: HubModel, error: CyxError | OSError) -> HostStatus:
         return HostStatus(state="failed", reason=shortened(str(error)))
     is_about_base = error.field == "from" and model.adapter is not None
     reason = f"base model {model.repository}: {error.message}" if is_about_base else error.message
-    fix = error.fix.replace("a GGUF file", "a GGUF file that the node's owner adds")
+    fix = f"{error.fix} that the node's owner adds" if isinstance(error, NeedsGgufFile) else error.fix
     return HostStatus(state="refused", reason=shortened(reason), fix=shortened(fix))
 
 

@@ -125,7 +125,8 @@ class RuleEnforcer:
         released = stop_by_slot.keys() - frozen
         for name in released:
             self._stopped_at_s[name] = now_s - FREEZE_MAX_S  # a job that is being paused is not frozen again
-        node.pause({name: stop.why for name, stop in stop_by_slot.items()}, hand_over=released)
+        needs_owner = {name for name, stop in stop_by_slot.items() if stop.needs_owner}
+        node.pause({name: stop.why for name, stop in stop_by_slot.items()}, hand_over=released, needs_owner=needs_owner)
         for name in node.worker.slots_in_use():
             if self._slot_control is not None and (is_leaving or name in released):
                 self._slot_control.interrupt(name)

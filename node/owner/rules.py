@@ -46,6 +46,7 @@ class StopReason:
     brief: bool = False
     after_job: bool = False  # The jobs that have begun are finished first.
     until_ms: int = field(default=0, compare=False)  # The Unix time at which the stop ends, or 0 if that is unknown.
+    needs_owner: bool = field(default=False, compare=False)  # It lasts until the owner does what `why` says.
 
 
 class Rule:
@@ -67,9 +68,11 @@ class PauseRule(Rule):
 
     def check(self, now_s: float) -> list[StopReason]:
         if (self.folder / PAUSE_FILE).exists():
-            return [StopReason("the owner has stopped work until `cyxnode resume`")]
+            return [StopReason("the owner has stopped work until `cyxnode resume`", needs_owner=True)]
         if (self.folder / AFTER_JOB_FILE).exists():
-            return [StopReason("the owner allows no further job until `cyxnode resume`", after_job=True)]
+            return [
+                StopReason("the owner allows no further job until `cyxnode resume`", after_job=True, needs_owner=True)
+            ]
         return []
 
 
@@ -90,7 +93,9 @@ class HoursRule(Rule):
             try:
                 self.hours = hours_in_force(self.folder, self.configured_hours)
             except LocalError:  # Buyers see the reason, so it does not name the file's path.
-                return [StopReason("its working hours cannot be read (fix: set them again in the studio)")]
+                return [
+                    StopReason("its working hours cannot be read (fix: set them again in the studio)", needs_owner=True)
+                ]
         unix_s = self.unix_s()
         if self.hours is None or self.hours.contains(unix_s):
             return []
@@ -199,7 +204,7 @@ class IdleRule(Rule):
             self._used_checks = 0
             self._in_use &= now_s - self._used_s < self.idle_s
         if gpu is None and self._in_use:
-            return [StopReason(UNKNOWN_GPU_LOAD)]
+            return [StopReason(UNKNOWN_GPU_LOAD, needs_owner=True)]
         return [StopReason(f"waiting until nobody has used this machine for {self.idle_s / 60:g} min")] * self._in_use
 
 

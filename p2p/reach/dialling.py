@@ -119,7 +119,7 @@ class Dialler:
             try:
                 await self._dial(address, from_source=from_source, within_s=dial_timeout_s(address, networks))
             except PeerUnreachable as error:
-                causes[address] = str(error).removeprefix(f"could not dial {base58(node)}: ")
+                causes[address] = error.cause if isinstance(error, _ActionFailed) else str(error)
                 attempt_failed.set()
             else:
                 is_connected = True
@@ -244,7 +244,16 @@ async def bounded(
     message = str(cause) if isinstance(cause, CyxError) else repr(cause)
     if isinstance(cause, trio.TooSlowError):
         message = f"no answer within {within_s:g} s"
-    raise PeerUnreachable(shortened(f"could not {action} {base58(node)}: {message}", 300)) from cause
+    raise _ActionFailed(action, node, message) from cause
+
+
+class _ActionFailed(PeerUnreachable):
+    """A call to a peer failed. `cause` names neither the call nor the peer."""
+
+    def __init__(self, action: str, node: NodeId, cause: str) -> None:
+        headline = f"could not {action} {base58(node)}: "
+        self.cause = shortened(cause, 300 - len(headline))
+        super().__init__(headline + self.cause)
 
 
 def _is_ip(host: str) -> bool:

@@ -23,6 +23,7 @@ from ..causes import shortened
 from ..envelope.codec import read_json
 from ..envelope.identity import KeyPair
 from ..errors import CyxError, LocalError
+from ..legacy.receipt_errors import invalid_receipt
 from ..units import format_cyx
 from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5, receipt6
 from .frozen.receipt2 import Evidence, ReceiptFormat, Settled
@@ -132,8 +133,7 @@ def verify_receipt(receipt: dict[str, Any]) -> list[str]:
     except LocalError:
         raise
     except CyxError as error:
-        name, _, message = str(error).partition(": ")
-        raise LocalError(message or name, field=f"receipt.{name}" if message else "receipt.evidence") from None
+        raise invalid_receipt(error) from None
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError, RecursionError) as error:
         raise LocalError(f"is malformed ({error})", field="receipt") from None
 

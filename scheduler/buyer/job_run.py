@@ -334,7 +334,7 @@ class JobRun:
             self._ending.fill_curve(work)
             state = await self._store.view(work.state)
             if state is None:
-                raise _CannotResume("its last checkpoint is no longer in this machine's store (fix: submit it again)")
+                raise _CannotResume("its last checkpoint is no longer in this machine's store", fix="submit it again")
             quote = quote.remaining_after(work.units, work.state, state, work.claim.reference_entries)
         elif (decline := late_decline(contract, outcome)) is not None:
             self.recorder.emit(decline)
@@ -444,7 +444,7 @@ class JobRun:
             if cid not in blobs:
                 if (blob := await store.view(cid)) is None:
                     cause = f"{self._plan.cause}; " if self._plan is not None and self._plan.cause else ""
-                    raise _CannotResume(f"{cause}its data is no longer in this machine's store (fix: submit it again)")
+                    raise _CannotResume(f"{cause}its data is no longer in this machine's store", fix="submit it again")
                 blobs[cid] = blob
         rest = replace(rest, request=replace(rest.request, blobs=blobs))
         try:
@@ -577,7 +577,7 @@ class JobRun:
         )
 
 
-class _CannotResume(Exception):
+class _CannotResume(CyxError):
     """The rest of a job can never be bought. The message gives the reason."""
 
 

@@ -29,6 +29,14 @@ PREFIX = b"provider/"  # The journal keeps each member's latest offer, for the t
 NOBODY_ONLINE = "no provider is online"
 
 
+@dataclass(frozen=True, slots=True)
+class Absence:
+    """Why no provider that is online can take a job."""
+
+    text: str
+    has_offline_fit: bool = False  # A member that is switched off may take it.
+
+
 @dataclass(slots=True)
 class Providers:
     """What a buyer knows about the providers, including those that are switched off."""
@@ -68,23 +76,23 @@ class Providers:
                     offers[node] = stored.decode(value, Capability, "a provider's offer")
         return offers
 
-    async def absence(self, request: JobRequest) -> str:
-        """Return for whom a job has to wait, or an empty string if the live nodes decide whether it can run.
+    async def absence(self, request: JobRequest) -> Absence | None:
+        """Return for whom a job has to wait, or None if the live nodes decide whether it can run.
 
         Raises LocalError if nobody is online, and the job is too large for all known members.
         """
         members = self.party.wire.members
         if not isinstance(request.order, ProgramOrder) or self.online(request):
-            return ""
+            return None
         # A node may appear during this read, so nothing is awaited after it.
         registrations, pool_registrations = await self._registrations(request.pool)
         if self.online(request) or self.presence.exchange.release_mismatch():
-            return ""
+            return None
         sellers = request.terms.sellers
         alive = self.presence.alive()
         is_anybody_online = any(sellers.admit(node) and not offer.judge_only for node, offer in alive.items())
         if not self.party.policy.knows_members:
-            return "" if is_anybody_online else NOBODY_ONLINE
+            return None if is_anybody_online else Absence(NOBODY_ONLINE)
         offers = {node: offer for node, offer in self.last_offers().items() if self._is_away(request, node)}
         nodes = {node for node, offer in offers.items() if _may_take(request, node, offer)}
         for entry in pool_registrations:
@@ -94,9 +102,10 @@ class Providers:
                 nodes.add(node)
         if nodes:
             names = ", ".join(sorted({members.home_of(node) or base58(node)[:8] for node in nodes})[:IDS_SHOWN_MAX])
-            return f"no provider {'that can take the job ' * bool(alive)}is online (offline: {names})"
+            text = f"no provider {'that can take the job ' * bool(alive)}is online (offline: {names})"
+            return Absence(text, has_offline_fit=True)
         if is_anybody_online or sellers.only:
-            return ""
+            return None
         workers = [offer for offer in offers.values() if not offer.judge_only]
         memory_sizes = [
             *(entry.memory_mb for entry in registrations if self._is_away(request, entry.key)),
@@ -104,7 +113,7 @@ class Providers:
         ]
         if memory_sizes:
             raise _fits_no_member(request, workers, max(memory_sizes))
-        return NOBODY_ONLINE
+        return Absence(NOBODY_ONLINE)
 
     def _is_away(self, request: JobRequest, node: NodeId) -> bool:
         is_allowed = self.party.wire.members.admits(node) and request.terms.sellers.admit(node)

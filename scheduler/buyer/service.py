@@ -68,7 +68,7 @@ from .log.job_log import JobLog, number_of, read_job_log
 from .named_nodes import absence_error, find_named_nodes
 from .node_names import resolve_names
 from .patience import is_patient, wait_while, with_deadline
-from .providers import NOBODY_ONLINE, Providers
+from .providers import Providers
 from .purchase.checkpoints import PaidWork, Save, fetch_paid_work
 from .purchase.purchases import Purchases
 from .quote import Quote
@@ -453,7 +453,7 @@ class BuyerService:
             await trio.sleep(PRICE_POLL_S)
             await self.presence.exchange.survey(FLOAT32)
         if absence := await self.providers.absence(request):
-            return absence
+            return absence.text
         if self.juries.least(request) and (has_waited or request.terms.wait_s) and self.providers.online(request):
             jury = (await self.with_jury(quote)).jury
             return jury.cause if jury is not None and jury.refusal() else ""
@@ -464,9 +464,9 @@ class BuyerService:
         if not (self.party.policy.knows_members and self.presence.alive()):
             return None
         absence = await self.providers.absence(request)
-        if absence in ("", NOBODY_ONLINE):
+        if absence is None or not absence.has_offline_fit:
             return None
-        return LocalError(absence, field="wait", fix="ask its owner to start it, and give a wait such as 12h")
+        return LocalError(absence.text, field="wait", fix="ask its owner to start it, and give a wait such as 12h")
 
     def _like_previous_job(self, quote: Quote) -> Quote:
         """Give a job of a multi-node run the jury and the named nodes of the job before it."""

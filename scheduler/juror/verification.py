@@ -204,7 +204,7 @@ class Verification:
         try:
             decoded_order = decode_order(encoded)
         except RemoteError as error:  # It may be of a later release, so this juror counts as absent.
-            raise NotReady(f"mismatch of releases: {error} (fix: update cyxnode on the juror)") from None
+            raise NotReady(f"mismatch of releases: {error}", fix="update cyxnode on the juror") from None
         try:
             claim = instalments.read_claim(self.summons.file)
             paid_claims = instalments.read_history(blob, contract.result)

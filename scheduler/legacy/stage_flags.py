@@ -11,9 +11,13 @@ STORED_COMPLETE = "accepted and paid"
 _STORED_UNVERIFIED_PREFIX = "the claim was paid unverified"
 
 
+def means_complete(detail: str) -> bool:
+    return detail == STORED_COMPLETE
+
+
 def with_stage_flags(event: JobEvent) -> JobEvent:
     """Return a stored event with the flags that its text implies."""
-    if isinstance(event, Reached) and event.detail == STORED_COMPLETE:
+    if isinstance(event, Reached) and means_complete(event.detail):
         return replace(event, complete=True)
     if isinstance(event, Reached) and event.detail.startswith(_STORED_UNVERIFIED_PREFIX):
         return replace(event, unverified=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from ... import __version__
@@ -52,6 +52,7 @@ class OfferSource:
     bidder: Bidder = field(init=False)
     away: str = ""  # The reason why the node accepts no work, or empty if it does.
     finishing: str = ""  # The reason why the node only finishes the jobs that have begun.
+    needs_owner: Collection[str] = field(default=(), init=False)  # the slots that only the owner can resume
     paused: Mapping[str, str] = field(default_factory=dict)  # The reason for each paused slot, by slot name.
     is_leaving: bool = False  # The node is shutting down, so it does not even queue a job.
     queue_ends_at_ms: Callable[[], int] = lambda: 0
@@ -180,6 +181,11 @@ class OfferSource:
             )
             for slot in self.bidder.compute.slots
         )
+
+    def slots_awaiting_rules(self) -> set[str]:
+        """Return the paused slots that resume by themselves, once the owner's rules allow it."""
+        usable_slots = {slot.name for slot in self.bidder.compute.slots if not (slot.failure or self.away)}
+        return usable_slots.intersection(self.paused).difference(self.needs_owner)
 
     def pause_reason(self, group: Group) -> str:
         return self.away or next((self.paused[slot.name] for slot in group if slot.name in self.paused), self.finishing)

@@ -140,7 +140,7 @@ class InstalmentRunner:
         if self.root != claim.root:
             await self._open(instalment, max(stored_claim.mode, min(self._faults.mode, ComputeMode.NO_GRAPHS)), claim)
             if self._keep_root(await self.ask(lambda session: session.repeat(claim.units))).root != claim.root:
-                raise NotReproduced(f"this machine does not reproduce the claimed checkpoints (fix: {SAME_HARDWARE})")
+                raise NotReproduced("this machine does not reproduce the claimed checkpoints", fix=SAME_HARDWARE)
 
     async def ask(self, query: Callable[[WorkSession], Awaitable[T]], root: bytes = b"") -> T:
         """Call `query` with the open session, which must hold the states with `root` if that is given."""

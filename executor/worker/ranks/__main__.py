@@ -30,7 +30,7 @@ from ..__main__ import WorkerService, exit_on_stdin_close, limit_worker, read_ar
 from ..namespaces import die_with_parent
 from ..parent import REPORTS
 from ..wire import PRIVATE_TMP, Alive, LoadOrder, Ready, WorkerFailure, decode_frame, to_failure
-from .messages import COMMANDS, GPU_REFUSED, RankLink, RunStep, ValidationDone
+from .messages import COMMANDS, GPU_REFUSED_EXIT_CODE, RankLink, RunStep, ValidationDone
 from .network import isolate_network
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def main(arguments: list[str]) -> None:
     except ExecutionFailed as error:
         _exit_with(str(error))
     if gpu and nvml_refuses_a_gpu():
-        _exit_with(GPU_REFUSED)
+        _exit_with("NVML cannot open every GPU of this machine, as NCCL requires", GPU_REFUSED_EXIT_CODE)
     WorkerService.load_torch(arithmetic)
     rank, links = _fork_ranks(size)
     if gpu:
@@ -94,10 +94,10 @@ def _put_own_gpu_first(rank: int, size: int) -> None:
     os.environ["CUDA_VISIBLE_DEVICES"] = ",".join(gpus[rank:] + gpus[:rank])
 
 
-def _exit_with(cause: str) -> NoReturn:
+def _exit_with(cause: str, exit_code: int = 1) -> NoReturn:
     """Exit with `cause` as the last line of standard error, which the node reports."""
     os.write(2, f"{cause}\n".encode())
-    os._exit(1)
+    os._exit(exit_code)
 
 
 class RankProcess(WorkerService):
@@ -119,7 +119,8 @@ class RankProcess(WorkerService):
             with translate_torch_errors():
                 self._group = collectives.RankGroup(self._rank, self._ranks, self._device)
         except CyxError as error:
-            self._exit_with_error(DeviceFailed(f"the ranks cannot connect: {error}"))
+            is_out_of_memory = isinstance(error, ExecutionFailed) and error.is_out_of_memory
+            self._exit_with_error(DeviceFailed(f"the ranks cannot connect: {error}", is_out_of_memory=is_out_of_memory))
 
 
 class LeaderProcess(RankProcess):

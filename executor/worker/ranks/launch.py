@@ -16,10 +16,19 @@ from ..pipes import WorkerPipe
 from ..pool import first_frame
 from ..sandbox import worker_command
 from ..wire import NO_OWN_KERNELS, REPORTS, Ready
-from .messages import GPU_REFUSED
+from .messages import GPU_REFUSED_EXIT_CODE
 
 log = structlog.get_logger()
 MODULE = "cyxnode.executor.worker.ranks"
+
+
+class GpuRefused(DeviceFailed):
+    """NVML cannot open a GPU whose device file the sandbox hides."""
+
+
+def _rank_failure(error: UnexplainedFailure) -> DeviceFailed:
+    error_type = GpuRefused if error.process_exit_code == GPU_REFUSED_EXIT_CODE else DeviceFailed
+    return error_type(error.message, fix=error.fix, is_out_of_memory=error.is_out_of_memory)
 
 
 class RanksPipe(WorkerPipe):
@@ -29,13 +38,13 @@ class RanksPipe(WorkerPipe):
         try:
             await super().send(message)
         except UnexplainedFailure as error:
-            raise DeviceFailed(str(error)) from None
+            raise _rank_failure(error) from None
 
     async def receive(self, *, silence_max_s: float, kinds: dict[str, Any] = REPORTS) -> object:
         try:
             return await super().receive(silence_max_s=silence_max_s, kinds=kinds)
         except UnexplainedFailure as error:
-            raise DeviceFailed(str(error)) from None
+            raise _rank_failure(error) from None
 
 
 def can_run_ranks(settings: WorkerSettings, ready: Ready) -> bool:
@@ -48,10 +57,8 @@ async def rank_worker(slots: Sequence[WorkerSettings]) -> AsyncIterator[WorkerPi
     """Yield a new worker with one rank on each of these identical slots. Raises DeviceFailed if it cannot start."""
     try:
         pipe = await _start(slots, all_gpus=False)
-    except DeviceFailed as error:
+    except GpuRefused:
         # No byte of a job has reached the worker yet, so no buyer can bring this about.
-        if GPU_REFUSED not in str(error):
-            raise
         log.warning("NCCL needs the device files of all GPUs with this driver, so the job's sandbox gets them")
         pipe = await _start(slots, all_gpus=True)
     async with pipe:

@@ -15,7 +15,7 @@ from ....protocol.errors import DeviceFailed
 from ..wire import HEADER, Alive, LoadOrder, Ready, WorkerFailure, decode_frame, encode_frame, frame_length
 
 T = TypeVar("T")
-GPU_REFUSED = "NVML cannot open every GPU of this machine, as NCCL requires"
+GPU_REFUSED_EXIT_CODE = 77  # EX_NOPERM
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,9 @@ class RankLink:
         while True:
             reply = decode_frame(self._read(frame_length(self._read(HEADER.size))), _REPLIES)
             if isinstance(reply, WorkerFailure):
-                raise DeviceFailed(f"rank {self.rank} failed: {reply.message}", fix=reply.fix)
+                raise DeviceFailed(
+                    f"rank {self.rank} failed: {reply.message}", fix=reply.fix, is_out_of_memory=reply.is_out_of_memory
+                )
             if isinstance(reply, kind):
                 return reply
 

@@ -6,20 +6,17 @@ from collections import defaultdict
 from dataclasses import dataclass
 from functools import cached_property
 
-import structlog
-
 from ....client.record.entries import RunLink, RunSettings
 from ....client.record.run_view import RunView, run_name
 from ....client.record.store import RunRecord
 from ....client.requester.session import JobSession
+from ....common.records import report_damage
 from ....protocol.errors import LocalError
 from ....protocol.units import base58
 from ....scheduler.buyer.log.job_log import JobLog, numbers_named, read_job_log, read_submissions
 from ...refusals import Refused
 from ...runs.stored import KeyRuns, StoredRun
 from ...runs.verdicts import view_of
-from ....common.records import report_damage
-
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,9 @@ from ....client.network.roster import load_roster
 from ....client.record.run_view import stored_contract
 from ....client.requester.offline import Offline
 from ....client.requester.session import JobSession
+from ....common.records import report_damage
 from ....common.text import plain_name
+from ....protocol.errors import DamagedRecord
 from ....protocol.ports.members import PUBLIC
 from ....protocol.units import NodeId, base58
 from ....scheduler.buyer.log.checks import read_checks
@@ -20,8 +22,6 @@ from .objects import (
     NamedNode,
     RunClaim,
 )
-from ....common.records import report_damage
-from ....protocol.errors import DamagedRecord
 
 
 class NodeNames:

@@ -27,7 +27,7 @@ from ...refusals import Refused
 from ...runs.serving import KINDS
 from ...runs.verdicts import with_verdict
 from .catalogue import Training, link_of
-from .claims import NodeNames, claim_rows
+from .claims import NodeNames, claim_rows, claim_warnings
 from .objects import (
     Decision,
     DecisionChoice,
@@ -38,7 +38,6 @@ from .objects import (
     RunRow,
 )
 from .outputs import Output, outputs_of
-from .claims import claim_warnings
 
 EVENTS_SHOWN_MAX = 200
 _DECISIONS: dict[str, list[DecisionChoice]] = {

@@ -6,7 +6,7 @@ drawn steps only of the claims that it has seen open. These records are only dis
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Callable
 
 import msgspec
 
@@ -14,7 +14,6 @@ from ....protocol import stored
 from ....protocol.errors import DamagedRecord
 from ....protocol.evidence.verification import Basis
 from ....protocol.ports.machine import Journal
-from collections.abc import Callable
 
 PREFIX = b"checks/"
 

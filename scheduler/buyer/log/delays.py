@@ -12,7 +12,6 @@ import msgspec
 
 from ....common.text import duration_text, size_text
 from ....protocol import stored
-from ....protocol.errors import DamagedRecord
 from ....protocol.limits.job import START_SHIFT_MS
 from ....protocol.ports.machine import Journal
 

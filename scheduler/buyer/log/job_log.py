@@ -42,7 +42,7 @@ from ...contract.events import (
     Worked,
     stage_of,
 )
-from ...legacy.stage_flags import STORED_COMPLETE, with_stage_flags
+from ...legacy.stage_flags import means_complete, with_stage_flags
 from .accepted import forget_accepted, read_accepted
 from .account import JobAccount, Limits
 from .archived import ARCHIVED, ArchivedJob
@@ -338,7 +338,7 @@ class JobLog:
         self.phase = archived.phase
         self.since_ms = archived.since_ms
         self.cause = archived.cause
-        self.complete = archived.cause == STORED_COMPLETE
+        self.complete = means_complete(archived.cause)
         for job in (event.job for event in self.jobs):
             if archived.cost is None:
                 self._contracts_from_events[job] = ContractRecord(job=job, status="unknown")

@@ -9,6 +9,7 @@ from functools import partial
 import structlog
 from msgspec.structs import replace
 
+from ....common.records import report_damage
 from ....protocol.contract.accounts import Contract
 from ....protocol.contract.draw import drawn_units
 from ....protocol.errors import CyxError
@@ -21,7 +22,6 @@ from ...contract.records import ContractStore
 from ...contract.watcher import ContractWatcher
 from ..log.checks import ClaimCheck, read_checks, write_check
 from .checkpoints import PaidWork
-from ....common.records import report_damage
 
 log = structlog.get_logger()
 

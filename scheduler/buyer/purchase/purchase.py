@@ -247,7 +247,7 @@ class Purchase:
             await self._chain.send(self.job, Notice(self.job))
         self._records.update(self.job, closed=True)
         loss = "this job's contract" if contract is None else "this job's latest claims"
-        raise ContractUndone(f"{self._chain.party.ledger.restores[-1]}, which lacks {loss} (fix: submit the job again)")
+        raise ContractUndone(f"{self._chain.party.ledger.restores[-1]}, which lacks {loss}", fix="submit the job again")
 
     def _on_change(self, old: Contract, new: Contract) -> None:
         chain = self._chain

@@ -20,7 +20,7 @@ from cyxnode.dashboard.web import dashboard_routes, loopback_app
 from cyxnode.executor.device.gpus import GpuReading
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.slots import SlotStatus
-from cyxnode.scheduler.buyer.log.job_log import begin_job_log
+from cyxnode.scheduler.buyer.log.job_log import _submission_key, begin_job_log
 from cyxnode.scheduler.contract.events import Bound, Kept, Named, Placed, Reached
 
 HOSTILE = "\x1b[2J\x9b<img src=x>[red]"
@@ -123,3 +123,10 @@ def test_only_a_claim_that_jurors_approved_is_called_verified(tmp_path, cause, s
     journal.close()
     assert jobs.rows[0].events[-1][1] == f"{status}: {cause}"
     assert bought_row(summarise(told, running=True), "requester").status == status
+
+
+async def test_a_job_whose_submission_is_damaged_is_named(home):
+    journal = open_buyer_journal(home / "requester" / "journal")
+    journal.put(_submission_key(1), b"\xc1")
+    journal.close()
+    assert "The journal of requester has damaged records of job draft-1." in (await HomeReader(home).status(5)).notes

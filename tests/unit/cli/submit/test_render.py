@@ -13,7 +13,7 @@ from rich.console import Console
 
 from cyxnode.cli.submit.prices import show_estimate
 from cyxnode.cli.submit.render import JobView, show_waterfall, waterfall
-from cyxnode.client.requester.estimate import NO_PROVIDER, Estimate
+from cyxnode.client.requester.estimate import NO_PROVIDER, Estimate, NoProviderEstimate
 from cyxnode.scheduler.buyer.request import Measured, Stage
 from cyxnode.scheduler.buyer.terms import JobTerms
 
@@ -53,7 +53,7 @@ def test_a_refusal_is_left_to_the_order_unless_only_the_estimate_is_asked() -> N
 def test_an_order_with_a_budget_says_that_it_waits_for_a_provider() -> None:
     console = Console(file=(text := io.StringIO()))
     for terms in (JobTerms(), JobTerms(budget=5_000_000)):
-        show_estimate(console, Estimate(reason=NO_PROVIDER), terms, limits=False)
+        show_estimate(console, NoProviderEstimate(), terms, limits=False)
     assert text.getvalue() == f"warning: {NO_PROVIDER}; the job waits 60 s for one\n"
 
 

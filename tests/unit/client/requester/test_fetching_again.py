@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from cyxnode.cli.job.checkpoint import _save
 from cyxnode.client.requester.adapter import CONFIG, WEIGHTS, AdapterPlan, export_adapter, plan_of_job, with_home
 from cyxnode.client.requester.integrity import set_aside_damaged
 from cyxnode.client.requester.results import save_result
@@ -68,3 +69,13 @@ def test_an_adapter_follows_its_home(relocate, names_home, tokenizer_home, outpu
     plan = plan_of_job(SimpleNamespace(placed=SimpleNamespace(adapter=plan)), tmp_path / "new/requester")
     folder = export_adapter(plan, "job", tmp_path, TENSORS)
     assert folder == tmp_path / expected and (folder / TOKENIZER_CONFIG).exists()
+
+
+def test_a_checkpoint_replaces_an_earlier_one_unless_that_was_edited(tmp_path):
+    output = tmp_path / "now"
+    _save(b"first", output, "", tmp_path)
+    _save(b"second", output, "", tmp_path)
+    output.write_bytes(b"edited")
+    _save(b"third", output, "", tmp_path)
+    files = {path.name: path.read_bytes() for path in tmp_path.glob("now*")}
+    assert files == {"now": b"third", "now.previous": b"edited"}

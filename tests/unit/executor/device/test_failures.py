@@ -7,7 +7,7 @@ import torch
 from torch import nn
 
 import mock_cuda
-from cyxnode.executor.device.failures import classify_error, translate_torch_errors
+from cyxnode.executor.device.failures import AllocationFailed, classify_error, translate_torch_errors
 from cyxnode.executor.judging.rule import attempt_gradient
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.training.work import TrainingWork
@@ -33,7 +33,9 @@ OF_THE_NODE = [
 
 @pytest.mark.parametrize("error", OF_THE_NODE, ids=repr)
 def test_errors_of_drivers_libraries_and_memory_are_the_nodes_wherever_they_surface(error):
-    assert type(classify_error(error, "step 1", CPU)) is DeviceFailed
+    failure = classify_error(error, "step 1", CPU)
+    assert isinstance(failure, DeviceFailed)
+    assert type(failure) is (AllocationFailed if "out of memory" in str(failure) else DeviceFailed)
     with pytest.raises(DeviceFailed), translate_torch_errors():
         raise error
 

@@ -12,7 +12,7 @@ from cyxnode.executor.device import gpus
 from cyxnode.executor.worker import landlock, sandbox
 from cyxnode.executor.worker.launch import WorkerSettings
 from cyxnode.executor.worker.ranks import launch
-from cyxnode.executor.worker.ranks.messages import GPU_REFUSED
+from cyxnode.executor.worker.ranks.messages import GPU_REFUSED_EXIT_CODE
 from cyxnode.protocol.errors import DeviceFailed
 from patience import HANG_S
 
@@ -70,7 +70,7 @@ def test_a_gpu_that_nvml_counts_and_cannot_open_is_noticed(monkeypatch, opened, 
 
 
 @pytest.mark.parametrize(
-    ("failure", "starts"), [("", [False]), (GPU_REFUSED, [False, True]), ("the ranks cannot connect", [False])]
+    ("failure", "starts"), [("", [False]), ("NVML", [False, True]), ("the ranks cannot connect", [False])]
 )
 async def test_ranks_get_the_files_of_other_gpus_only_if_nvml_demands_them(monkeypatch, failure, starts):
     def start(command, environment):
@@ -80,8 +80,11 @@ async def test_ranks_get_the_files_of_other_gpus_only_if_nvml_demands_them(monke
 
     async def first_frame(pipe, within_s):
         if failure and not third_is_there[-1]:
-            raise DeviceFailed(f"the worker process exited with 1: {failure}")
+            script = f"echo {failure} >&2; exit {GPU_REFUSED_EXIT_CODE if failure == 'NVML' else 1}"
+            async with start_process(["/bin/sh", "-c", script], {}) as failing_pipe:
+                await failing_pipe.receive(silence_max_s=within_s)
 
+    start_process = launch.RanksPipe.start
     third_is_there = []
     monkeypatch.setattr(sandbox, "gpu_minors", lambda: {"GPU-a": 0, "GPU-b": 1, "GPU-c": 2})
     monkeypatch.setattr(launch.RanksPipe, "start", start)

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import trio
 
+from cyxnode.executor.device.failures import device_failure
 from cyxnode.executor.limits import WORKER_FRAME_MAX_BYTES, WORKER_REPORT_MAX_BYTES
 from cyxnode.executor.training.case import WantedChunks
 from cyxnode.executor.worker import seccomp, wire
@@ -129,3 +130,9 @@ for attempt in (os.fork, socket.socket, lambda: os.execv("/bin/true", ["true"]),
         [sys.executable, "-c", script], capture_output=True, text=True, timeout=HANG_S, check=False
     )
     assert outcome.stdout.split() == ["thread", "denied", "denied", "denied", "denied"], outcome.stderr
+
+
+@pytest.mark.parametrize("error", [MemoryError(), RuntimeError("CUDA error: misaligned address")])
+def test_a_lack_of_memory_reaches_the_node_as_a_field(error):
+    failure = wire.from_failure(wire.to_failure(device_failure(error)))
+    assert failure.is_out_of_memory is isinstance(error, MemoryError)

@@ -3,7 +3,9 @@
 import pytest
 import trio
 
+from cyxnode.dashboard.web import STATUS_PATH
 from cyxnode.protocol.evidence.receipt import verify_receipt
+from cyxnode.scheduler.buyer.log import checks
 from runs_world import run_with, runs_world, simulated_request, start_run, upload
 
 pytestmark = pytest.mark.slow
@@ -92,3 +94,29 @@ async def test_continuing_a_cancelled_run_does_its_remaining_steps(tmp_path, mon
         settings = (await http.post(f"{path}/draft", json={"continues": True})).json()["settings"]
         rest = await run_with(http, (await http.post("/runs", json=settings)).json()["id"])
         assert (rest["outcome"], rest["steps"]) == ("completed", 3_000 - result.steps_done)
+
+
+async def test_damaged_records_are_shown_and_can_be_deleted(tmp_path, monkeypatch, autojump_clock):
+    async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
+        run = await run_with(http, await start_run(http))
+        job_log = world.session.job_index.find(run["jobs"][0])
+        job_log.journal.note(checks.PREFIX + job_log.job + bytes(32), b"\xc1")
+        assert (
+            "jurors of a claim cannot be read" in (await http.get(f"/studio/runs/{run['id']}")).json()["warnings"][-1]
+        )
+        folder = next(tmp_path.rglob(f"runs/{run['id']}.json")).parents[1]
+        status_url = http.base_url.join(STATUS_PATH)
+        for route, record_id in [
+            ("/studio/runs", run["id"]),
+            ("/runs", run["id"]),
+            ("/files", run["result_files"][0]),
+            ("/studio/chats", f"chat-{24 * '0'}"),
+        ]:
+            path = folder / route.rpartition("/")[2] / f"{record_id}.json"
+            path.parent.mkdir(exist_ok=True)
+            path.write_bytes(b"")
+            assert (await http.get(route)).is_success
+            assert record_id in (await http.get(status_url)).json()["notes"][-1]
+            assert [(await http.delete(f"{route}/{record_id}")).status_code for _ in range(2)] == [200, 404]
+            assert record_id not in str((await http.get(status_url)).json()["notes"])
+            assert not list(path.parent.glob(f"{record_id}*"))

@@ -6,11 +6,13 @@ from zipfile import ZipFile
 import pytest
 import trio
 
+from cyxnode.cli.doctor.gpu_report import _json_row
 from cyxnode.client.local.processes import ChildFailed
+from cyxnode.node.checks.checkup import Level
 from cyxnode.node.gpu_test.__main__ import main
 from cyxnode.node.gpu_test.archive import unpack_steps
 from cyxnode.node.gpu_test.run import GpuTest, advised_options
-from cyxnode.node.hardware.sandbox_diagnosis import advice_for
+from cyxnode.node.hardware.sandbox_diagnosis import advice_for, options_without
 
 
 async def test_a_hang_or_a_crash_is_archived_and_the_other_parts_run(autojump_clock, tmp_path, monkeypatch):
@@ -60,6 +62,8 @@ def test_only_the_steps_are_unpacked(tmp_path):
 
 
 def test_the_node_gets_the_options_that_the_doctor_advises():
-    options = advised_options(advice_for(["bubblewrap", "seccomp"]))
+    layers = ["bubblewrap", "seccomp"]
+    options = advised_options([_json_row("sandbox", Level.FAILURE, "", tuple(options_without(layers)))])
+    assert f"`cyxnode up {' '.join(options)}`" in advice_for(layers)
     assert options == ["--disable-gpu-sandbox", "seccomp", "--sandbox", "none"]
-    assert advised_options(advice_for(None)) == []
+    assert advised_options([_json_row("sandbox", Level.OK, advice_for(None))]) == []

@@ -84,6 +84,7 @@ async def test_a_paused_worker_is_paid_for_its_steps_and_the_job_goes_on_elsewhe
         (first,) = await laptop.contracts()
         units = first.paid_units or first.claim.units
         assert 300 <= units <= 330 and node.offers.slot_status()[0].paused == "its owner plays"
+        assert node.offers.slots_awaiting_rules() == {compute.slots[0].name}
         await laptop.reaches("started", 2)
         assert trio.current_time() - paused_s < 20 and laptop.worker().compute is not compute
         assert await is_juror(node) == (others == 3), "it stays only where no jury could be drawn without it"

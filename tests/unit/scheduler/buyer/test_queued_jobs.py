@@ -9,6 +9,7 @@ import pytest
 import trio
 from msgspec import structs
 
+from cyxnode.client.requester.summary import summarise
 from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.protocol.contract.accounts import JurorRegistry, Registration
 from cyxnode.protocol.errors import LocalError
@@ -18,6 +19,7 @@ from cyxnode.protocol.messages.trade import Bid
 from cyxnode.scheduler.buyer import providers
 from cyxnode.scheduler.buyer.capacity import NoNodeFits
 from cyxnode.scheduler.buyer.log.delays import NO_PROVIDER
+from cyxnode.scheduler.buyer.log.delays import PREFIX as DELAY_PREFIX
 from cyxnode.scheduler.buyer.log.job_log import read_job_log, read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.purchase import purchase
@@ -66,6 +68,9 @@ async def test_a_detached_job_reports_its_place_and_runs_without_its_buyer(autoj
         assert (delay.state, delay.position) == ("queued", 1)
         assert 70_000 < delay.starts_at_ms - delay.heard_at_ms < 130_000
         assert laptop.told.delay == delay
+        laptop.peer.journal.note(DELAY_PREFIX + laptop.told.job, b"\xc1")
+        summary = summarise(laptop.told, running=False)
+        assert "cannot be read" in summary.notes[0] and not laptop.told.account.damaged
         assert [stage.delay.position for stage in laptop.stages if stage.name == "queued"] == [1]
         await laptop.settled()
         laptop.resume()
@@ -354,7 +359,7 @@ async def test_a_provider_that_registers_during_the_search_is_waited_for(autojum
 
         async def search_twice(service, run):
             service.party.ledger.roll = read_registry
-            return [await service.providers.absence(job()) for _ in range(2)]
+            return [(await service.providers.absence(job())).text for _ in range(2)]
 
         laptop._start(search_twice)
         assert await laptop.result() == ["no provider is online", "no provider is online (offline: buyer)"]

@@ -45,7 +45,18 @@ export default function GroupScreen() {
 function GroupTabs({ status, controls }: { status: Status; controls: Controls | null }) {
   const { level, isOwner, seesAll } = useAccess();
   const target = useRoute().parts[0] ?? "";
-  if (level !== "readonly" && !seesAll) return <GatewayTab />;
+  const notes = status.notes.map((note) => (
+    <Notice key={note} tone="warn">
+      <Prose text={note} />
+    </Notice>
+  ));
+  if (level !== "readonly" && !seesAll)
+    return (
+      <Stack>
+        {notes}
+        <GatewayTab />
+      </Stack>
+    );
 
   const overview = {
     value: "overview",
@@ -77,11 +88,7 @@ function GroupTabs({ status, controls }: { status: Status; controls: Controls | 
       }}
     >
       <Stack>
-        {status.notes.map((note) => (
-          <Notice key={note} tone="warn">
-            <Prose text={note} />
-          </Notice>
-        ))}
+        {notes}
         {tab.panel}
       </Stack>
     </Tabs>

@@ -1,0 +1,1 @@
+"""Reads what the released format of job logs stores only as text."""

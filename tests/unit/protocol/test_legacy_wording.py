@@ -1,0 +1,89 @@
+"""The readers in `legacy/` understand the sentences that today's source builds."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+from chronicles import BOUND
+from cyxnode.protocol.errors import LocalError, VersionMismatch, decode_refusal
+from cyxnode.protocol.legacy.hints import decline_cause, split_wait, with_wait
+from cyxnode.protocol.legacy.refusals import prompt_refusal, refuser_version
+from cyxnode.protocol.messages.trade import DeclineCause, Reason
+from cyxnode.scheduler.contract.events import stage_of
+from cyxnode.scheduler.legacy.stage_details import without_prices
+
+ROOT = Path(__file__).parents[3]
+
+
+class Source:
+    """A module whose string expressions can be evaluated. Any value that is not a known string becomes "7"."""
+
+    def __init__(self, module):
+        self.nodes = list(ast.walk(ast.parse((ROOT / f"{module}.py").read_text("utf-8"))))
+        self.assignments = [node for node in self.nodes if isinstance(node, ast.Assign)]
+
+    def text(self, node):
+        match node:
+            case ast.Constant(value=str(text)):
+                return text
+            case ast.JoinedStr(values=parts):
+                return "".join(map(self.text, parts))
+            case ast.FormattedValue(value=part) | ast.IfExp(body=part):
+                return self.text(part)
+            case ast.Name(id=name):
+                for assignment in sorted(self.assignments, key=lambda assignment: -assignment.lineno):
+                    if assignment.end_lineno < node.lineno and getattr(assignment.targets[0], "id", "") == name:
+                        return self.text(assignment.value)
+        return "7"
+
+    def declines(self):
+        """Yield the reason and the hint of each call or tuple in which one follows the other."""
+        for node in self.nodes:
+            match node:
+                case (
+                    ast.Call(args=[*_, reason, hint])
+                    | ast.Tuple(elts=[*_, reason, hint])
+                    | ast.Call(keywords=[*_, ast.keyword(value=reason), ast.keyword(value=hint)])
+                ):
+                    if isinstance(reason, ast.Attribute) and reason.attr in Reason.__members__:
+                        yield Reason[reason.attr], self.text(hint)
+
+    def errors(self):
+        for node in self.nodes:
+            match node:
+                case ast.Call(func=ast.Name(id="LocalError"), args=[message], keywords=keywords):
+                    yield LocalError(self.text(message), **{item.arg: self.text(item.value) for item in keywords})
+
+
+def test_every_cause_and_wait_is_read_from_a_decline_that_workers_send():
+    modules = ("awards", "bidding", "quoting", "unpaid_downloads")
+    declines = [decline for module in modules for decline in Source(f"scheduler/worker/{module}").declines()]
+    assert {decline_cause(*decline) for decline in declines} == {None, *DeclineCause}
+    assert ("another job is running", 420) in [split_wait(hint) for _, hint in declines]
+    assert [split_wait(with_wait("busy", wait_ms)) for wait_ms in (1, 60_001)] == [("busy", 60), ("busy", 120)]
+
+
+@pytest.mark.parametrize("module", ["text/writing", "text/vectors", "serving/backends/llama_cpp/stream"])
+def test_each_engines_refusal_of_a_long_prompt_is_read(module):
+    errors = [prompt_refusal(str(error)) for error in Source(f"executor/{module}").errors()]
+    assert (7, (7, 7), "at most 7") in [
+        (error.index, error.token_counts, error.fix) for error in errors if error.is_too_long
+    ]
+
+
+def test_a_refusers_version_is_read():
+    assert refuser_version(decode_refusal(str(VersionMismatch(3, 4)))) == 4
+
+
+def test_a_group_sees_stages_without_their_prices():
+    assert without_prices(*stage_of(BOUND), unverified=False).endswith("started its contract")
+    details = {}
+    for source in map(Source, ("scheduler/buyer/auction/sale", "scheduler/buyer/purchase/purchase")):
+        for node in source.nodes:
+            match node:
+                case ast.Call(
+                    func=ast.Name(id="Reached"), args=[ast.Constant(stage), ast.Call(args=[detail]) | detail]
+                ):
+                    details[stage] = without_prices(stage, source.text(detail), unverified=True)
+    assert (details["awarded"], details["carried"]) == ("to 7", "7, not verified")
