@@ -15,7 +15,7 @@ import trio
 
 from .. import __version__
 from ..executor.device.determinism import CpuSettings
-from ..executor.device.failures import is_out_of_memory
+from ..executor.device.failures import reports_no_memory
 from ..executor.worker.capacity import SlotCapacity
 from ..executor.worker.defects import Defect
 from ..executor.worker.runner import ProcessRunner
@@ -188,7 +188,7 @@ async def _run_on_gpu(
     try:
         return await _run(task, value_type, capacity.slot(), cpu_settings, [*names, *options])
     except (DeviceFailed, TransientError) as error:
-        if not is_out_of_memory(error):
+        if not (isinstance(error, DeviceFailed) and error.is_out_of_memory):
             raise DeviceFailed(str(error)) from None
         fix = "stop other programs that use the GPU, or run `cyxnode doctor --gpu` to see what fails"
         raise LocalError(f"the GPU cannot be measured: {error}", field="device", fix=fix) from None
@@ -223,7 +223,9 @@ async def _run(
             return {
                 name: msgspec.convert(value, value_type) for name, value in msgspec.json.decode(process.stdout).items()
             }
-        raise DeviceFailed(cause_of_exit(process.returncode, process.stderr))
+        last_line = process.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        cause = cause_of_exit(process.returncode, process.stderr)
+        raise DeviceFailed(cause, is_out_of_memory=reports_no_memory(last_line))
     raise TransientError(f"it takes more than {TIMEOUTS_S[task]:.0f} s")
 
 

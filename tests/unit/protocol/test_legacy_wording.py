@@ -46,8 +46,9 @@ class Source:
                     | ast.Tuple(elts=[*_, reason, hint])
                     | ast.Call(keywords=[*_, ast.keyword(value=reason), ast.keyword(value=hint)])
                 ):
-                    if isinstance(reason, ast.Attribute) and reason.attr in Reason.__members__:
-                        yield Reason[reason.attr], self.text(hint)
+                    name = getattr(reason.body if isinstance(reason, ast.IfExp) else reason, "attr", "")
+                    if name in Reason.__members__:
+                        yield Reason[name], self.text(hint)
 
     def errors(self):
         for node in self.nodes:

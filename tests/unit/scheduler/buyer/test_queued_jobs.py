@@ -207,7 +207,7 @@ async def test_wait_cancels_a_queued_job_and_spares_one_that_runs(autojump_clock
         result = await detach(laptop, job(wait_s=20))
         assert (result.phase, result.money.cost_micro_cyx) == (JobPhase.CANCELLED, 0)
         assert "did not start within 20 s" in result.reason
-        assert laptop.told().outcome == "unsold"
+        assert laptop.told.outcome == "unsold"
         assert "still queued (position 1" in result.reason
         assert (await detach(laptop, job(60, wait_s=50))).delay is None
         laptop.resume()
