@@ -19,6 +19,17 @@ def strict_document():
     return document
 
 
+def without_tuples(document):
+    """Describe tuples as arrays of their length. schemathesis 4.32 rejects its own conversion of `prefixItems`."""
+
+    def as_array(schema):
+        if "prefixItems" in schema:
+            schema["items"] = {"anyOf": schema.pop("prefixItems")}
+        return schema
+
+    return json.loads(json.dumps(document), object_hook=as_array)
+
+
 def template_of(method, path):
     """Return the document's path for a request, or None if no route serves it."""
     for template, operations in openapi_document()["paths"].items():
@@ -38,6 +49,11 @@ def _validator(method, template, status):
 def check_response(method, path, status, body):
     if template := template_of(method, path):
         _validator(method, template, status).validate(json.loads(body))
+
+
+def check_httpx_response(response):
+    if response.headers.get("content-type") == "application/json":
+        check_response(response.request.method, response.url.path, response.status_code, response.read())
 
 
 def checked(app):

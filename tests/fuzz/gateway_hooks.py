@@ -8,6 +8,10 @@ from typing import Any
 import schemathesis
 from schemathesis import Case, CheckContext, GenerationMode, Response
 
+from api_contract import without_tuples
+from cyxnode.gateway.description import DECLARATIONS
+from cyxnode.gateway.routes.schemas import request_schemas
+
 MALFORMED = re.compile(r"is not a known field|is not supported on this network|see docs/gateway\.md")
 """What the gateway says of a body whose fields are not those that it reads."""
 
@@ -18,7 +22,10 @@ def before_load_schema(_: Any, raw_schema: dict[str, Any]) -> None:
     with their juries, fields that may have any value, since nobody reads them, and those that are tried in a chat."""
     schemas = raw_schema["components"]["schemas"]
     (chat,) = (schema["properties"] for name, schema in schemas.items() if name == "ChatFields")
-    for name, schema in schemas.items():
+    _, requests = request_schemas([body for declaration in DECLARATIONS for body in declaration.bodies])
+    schemas |= {name: without_tuples(schemas[name]) for name in schemas if name not in requests}
+    for name in requests:
+        schema = schemas[name]
         fields, kept = schema["properties"], schema["required"]
         tried = {} if fields is chat else chat
         told = {field: one for field, one in fields.items() if field in kept or (one and one != tried.get(field))}

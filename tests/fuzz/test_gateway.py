@@ -58,6 +58,7 @@ def schemathesis(url: str, told: dict[str, str], inbox: Inbox, said: Path) -> It
     command = [sys.executable, "-m", "schemathesis.cli", "--config-file", str(CONFIG), "--no-color"]
     command += ["run", f"{url}/openapi.json"]
     around = os.environ | told | {"HYPOTHESIS_STORAGE_DIRECTORY": str(said.parent)}
+    around["PYTHONPATH"] = os.pathsep.join(filter(None, [str(CONFIG.parents[1]), around.get("PYTHONPATH")]))
     with (
         said.open("wb") as log,
         subprocess.Popen(command, cwd=CONFIG.parent, env=around, stdout=log, stderr=log) as process,

@@ -2,6 +2,7 @@
 
 import pytest
 
+from api_contract import check_httpx_response
 from browsers import open_browser, strict_page
 from cyxnode.dashboard.web import require_page
 from studio_world import local_studio
@@ -12,6 +13,7 @@ def studio(tmp_path_factory):
     """A `cyxnode studio --local` with the identities `node` and `juror`. A test undoes what would disturb others."""
     pytest.importorskip("peft")
     with local_studio(tmp_path_factory.mktemp("studio")) as running_studio:
+        running_studio.http.event_hooks["response"].append(check_httpx_response)
         yield running_studio
 
 
