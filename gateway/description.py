@@ -11,9 +11,9 @@ from .batches import serving as batches
 from .dialects import anthropic, ollama, openai
 from .files import serving as files
 from .jobs import deciding, looking, receipts, submitting
+from .openapi import build_openapi
 from .page import answers, metrics, network, page
 from .routes.declaration import declared_in, route
-from .routes.openapi import build_openapi
 from .runs import serving as runs
 from .studio import graphs, group, workspace
 from .studio.chat import routes as chats

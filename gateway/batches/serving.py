@@ -9,9 +9,9 @@ import trio
 from starlette.requests import Request
 
 from ..auth.keys import Key
-from ..dialects.fields import Body
+from ..files.pages import Page, PageQuery, paginate
+from ..routes.body import Body
 from ..routes.declaration import route
-from ..routes.pages import Page, PageQuery, paginate
 from .batch import Batch, Endpoint, new_batch
 from .runner import BatchRunner
 

@@ -19,9 +19,9 @@ from ...protocol.errors import LocalError, TransientError
 from ..limits import FILE_MAX_BYTES, UPLOAD_TIMEOUT_S
 from ..refusals import Refused
 from ..routes.declaration import BINARY, BodySchema, route
-from ..routes.pages import Page, PageQuery, PageSize, paginate
 from ..routes.responses import DeletedObject
 from .files import UPLOAD_PURPOSES, File, Files
+from .pages import Page, PageQuery, PageSize, paginate
 
 _FIELDS_MAX = 8
 

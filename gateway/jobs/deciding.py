@@ -10,8 +10,8 @@ from starlette.requests import Request
 
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
-from ..dialects.fields import Body, read_object
 from ..refusals import Refused
+from ..routes.body import Body, read_object
 from ..routes.declaration import route
 from .looking import VisibleJobs
 

@@ -20,11 +20,11 @@ from ...scheduler.buyer.patience import with_deadline
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.terms import JobTerms, terms_of
 from ..auth.keys import Key
-from ..dialects.fields import Body, read_object
 from ..dialects.sampling import SamplingFields, Temperature
 from ..dialects.tasks import Text, output_token_limit, parse_output_schema, validate_task
 from ..files.files import Files
 from ..refusals import Refused
+from ..routes.body import Body, read_object
 from ..routes.declaration import BodySchema, route
 from ..routing.market import Market
 from ..runs.runner import Runner

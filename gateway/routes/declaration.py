@@ -17,7 +17,7 @@ from inspect import isfunction
 from types import ModuleType, NoneType
 from typing import Any, Literal, TypeVar, get_type_hints
 
-from ..dialects.fields import Body
+from .body import Body
 
 JSON = "application/json"
 EVENTS = "text/event-stream"

@@ -12,7 +12,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import inspect
 
-from ..dialects.fields import Body
+from .body import Body
 from .declaration import BodySchema, RequestBody
 
 Schema = dict[str, Any]

@@ -6,14 +6,14 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
 from ..auth.owner import is_owner
-from ..dialects.reply import json_response
 from ..refusals import Refused
-from .declaration import Declaration, OwnerOnly
+from .declaration import JSON, Declaration, OwnerOnly
 from .query import parse_query
 
 Suppliers = Mapping[Any, Callable[[Request], object]]
@@ -38,7 +38,7 @@ def bind(declaration: Declaration, suppliers: Suppliers, offline_message: str | 
             return result
         if declaration.response is None:
             return Response(status_code=declaration.status)
-        return json_response(result, status=declaration.status, headers=dict(declaration.headers))
+        return Response(msgspec.json.encode(result), declaration.status, declaration.headers, JSON)
 
     return Route(declaration.path, respond, methods=[declaration.method], name=declaration.handler.__name__)
 

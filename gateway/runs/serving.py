@@ -16,11 +16,11 @@ from ...client.record.store import RunRecord
 from ...frontend.spec import FinetuneSpec, GraphSpec, JobSpec
 from ...frontend.spec.schema import json_schema
 from ...protocol.errors import LocalError
-from ..dialects.fields import read_object
+from ..files.pages import Page, PageQuery, paginate
 from ..limits import PAGE_MAX
 from ..refusals import Refused
+from ..routes.body import read_object
 from ..routes.declaration import BodySchema, route
-from ..routes.pages import Page, PageQuery, paginate
 from ..routes.query import WholeNumber
 from ..routes.responses import DeletedObject, Listing
 from .objects import CurvePoints, Run, RunCheckpoint

@@ -22,9 +22,9 @@ from ...frontend.graphs.templates import EXAMPLES, TEMPLATES, Template
 from ...frontend.limits import JOB_DOCUMENT_MAX_BYTES
 from ...frontend.spec.graph_draft import GraphDraft, read_draft, write_draft
 from ...protocol.errors import LocalError
-from ..dialects.fields import Body
 from ..files.files import File, Files
 from ..refusals import Refused
+from ..routes.body import Body
 from ..routes.declaration import route
 
 

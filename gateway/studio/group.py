@@ -19,8 +19,8 @@ from ...node.owner.chosen_hours import choose_hours
 from ...node.owner.hours import parse_hours
 from ...node.owner.pausing import pause_node, resume_node
 from ...protocol.errors import LocalError
-from ..dialects.fields import Body, read_object
 from ..refusals import Refused
+from ..routes.body import Body, read_object
 from ..routes.declaration import OwnerOnly, route
 
 CHECKS_FILE = "checks.json"  # in the folder of the gateway's identity

@@ -17,9 +17,9 @@ from ..auth.gate import ANONYMOUS_KEY, presented_key
 from ..auth.keys import Keys, digest_of
 from ..auth.owner import is_owner
 from ..auth.tickets import TICKETS_PATH, Tickets
-from ..dialects.fields import Body
 from ..limits import DRAFT_MAX_BYTES
 from ..refusals import Refused
+from ..routes.body import Body
 from ..routes.declaration import route
 from .drafts import Draft, Drafts
 

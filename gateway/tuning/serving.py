@@ -13,10 +13,10 @@ from ...frontend.spec import UNSET, FinetuneSpec
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import TERMS
 from ..auth.keys import Key
-from ..dialects.fields import read_object
+from ..files.pages import Page, PageQuery, PageSize, paginate
 from ..refusals import Refused
+from ..routes.body import read_object
 from ..routes.declaration import route
-from ..routes.pages import Page, PageQuery, PageSize, paginate
 from ..runs.runner import Runner
 from ..runs.stored import StoredRun
 from .legacy import older_events

@@ -14,7 +14,7 @@ from ...frontend.spec import FinetuneSpec
 from ...frontend.spec.finetune import DPO_LEARNING_RATE, LEARNING_RATE
 from ...frontend.spec.schema import json_schema
 from ...protocol.errors import LocalError
-from ..dialects.fields import Body
+from ..routes.body import Body
 from ..routes.schemas import reference
 
 FILE_FIELDS = {"data": "training_file", "validation": "validation_file"}  # OpenAI's names for these settings

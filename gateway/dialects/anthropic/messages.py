@@ -12,13 +12,13 @@ from starlette.responses import Response
 from ....protocol.errors import LocalError
 from ....protocol.inference import InferTask
 from ...limits import PROMPT_BODY_MAX_BYTES
+from ...routes.body import Body
 from ...routes.declaration import EVENTS, JSON, route
 from ...routing.market import Market
 from ...routing.model_limits import capable_providers
 from ...routing.response_stream import InferenceRequest
 from ..content import Content, content_turn, parse_content
 from ..dialogue import Messages
-from ..fields import Body
 from ..reply import Answer, Generation, ReplyApp, json_response
 from ..sampling import Probability, SamplingFields, SamplingOptions, Temperature
 from ..tasks import parse_output_schema, parse_stop_sequences, task_of

@@ -16,12 +16,12 @@ from starlette.types import ASGIApp
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, TokenLogprobs
 from ...limits import PROMPT_BODY_MAX_BYTES
+from ...routes.body import Body
 from ...routes.declaration import JSON, JSON_LINES, route
 from ...routing.market import Market
 from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseToolCall
 from ..content import content_turn, parse_image
 from ..dialogue import DialogueMessage, turn_of
-from ..fields import Body
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
 from ..reply import Answer, Generation, ReplyApp, json_response
 from ..sampling import SamplingFields

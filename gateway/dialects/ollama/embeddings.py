@@ -9,9 +9,9 @@ from collections.abc import Sequence
 import msgspec
 from starlette.requests import Request
 
+from ...routes.body import Body
 from ...routes.declaration import JSON, route
 from ...routing.market import Market
-from ..fields import Body
 from ..reply import Answer
 from ..vectors import EmbeddingInput, EmbeddingsApp, check_dimensions, texts_of
 

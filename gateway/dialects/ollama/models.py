@@ -11,10 +11,10 @@ from starlette.responses import Response
 from ....client.asking import ModelProviders
 from ....executor.limits import MODEL_IDLE_MAX_S
 from ....protocol.errors import LocalError
+from ...routes.body import Body
 from ...routes.declaration import JSON, route
 from ...routing.market import Market
 from ...routing.model_limits import capabilities
-from ..fields import Body
 from ..reply import json_response
 
 VERSION = "0.12.0"  # the Ollama release whose API the gateway implements

@@ -15,10 +15,10 @@ from starlette.requests import Request
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import TokenLogprobs
 from ...limits import PROMPT_BODY_MAX_BYTES
+from ...routes.body import Body
 from ...routes.declaration import EVENTS, JSON, route
 from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseToolCall
 from ..dialogue import Messages, turn_of
-from ..fields import Body
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
 from ..reply import Answer, Generation, ReplyApp, billing_metadata, encode_event
 from ..sampling import SamplingFields

@@ -13,9 +13,9 @@ from starlette.requests import Request
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, TokenLogprobs
 from ...limits import CHOICES_MAX, PROMPT_BODY_MAX_BYTES
+from ...routes.body import Body
 from ...routes.declaration import EVENTS, JSON, route
 from ...routing.response_stream import CompletedResponse, InferenceRequest
-from ..fields import Body
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
 from ..reply import Answer, Generation, ReplyApp, encode_event
 from ..sampling import SamplingFields

@@ -11,11 +11,11 @@ from starlette.requests import Request
 from ....protocol.errors import LocalError
 from ....protocol.inference import Turn
 from ...limits import PROMPT_BODY_MAX_BYTES
+from ...routes.body import Body
 from ...routes.declaration import EVENTS, JSON, route
 from ...routing.response_stream import InferenceRequest
 from ..content import Content, content_turn, parse_content
 from ..dialogue import DialogueMessage, earlier_call, turn_of
-from ..fields import Body
 from ..logprobs import parse_logprobs
 from ..reply import Answer, Generation, ReplyApp
 from ..sampling import Probability, SamplingFields, Temperature

@@ -13,9 +13,9 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ....protocol.errors import LocalError
 from ....scheduler.wire.supervision import plain_nursery
-from ...dialects.fields import Body
 from ...dialects.reply import encode_event, watch_disconnect
 from ...dialects.sampling import DEFAULT_TEMPERATURE, DEFAULT_TOP_K
+from ...routes.body import Body
 from ...routes.declaration import EVENTS, route
 from ...routes.responses import Deleted, Items
 from ...runs.stored import KeyRuns

@@ -10,9 +10,9 @@ from starlette.requests import Request
 
 from ....frontend.spec import FinetuneSpec
 from ....protocol.errors import LocalError
-from ...dialects.fields import read_object
 from ...files.files import File
 from ...limits import FILE_MAX_BYTES
+from ...routes.body import read_object
 from ...routes.declaration import BodySchema, route
 from ...runs.runner import Runner
 from ...runs.serving import RUN_BODIES, any_settings, run_schemas, spec_of_run

@@ -23,8 +23,8 @@ from ....protocol.errors import CyxError, LocalError
 from ....protocol.units import JobId
 from ....scheduler.wire.supervision import supervised
 from ...auth.owner import is_owner
-from ...dialects.fields import Body
 from ...refusals import Refused
+from ...routes.body import Body
 from ...routes.declaration import BINARY, OwnerOnly, route
 from ...routes.query import WholeNumber
 from ...routes.responses import Deleted, Listing

@@ -9,8 +9,8 @@ import trio
 
 from api_contract import strict_document, template_of, without_tuples
 from cyxnode.gateway.description import DECLARATIONS, openapi_document
+from cyxnode.gateway.openapi import build_openapi
 from cyxnode.gateway.routes.declaration import route
-from cyxnode.gateway.routes.openapi import build_openapi
 from cyxnode.gateway.routes.responses import Deleted
 from cyxnode.gateway.studio.runs.exports import Exporter
 from gateway_world import opened, opened_with_stopped_clock

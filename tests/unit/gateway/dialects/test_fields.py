@@ -10,9 +10,9 @@ import trio
 from starlette.requests import Request
 from trio.testing import MockClock
 
-from cyxnode.gateway.dialects.fields import Body
 from cyxnode.gateway.limits import GATEWAY_BODY_MAX_BYTES
 from cyxnode.gateway.refusals import Refused
+from cyxnode.gateway.routes.body import Body
 from cyxnode.protocol.errors import LocalError
 
 

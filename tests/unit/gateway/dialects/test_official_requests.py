@@ -17,9 +17,9 @@ from typing_extensions import get_type_hints, is_typeddict
 
 from cyxnode.gateway.batches.batch import lines_of
 from cyxnode.gateway.dialects import anthropic, ollama, openai
-from cyxnode.gateway.dialects.fields import read_object
 from cyxnode.gateway.files.files import File, Files
-from cyxnode.gateway.routes.pages import PageQuery, paginate
+from cyxnode.gateway.files.pages import PageQuery, paginate
+from cyxnode.gateway.routes.body import read_object
 from cyxnode.protocol.errors import LocalError
 from scripted_worker import Worker, ask
 

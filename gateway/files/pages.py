@@ -9,9 +9,9 @@ from msgspec import Meta, Struct
 
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import LocalError
-from ..files.record_store import StoredRecord
 from ..limits import PAGE_MAX
-from .responses import Item
+from ..routes.responses import Item
+from .record_store import StoredRecord
 
 Record = TypeVar("Record", bound=StoredRecord)
 View = TypeVar("View")

@@ -9,9 +9,9 @@ from typing import Any, get_args
 
 import msgspec
 
-from ..errors import error_type
-from .declaration import JSON, BodySchema, Declaration, OwnerOnly
-from .schemas import Schema, reference, request_schemas, response_schemas
+from .errors import error_type
+from .routes.declaration import JSON, BodySchema, Declaration, OwnerOnly
+from .routes.schemas import Schema, reference, request_schemas, response_schemas
 
 
 def build_openapi(declarations: Sequence[Declaration]) -> dict[str, Any]:
