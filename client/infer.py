@@ -88,7 +88,8 @@ def infer(
 
 
 async def _run_job(session: JobSession, model: str, task: InferTask, terms: JobTerms) -> Result:
-    request = await prompts_request(session.service, model, task, terms, lambda note: print_notes([note]))
+    home = session.folder.parent
+    request = await prompts_request(session.service, home, model, task, terms, lambda note: print_notes([note]))
     job = await session.submit(request)
     try:
         return await session.result(job)

@@ -34,7 +34,7 @@ async def prepare_inference(
     network: DemoNetwork, service: BuyerService, training: JobRequest, task: InferTask, report: Callable[[str], None]
 ) -> JobRequest:
     """Train the model, wait until all nodes serve it, and return the job request that runs `task` on it."""
-    from ...client.asking import find_model, inference_request
+    from ...client.asking import FIND_REGISTERED_TIMEOUT_S, find_model, inference_request
     from ...executor.serving.models.kinds.captured import draft_torch
     from ...executor.serving.models.record import write_record
     from ...frontend.jobs.text_model import captured_text_model
@@ -53,6 +53,6 @@ async def prepare_inference(
         registry_folder(network.home, None), draft.record, program=draft.program, weights=draft.weights
     )
     report(f"model      {MODEL} {registered.short_id}, {len(result.result)} bytes, registered on all nodes")
-    providers = await find_model(service, MODEL, nodes=len(network.nodes))
+    providers = await find_model(service, MODEL, nodes=len(network.nodes), within_s=FIND_REGISTERED_TIMEOUT_S)
     report(f"offered    by {len(providers.nodes)} nodes")
     return inference_request(providers, task, JobTerms())

@@ -91,7 +91,7 @@ def submit_infer(options: InferOptions) -> int:
 
         terms = replace(terms_of(options.terms), start_by_ms=options.start_by_ms)
         on_wait = None if options.estimate else partial(click.echo, err=True)
-        request = await prompts_request(service, model, task, terms, on_wait)
+        request = await prompts_request(service, options.profile.home, model, task, terms, on_wait)
         if request.task is not None and (options.detach or options.pin):
             message = "is not possible for a model on a server, whose responses are streamed to this process"
             raise LocalError(message, field="detach" if options.detach else "pin", fix="leave it out")

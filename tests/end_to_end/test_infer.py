@@ -28,6 +28,11 @@ class Network:
         words = log.read_text().split("CYXNODE_HOME=")[1].split()
         self.home, self.rpc = Path(words[0]), words[1].removeprefix("CYXNODE_RPC=")
 
+    def loaded_copies(self, model: str) -> int:
+        """Return how many nodes announce that they have loaded a model."""
+        lines = in_process(self.home, "market", "models", "--rpc", self.rpc, "--json").stdout.splitlines()
+        return sum(row["warm"] for row in map(json.loads, lines) if row["name"] == model)
+
     def ask(self, *arguments: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
         command = ("submit", "infer", "--model", "tiny-lm", "--rpc", self.rpc, *arguments)
         if stdin is None:
@@ -89,8 +94,9 @@ def test_a_real_model_in_llama_cpp_knows_the_capital_of_france(network: Network)
     priced = ("--price", "0.002")
     added = in_process(network.home, "models", "add", "smollm2", "--from", str(small_gguf()), "--no-try", *priced)
     assert added.returncode == 0, added.stderr
+    until(lambda: network.loaded_copies("smollm2") == 2, "the worker and its juror have loaded the model")
     question = ("--prompt", "What is the capital of France?", "--system", "You are a helpful assistant.")
-    ended = network.ask("--model", "smollm2", *question, "--num-predict", "16", "--json")
+    ended = network.ask("--model", "smollm2", *question, "--num-predict", "16", "--wait", "10m", "--json")
     assert ended.returncode == 0, ended.stderr
     end = json.loads(ended.stdout)
     assert "Paris" in end["results"][0]["text"]

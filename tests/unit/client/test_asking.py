@@ -6,14 +6,17 @@ from typing import Any
 
 import msgspec
 import pytest
+import trio
 
 from cyxnode.client.asking import (
+    FIND_TIMEOUT_S,
     NAMES_SHOWN_MAX,
     Offers,
     alternative_models,
     check_model_kind,
     inference_request,
     model_named,
+    prompts_request,
 )
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
@@ -24,6 +27,7 @@ from cyxnode.protocol.messages.presence import Capability, ModelOffer
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.buyer.terms import JobTerms
 from sample_messages import MESSAGES
+from talkers_world import ModelCompute, talkers
 
 CAPABILITY = next(message for message in MESSAGES if isinstance(message, Capability))
 TASK = InferTask(prompts=("Hello", "You"), num_predict=100)
@@ -109,3 +113,15 @@ def test_the_slowest_node_decides_how_much_work_it_is() -> None:
     assert work == sorted(set(work))
     seconds = 2 * (1 + (100 + 5 / 4) / TOKENS_PER_S_ASSUMED)
     assert work[-1] == seconds * REFERENCE_MFLOP_PER_S
+
+
+async def test_a_job_waits_longer_for_a_model_that_its_home_has_just_added(autojump_clock, monkeypatch, tmp_path):
+    offered_at_s = 3 * FIND_TIMEOUT_S
+    offers = ModelCompute.offers
+    monkeypatch.setattr(ModelCompute, "offers", lambda self: offers(self) if trio.current_time() > offered_at_s else ())
+    async with talkers(nodes=2) as network:
+        with pytest.raises(LocalError, match="no node serves sim"):
+            await prompts_request(network.service, tmp_path, "sim", TASK, JobTerms(), None)
+        monkeypatch.setattr("cyxnode.client.asking.is_model_registered", lambda home, _: home == tmp_path)
+        assert (await prompts_request(network.service, tmp_path, "sim", TASK, JobTerms(), None)).model == "sim"
+        assert trio.current_time() < offered_at_s + 3, "an idle node announces a new model at once"
