@@ -7,6 +7,8 @@ an invariant; 9 the doctor found a failure; 10 a rerun differs from the audited 
 
 from __future__ import annotations
 
+import atexit
+import gc
 import importlib
 import sys
 import warnings
@@ -225,9 +227,19 @@ def _warning_line(
     return f"warning: {location}{message}\n"
 
 
+def _skip_final_collections() -> None:
+    """Keep Python from collecting every loaded module at exit, which takes a sixth of a short command's time.
+
+    A process with PyTorch may have run a job file, whose open files only those collections would flush.
+    """
+    if "torch" not in sys.modules:
+        gc.freeze()
+
+
 def main() -> None:
     """Run the command line. An expected error prints one line, and an unexpected one prints a traceback."""
     enable_postponing()
+    atexit.register(_skip_final_collections)
     tolerate_encoding(sys.stdout)
     tolerate_encoding(sys.stderr)
     warnings.formatwarning = _warning_line

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING
 import click
 
 from ...client.training.preflight import check_finetuning, check_validation
+from ...common.garbage import collecting_rarely
 from ...frontend.spec import FinetuneSpec
 from ...scheduler.buyer.terms import terms_of
 from ..options.spec import spec_options
-from .startup import collecting_rarely, importing, show_phases
+from .startup import importing, show_phases
 from .train import TrainOptions, submit_training, training_options
 
 if TYPE_CHECKING:

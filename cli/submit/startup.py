@@ -15,9 +15,6 @@ import click
 from ...common.phases import begin_phase
 from ...common.screen import showing_phases
 
-YOUNG_OBJECTS_MAX = 500_000
-"""The allocations between two collections while a fine-tuning is prepared, which is some tens of MB."""
-
 
 def show_phases() -> None:
     """Write each phase to standard error until the current command ends."""
@@ -37,20 +34,3 @@ def importing(libraries: str) -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
-
-
-@contextmanager
-def collecting_rarely() -> Iterator[None]:
-    """Collect rarely, which still bounds the garbage of a large dataset, and then freeze what is left.
-
-    This is not for a job file, whose garbage may hold large tensors or open files."""
-    if "torch" in sys.modules:
-        yield
-        return
-    thresholds = gc.get_threshold()
-    gc.set_threshold(YOUNG_OBJECTS_MAX)
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.set_threshold(*thresholds)

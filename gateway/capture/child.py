@@ -12,6 +12,7 @@ import threading
 import time
 import warnings
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,6 +21,7 @@ import psutil
 
 from ...client.record.describing import spec_settings
 from ...client.requester.adapter import AdapterPlan
+from ...common.garbage import collecting_rarely
 from ...common.phases import begin_phase, reporting_phases
 from ...common.platforms import is_linux
 from ...frontend.ipfs.uri import is_ipfs
@@ -175,11 +177,15 @@ def _main(folder: Path) -> None:
     signals = os.dup(1)
     os.dup2(2, 1)  # What a library prints must not be taken for a reply.
     service = ModelService(ProgressWriter(folder))
+    is_first_call = True  # It imports the libraries.
     while sys.stdin.buffer.readline():
         method, *arguments = read_message(folder)
-        if method == "capture" and isinstance(arguments[0].spec, GraphSpec):
+        is_graph = method == "capture" and isinstance(arguments[0].spec, GraphSpec)
+        if is_graph:
             _limit_resources()
-        write_message(service.reply_to(method, *arguments), folder)
+        with collecting_rarely() if is_first_call and not is_graph else nullcontext():
+            write_message(service.reply_to(method, *arguments), folder)
+        is_first_call = False
         os.write(signals, b"\n")
 
 

@@ -11,6 +11,7 @@ import os
 import sys
 from typing import cast
 
+from ...common.garbage import collecting_rarely
 from ...executor.device.determinism import (
     CpuSettings,
     DeviceChoice,
@@ -33,10 +34,12 @@ def main(task: str, device_choice: str, instructions: str, threads: str, *argume
     """
     os.nice(WORKER_NICENESS)
     configure_environment(arithmetic=CpuSettings(cast(Instructions, instructions)))
-    pin_torch()
-    import torch
+    with collecting_rarely():
+        pin_torch()
+        import torch
 
-    from ...executor.kernels.registry import disable_kernels
+        from ...executor.kernels.registry import disable_kernels
+        from .throughput import measure
 
     if NO_OWN_KERNELS in arguments:
         disable_kernels("they do not work on this GPU")
@@ -44,8 +47,6 @@ def main(task: str, device_choice: str, instructions: str, threads: str, *argume
     device = choose_device(cast(DeviceChoice, device_choice))
     names = [name for name in arguments if name != NO_OWN_KERNELS]
     if task == "throughput":
-        from .throughput import measure
-
         print(json.dumps({name: measure(device, parse_precision(name)) for name in names}))
         return
     from ...executor.device.plain_kernels import kernels_of
