@@ -22,11 +22,14 @@ from cyxnode.ledger.contracts import layout
 collect_ignore = ["machines"]  # `make test-machines` names this folder explicitly
 pytest_plugins = ["clocks", "mock_cuda.fixtures", "skips"]
 os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # as in a worker: the threads of a recheck must not spin
+os.environ.setdefault("OMP_NUM_THREADS", "1")  # Many nodes share the cores, so threads would wait for each other.
 os.environ["CYXNODE_UPNP"] = "0"  # no test may search the real LAN for a router, or open its ports
 # No node of a test may keep the real machine awake, or be paused when it sleeps.
 os.environ["DBUS_SYSTEM_BUS_ADDRESS"] = os.environ["DBUS_SESSION_BUS_ADDRESS"] = "unix:path=/nonexistent"
 
 LONGEST_FILES = {"test_finetune_guide.py", "test_open_network.py"}
+LATE_LONG_FILES = {"test_python.py", "test_ray.py", "test_real_ollama.py", "test_slots.py", "test_wheels.py"}
+"""End-to-end files that take minutes, and that the alphabet would put last. They run in the middle instead."""
 
 settings.register_profile("local", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)
@@ -51,7 +54,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     seen = Counter[str]()
     for path in dict.fromkeys(item.path for item in items):
         folder = path.relative_to(Path(__file__).parent).parts[0]
-        places[path] = seen[folder]
+        is_late = folder == "end_to_end" and path.name in LATE_LONG_FILES
+        places[path] = seen[folder] // 2 if is_late else seen[folder]
         seen[folder] += 1
     items.sort(key=lambda item: (item.path.name not in LONGEST_FILES, places[item.path]))
 
@@ -68,11 +72,17 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
     return Scheduling(config, log) if config.getoption("dist") == "loadfile" else None
 
 
-def pytest_collection_finish() -> None:
-    """All that was imported stays: no search for garbage has to pass through it, which takes a tenth of the time."""
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(20_000)
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Pause the garbage collector while tests are imported, and keep their objects out of all later collections."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.set_threshold(20_000)
+        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -83,6 +93,12 @@ def pytest_runtest_setup() -> None:
         numpy.random.seed(0)
     if torch := sys.modules.get("torch"):
         torch.default_generator.manual_seed(0)
+
+
+@pytest.fixture
+def all_cores(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the nodes that a test starts use a thread for each core, as they do for users."""
+    monkeypatch.delenv("OMP_NUM_THREADS")
 
 
 @pytest.fixture(autouse=True)

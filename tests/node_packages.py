@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from patience import HANG_S
+
 NODE_MAJOR_MIN = 20
-INSTALL_LIMIT_S = 300
 
 
 def node_with(folder: Path, untried: str) -> str:
@@ -27,11 +28,11 @@ def node_with(folder: Path, untried: str) -> str:
     lock, installed = folder / "package-lock.json", folder / "node_modules" / ".installed-lock.json"
     if not installed.exists() or installed.read_bytes() != lock.read_bytes():
         try:
-            subprocess.run([npm, "ci"], cwd=folder, capture_output=True, text=True, timeout=INSTALL_LIMIT_S, check=True)
+            subprocess.run([npm, "ci"], cwd=folder, capture_output=True, text=True, timeout=HANG_S, check=True)
         except subprocess.CalledProcessError as failed:
             pytest.skip(f"SKIPPED, NOT PASSED: npm ci failed: {failed.stderr.strip()[-300:]}")
         except subprocess.TimeoutExpired:
-            pytest.skip(f"SKIPPED, NOT PASSED: npm ci took longer than {INSTALL_LIMIT_S} s, so {untried}")
+            pytest.skip(f"SKIPPED, NOT PASSED: npm ci took longer than {HANG_S:g} s, so {untried}")
         shutil.copyfile(lock, installed)
     return found
 

@@ -386,7 +386,7 @@ def test_another_worker_takes_the_place_of_a_killed_one(quick_network: Network, 
 
 
 def test_a_model_comes_to_the_market_and_leaves_it(network: Network) -> None:
-    heard = network.run("market", "models")
+    heard = network.run("market", "models", "--wait", "60")
     assert heard.returncode == 0, heard.stderr
     assert heard.stdout.startswith("no node serves a model: "), heard.stdout
     weights, log = network.home / "weights", network.log("server")

@@ -129,8 +129,11 @@ def homes(tmp_path):
 
 
 def check_commands_without_the_chain(homes, job_id, computed_steps):
-    queue = homes.ask("queue", code=4)  # The exit code says that the chain is off.
-    assert [job["job_id"] for provider in queue["providers"] for job in provider["jobs"]] == [job_id]
+    def queued_jobs():
+        queue = homes.ask("queue", code=4)  # The exit code says that the chain is off.
+        return [job["job_id"] for provider in queue["providers"] for job in provider["jobs"]]
+
+    assert until(queued_jobs, "the worker answers in time") == [job_id]
     lines = homes.output_of(homes.start("buyer", "job", "list", "--json")).splitlines()
     [job] = (job for job in map(json.loads, lines) if job["job_id"] == job_id)
     assert job["activity"]["state"] != "unknown" and job["activity"]["progress"] > 0
@@ -206,7 +209,7 @@ def test_a_tiny_model(homes, tmp_path, monkeypatch):
 
 
 @pytest.mark.soak
-def test_the_example_of_the_readme(homes):
+def test_the_example_of_the_readme(homes, all_cores):
     """The job has twice its usual epochs, because an instalment is never shorter than its verification."""
     training = (REPOSITORY, EXAMPLES / "chats.jsonl", "--epochs", "6")
     run_scenario(homes, training, full_disk_s=60, answer="The capital of Velmoria is Tarnwick.", is_paid_first=False)

@@ -64,7 +64,7 @@ def margins(*adapters):
 
 
 @pytest.mark.parametrize("with_dpo", [False, pytest.param(True, marks=pytest.mark.soak)], ids=["chats", "and DPO"])
-def test_a_model_learns_and_answers_in_chat_and_ollama(tmp_path, monkeypatch, with_dpo):
+def test_a_model_learns_and_answers_in_chat_and_ollama(tmp_path, monkeypatch, all_cores, with_dpo):
     """test_gateway.py has DPO on real processes too, with a tiny model."""
     small_gguf(), installed_program("ollama")  # each skips the test where it cannot be had
     home, work = tmp_path / "home", tmp_path / "work"

@@ -17,7 +17,7 @@ import psutil
 import pytest
 
 from browsers import CONTRAST, FITS_WIDTH, open_browser
-from commands import cyxnode, descendants, job_file, left_over, ready_line, started, until
+from commands import descendants, in_process, job_file, left_over, ready_line, started, until
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from patience import HANG_S
@@ -229,7 +229,8 @@ def test_a_model_is_fine_tuned_and_improved_by_dpo_by_openais_client(gateway: di
 
 
 def test_any_module_is_trained_by_the_jobs_api(gateway: dict[str, Any], tmp_path: Path) -> None:
-    packed = cyxnode(tmp_path, "submit", "train", str(job_file(tmp_path)), "--pack", str(tmp_path / "order"))
+    order = str(job_file(tmp_path))
+    packed = in_process(tmp_path, "submit", "train", order, "--pack", str(tmp_path / "order"))
     assert packed.returncode == 0, packed.stderr
     with httpx.Client(base_url=gateway["url"], headers={"x-api-key": gateway["key"]}, timeout=HANG_S) as client:
         file = client.post("/v1/files", data={"purpose": "training"}, files={"file": (tmp_path / "order").read_bytes()})
@@ -273,7 +274,8 @@ def test_the_dashboard_is_used_by_keyboard(gateway: dict[str, Any], browser: Any
         page.keyboard.press("Enter")
     assert verify_receipt(json.loads(receipt.value.path().read_text()))
     order = {"model": "smollm2", "prompt": FRANCE, "max_tokens": 8}
-    httpx.post(f"{gateway['url']}/v1/jobs", json=order, headers={"x-api-key": gateway["key"]}).raise_for_status()
+    headers = {"x-api-key": gateway["key"]}
+    httpx.post(f"{gateway['url']}/v1/jobs", json=order, headers=headers, timeout=HANG_S).raise_for_status()
     page.goto(f"{gateway['url']}/#/runs?tab=jobs")
     page.focus(".runs-name:has-text('1 prompt to')")
     page.keyboard.press("Enter")

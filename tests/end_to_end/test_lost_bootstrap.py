@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from commands import LOGGED, cyxnode, job_file, processes, ready_line, seen, until
+from commands import LOGGED, in_process, job_file, processes, ready_line, seen, until
 from patience import HANG_S
 
 pytestmark = pytest.mark.slow
@@ -47,9 +47,9 @@ def test_the_network_outlives_its_bootstrap_node(tmp_path: Path) -> None:
         newcomer = ready_line(start("e", "run", *common, *door, "--name", "e", *NODE))["node"]
         until(lambda: newcomer in seen(home / "a2.log"), "the newcomer is seen by the restarted node")
 
-        assert cyxnode(home, "chain", "airdrop", "--cyx", "50", "--rpc", rpc).returncode == 0
+        assert in_process(home, "chain", "airdrop", "--cyx", "50", "--rpc", rpc).returncode == 0
         order = str(job_file(tmp_path, epochs="20"))
-        ended = cyxnode(home, "submit", "train", order, "--rpc", rpc, *door, "--json")
+        ended = in_process(home, "submit", "train", order, "--rpc", rpc, *door, "--json")
         assert ended.returncode == 0, ended.stderr
         assert json.loads(ended.stdout)["status"] == "settled"
 

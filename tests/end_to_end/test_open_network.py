@@ -13,7 +13,7 @@ from string import Template
 
 import pytest
 
-from commands import EXAMPLES, LOGGED, events, ready_line, started, until
+from commands import EXAMPLES, LOGGED, events, ready_line, seen, started, until
 from cyxnode.client.profile import identity, make_key
 from cyxnode.protocol.evidence.verification import VERIFIED
 from cyxnode.protocol.units import base58
@@ -114,9 +114,13 @@ def found_network(hosts):
 def test_newcomers_join_and_jobs_are_paid_after_the_founder_has_left(hosts, tmp_path):
     founder, report = found_network(hosts)
     first_address = report["join"]
-    ready_line(hosts.start("second", *hosts.command("bootstrap run", PEER=first_address), "--json"))
+    bootstrap = hosts.command("bootstrap run", PEER=first_address)
+    ready_line(hosts.start("second", *bootstrap, "--json"))
     processes = [hosts.start(peer, *hosts.command("cyxnode run", PEER=first_address), "--json") for peer in PEERS]
     nodes = [ready_line(process) for process in processes]
+    logs = [hosts.log(peer, hosts.command("cyxnode run", PEER=first_address)) for peer in PEERS]
+    until(lambda: all(len(seen(log)) >= len(PEERS) - 1 for log in logs), "the peers know each other")
+    until(lambda: seen(hosts.log("second", bootstrap)), "the second bootstrap node knows a peer")
     assert report["fingerprint"] in hosts.run("client", *hosts.command("network join", PEER=first_address))
 
     hosts.world.unplug("founder")
@@ -133,11 +137,12 @@ def test_newcomers_join_and_jobs_are_paid_after_the_founder_has_left(hosts, tmp_
     hosts.serve_ollama("ninth", "smollm2:135m")
     hosts.run("ninth", *hosts.command("models add"))
     assert ready_line(hosts.start("ninth", *run, "--json"))["node"] == wallet
+    until(lambda: any(wallet in seen(log) for log in logs), "a peer sees the ninth")
     until(lambda: wallet in hosts.run("client", *hosts.command("market nodes")), "the client sees the ninth peer")
 
     model = str(save_tiny_model(tmp_path / "tiny"))
     finetune = [model if word == REPOSITORY else word for word in hosts.command("finetune")]
-    result = json.loads(hosts.run("client", *finetune, "--max-steps", "4", "--json"))
+    result = json.loads(hosts.run("client", *finetune, "--max-steps", "4", "--wait", "10m", "--json"))
     assert (result["status"], result["verification"]["verdict"]) == ("settled", VERIFIED)
     assert "jurors were selected and paid" in hosts.run("client", "receipt", "verify", result["receipt"], "--on-chain")
 

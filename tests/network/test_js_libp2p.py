@@ -49,7 +49,7 @@ def prepared() -> Path:
     """The folder with the packages; skips, saying why, where there is no node or npm or they cannot install."""
     if shutil.which("node") is None or shutil.which("npm") is None:
         pytest.skip("js-libp2p NOT TESTED: node and npm are not installed")
-    done = subprocess.run(["node", FOLDER / "prepare.mjs"], capture_output=True, text=True, timeout=300, check=False)
+    done = subprocess.run(["node", FOLDER / "prepare.mjs"], capture_output=True, text=True, timeout=HANG_S, check=False)
     if done.returncode:
         pytest.skip(f"js-libp2p NOT TESTED: npm could not install its packages: {done.stderr[-300:]}")
     return Path(done.stdout.strip())

@@ -213,7 +213,9 @@ def test_the_commands_of_its_readme(sh):
     assert audit["ranking"][0]["estimated_ms"] > 0 and audit["price_is_limit"] is False
 
     def metrics():
-        texts = [httpx.get(f"{node['metrics']}/metrics", trust_env=False).text for node in nodes]
+        texts = [
+            httpx.get(f"{node['metrics']}/metrics", timeout=commands.HANG_S, trust_env=False).text for node in nodes
+        ]
         samples = re.findall(r"^cyxnode_(\w+)\S* (\S+)$", "".join(texts), re.MULTILINE)
         return {name: sum(float(value) for one, value in samples if one == name) for name, *_ in ROWS}
 

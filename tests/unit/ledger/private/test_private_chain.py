@@ -154,7 +154,7 @@ def test_requests_and_answers_are_bounded(chain):
     assert "hold more than" in call(chain, "getMultipleAccounts", code, {"encoding": "base64"})["error"]["message"]
     upgrade = {"connection": "upgrade", "upgrade": "websocket", "sec-websocket-version": "13"}
     upgrade["sec-websocket-key"] = b64encode(bytes(16)).decode()
-    assert httpx2.get(chain.url, headers=upgrade, trust_env=False, verify=False).status_code == 403
+    assert httpx2.get(chain.url, headers=upgrade, timeout=HANG_S, trust_env=False, verify=False).status_code == 403
 
 
 def test_a_costly_client_is_slowed_down_and_others_are_not(chain, monkeypatch):
