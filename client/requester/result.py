@@ -15,7 +15,7 @@ from ...protocol.evidence.verification import Verification
 from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
-from ...scheduler.buyer.log.phases import Outcome
+from ...scheduler.buyer.log.phases import PHASE_OUTCOMES, Outcome
 from ...scheduler.contract.start_comparison import StartComparison
 from ..record.activity import JobActivity
 from ..record.comparison import comparison_of
@@ -82,6 +82,9 @@ class Result:
     def __post_init__(self) -> None:
         if self.cost_micro_cyx and self.money == Money():  # callers from before `money` existed pass only the cost
             object.__setattr__(self, "money", Money.of_sum(self.cost_micro_cyx))
+        if self.outcome is None and self.job_state == JobState.ENDED:  # Such callers pass only `status`, too.
+            outcomes = {phase.value: outcome for phase, outcome in PHASE_OUTCOMES.items()}
+            object.__setattr__(self, "outcome", outcomes.get(self.status))
 
     @property
     def view(self) -> RunView:
