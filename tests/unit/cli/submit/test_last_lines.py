@@ -26,6 +26,7 @@ def test_files_figures_and_cost() -> None:
     assert [line[14:] for line in lines[1:]] == [
         "settled", "w.safetensors", "loss 0.25  accuracy 0.5", "r.json", "1.50 s", "5.000000 CYX",
         "work 4.900000, verification 0.100000", "3.000000 CYX; the unspent part is refunded", "0.000065000 SOL",
+        "completed",
         "not verified: a cause",
     ]  # fmt: skip
 
