@@ -11,7 +11,7 @@ import msgspec
 
 from .errors import error_type
 from .routes.declaration import JSON, BodySchema, Declaration, OwnerOnly
-from .routes.schemas import Schema, reference, request_schemas, response_schemas
+from .routes.schemas import Schema, reference, referenced_name, request_schemas, response_schemas
 
 
 def build_openapi(declarations: Sequence[Declaration]) -> dict[str, Any]:
@@ -22,7 +22,7 @@ def build_openapi(declarations: Sequence[Declaration]) -> dict[str, Any]:
     paths = dict[str, dict[str, Any]]()
     for declaration in declarations:
         operations = paths.setdefault(declaration.path.replace(":path}", "}"), {})
-        operations[declaration.method.lower()] = _operation(declaration, requests, responses)
+        operations[declaration.method.lower()] = _operation(declaration, requests, responses, schemas)
     security_schemes = {"key": {"type": "http", "scheme": "bearer"}}
     return {
         "openapi": "3.1.0",
@@ -33,7 +33,9 @@ def build_openapi(declarations: Sequence[Declaration]) -> dict[str, Any]:
     }
 
 
-def _operation(declaration: Declaration, requests: dict[Any, Schema], responses: dict[Any, Schema]) -> dict[str, Any]:
+def _operation(
+    declaration: Declaration, requests: dict[Any, Schema], responses: dict[Any, Schema], schemas: dict[str, Schema]
+) -> dict[str, Any]:
     success: dict[str, Any] = {"description": "Success"}
     if declaration.media:
         success["content"] = {media_type: {} for media_type in declaration.media}
@@ -49,7 +51,8 @@ def _operation(declaration: Declaration, requests: dict[Any, Schema], responses:
     if bodies := declaration.bodies:
         forms = [reference(body.name) if isinstance(body, BodySchema) else requests[body.kind] for body in bodies]
         media_type = bodies[0].media_type if isinstance(bodies[0], BodySchema) else JSON
-        operation["requestBody"] = {"required": True, "content": _content(media_type, forms)}
+        is_required = all(schemas[referenced_name(form)]["required"] for form in forms)  # No body is read as {}.
+        operation["requestBody"] = {"required": is_required, "content": _content(media_type, forms)}
     if declaration.access == "public":
         operation["security"] = []
     if isinstance(declaration.access, OwnerOnly):

@@ -30,13 +30,13 @@ def request_schemas(bodies: list[RequestBody]) -> tuple[dict[Any, Schema], dict[
     references, schemas = _components(parser.kind for parser in parsers)
     schemas |= {body.name: body.build() for body in dict.fromkeys(b for b in bodies if isinstance(b, BodySchema))}
     for parser in parsers:
-        schemas[_name(references[parser.kind])]["properties"] |= parser.extra_fields()
+        schemas[referenced_name(references[parser.kind])]["properties"] |= parser.extra_fields()
     for schema in schemas.values():  # Every optional field also accepts null.
         fields = schema["properties"]
         for name in fields.keys() - set(schema["required"]):
             fields[name] = fields[name] and {"anyOf": [fields[name], {"type": "null"}]}
     for parser in parsers:
-        schema = schemas[_name(references[parser.kind])]
+        schema = schemas[referenced_name(references[parser.kind])]
         schema["properties"] |= {name: {"enum": [*values, None]} for name, values in parser.neutral.items()}
         schema["properties"] |= {name: {} for name in sorted(parser.ignored)}
         schema["additionalProperties"] = False
@@ -49,7 +49,7 @@ def response_schemas(kinds: list[Any], used_names: Collection[str]) -> tuple[dic
     _collect_objects(inspect.multi_type_info(kinds), objects)
     references, schemas = _components([*kinds, *objects])
     for kind, info in objects.items():
-        schema = schemas[_name(references[kind])]
+        schema = schemas[referenced_name(references[kind])]
         omitted_fields = _omitted_fields(info)
         schema["required"] = [name for name in schema["properties"] if name not in omitted_fields]
         for name in schema["required"]:
@@ -68,7 +68,7 @@ def _components(kinds: Iterable[Any]) -> tuple[dict[Any, Schema], dict[str, Sche
     return dict(zip(kinds, references, strict=True)), schemas
 
 
-def _name(schema: Schema) -> str:
+def referenced_name(schema: Schema) -> str:
     return str(schema["$ref"]).rpartition("/")[2]
 
 

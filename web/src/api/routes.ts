@@ -16,7 +16,7 @@ export type Result<M extends Method, P extends keyof paths> = paths[P][M] extend
 /** What a request may contain. `name` fills the path's placeholder. */
 export type Arguments<M extends Method, P extends keyof paths> = {
   query?: paths[P][M] extends { parameters: { query?: infer Query } } ? Query : never;
-  body?: paths[P][M] extends { requestBody: infer Body } ? Json<Body> : never;
+  body?: paths[P][M] extends { requestBody?: infer Body } ? Json<Body> : never;
   /** A body with values as the user has typed them. The server checks it, and explains what is wrong. */
   input?: object;
 } & (P extends `${string}{name}${string}` ? { name: string } : { name?: never });
