@@ -9,6 +9,7 @@ wheel's build hook runs it before cyxnode is installed.
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import shutil
 import subprocess
@@ -90,7 +91,11 @@ class Bundle:
             (copy / name).parent.mkdir(parents=True, exist_ok=True)
             (copy / name).write_bytes(content)
         download_fix = "try again while npm's registry is reachable, or name a mirror in NPM_CONFIG_REGISTRY"
-        _run([deno, "install", "--quiet", "--frozen", "--prod"], copy, download_fix)
+        _run([deno, "install", "--quiet", "--frozen", "--lockfile-only"], copy, download_fix)
+        # The lock file is now known to pin everything. Even with `--prod`, Deno would download the linters in it.
+        package = json.loads(sources["package.json"]) | {"devDependencies": {}}
+        (copy / "package.json").write_text(json.dumps(package), "ascii")
+        _run([deno, "install", "--quiet"], copy, download_fix)
         _run([deno, "run", "--quiet", "-A", "npm:vite", "build", "--logLevel", "error"], copy, "correct it in web/")
         self._publish(copy / "dist", _digest(sources))
 
