@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
-from pathlib import Path
 from statistics import median_low
 
 import trio
@@ -42,7 +41,6 @@ from ..scheduler.buyer.request import JobRequest, OrderSize
 from ..scheduler.buyer.service import BuyerService
 from ..scheduler.buyer.terms import JobTerms
 from .limits import TOKENS_READ_PER_S_ASSUMED
-from .local.models import is_model_registered
 
 FIND_TIMEOUT_S = 10.0
 FIND_REGISTERED_TIMEOUT_S = 45.0  # for a model of this home's registry, which a running node may not have announced yet
@@ -249,18 +247,22 @@ def absence_after_wait(message: str, terms: JobTerms, offers: Offers) -> str:
 
 async def prompts_request(
     service: BuyerService,
-    home: Path,
     model: str,
     task: InferTask,
     terms: JobTerms,
     on_wait: Callable[[str], None] | None,
+    *,
+    is_registered: bool,
 ) -> JobRequest:
-    """Find a model and build an inference job. With `on_wait`, an absent model is awaited for the terms' `wait`."""
+    """Find a model and build an inference job. With `on_wait`, an absent model is awaited for the terms' `wait`.
+
+    `is_registered` says that the buyer's own home has the model, so that its node may be about to announce it.
+    """
     clock = service.party.wire.clock
     terms = with_deadline(terms, clock)
     only = (await service.resolve(terms.sellers)).only
     find = partial(find_model, service, model, judged=bool(terms.min_jurors), only=only)
-    within_s = FIND_REGISTERED_TIMEOUT_S if is_model_registered(home, model) else FIND_TIMEOUT_S
+    within_s = FIND_REGISTERED_TIMEOUT_S if is_registered else FIND_TIMEOUT_S
     while True:
         try:
             providers = await find(within_s=within_s)

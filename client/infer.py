@@ -21,6 +21,7 @@ from ..scheduler.buyer.terms import JobTerms, terms_of
 from ..scheduler.contract.watcher import NO_JOB
 from ..scheduler.wire.supervision import supervised
 from .asking import prompts_request
+from .local.models import is_model_registered
 from .requester.client import Client, in_session
 from .requester.finishing import warn_of
 from .requester.result import Result
@@ -88,8 +89,10 @@ def infer(
 
 
 async def _run_job(session: JobSession, model: str, task: InferTask, terms: JobTerms) -> Result:
-    home = session.folder.parent
-    request = await prompts_request(session.service, home, model, task, terms, lambda note: print_notes([note]))
+    is_registered = is_model_registered(session.folder.parent, model)
+    request = await prompts_request(
+        session.service, model, task, terms, lambda note: print_notes([note]), is_registered=is_registered
+    )
     job = await session.submit(request)
     try:
         return await session.result(job)

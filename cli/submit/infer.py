@@ -88,10 +88,12 @@ def submit_infer(options: InferOptions) -> int:
 
     async def make_request(service: BuyerService) -> JobRequest:
         from ...client.asking import prompts_request
+        from ...client.local.models import is_model_registered
 
         terms = replace(terms_of(options.terms), start_by_ms=options.start_by_ms)
         on_wait = None if options.estimate else partial(click.echo, err=True)
-        request = await prompts_request(service, options.profile.home, model, task, terms, on_wait)
+        is_registered = is_model_registered(options.profile.home, model)
+        request = await prompts_request(service, model, task, terms, on_wait, is_registered=is_registered)
         if request.task is not None and (options.detach or options.pin):
             message = "is not possible for a model on a server, whose responses are streamed to this process"
             raise LocalError(message, field="detach" if options.detach else "pin", fix="leave it out")

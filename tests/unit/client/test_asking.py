@@ -115,13 +115,13 @@ def test_the_slowest_node_decides_how_much_work_it_is() -> None:
     assert work[-1] == seconds * REFERENCE_MFLOP_PER_S
 
 
-async def test_a_job_waits_longer_for_a_model_that_its_home_has_just_added(autojump_clock, monkeypatch, tmp_path):
+async def test_a_job_waits_longer_for_a_model_that_its_home_has_just_added(autojump_clock, monkeypatch):
     offered_at_s = 3 * FIND_TIMEOUT_S
     offers = ModelCompute.offers
     monkeypatch.setattr(ModelCompute, "offers", lambda self: offers(self) if trio.current_time() > offered_at_s else ())
     async with talkers(nodes=2) as network:
         with pytest.raises(LocalError, match="no node serves sim"):
-            await prompts_request(network.service, tmp_path, "sim", TASK, JobTerms(), None)
-        monkeypatch.setattr("cyxnode.client.asking.is_model_registered", lambda home, _: home == tmp_path)
-        assert (await prompts_request(network.service, tmp_path, "sim", TASK, JobTerms(), None)).model == "sim"
+            await prompts_request(network.service, "sim", TASK, JobTerms(), None, is_registered=False)
+        request = await prompts_request(network.service, "sim", TASK, JobTerms(), None, is_registered=True)
+        assert request.model == "sim"
         assert trio.current_time() < offered_at_s + 3, "an idle node announces a new model at once"
