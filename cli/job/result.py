@@ -37,7 +37,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     """Print the paths of the result and receipt of JOB_ID, and download them if needed. If the job is
     detached or its `submit` has exited, wait for it to end first; Ctrl-C leaves it running."""
     from ...client.record.comparison import comparison_of
-    from ...client.record.run_view import RunView
+    from ...client.record.run_view import RunView, step_counts
     from ...client.record.states import JobState
     from ...client.requester.adapter import plan_of_job
     from ...client.requester.finishing import finish
@@ -117,6 +117,8 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
             saved = replace(read_result(job_log, files, exact=False), status=state, reason=reason)
             job_result = finish(saved, adapter=adapter, folder=folder, pin=pin)
         job_result = replace(job_result, job_state=view.state, outcome=view.outcome, activity=None)
+        steps_done, steps_ordered = step_counts(job_log)
+        job_result = replace(job_result, steps_done=steps_done, steps_ordered=steps_ordered)
         if (writer := job_index.record_writer(job_log)) is not None:
             writer.finish(job_result.files)
     code = print_result(job_result, as_json=as_json)
@@ -149,7 +151,7 @@ def print_result(job_result: Result, *, as_json: bool, more_json: Mapping[str, o
     file_labels = (*RESULT_FILES, *(label for label in ("adapter", "pinned") if label in files))
     has_result = any(label in files for label in RESULTS)
     if as_json:
-        ending = {"job_state": job_result.job_state, "outcome": job_result.outcome}
+        ending = {key: getattr(job_result, key) for key in ("job_state", "outcome", "steps_done", "steps_ordered")}
         paths = {label: files.get(label, "") for label in file_labels}
         figures = money_json(money) | saved_worker_figures(files) | checkpoints_json(files, name)
         figures |= comparison_json(job_result.start_comparison)

@@ -55,6 +55,7 @@ class RunEvent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     detail: str = ""
     level: Level = "info"
     unverified: bool = False  # see `Stage`
+    outcome: str = ""
     step: int | None = None
     metrics: dict[str, int | float] = {}
 

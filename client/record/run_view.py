@@ -16,6 +16,7 @@ from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, ST
 from ..limits import ID_SHOWN
 from .activity import JobActivity, delay_activity, local_forecast, with_detail
 from .duration import remaining_s
+from .entries import RunLink
 from .states import DELAYS, JobState
 
 FETCH = "cyxnode job result {job}"
@@ -63,6 +64,13 @@ def run_name(job_log: JobLog) -> str:
     if job_log.placed is not None and job_log.placed.name:
         return job_log.placed.name
     return base58(job_log.jobs[0].job)[:ID_SHOWN] if job_log.jobs else job_log.name
+
+
+def step_counts(job_log: JobLog) -> tuple[int | None, int | None]:
+    """Return the steps in a training's result and those that were ordered. Each is None if it is not known."""
+    if job_log.placed is None or not job_log.placed.run:
+        return None, None
+    return job_log.done_units, RunLink.decode(job_log.placed.run).steps
 
 
 def job_activity(job_log: JobLog, now_ms: int, *, running: bool, report: JobActivity | None = None) -> JobActivity:

@@ -64,7 +64,12 @@ class RunRecord(RecordedRun):
         """Store a job's stage or metrics."""
         if isinstance(event, Stage):
             stage = RunEvent(
-                at_ms=event.at_ms, kind="stage", name=event.name, detail=event.detail, unverified=event.unverified
+                at_ms=event.at_ms,
+                kind="stage",
+                name=event.name,
+                detail=event.detail,
+                unverified=event.unverified,
+                outcome=event.outcome,
             )
             self._append(stage, node)
         elif event.batch or event.validation:

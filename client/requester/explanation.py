@@ -19,7 +19,7 @@ from ...scheduler.buyer.log.phases import JobPhase, Outcome
 from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
 from ...scheduler.contract.decline_text import counted, decline_text
 from ..record.activity import JobActivity
-from ..record.run_view import RunView
+from ..record.run_view import RunView, step_counts
 from ..record.states import DELAYS, JobState
 
 UNDECIDED = frozenset({JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED, JobPhase.UNSOLD})
@@ -276,6 +276,8 @@ def _explain_ended(job_log: JobLog, shows_prices: bool) -> Explanation:
         why = f"it produced no result: {cause}{cost}"
         return Explanation(why, advice=('submit it again with precision="float32", which has no inconclusive verdict',))
     result_advice = (f"see where it is: cyxnode job result {job_log.name}",)
+    steps_done, steps_ordered = step_counts(job_log)
+    delivery = "you have the result " + (f"after {steps_done:,} of {steps_ordered:,} steps" if steps_done else "so far")
     match job_log.outcome:
         case _ if job_log.is_deleted:
             return Explanation(f"its run was deleted, and only its receipt is kept{cost}")
@@ -288,10 +290,14 @@ def _explain_ended(job_log: JobLog, shows_prices: bool) -> Explanation:
             why = "you have the result" + f", and the worker was paid {payment_text}" * shows_prices
             return Explanation(why, advice=result_advice)
         case Outcome.STOPPED_EARLY:
-            return Explanation(f"you have the result; `patience` ended the job: {cause}{cost}", advice=result_advice)
+            return Explanation(
+                f"`patience` told the worker to stop when {cause}; {delivery}{cost}", advice=result_advice
+            )
         case Outcome.FAILED if job_log.phase is JobPhase.SETTLED:
-            why = f"it ended early: {cause}; you have the result until then{cost}"
+            why = f"it ended early: {cause}; {delivery}{cost}"
             return Explanation(why, advice=(*result_advice, *retry_advice))
+        case Outcome.CANCELLED if steps_done:
+            return Explanation(f"it was cancelled, and {delivery}{cost}", advice=result_advice)
         case Outcome.UNSOLD:
             return Explanation(f"no node started it: {cause}{cost}", advice=() if job_log.declines else retry_advice)
         case Outcome.FAILED:

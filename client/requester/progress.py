@@ -216,7 +216,7 @@ class JobProgress:
             detail = Wait(stage.name, detail).text(self.job)
         if stage.name in ("claimed", "carried", "checkpoint"):
             detail = with_unit_name(detail, self.units)
-        return stage_text(stage.name, detail, self.display, unverified=stage.unverified)
+        return stage_text(stage.outcome or stage.name, detail, self.display, unverified=stage.unverified)
 
     def _delay_activity(self, now_s: float) -> JobActivity | None:
         if self._delay is None:

@@ -19,8 +19,7 @@ from ...scheduler.buyer.log.phases import PHASE_OUTCOMES, Outcome
 from ...scheduler.contract.start_comparison import StartComparison
 from ..record.activity import JobActivity
 from ..record.comparison import comparison_of
-from ..record.entries import RunLink
-from ..record.run_view import RunView
+from ..record.run_view import RunView, step_counts
 from ..record.states import JobState
 from ..world import SystemClock
 from .pinning import ANSWERS_FIX, pin_result
@@ -76,7 +75,7 @@ class Result:
     outcome: Outcome | None = None
     """How the job has ended, or None while it is open."""
     steps_done: int | None = None
-    """The steps that a training has done, of `steps_ordered`. Both are None if they are not recorded."""
+    """The steps that a training has done, of `steps_ordered`. Each is None if it is not recorded."""
     steps_ordered: int | None = None
 
     def __post_init__(self) -> None:
@@ -132,6 +131,7 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         reason = "its run was deleted"
     metrics = {} if job_log.worked is None else job_log.worked[1].metrics.named(ended=True)
     view = RunView.of(job_log, SystemClock().unix_ms(), running=True)
+    steps_done, steps_ordered = step_counts(job_log)
     result = Result(
         job_log.name,
         job_log.phase.value,
@@ -149,12 +149,11 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         activity=None if job_log.ended else view.activity,
         job_state=view.state,
         outcome=view.outcome,
+        steps_done=steps_done,
+        steps_ordered=steps_ordered,
     )
     if "weights" not in files:
         return result
-    if job_log.placed is not None and job_log.placed.run:
-        steps_ordered = RunLink.decode(job_log.placed.run).steps
-        result = replace(result, steps_done=min(job_log.paid_units, steps_ordered), steps_ordered=steps_ordered)
     folder = Path(files["weights"]).parent
     index = read_index(folder, job_log.name)
     best_metrics = job_log.worked[1].metrics.result_micro if job_log.worked is not None and index.best_step else {}

@@ -21,7 +21,7 @@ from ..limits import ID_SHOWN
 from ..network.display import Display
 from ..record.activity import JobActivity
 from ..record.comparison import comparison_of
-from ..record.run_view import RunView
+from ..record.run_view import RunView, step_counts
 from ..record.states import JobState
 from ..record.store import RunRecord
 from ..world import SystemClock
@@ -77,6 +77,8 @@ class JobSummary:
     """The job's state, which is the same in every command and route. Prefer it and `outcome` to `status`."""
     outcome: Outcome | None = None
     """How the job has ended, or None while it is open."""
+    steps_done: int | None = None  # see `Result`
+    steps_ordered: int | None = None
     is_deleted: bool = False
     """Whether its run was deleted, so that only its cost and its receipt remain."""
 
@@ -101,6 +103,7 @@ def summarise(
     damaged_count = job_log.damaged + job_log.costs.damaged + job_log.is_delay_damaged
     comparison = comparison_of(job_log, record)
     view = RunView.of(job_log, now_ms or SystemClock().unix_ms(), running=running, report=report)
+    steps_done, steps_ordered = step_counts(job_log)
     summary = JobSummary(
         job_id=job_log.name,
         earlier_ids=tuple(base58(announcement.job) for announcement in job_log.jobs[:-1]),
@@ -132,6 +135,8 @@ def summarise(
         activity=view.activity,
         job_state=view.state,
         outcome=view.outcome,
+        steps_done=steps_done,
+        steps_ordered=steps_ordered,
         is_deleted=job_log.is_deleted,
         start_comparison=comparison,
         worse_than_start=None if comparison is None else comparison.is_worse,

@@ -208,7 +208,10 @@ class ActiveRun:
             error = ExecutionFailed(f"the job produced no result: {result.reason or result.status}")
             return self.fail(error, None if result.outcome is None or result.outcome.is_success else result.outcome)
         self._update(
-            best_step=result.best_step, start_comparison=result.start_comparison, verification=result.verification
+            best_step=result.best_step,
+            start_comparison=result.start_comparison,
+            verification=result.verification,
+            reason=result.reason,
         )
         if result.start_comparison is not None and result.start_comparison.is_worse:
             self._warn(result.start_comparison.warning)

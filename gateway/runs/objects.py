@@ -29,6 +29,7 @@ class Run(Struct, kw_only=True):
     name: str
     job_state: JobState
     outcome: Outcome | None
+    reason: str  # why it has ended before its last step
     status: Status
     created_at: int
     finished_at: int | None

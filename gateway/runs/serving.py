@@ -169,6 +169,7 @@ def _run_object(runner: Runner, run: StoredRun) -> Run:
         name=run.name,
         job_state=view.state,
         outcome=view.outcome,
+        reason=run.reason or (run.error["message"] if run.error else ""),
         status=run.status,
         created_at=run.created_at,
         finished_at=run.finished_at,

@@ -81,7 +81,7 @@ def events_of(run: StoredRun, record: RunRecord) -> Iterator[Event]:
         if event.kind == "note":
             yield Event(message=event.detail, level=event.level, **common)
         elif event.step is None:
-            label = stage_label(event.name, unverified=event.unverified)
+            label = stage_label(event.outcome or event.name, unverified=event.unverified)
             detail = with_unit_name(event.detail, "steps")
             yield Event(message=f"{label}: {detail}" if detail else label, **common)
         elif event.step >= next_step or f"{VALIDATION_PREFIX}loss" in event.metrics:

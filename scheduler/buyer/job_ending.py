@@ -65,7 +65,8 @@ class JobEnding:
         self.funds.bookkeeper.see(purchase.contract)
         await record_payment(recorder, self.funds.ledger, work.contract)
         self.fill_curve(work)
-        saved = await self._gather_saved(decode_order(work.order), work.paid_claims)
+        order = decode_order(work.order)
+        saved = await self._gather_saved(order, work.paid_claims)
         shortcoming = self._early_stop_reason or work.claim.ended or ("" if work.is_last else "the buyer cancelled")
         stage = "cancelled" if self.is_cancelled() else "completed"
         if not shortcoming:
@@ -75,7 +76,8 @@ class JobEnding:
         else:
             outcome = Outcome.CANCELLED if self.is_cancelled() else Outcome.FAILED
         detail = clipped(shortcoming or "accepted and paid")
-        recorder.emit(Reached(stage, detail, complete=not shortcoming, outcome=outcome))
+        done_units = order.before + work.units
+        recorder.emit(Reached(stage, detail, complete=not shortcoming, outcome=outcome, done_units=done_units))
         job_result = recorder.result()
         end_plan(recorder.journal, recorder.job_log.number)
         job_result = _with_outputs(job_result, work.result, self.receipts.receipt(work), saved)
@@ -112,6 +114,7 @@ class JobEnding:
         recorder = self.recorder
         partial_result = await self.receipts.last_result(plan.request.order.before) if plan is not None else None
         saved = None
+        done_units = 0
         if plan is not None and partial_result is not None:
             await self.save(partial_result[0])
             saved = await self._gather_saved(plan.request.order)
@@ -124,7 +127,7 @@ class JobEnding:
             outcome = Outcome.FAILED if partial_result is None else Outcome.STOPPED_EARLY
         elif self.has_timed_out and partial_result is None:
             outcome = Outcome.UNSOLD
-        recorder.emit(Reached(stage, clipped(reason), outcome=outcome))
+        recorder.emit(Reached(stage, clipped(reason), outcome=outcome, done_units=done_units))
         job_result = recorder.result()
         end_plan(recorder.journal, recorder.job_log.number)
         return await self.funds.accounted(

@@ -163,7 +163,8 @@ class JobRecorder:
         self.job_log.add(now_ms, event)
         if stage:
             log.info("stage", job=self.job_log.name, stage=stage, detail=detail)
-            self.observe(Stage(stage, now_ms, detail, unverified=isinstance(event, Reached) and event.unverified))
+            reached = event if isinstance(event, Reached) else Reached(stage)
+            self.observe(Stage(stage, now_ms, detail, unverified=reached.unverified, outcome=str(reached.outcome)))
 
     def stage(self, name: str, detail: str = "") -> None:
         self.emit(Reached(name, clipped(detail)))

@@ -289,6 +289,7 @@ class Stage:
     detail: str
     unverified: bool = field(default=False, kw_only=True)  # for the stage "carried": the claim was paid without a jury
     delay: Delay | None = field(default=None, kw_only=True)  # set while the job is queued, downloading or paused
+    outcome: str = field(default="", kw_only=True)  # for the last stage: the job's `Outcome`, which `name` may not be
 
 
 @dataclass(frozen=True, slots=True)

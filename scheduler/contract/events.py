@@ -78,6 +78,7 @@ class Reached(BaseEvent, frozen=True, tag="reached"):
     complete: bool = False  # for the last stage: the job delivered everything that was ordered
     paid: tuple[PaidUnits, ...] = ()  # for the stage "fetched": all work that the contract has paid so far
     outcome: str = ""  # for the last stage: the value of an `Outcome`
+    done_units: int | None = None  # for the last stage: the units in the result, over all contracts
 
 
 class Troubled(BaseEvent, frozen=True, tag="troubled"):

@@ -78,7 +78,7 @@ def remaining_steps(training: Training, step: int | None) -> int:
     job_log = training.job_logs[-1]
     if step is None and job_log.worked is not None:
         step = int(job_log.worked[1].metrics.named(ended=True).get("best_step", 0))
-    return max(0, link_of(job_log).steps - (step or job_log.paid_units))
+    return max(0, link_of(job_log).steps - (step or job_log.done_units or 0))
 
 
 def _limited_to(steps: int, settings: dict[str, Any]) -> dict[str, Any]:

@@ -174,6 +174,8 @@ def _source_name(training: Training, source: object) -> str:
 
 
 def _shown_settings(training: Training, settings: dict[str, Any]) -> dict[str, Any]:
+    if "run_name" in settings:  # It may have been renamed.
+        settings = settings | {"run_name": training.name}
     return {
         name: _source_name(training, value) if isinstance(value, str) and value.startswith("file-") else value
         for name, value in training.runs.public_settings(settings).items()
@@ -248,5 +250,5 @@ def _run_job(training: Training, summary: JobSummary) -> RunJob:
 
 
 def _event_text(training: Training, event: RunEvent, display: Display) -> str:
-    line = stage_text(event.name, event.detail, display, unverified=event.unverified)
+    line = stage_text(event.outcome or event.name, event.detail, display, unverified=event.unverified)
     return training.runs.without_paths(": ".join(filter(None, line)))

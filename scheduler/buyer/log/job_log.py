@@ -108,6 +108,7 @@ class JobLog:
     is_cancelling: bool = False  # Its buyer had cancelled it when the log was read, but it had not ended.
     interruption: str = ""  # Why its last worker has left it, or why no other took it. A new contract clears this.
     _named_outcome: Outcome | None = None
+    _named_units: int | None = None
     _decline_codes: set[str] = field(default_factory=set)
     _contracts_from_events: dict[bytes, ContractRecord] = field(default_factory=dict)
     """The contract records derived from events, which are used if an older release stored no cost record."""
@@ -125,7 +126,11 @@ class JobLog:
         return PHASE_OUTCOMES[self.phase]
 
     @property
-    def paid_units(self) -> int:
+    def done_units(self) -> int | None:
+        """The units in the result of a job that has ended, or None if they are unknown."""
+        if self._named_units is not None or self.outcome in (None, Outcome.FAILED):
+            return self._named_units
+        # Releases up to 0.5.0 stored only the paid units, which exceed the computed ones after a failed step.
         return sum(record.contract.paid_units for record in self.account.contracts if record.contract is not None)
 
     @property
@@ -317,6 +322,7 @@ class JobLog:
             self.moves.append((self.place, at_ms, phase, detail))
             if isinstance(event, Reached):
                 self.complete = event.complete
+                self._named_units = event.done_units
                 self._named_outcome = next((outcome for outcome in Outcome if outcome == event.outcome), None)
                 if event.unverified:
                     self.unverified_places.add(self.place)

@@ -3,9 +3,13 @@
 import pytest
 import trio
 
+from cyxnode.client.requester.progress import JobProgress
 from cyxnode.dashboard.web import STATUS_PATH
+from cyxnode.executor.inprocess.hash_chain import broken_data
+from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.scheduler.buyer.log import checks
+from cyxnode.scheduler.buyer.request import JobRequest, Stage
 from runs_world import run_with, runs_world, simulated_request, start_run, upload
 
 pytestmark = pytest.mark.slow
@@ -86,7 +90,8 @@ async def test_continuing_a_cancelled_run_does_its_remaining_steps(tmp_path, mon
         path = f"/studio/runs/{run['id']}"
         await trio.sleep(7)
         await world.session.cancel(run["jobs"][0])  # as `cyxnode job cancel` does
-        assert (await run_with(http, run["id"]))["outcome"] == "cancelled"
+        run = await run_with(http, run["id"])
+        assert run["outcome"] == "cancelled" and run["reason"]
         result = await world.session.result(run["jobs"][0])
         assert 250 < result.steps_done == result.receipt["total"]["units"]["paid"] < result.steps_ordered == 3_000
         draft = (await http.post(f"{path}/draft", json={"continues": True, "step": 250})).json()
@@ -120,3 +125,16 @@ async def test_damaged_records_are_shown_and_can_be_deleted(tmp_path, monkeypatc
             assert [(await http.delete(f"{route}/{record_id}")).status_code for _ in range(2)] == [200, 404]
             assert record_id not in str((await http.get(status_url)).json()["notes"])
             assert not list(path.parent.glob(f"{record_id}*"))
+
+
+async def test_a_broken_job_has_failed_after_the_steps_that_it_computed(tmp_path, monkeypatch, autojump_clock):
+    """Its contract settles, and pays for more steps than that, to cover the jurors' fees."""
+    order, blobs = simulated_order(200, data=broken_data(3))
+    async with runs_world(tmp_path, monkeypatch, nodes=2) as world, world.gateway():
+        job = await world.session.submit(JobRequest.of_flat(order, blobs, work_mflop=50_000, state_bytes=300))
+        result = await world.session.result(job)
+        _, events = await world.session.events(job, 0)
+    assert (result.status, result.outcome, result.steps_done) == ("settled", "failed", 2)
+    assert result.receipt["total"]["units"]["paid"] > 2
+    (last_stage,) = (event for event in events if isinstance(event, Stage) and event.outcome)
+    assert JobProgress().stage_line(last_stage)[0] == "failed"
