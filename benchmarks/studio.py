@@ -7,14 +7,12 @@ Each module of `studio_parts/` states its method. All timings are wall-clock tim
 
 from __future__ import annotations
 
-import argparse
-import json
 import sys
 import tempfile
 from contextlib import redirect_stdout
 from pathlib import Path
 
-from reporting.store import store_result
+from reporting.command import parse_options, report_figures
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
@@ -30,10 +28,7 @@ LOWER_LIMITS = {"spike_visible": 1}
 
 def main() -> int:
     """Print and store the figures. Return 1 if a target is missed."""
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--json", action="store_true")
-    parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
-    options = parser.parse_args()
+    options = parse_options(__doc__, PARTS)
     figures = dict[str, float]()
     with (
         redirect_stdout(sys.stderr),
@@ -43,16 +38,7 @@ def main() -> int:
     ):
         for part in options.only:
             figures |= PARTS[part](browser, studio)
-    figures = {name: round(value, 3) for name, value in figures.items()}
-    missed = [name for name, bound in UPPER_LIMITS.items() if figures.get(name, bound) > bound]
-    missed += [name for name, bound in LOWER_LIMITS.items() if figures.get(name, bound) < bound]
-    store_result("studio", figures)
-    if options.json:
-        print(json.dumps(figures, indent=1))
-    else:
-        for name, value in figures.items():
-            print(f"{name:28} {value}{'  MISSED' if name in missed else ''}")
-    return 1 if missed else 0
+    return report_figures("studio", figures, LOWER_LIMITS, UPPER_LIMITS, as_json=options.json)
 
 
 if __name__ == "__main__":
