@@ -34,6 +34,7 @@ from .loaded import LoadedModels
 from .proof import run_self_test
 from .record import UnreadableRecord, read_registry, short_id
 from .served import BackgroundLoad, ServedModel
+from .server_errors import hiding_server
 from .session import MeasuredSession, Speed
 from .slot import ModelSlot
 from .sources import AvailableModel, Evictable, ModelHandle, ModelSource
@@ -197,6 +198,12 @@ class ModelRegistry:
         entry = self._served.get(model)
         if entry is None:
             raise ExecutionFailed(f"this node does not serve the model {short_id(model)}")
+        with hiding_server(entry.registered.record):
+            async with self._session(entry, task) as session:
+                yield session
+
+    @asynccontextmanager
+    async def _session(self, entry: ServedModel, task: InferTask) -> AsyncIterator[InferenceSession]:
         name = entry.registered.record.manifest.name
         if entry.reason or entry.availability is None:
             raise ExecutionFailed(shortened(f"{name} is currently unavailable: {entry.reason}", 400))
