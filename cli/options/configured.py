@@ -93,11 +93,15 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
 
 def _join(ctx: click.Context, home: Path, invites: Sequence[Path]) -> None:
     from ...client.network.joining import join_network, join_through_bootstrap
+    from ...ledger.client.first_use import on_first_use
+
+    def warn_later(text: str) -> None:
+        ctx.find_root().with_resource(on_first_use(lambda: _warn(text)))
 
     for invite in invites:
         _report(ctx, join_network(home, invite, display_name=ctx.meta.get(DISPLAY_NAME, "")))
     addresses, has_own_chain = ctx.meta.pop(ENTRY_PEERS, ((), False))
-    if addresses and (result := join_through_bootstrap(home, addresses, has_own_chain=has_own_chain)):
+    if addresses and (result := join_through_bootstrap(home, addresses, has_own_chain=has_own_chain, warn=warn_later)):
         _report(ctx, result)
 
 
@@ -107,7 +111,11 @@ def _report(ctx: click.Context, result: JoinResult) -> None:
         for line in (result.summary, *result.details):
             click.echo(f"note: {line}", err=True)
     if result.code is not None and result.code.warning:
-        click.echo(f"warning: {result.code.warning}", err=True)
+        _warn(result.code.warning)
+
+
+def _warn(text: str) -> None:
+    click.echo(f"warning: {text}", err=True)
 
 
 def command_path(ctx: click.Context) -> tuple[str, ...]:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -51,12 +52,32 @@ class InferOptions(SubmitOptions):
         )
 
 
+class _PromptOption(click.Option):
+    """Keeps the last of several values, as every option does, but warns that the others are dropped."""
+
+    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
+        parser.add_option(obj=self, opts=self.opts, dest=self.name, action="append")
+
+    def handle_parse_result(
+        self, ctx: click.Context, opts: Mapping[str, Any], args: list[str]
+    ) -> tuple[Any, list[str]]:
+        if prompts := opts.get("prompt"):
+            if len(prompts) > 1 and not ctx.resilient_parsing:
+                fix = "give --batch a file with one prompt per line"
+                click.echo(f"warning: only the last of {len(prompts)} --prompt values is sent (fix: {fix})", err=True)
+            opts = {**opts, "prompt": prompts[-1]}
+        return super().handle_parse_result(ctx, opts, args)
+
+
 @click.command("infer")
 @click.option(
     "--model", required=True, help="Model name as listed by `cyxnode market models`, or at least 8 digits of its id."
 )
 @click.option(
-    "--prompt", default=None, help="The prompt (default, and with '-': standard input). For several, use --batch."
+    "--prompt",
+    cls=_PromptOption,
+    default=None,
+    help="The prompt (default, and with '-': standard input). For several, use --batch.",
 )
 @click.option(
     "--batch",

@@ -33,7 +33,7 @@ from .membership import (
     save_settings,
     with_chain_token,
 )
-from .open_settings import NoSettings, SignedSettings, fetch_settings
+from .open_settings import NoSettings, PeerSilent, SignedSettings, fetch_settings
 from .peer_file import store_entries
 from .pinning import checked_address, is_address, pinned_fingerprint, without_pin
 
@@ -116,11 +116,14 @@ def read_settings(home: Path, path: Path, *, must_ask: bool) -> SignedSettings:
     return SignedSettings(parse_invite(raw, str(path)), raw)
 
 
-def join_through_bootstrap(home: Path, addresses: Sequence[str], *, has_own_chain: bool) -> JoinResult | None:
+def join_through_bootstrap(
+    home: Path, addresses: Sequence[str], *, has_own_chain: bool, warn: Callable[[str], None] | None = None
+) -> JoinResult | None:
     """Join the open network of the peers that were given as bootstrap nodes. Returns None if they are in none.
 
     Addresses without a fingerprint are only bootstrap nodes if the chain is known in another way: from the command
-    (`has_own_chain`), from the home's settings, or because it is the local one, which needs no settings.
+    (`has_own_chain`), from the home's settings, or because it is the local one, which needs no settings. `warn`
+    is called if the local chain is used only because no peer has answered.
     """
     from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
 
@@ -133,7 +136,9 @@ def join_through_bootstrap(home: Path, addresses: Sequence[str], *, has_own_chai
         return None
     try:
         settings = _settings_from_peers(home, addresses, must_ask=False)
-    except NoSettings:
+    except NoSettings as error:
+        if isinstance(error, PeerSilent) and warn is not None:
+            warn(f"no network was joined, so the local chain is used: {error.message} (fix: {error.fix})")
         return None
     return None if settings.invite.program == base58(LOCAL_PROGRAM_ID) else joining.join(settings)
 

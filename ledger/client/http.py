@@ -16,6 +16,7 @@ from ..limits import RPC_ANSWER_MAX_BYTES
 from .budget_store import SharedBudgetStore
 from .endpoint import check_url, is_own_validator, origin, secrets_in
 from .failover import FailoverTransport
+from .first_use import report_use
 from .json_rpc import JsonRpc
 from .policy import RATE_LIMIT_VARIABLE, SendPolicy, parse_rate_limit
 from .rate_limit import RateLimiter
@@ -36,6 +37,7 @@ _WRONG_CERTIFICATE = (
 async def open_http_rpc(url: str, policy: SendPolicy | None = None) -> AsyncIterator[JsonRpc]:
     """Open an RPC client whose connections close on exit. Raises LocalError for an unusable URL or proxy."""
     check_url(url)
+    report_use()
     policy = policy or SendPolicy()
     setting = policy.rate_limit or parse_rate_limit(os.environ.get(RATE_LIMIT_VARIABLE) or "auto")
     limiter = RateLimiter(setting, SharedBudgetStore(origin(url)), assume_public=not is_own_validator(url))

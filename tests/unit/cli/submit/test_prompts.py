@@ -123,3 +123,9 @@ def test_piped_text_beside_a_prompt_is_never_dropped(monkeypatch: pytest.MonkeyP
             monkeypatch.setattr(sys, "stdin", stdin)
             with pytest.raises(LocalError, match=r"piped in too.*--system") if text else nullcontext():
                 assert read_prompts("Summarise:", None) == ("Summarise:",)
+
+
+def test_the_last_of_several_prompts_counts_with_a_warning(ask: Command) -> None:
+    warning, error = ask(*MODEL, "--prompt", "a", "--prompt", "").err.splitlines()
+    assert warning.startswith("warning: only the last of 2 --prompt values") and "--batch" in warning
+    assert error.startswith("error: prompt: is empty")

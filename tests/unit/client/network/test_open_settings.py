@@ -24,7 +24,7 @@ from cyxnode.ledger.local_chain import serve_chain
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.identity import KeyPair
-from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.errors import ChainUnreachable, LocalError
 from cyxnode.protocol.units import base58, parse_id
 from cyxnode.scheduler.node import open_presence
 from cyxnode.scheduler.wire.wire import Wire
@@ -172,3 +172,13 @@ def test_a_newcomer_must_accept_unknown_code_and_a_member_is_only_warned(tmp_pat
         assert outcome.returncode == 0 and "unknown code" in outcome.stdout
         assert "could take every deposit" in outcome.stderr
     assert "verified      yes" not in outcome.stdout
+
+
+def test_a_silent_bootstrap_node_is_named_when_the_local_chain_is_used_instead(tmp_path, monkeypatch):
+    async def refuse(*_):
+        raise ChainUnreachable("did not answer")
+
+    monkeypatch.setattr("cyxnode.ledger.client.http.HttpTransport.post", refuse)
+    warning, error = in_process(tmp_path, "market", "nodes", "--bootstrap", ABSENT_FOUNDER).stderr.splitlines()
+    assert warning.startswith("warning: no network was joined, so the local chain is used: the peer at /ip4/")
+    assert error.startswith("error: rpc: ")
