@@ -34,7 +34,7 @@ from .record import Booking, EarningsRecord, ListedTransaction
 from .status import Balances, Earnings, JobRow
 
 T = TypeVar("T")
-FIRST_PAGE = 25  # most passes find only a few new transactions
+FIRST_PAGES = (25, 50, 200)  # Most passes find few new transactions, and an idle node finds its 60 renewals.
 log = structlog.get_logger()
 
 
@@ -106,7 +106,8 @@ class EarningsSync:
                 return purse
             for address in (self._purse_address, self.owner):
                 since = await run_in_thread(self.record.cursor, account, address)
-                await run_in_thread(self.record.queue, account, address, await self._list_transactions(address, since))
+                transactions = await self._list_transactions(address, since)
+                await run_in_thread(self.record.queue, account, address, transactions, self.ledger.renewal_fees())
             await self.read_balances(purse)
             booked, waiting = await self._book_queued(account)
             if not waiting and purse == await self.ledger.purse(self.owner):
@@ -125,7 +126,7 @@ class EarningsSync:
 
     async def _list_transactions(self, address: bytes, since_slot: int) -> list[ListedTransaction]:
         transactions: list[ListedTransaction] = []
-        for limit in (FIRST_PAGE, *[SIGNATURES_PAGE_MAX] * SIGNATURE_PAGES_MAX):
+        for limit in (*FIRST_PAGES, *[SIGNATURES_PAGE_MAX] * SIGNATURE_PAGES_MAX):
             page = await self.rpc.signatures(address, limit=limit, before=transactions[-1][0] if transactions else None)
             transactions += [
                 (*entry, _unix_s(raw.get("blockTime")))

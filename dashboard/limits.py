@@ -9,6 +9,7 @@ WATCHED_SYNC_INTERVAL_S = 4.0  # while a running node's dashboard is open
 LOCAL_SYNC_INTERVAL_S = 0.5  # while it is open and the RPC endpoint has no rate limit
 WATCHED_SYNC_WAIT_S = 1.0
 FULL_SYNC_INTERVAL_S = 600.0  # while the escrow account does not change, only transaction fees can have been paid
+IDLE_AFTER_START_S = 30.0  # replaces IDLE_AFTER_S for a node that has done nothing since it started
 IDLE_AFTER_S = 120.0  # A node without work, payment or viewer for this long uses the next two intervals.
 IDLE_SYNC_INTERVAL_S = 120.0
 IDLE_FULL_SYNC_INTERVAL_S = 1_800.0

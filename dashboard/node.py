@@ -28,6 +28,7 @@ from .limits import (
     CHAIN_SILENT_S,
     FULL_SYNC_INTERVAL_S,
     IDLE_AFTER_S,
+    IDLE_AFTER_START_S,
     IDLE_FULL_SYNC_INTERVAL_S,
     IDLE_SYNC_INTERVAL_S,
     LOCAL_SYNC_INTERVAL_S,
@@ -78,12 +79,13 @@ class NodeObserver:
     rpc: str = field(default="", repr=False)  # recorded so that others can read the chain while the node is down
     earnings: Earnings | None = None  # as last read from the record
     synced: trio.Event = field(default_factory=trio.Event)  # is set, and replaced, after each reading of the chain
+    shortage_reported: trio.Event = field(default_factory=trio.Event)  # The owner was told that jurors are missing.
     _balances: Balances | None = None
     _error: CyxError | None = None
     _started_at_ms: int = field(default_factory=now_ms)
     _synced_s: float = -math.inf
-    _active_s: float = -math.inf
-    _tasks_started: int = -1
+    _idle_from_s: float = -math.inf
+    _tasks_started: int = 0
     _syncing_since_s: float = math.inf
     _jurors: set[NodeId] | None = None
     _jurors_read_s: float = -math.inf
@@ -216,6 +218,7 @@ class NodeObserver:
             self._error = error
 
     async def _follow_chain(self) -> None:
+        self._idle_from_s = trio.current_time() + IDLE_AFTER_START_S
         while True:
             self._wake = trio.Event()
             if self._synced_s > -math.inf:  # the first reading may have a long history to go through
@@ -254,8 +257,8 @@ class NodeObserver:
         has_work = node.bidder.busy or node.worker.runs or node.duties() or tasks_started != self._tasks_started
         self._tasks_started = tasks_started
         if has_work or self._wake.is_set() or self._error is not None:
-            self._active_s = trio.current_time()
-        return trio.current_time() >= self._active_s + IDLE_AFTER_S
+            self._idle_from_s = trio.current_time() + IDLE_AFTER_S
+        return trio.current_time() >= self._idle_from_s
 
     async def _save(self) -> None:
         try:

@@ -124,14 +124,32 @@ class EarningsRecord:
         with self._open() as db:
             return _cursor(db, account, address)
 
-    def queue(self, account: int, address: bytes, transactions: Sequence[ListedTransaction]) -> None:
-        """Queue `transactions`, which must be all of the address's since its cursor, and advance the cursor."""
+    def queue(
+        self,
+        account: int,
+        address: bytes,
+        transactions: Sequence[ListedTransaction],
+        renewal_fees: Mapping[str, int] | None = None,
+    ) -> None:
+        """Queue `transactions`, which must be all of the address's since its cursor, and advance the cursor.
+
+        The transactions in `renewal_fees` only cost a fee, and both of the key's addresses list them. Their rows would
+        be most of an idle node's writes, so each is booked without one when the second cursor passes it.
+        """
         with self._open(write=True) as db:
             since = _cursor(db, account, address)
-            rows = [(account, *entry) for entry in transactions if entry[1] >= since]
-            db.executemany("INSERT OR IGNORE INTO transactions VALUES (?, ?, ?, ?, 0)", rows)
             newest = max([since, *(slot for _, slot, _ in transactions)])
-            db.execute("INSERT OR REPLACE INTO cursors VALUES (?, ?, ?)", (account, address, newest))
+            query = "SELECT min(slot) FROM cursors WHERE account = ? AND address != ?"
+            other_cursor = db.execute(query, (account, address)).fetchone()[0] or 0
+            for signature, slot, unix_s in dict.fromkeys(entry for entry in transactions if entry[1] >= since):
+                fee = (renewal_fees or {}).get(signature)
+                if fee is None:
+                    row = account, signature, slot, unix_s
+                    db.execute("INSERT OR IGNORE INTO transactions VALUES (?, ?, ?, ?, 0)", row)
+                elif slot < min(newest, other_cursor) and not _has_transaction(db, account, signature):
+                    _add(db, account, date.fromtimestamp(unix_s).isoformat(), {"fee_lamports": fee})
+            on_conflict = "ON CONFLICT (account, address) DO UPDATE SET slot = excluded.slot"
+            db.execute(f"INSERT INTO cursors VALUES (?, ?, ?) {on_conflict}", (account, address, newest))
 
     def queued(self, account: int, limit: int, skip: int = 0) -> list[ListedTransaction]:
         """Return the transactions that are not booked yet, newest first."""
@@ -269,6 +287,11 @@ def _add(db: sqlite3.Connection, account: int, day: str, amounts: Mapping[Kind, 
 
 def _sums(db: sqlite3.Connection, account: int) -> dict[str, int]:
     return dict(db.execute("SELECT kind, sum(amount) FROM sums WHERE account = ? GROUP BY kind", (account,)))
+
+
+def _has_transaction(db: sqlite3.Connection, account: int, signature: str) -> bool:
+    query = "SELECT 1 FROM transactions WHERE account = ? AND signature = ?"
+    return db.execute(query, (account, signature)).fetchone() is not None
 
 
 def _cursor(db: sqlite3.Connection, account: int, address: bytes) -> int:

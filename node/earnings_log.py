@@ -9,12 +9,15 @@ import trio
 
 from ..client.network.display import Display
 from ..common.text import plain
+from ..dashboard.diagnosis import OtherJurors, missing_jurors
+from ..dashboard.node import NodeObserver, registered_jurors
 from ..protocol.units import format_cyx
 
 if TYPE_CHECKING:
-    from ..dashboard.node import NodeObserver
     from ..dashboard.status import Earnings
+    from ..scheduler.node import Node
 
+JURORS_POLL_S = 10.0
 IDLE_REPORT_S = 120.0
 """How long a node is idle before it reports why, and how often it then checks for new reasons."""
 
@@ -44,11 +47,32 @@ async def report_earnings(observer: NodeObserver, notify: Callable[[str], None])
                 f"no work: {finding.text} {finding.fix}".strip() for finding in findings if finding.code not in reasons
             ]
             reasons = {finding.code for finding in findings}
+            if "jurors" in reasons:
+                observer.shortage_reported.set()
         else:
             continue
         due_s = trio.current_time() + IDLE_REPORT_S
         for line in lines:
             notify(plain(line))
+
+
+async def report_enough_jurors(observer: NodeObserver, notify: Callable[[str], None]) -> None:
+    """Retract each warning that no job can be sold once enough jurors are online, until cancelled."""
+    while True:
+        await observer.shortage_reported.wait()
+        await trio.sleep(JURORS_POLL_S)
+        if await _has_enough_jurors(observer.node):
+            observer.shortage_reported = trio.Event()
+            notify("Jobs can be sold now: enough other nodes are online as jurors.")
+
+
+async def _has_enough_jurors(node: Node) -> bool:
+    min_jurors = node.settings.judges_least
+    if node.presence.cell.shards == 1 and len(node.presence.alive()) < min_jurors:
+        return False  # The chain need not be asked.
+    jurors = await registered_jurors(node) or ()
+    online_count = sum(node.bidder.is_live(juror, 0) for juror in jurors)
+    return missing_jurors(OtherJurors(len(jurors), online_count), min_jurors) is None
 
 
 def earnings_lines(previous: Earnings, current: Earnings) -> Iterator[str]:

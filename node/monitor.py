@@ -23,7 +23,7 @@ from ..ledger.client.http import open_http_rpc
 from ..scheduler.contract.watcher import NO_JOB
 from ..scheduler.node import Node
 from ..scheduler.wire.supervision import plain_nursery, supervised
-from .earnings_log import report_earnings
+from .earnings_log import report_earnings, report_enough_jurors
 from .machine import read_machine
 from .metrics import Gauges
 from .metrics_server import open_metrics
@@ -39,8 +39,8 @@ async def open_monitor(
     endpoints: Endpoints,
     listen: tuple[str, int] | None,
     notify: Callable[[str], None],
-) -> AsyncIterator[str]:
-    """Monitor `node` while the context is open, and yield the URL of its dashboard and metrics.
+) -> AsyncIterator[tuple[NodeObserver, str]]:
+    """Monitor `node` while the context is open, and yield its observer and the URL of its dashboard and metrics.
 
     If `listen` is None, a free loopback port is used.
     """
@@ -50,6 +50,7 @@ async def open_monitor(
         observer = NodeObserver(node, sync, folder.name, endpoints.rpc)
         await nursery.start(observer.run)
         nursery.start_soon(supervised, NO_JOB, report_earnings, observer, notify)
+        nursery.start_soon(supervised, NO_JOB, report_enough_jurors, observer, notify)
 
         async def report(_: Request) -> Response:
             return json_response(await observer.report())
@@ -65,5 +66,5 @@ async def open_monitor(
         routes = [*dashboard_routes(reader), Route(NODE_PATH, report)]
         async with open_metrics(listen or ANY_PORT, gauges, routes) as url:
             with publish_url(folder, url):
-                yield url
+                yield observer, url
         nursery.cancel_scope.cancel()

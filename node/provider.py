@@ -15,6 +15,7 @@ from ..client.network.following import AddressFollower
 from ..client.profile import program_id
 from ..client.seeds import seeds
 from ..common.options import filled_from
+from ..dashboard.node import NodeObserver
 from ..executor.compute import NodeCompute
 from ..executor.device.determinism import CpuSettings
 from ..executor.device.sensors import Sensors
@@ -63,6 +64,7 @@ class Provider:
     node: Node
     ports: Ports
     models: ModelRegistry | None
+    observer: NodeObserver
     url: str
     forwarding: PortForwarding  # The state of the port forwarding at startup.
     sleep_warning: str = ""  # Set if the system does not let the node block sleep.
@@ -135,7 +137,7 @@ async def open_provider(
         open_discovery(
             as_measured_transport(ports.transport), node.presence, discovery_modes, compute.pools[0]
         ) as discovery,
-        open_monitor(node, discovery, folder, endpoints, config.metrics, notify) as url,
+        open_monitor(node, discovery, folder, endpoints, config.metrics, notify) as (observer, url),
         plain_nursery() as nursery,
     ):
         devices.share_with(node)
@@ -151,7 +153,7 @@ async def open_provider(
         if config.simulated is None and config.ray is None and not config.judge_only and cpu is not None:
             nursery.start_soon(measure_cpu, node.bidder, cpu, cpu_settings_of(config), lambda: bool(node.offers.paused))
         sleep_warning = await Desktop(node, enforcer, devices).start(nursery, allow_sleep=config.owner.allow_sleep)
-        yield Provider(node, ports, devices.models, url, forwarding, sleep_warning)
+        yield Provider(node, ports, devices.models, observer, url, forwarding, sleep_warning)
         nursery.cancel_scope.cancel()
 
 

@@ -94,6 +94,7 @@ class Libp2pTransport:
         self._is_dual_stack = host in ALL_INTERFACES
         self._listen = listen_address("0.0.0.0" if self._is_dual_stack else host, port)
         self._forwarded: tuple[str, ...] = ()
+        self._bound_addresses: tuple[str, ...] = ()  # Kept while running, since the library is slow to format them.
         self._host, self._network = build_host(key, announce, fast=fast)
         self._blocked = BlockedPeers(bans if bans is not None else Bans(), deny_list)
         self._trimmer = ConnectionTrimmer(self._connections, self._needed_peers, self.hang_up)
@@ -154,6 +155,7 @@ class Libp2pTransport:
                     )
                 if self._is_dual_stack and not await self._network.listen(listen_address("::", self.port)):
                     _log.info("ipv6_not_available", port=self.port)
+                self._bound_addresses = tuple(map(str, self._host.get_addrs()))
                 async with self._gossip.run(), trio.open_nursery() as nursery:
                     self._nursery = nursery
                     nursery.start_soon(self._streams.keep_alive)
@@ -173,6 +175,7 @@ class Libp2pTransport:
             raise _unwrap_error(error) from None
         finally:
             self._nursery = None
+            self._bound_addresses = ()
 
     @property
     def port(self) -> int:
@@ -205,7 +208,8 @@ class Libp2pTransport:
         return self._reaching.reach.lacks_relay
 
     def _direct_addresses(self) -> tuple[str, ...]:
-        return tuple(dict.fromkeys((*self._forwarded, *reachable_addresses(map(str, self._host.get_addrs())))))
+        bound_addresses = self._bound_addresses or map(str, self._host.get_addrs())
+        return tuple(dict.fromkeys((*self._forwarded, *reachable_addresses(bound_addresses))))
 
     def connected(self) -> frozenset[NodeId]:
         """Return the admitted peers with a live connection."""

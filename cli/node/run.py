@@ -97,7 +97,9 @@ async def serve(
             return
         if options.simulated is None and not options.judge_only and not stop.is_set():
             await measure_new_node(provider.node, cpu_settings_of(options))
-        report_ready(options, provider, await _why_no_sales(provider.node))
+        if cannot_sell := await _why_no_sales(provider.node):
+            provider.observer.shortage_reported.set()
+        report_ready(options, provider, cannot_sell)
         await stop.wait()
         await _leave(provider.node, process, notify)
 

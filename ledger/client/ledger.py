@@ -99,6 +99,7 @@ class LedgerClient:
         self._program = Pubkey.from_bytes(program)
         self._config: Config | None = None
         self._sent_fees = BoundedDict[str, int](SIGNATURES_CACHED_MAX)
+        self._renewal_fees = BoundedDict[str, int](SIGNATURES_CACHED_MAX)
         self._slot_ms = SLOT_MS_UNMEASURED
         self._memory = ChainMemory()
         # Other parties' contracts that were read recently.
@@ -235,6 +236,9 @@ class LedgerClient:
             return transaction.fee if transaction is not None else None
         return None
 
+    def renewal_fees(self) -> dict[str, int]:
+        return dict(self._renewal_fees)
+
     async def _contracts_with_key(self, offset: int, key: bytes) -> tuple[Contract, ...]:
         """Return the contracts whose account has `key` at byte `offset`.
 
@@ -347,7 +351,12 @@ class LedgerClient:
             and (await self.config()).waits.check_in <= SHORT_REGISTRATION_SLOTS
         )
         for attempt in range(CHECK_IN_ATTEMPTS_MAX):
-            encoder = await self._encoder(actions)
+            if is_routine and not attempt:
+                # The program finds our entries by key. If one has gone, index 0 is either free or refused as taken.
+                places = dict.fromkeys(check_ins, 0)
+                encoder = InstructionEncoder(self._program, self._signer, await self.config(), {}, places)
+            else:
+                encoder = await self._encoder(actions)
             instructions = [*encoder.encode(actions), *self._memo_for(actions)]
             try:
                 signature = await send_and_confirm(
@@ -359,6 +368,8 @@ class LedgerClient:
                     raise rejection from fault
             else:
                 self._check_ins |= check_ins
+                if is_routine and signature in self._sent_fees:
+                    self._renewal_fees[signature] = self._sent_fees[signature]
                 for job, contract in encoder.contracts.items():
                     if Release(job) in actions or (Close(job) in actions and contract.worker == self._signer):
                         self._memory.forget(job)

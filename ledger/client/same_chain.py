@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import trio
 
 from ...protocol.errors import ChainReset, TransientError
-from ..limits import GENESIS_MISMATCHES_MAX, GENESIS_READ_S, GENESIS_STEADY_READ_S, GENESIS_STEADY_READS
+from ..limits import GENESIS_MISMATCHES_MAX, GENESIS_READ_S, GENESIS_STEADY_READ_S
 from .ledger import LedgerClient
 
 
@@ -21,15 +21,16 @@ async def on_one_chain(ledger: LedgerClient) -> AsyncIterator[bytes]:
     genesis = (await ledger.config()).genesis
 
     async def watch() -> None:
-        matches = 0
+        steady_s = 0.0
         mismatches = 0
         while mismatches < GENESIS_MISMATCHES_MAX:
-            await trio.sleep(GENESIS_READ_S if matches < GENESIS_STEADY_READS else GENESIS_STEADY_READ_S)
+            interval_s = max(GENESIS_READ_S, min(GENESIS_STEADY_READ_S, steady_s / 2))
+            await trio.sleep(interval_s)
             try:
                 mismatches = mismatches + 1 if await ledger.genesis() != genesis else 0
-                matches = 0 if mismatches else matches + 1
+                steady_s = 0.0 if mismatches else steady_s + interval_s
             except TransientError:
-                matches = 0
+                steady_s = 0.0
         raise ChainReset
 
     async with trio.open_nursery() as nursery:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from ...common.files import write_atomically
@@ -17,6 +18,8 @@ def hours_in_force(folder: Path, configured: Hours | None) -> Hours | None:
 
     Raises LocalError if the stored hours cannot be read.
     """
+    if not os.access(f"{folder}/{HOURS_FILE}", os.F_OK):  # A node polls this, and usually has no such file.
+        return configured
     path = folder / HOURS_FILE
     try:
         hours = parse_hours(path.read_text(encoding="utf-8-sig", errors="replace"))

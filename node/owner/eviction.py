@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import time
 from contextlib import suppress
@@ -45,13 +46,22 @@ def evict_by_prefix(node: Node, prefix: str) -> EvictionAnswer:
 
 async def serve_evictions(node: Node, folder: Path) -> None:
     """Answer the requests in an identity's folder until cancelled."""
+    run_folder = folder / RUN_FOLDER
     while True:
         await next_tick(POLL_INTERVAL_S)
-        for path in (folder / RUN_FOLDER).glob(f"*{REQUEST_SUFFIX}"):
+        for path in _requests_in(run_folder):
             with suppress(OSError, DiskFull):  # The command may have withdrawn its request.
                 prefix = path.read_text(errors="replace")
                 path.unlink()
                 write_atomically(path.with_suffix(ANSWER_SUFFIX), msgspec.json.encode(evict_by_prefix(node, prefix)))
+
+
+def _requests_in(folder: Path) -> list[Path]:
+    try:
+        names = os.listdir(folder)  # This poll costs a fraction of `Path.glob`.
+    except OSError:
+        return []
+    return [folder / name for name in names if name.endswith(REQUEST_SUFFIX)]
 
 
 def request_eviction(folder: Path, prefix: str) -> EvictionAnswer:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
@@ -67,9 +68,9 @@ class PauseRule(Rule):
     folder: Path
 
     def check(self, now_s: float) -> list[StopReason]:
-        if (self.folder / PAUSE_FILE).exists():
+        if os.access(f"{self.folder}/{PAUSE_FILE}", os.F_OK):  # This poll costs a fraction of `Path.exists`.
             return [StopReason("the owner has stopped work until `cyxnode resume`", needs_owner=True)]
-        if (self.folder / AFTER_JOB_FILE).exists():
+        if os.access(f"{self.folder}/{AFTER_JOB_FILE}", os.F_OK):
             return [
                 StopReason("the owner allows no further job until `cyxnode resume`", after_job=True, needs_owner=True)
             ]

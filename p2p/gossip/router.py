@@ -20,6 +20,7 @@ from ..limits.transport import (
     GOSSIP_BACKOFFS_MAX,
     GOSSIP_JOINS_PER_PEER,
     GOSSIP_RESUBSCRIBE_S,
+    GOSSIP_STEADY_ROUNDS,
     TOPIC_MAX_CHARS,
 )
 from .spreading import PendingOffers, peers_to_graft
@@ -63,13 +64,19 @@ class QuietPubsub(Pubsub):
         """Periodically resend our subscriptions, until cancelled.
 
         The library sends them once per connection, but a peer forgets them when another process with our key
-        disconnects from it.
+        disconnects from it. That is rare, so most rounds are skipped while the peers and topics stay the same.
         """
+        previous_state = None
+        steady_rounds = 0
         while True:
             await trio.sleep(GOSSIP_RESUBSCRIBE_S)
             hello = self.get_hello_packet()
-            for queue in tuple(self.peer_queues.values()):
-                queue.push(hello)
+            queues = tuple(self.peer_queues.values())
+            steady_rounds = steady_rounds + 1 if (hello, queues) == previous_state else 0
+            previous_state = hello, queues
+            if steady_rounds % GOSSIP_STEADY_ROUNDS == 0:
+                for queue in queues:
+                    queue.push(hello)
 
     async def _teardown_if_connected(self, peer_id: ID) -> None:
         """Forget a banned peer. The library's version fails if the peer disconnects at the same moment."""

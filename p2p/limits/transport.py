@@ -52,6 +52,7 @@ GOSSIP_OFFER_AFTER_S = 0.2  # minimum age of an offered message, so that peers d
 GOSSIP_REPLAYED_HEARTBEATS = 3  # a new subscriber is offered the messages of this many heartbeats
 GOSSIP_HEARTBEAT_S = 1
 GOSSIP_RESUBSCRIBE_S = 30.0  # interval for resending subscriptions, since a peer that missed one forwards nothing
+GOSSIP_STEADY_ROUNDS = 4  # While peers and topics are unchanged, subscriptions are resent once in so many intervals.
 GOSSIP_OUTBOUND_QUEUE_MAX = 1024
 GOSSIP_OUTBOUND_MAX_BYTES = 4 * 1024 * 1024  # queued bytes per peer; further messages are dropped and counted
 GOSSIP_STALL_S = 30.0  # a peer that reads no queued gossip for this long is disconnected

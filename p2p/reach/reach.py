@@ -6,6 +6,7 @@ This module does the I/O, and `reachability.py` makes the decisions.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from random import SystemRandom
 
 import structlog
@@ -43,6 +44,7 @@ _log = structlog.get_logger()
 _RANDOM = SystemRandom()
 _CONNECTED_POLL_S = 0.5
 _TICK_S = 1.0
+_parse_own_address = lru_cache(parse_address)  # The same few addresses are polled, and parsing a peer id is slow.
 
 
 class Reach:
@@ -137,9 +139,21 @@ class Reach:
         while True:
             while not self._dial_back_candidates():  # noqa: ASYNC110 -- the library has no event for it
                 await trio.sleep(_CONNECTED_POLL_S)
+            previous_leaning = self._state.leaning()
+            conditions = self._dial_back_conditions()
             await self._check()
             pause_s = REACH_CHECK_S if self._state.settled() else REACH_SOON_S
             await trio.sleep(pause_s * (0.9 + 0.2 * self._jitter()))
+            is_only_witness = self._state.verdict is ReachVerdict.UNKNOWN and len(self._state.answers) == 1
+            if is_only_witness and self._state.leaning() is previous_leaning:  # Asking it again cannot give a verdict.
+                with trio.move_on_after(REACH_CHECK_S - REACH_SOON_S):
+                    while self._dial_back_conditions() == conditions:  # noqa: ASYNC110 -- no event for it
+                        await trio.sleep(REACH_SOON_S)
+
+    def _dial_back_conditions(self) -> object:
+        """Return a value that changes with our addresses, and with the connections to peers that could dial back."""
+        connections = {node: list(links(self._network, node)) for node in self._dial_back_candidates()}
+        return self._direct_addresses(), connections
 
     def _dial_back_candidates(self) -> list[NodeId]:
         """Return the peers that may be asked for a dial-back: configured ones first, and otherwise in random order."""
@@ -210,7 +224,7 @@ class Reach:
             self.changed = trio.Event()
 
     def _own_addresses(self) -> list[PeerAddress]:
-        return [parse_address(text) for text in self._direct_addresses()]
+        return [_parse_own_address(text) for text in self._direct_addresses()]
 
     # relays ---------------------------------------------------------------------------------------------------------
 

@@ -81,6 +81,9 @@ class Ledger(Protocol):
     async def fee(self, signature: str) -> int | None:
         """Return a transaction's fee in lamports, or None if the cluster no longer has the transaction."""
 
+    def renewal_fees(self) -> dict[str, int]:
+        """Return the fees of this client's recent renewals of short registrations, in lamports by signature."""
+
     async def slot_hash(self, slot: int) -> bytes | None:
         """Return the hash of `slot` from SlotHashes; None when it is too old or still to come."""
 

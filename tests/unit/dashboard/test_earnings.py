@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 from contextlib import closing
 from datetime import date, timedelta
+from random import Random
 
 import pytest
 import trio
@@ -218,3 +219,21 @@ def test_a_damaged_or_newer_record_is_an_error_and_never_zero(tmp_path):
     record.path.write_bytes(b"x" * 4_096)
     with pytest.raises(LocalError, match="is damaged"):
         record.latest()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_renewal_counts_once_although_only_the_node_knows_its_fee(tmp_path, seed):
+    random = Random(seed)
+    record = EarningsRecord(tmp_path)
+    account = record.account((b"genesis", b"program"), b"owner")
+    renewals = [(f"tx{number}", number // 2, 1) for number in range(16)]
+    fees = {signature: 5 for signature, _, _ in renewals}
+    addresses = b"purse", b"owner"
+    listings = [(random.choice(addresses), renewals[:count], random.choice([fees, fees, {}])) for count in range(16)]
+    record.queue(account, b"purse", [])
+    record.queue(account, b"owner", [])
+    for listing in (*listings, *((address, renewals, {}) for address in addresses)):
+        record.queue(account, *listing)
+        record.book(account, [Booking(entry[0], 1, {"fee_lamports": 5}) for entry in record.queued(account, 50)])
+        record.reconcile(account, 0, 1)
+    assert record.earnings(account).lifetime.fee_lamports == 16 * 5

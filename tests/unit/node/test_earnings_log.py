@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from cyxnode.dashboard.record import EarningsRecord
-from cyxnode.node.earnings_log import report_earnings
+from cyxnode.node.earnings_log import report_earnings, report_enough_jurors
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import format_cyx
 from cyxnode.simulation.world.world import BALANCE, open_world
@@ -67,3 +67,19 @@ async def test_a_worker_whose_claim_is_being_verified_is_not_idle(autojump_clock
     with trio.move_on_after(600):
         await report_earnings(observer, lines.append)
     assert lines == expected
+
+
+async def test_a_warning_about_missing_jurors_is_retracted_once(autojump_clock, tmp_path, monkeypatch):
+    monkeypatch.setattr("cyxnode.node.earnings_log.IDLE_REPORT_S", 8.0)
+    lines = []
+    async with open_world(PLAN) as world:
+        first, *_ = await add_nodes(world, 3)
+        async with observed(world, [first], tmp_path) as (observer,), trio.open_nursery() as nursery:
+            nursery.start_soon(report_earnings, observer, lines.append)
+            nursery.start_soon(report_enough_jurors, observer, lines.append)
+            await trio.sleep(35)
+            assert [line[:27] for line in lines] == ["no work: No job can be sold"]
+            await add_nodes(world, 1)
+            await trio.sleep(35)
+            assert sum(line.startswith("Jobs can be sold now") for line in lines) == 1
+            nursery.cancel_scope.cancel()

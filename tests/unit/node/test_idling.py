@@ -8,6 +8,7 @@ import trio
 
 from cyxnode.client.network.roster import ROSTER_FILE, load_roster
 from cyxnode.dashboard.network import NetworkWatcher
+from cyxnode.ledger.client import ledger as ledger_client
 from cyxnode.simulation.world.world import open_world
 from node_world import PLAN, add_nodes
 from observed_nodes import observed
@@ -55,3 +56,18 @@ async def test_nothing_is_written_until_the_members_change(autojump_clock, tmp_p
         await trio.sleep(60)
         assert len(load_roster(tmp_path).members) == 2
         nursery.cancel_scope.cancel()
+
+
+async def test_renewals_read_no_registry_and_are_booked_without_being_fetched(autojump_clock, monkeypatch, tmp_path):
+    async with open_world(replace(PLAN, private=True)) as world:
+        (node,) = await add_nodes(world, 1)
+        async with observed(world, [node], tmp_path) as (observer,):
+            await trio.sleep(40)
+            await observer.sync.update(0)
+            fees_before = (await observer.sync.earnings()).lifetime.fee_lamports
+            choose_place = spy(monkeypatch, ledger_client, "choose_place")
+            read_transaction = spy(monkeypatch, observer.sync.rpc, "transaction")
+            await trio.sleep(90)
+            await observer.sync.update(0)
+            assert (await observer.sync.earnings()).lifetime.fee_lamports - fees_before == 3 * 5_000
+            assert choose_place.call_count == read_transaction.call_count == 0
