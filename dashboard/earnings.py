@@ -66,6 +66,11 @@ class EarningsSync:
     def __post_init__(self) -> None:
         self._history = ContractHistory(self.rpc, self.ledger.program)
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether the last pass has left nothing for another one."""
+        return self._settled is not None and self._settled[0] > -math.inf
+
     async def account(self) -> int:
         """Return the key's account id in the record, creating the account if necessary."""
         if self._account is None or not self.record.path.exists():

@@ -141,8 +141,8 @@ class NodeObserver:
                 await synced.wait()
 
     async def read_jurors(self) -> None:
-        """Update the registered jurors for `findings`, unless they were read recently."""
-        if trio.current_time() >= self._jurors_read_s + WATCHED_SYNC_INTERVAL_S:
+        """Update the registered jurors for `findings`, unless they were read recently or none are needed."""
+        if self.node.settings.judges_least and trio.current_time() >= self._jurors_read_s + WATCHED_SYNC_INTERVAL_S:
             self._jurors_read_s = trio.current_time()
             if (jurors := await registered_jurors(self.node)) is not None:
                 self._jurors = jurors
@@ -258,7 +258,7 @@ class NodeObserver:
         self._tasks_started = tasks_started
         if has_work or self._wake.is_set() or self._error is not None:
             self._idle_from_s = trio.current_time() + IDLE_AFTER_S
-        return trio.current_time() >= self._idle_from_s
+        return self.sync.is_settled and trio.current_time() >= self._idle_from_s
 
     async def _save(self) -> None:
         try:
