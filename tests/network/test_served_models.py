@@ -251,7 +251,7 @@ async def test_a_model_server_may_come_and_go(tmp_path: Path) -> None:
     async with opened(tmp_path, {"ollama": OllamaSource()}) as registry:
         assert registry.offers() == ()
         assert "ollama serve" in registry.unavailable_reason(registry.served[0])
-        with pytest.raises(ExecutionFailed, match=r"currently unavailable: no model server .* provider's side$"):
+        with pytest.raises(ExecutionFailed, match=r"unavailable: the provider's model server does not serve it$"):
             async with registry.session(model, task):
                 pass
         server.models = [{"model": "tiny:latest", "name": "tiny:latest", "digest": DIGEST.hex()}]

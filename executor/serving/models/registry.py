@@ -206,7 +206,9 @@ class ModelRegistry:
     async def _session(self, entry: ServedModel, task: InferTask) -> AsyncIterator[InferenceSession]:
         name = entry.registered.record.manifest.name
         if entry.reason or entry.availability is None:
-            raise ExecutionFailed(shortened(f"{name} is currently unavailable: {entry.reason}", 400))
+            # The reason about a server names its URL, and fixes that only the owner can apply.
+            reason = "the provider's model server does not serve it" if entry.registered.record.server else entry.reason
+            raise ExecutionFailed(shortened(f"{name} is currently unavailable: {reason}", 400))
         async with self._use(entry) as loaded, AsyncExitStack() as stack:
             try:
                 session = await stack.enter_async_context(loaded.session(task))

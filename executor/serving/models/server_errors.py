@@ -19,9 +19,10 @@ def hiding_server(record: ModelRecord) -> Iterator[None]:
     try:
         yield
     except (ExecutionFailed, TransientError) as error:
-        message = str(error).partition(" (fix: ")[0]
-        message = message.replace(f" at {record.server}", " on the provider's side").replace(record.server, "its URL")
+        message = error.message.replace(record.server, "the provider's address")
         if record.server and message != str(error):
             log.warning("a model server has failed", model=record.manifest.name, cause=str(error))
             error.args = (message,)
+            error.message = message
+            error.fix = ""
         raise
