@@ -128,7 +128,7 @@ async def test_damaged_records_are_shown_and_can_be_deleted(tmp_path, monkeypatc
 
 
 async def test_a_broken_job_has_failed_after_the_steps_that_it_computed(tmp_path, monkeypatch, autojump_clock):
-    """Its contract settles, and pays for more steps than that, to cover the jurors' fees."""
+    """The contract of such a job settles, and charges for further steps to cover the jurors' fees."""
     order, blobs = simulated_order(200, data=broken_data(3))
     async with runs_world(tmp_path, monkeypatch, nodes=2) as world, world.gateway():
         job = await world.session.submit(JobRequest.of_flat(order, blobs, work_mflop=50_000, state_bytes=300))
