@@ -83,7 +83,9 @@ class Result:
             object.__setattr__(self, "money", Money.of_sum(self.cost_micro_cyx))
         if self.outcome is None and self.job_state == JobState.ENDED:  # Such callers pass only `status`, too.
             outcomes = {phase.value: outcome for phase, outcome in PHASE_OUTCOMES.items()}
-            object.__setattr__(self, "outcome", outcomes.get(self.status))
+            outcome = outcomes.get(self.status)
+            is_broken_off = outcome is Outcome.COMPLETED and self.reason
+            object.__setattr__(self, "outcome", Outcome.FAILED if is_broken_off else outcome)
 
     @property
     def view(self) -> RunView:

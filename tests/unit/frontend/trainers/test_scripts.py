@@ -14,6 +14,7 @@ from cyxnode.client.training.trainers import continue_script
 from cyxnode.frontend.jobs.job_file import read_job
 from cyxnode.frontend.request import read_training
 from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.buyer.recorder import EarlyStopping
 from data_jobs import node_result
 
@@ -64,7 +65,9 @@ def test_a_script_continues_only_with_a_complete_result(tmp_path, capsys) -> Non
         continue_script(prepared, Result("job", status, reason, 1, save(weights), (), None), ROWS)
     assert list(tmp_path.rglob("*.safetensors")) == []
 
-    stopped_early = Result("job", "cancelled", EarlyStopping(1).reason, 1, save(weights), (), None)
+    stopped_early = Result(
+        "job", "cancelled", EarlyStopping(1).reason, 1, save(weights), (), None, outcome=Outcome.STOPPED_EARLY
+    )
     with pytest.raises(LocalError, match="trains more than once"):
         continue_script(prepared, stopped_early, ROWS)
     assert "steps: 6 0.25" in capsys.readouterr().err
