@@ -130,7 +130,7 @@ def test_a_job_of_the_command_line_is_fetched_downloaded_exported_and_continued(
     page.set_viewport_size({"width": 360, "height": 800})
     page.wait_for_function(FITS_WIDTH)
     assert page.evaluate(FAINT_TEXTS) == [] and not page.locator("main img").count()
-    button(page, "Delete").click()
+    button(page.get_by_role("region", name="Exports"), "Delete").click()
     button(page, "Delete the export").click()
     until(lambda: not list((studio.home / "requester" / "exports").iterdir()), "the export is deleted")
 
