@@ -20,7 +20,7 @@ from torch import Tensor, nn
 from ...common.platforms import is_linux
 from ...executor.program.nf4 import quantize
 from ...protocol.errors import LocalError
-from ..finetuning.targets import nf4_layers
+from ..jobs.quantization import nf4_layers
 from .adapter import Adapter, adapter_error
 from .base_files import BaseFiles
 

@@ -36,7 +36,7 @@ except ImportError as _error:
 
 from ...common.screen import is_watched
 from ...protocol.causes import cause_of
-from ..jobs.fused_layers import fuse_layers
+from ..capture.fused_layers import fuse_layers
 from ..jobs.hub_index import NoAccess, no_access, read_index
 from ..jobs.hub_model import from_hub, shapes_only
 from ..jobs.hub_names import StoredWeights, WrongCheckpoint, warn_of_unused

@@ -2,7 +2,7 @@
 
 A family is listed only if tests compare its packed loss and gradient with the model's own. Recurrent and convolutional
 layers leak state from one conversation into the next regardless of the attention mask, and an unknown model may have
-them. In Qwen 3.5, `jobs/fused_layers.py` replaces such layers with ones that do not leak.
+them. In Qwen 3.5, `capture/fused_layers.py` replaces such layers with ones that do not leak.
 """
 
 from __future__ import annotations

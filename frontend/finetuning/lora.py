@@ -27,7 +27,7 @@ from ..jobs.end_token import check_tokenized_answers
 from ..jobs.gpus import check_gpus, gpus_of
 from ..jobs.job import Job
 from ..jobs.job_file import OTHER_NAMES
-from ..jobs.quantization import mark_nf4
+from ..jobs.quantization import mark_nf4, nf4_layers
 from ..jobs.recipe import whole
 from ..jobs.settings import JOB_NAMES, job_and_rest
 from ..readers.load import load_tokens
@@ -43,7 +43,7 @@ from .precision import GpuPrecision
 from .reference import add_reference
 from .settings import QUANTIZATION_KEY
 from .starting_adapter import StartingAdapter, starting_point
-from .targets import lora_targets, nf4_layers
+from .targets import lora_targets
 
 _DEFAULTS = {"learning_rate": LEARNING_RATE, "clip": CLIP, "trim_padding": True}
 

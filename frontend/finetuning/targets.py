@@ -8,7 +8,7 @@ from torch import nn
 from transformers.pytorch_utils import Conv1D
 
 from ...protocol.errors import LocalError
-from ..jobs.fused_layers import is_experts
+from ..capture.fused_layers import is_experts
 from ..spec.finetune import ALL_LINEAR
 
 
@@ -50,16 +50,3 @@ def text_modules(model: Any) -> dict[str, nn.Module]:
 
 def _is_multimodal(model: Any) -> bool:
     return model.config.get_text_config() is not model.config
-
-
-def nf4_layers(model: Any) -> list[nn.Linear]:
-    """Return the layers that Transformers quantizes with bitsandbytes, so an adapter sees the same weights there."""
-    from transformers.quantizers.base import HfQuantizer
-    from transformers.quantizers.quantizers_utils import should_convert_module
-
-    excluded_names = HfQuantizer.get_modules_to_not_convert(model, keep_in_fp32_modules=model._keep_in_fp32_modules)
-    return [
-        module
-        for name, module in model.named_modules()
-        if type(module) is nn.Linear and should_convert_module(name, excluded_names)
-    ]

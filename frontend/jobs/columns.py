@@ -10,11 +10,11 @@ from ...common.files import default_home
 from ...executor.data.columns import Columns
 from ...executor.program.dataflow import operands
 from ...executor.program.document import decode_document
+from ..capture.pretrained import is_pretrained
 from ..datasets.notes import summarize_names
 from ..datasets.store import source_of
 from ..readers.model_columns import first_row, model_columns
 from .definition import Job
-from .pretrained import is_pretrained
 
 
 def with_model_columns(job: Job) -> tuple[Job, list[str]]:

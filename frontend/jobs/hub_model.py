@@ -18,13 +18,13 @@ from torch.nn.modules.module import register_module_parameter_registration_hook
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.limits.data import STORED_MAX_BYTES
+from ..capture.fused_layers import fuse_layers
 from ..capture.placeholders import Placeholder
-from .fused_layers import fuse_layers
+from ..capture.pretrained import is_pretrained
 from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteFile, RemoteTensor, read_index
 from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint, warn_of_unused
 from .hub_weights import FLOAT_TYPES, LINK
 from .model_notes import LOADED
-from .pretrained import is_pretrained
 
 Module = TypeVar("Module", bound=nn.Module)
 _LOAD_LOCALLY_FIX = "load the model yourself, and call cyxnode.link_to_hub(model, repository)"

@@ -15,9 +15,9 @@ from typing import Any
 from torch import nn
 
 from ...protocol.errors import LocalError
+from ..capture.pretrained import is_pretrained
 from ..datasets.notes import summarize_names
 from .hub_index import RemoteTensor
-from .pretrained import is_pretrained
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -3,14 +3,28 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 import msgspec
-from torch import Tensor
+from torch import Tensor, nn
 
 from ...executor.program.document import decode_document, encode_document
 from ..capture.capture import CapturedTraining
 
 _NF4 = "_cyxnode_nf4"  # The attribute that marks a parameter.
+
+
+def nf4_layers(model: Any) -> list[nn.Linear]:
+    """Return the layers that Transformers quantizes with bitsandbytes, so an adapter sees the same weights there."""
+    from transformers.quantizers.base import HfQuantizer
+    from transformers.quantizers.quantizers_utils import should_convert_module
+
+    excluded_names = HfQuantizer.get_modules_to_not_convert(model, keep_in_fp32_modules=model._keep_in_fp32_modules)
+    return [
+        module
+        for name, module in model.named_modules()
+        if type(module) is nn.Linear and should_convert_module(name, excluded_names)
+    ]
 
 
 def mark_nf4(weight: Tensor) -> None:

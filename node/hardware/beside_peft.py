@@ -21,9 +21,9 @@ from ...executor.steps.order import CheckedOrder, check_order
 from ...frontend.capture.capture import SHAPES_ONLY_WARNING
 from ...frontend.finetuning.base_model import BaseModel
 from ...frontend.finetuning.lora import lora_job
-from ...frontend.finetuning.targets import nf4_layers
 from ...frontend.jobs.hub_weights import verified_file
 from ...frontend.jobs.job import prepare
+from ...frontend.jobs.quantization import nf4_layers
 from ...frontend.spec import FinetuneSpec
 from ...install import HERE
 from ...protocol.limits.shared import MICRO

@@ -20,6 +20,7 @@ from small_model import loaded_gguf
 
 torch = pytest.importorskip("torch")
 convert = pytest.importorskip("cyxnode.executor.gguf.conversion_process").convert
+quantization = pytest.importorskip("cyxnode.frontend.jobs.quantization")
 targets = pytest.importorskip("cyxnode.frontend.finetuning.targets")
 pytestmark = pytest.mark.slow
 ALL_EXPERTS = {"num_experts_per_tok": 12}  # or rounding could decide between two experts
@@ -82,7 +83,7 @@ def test_rslora_and_the_ranks_and_alphas_of_single_layers_scale_as_in_peft(tmp_p
 def test_an_nf4_adapter_runs_on_the_weights_of_its_training(family, tmp_path):
     functional = pytest.importorskip("bitsandbytes.functional", reason="needs the extra references")
     model, _ = saved_family(family, tmp_path / "base", **ALL_EXPERTS)
-    for layer in targets.nf4_layers(model):
+    for layer in quantization.nf4_layers(model):
         layer.weight.data = functional.dequantize_4bit(*functional.quantize_4bit(layer.weight.data, quant_type="nf4"))
     expected = save_adapter(model, tmp_path / "adapter", target_modules=targets.lora_targets(model, ("all-linear",)))
     assert error_against(expected, tmp_path, nf4="float32") < 0.01

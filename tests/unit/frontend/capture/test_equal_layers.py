@@ -7,13 +7,13 @@ pytest.importorskip("peft")
 
 from cyxnode.frontend.capture.capture import capture
 from cyxnode.frontend.capture.equal_layers import REPEATING_FAMILIES, capture_with_few_layers
+from cyxnode.frontend.capture.fused_layers import fuse_layers
 from cyxnode.frontend.finetuning.head import Head
 from cyxnode.frontend.finetuning.loss import Packing
 from cyxnode.frontend.finetuning.objectives.dpo import PreferenceLoss
 from cyxnode.frontend.finetuning.objectives.sft import CausalLoss
 from cyxnode.frontend.finetuning.reference import add_reference
 from cyxnode.frontend.jobs.capturing import capture_training
-from cyxnode.frontend.jobs.fused_layers import fuse_layers
 from cyxnode.frontend.jobs.recipe import Recipe
 from tiny_families import TEXT, tiny_adapted, tiny_config
 

@@ -15,11 +15,11 @@ from cyxnode.executor.program.check import read_program
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.validation import evaluate
+from cyxnode.frontend.capture.fused_layers import fuse_layers
 from cyxnode.frontend.finetuning.batches import plan_batches
 from cyxnode.frontend.finetuning.families import PACKED
 from cyxnode.frontend.finetuning.loss import with_chunked_loss
 from cyxnode.frontend.jobs.fitting import tensors_of
-from cyxnode.frontend.jobs.fused_layers import fuse_layers
 from cyxnode.frontend.jobs.job import Job, prepare
 from cyxnode.frontend.jobs.recipe import Recipe
 from cyxnode.node.hardware.comparison import judge_steps
