@@ -32,6 +32,10 @@ _MERGED = (
     "the last token of a prompt merges with its answer, so inference will give the model other tokens than training; "
     "end the prompt with a whole word, and begin the answer with the space"
 )
+_PROBE_TOOL = {
+    "type": "function",
+    "function": {"name": "f", "description": "", "parameters": {"type": "object", "properties": {}, "required": []}},
+}
 NO_END = "the tokenizer has no end-of-text token, so the model cannot learn to stop"
 
 
@@ -61,7 +65,7 @@ class ChatEncoder:
         self._renderer = ChatRenderer(tokenizer)
         self._reasoning = Reasoning(self._renderer)
         self._answers = AnswerEncoder(self._renderer, self._reasoning)
-        self._kinds: dict[str | None, set[type]] = {}
+        self._kinds: dict[tuple[str | None, bool], set[type]] = {}
         self.has_template = bool(getattr(tokenizer, "chat_template", True))
         self.special = SpecialTokens.of(tokenizer)
         self.prompting = Prompting(uses_template=False)  # This summarizes all that has been encoded.
@@ -143,6 +147,7 @@ class ChatEncoder:
         quotes them twice. Some templates also require empty text content next to a call, while others reject it.
         """
         converted = False
+        has_tools = bool(conversation.tools)
         messages = list(conversation.messages)
         for index, message in enumerate(messages):
             if "tool_calls" not in message:
@@ -150,14 +155,14 @@ class ChatEncoder:
             calls = []
             for call in message["tool_calls"]:
                 arguments = call["function"]["arguments"]
-                kinds = self._argument_kinds(None) or self._argument_kinds("")
+                kinds = self._argument_kinds(None, has_tools) or self._argument_kinds("", has_tools)
                 if kinds == {dict if isinstance(arguments, str) else str}:
                     arguments = json.loads(arguments) if dict in kinds else json.dumps(arguments, ensure_ascii=False)
                     converted = True
                 calls.append({**call, "function": {**call["function"], "arguments": arguments}})
             content = message["content"]
-            if not content and not self._argument_kinds(content):
-                content = None if self._argument_kinds(None) else ""
+            if not content and not self._argument_kinds(content, has_tools):
+                content = None if self._argument_kinds(None, has_tools) else ""
             messages[index] = {**message, "content": content, "tool_calls": calls}
         return replace(conversation, messages=messages), converted
 
@@ -166,23 +171,30 @@ class ChatEncoder:
         """Whether the tokenizer has an end-of-text token to append to plain text."""
         return self._tokenizer.eos_token_id is not None
 
-    def _argument_kinds(self, content: str | None) -> set[type]:
-        """Return the argument types (dict, str) that the template renders correctly in a message with this content."""
-        if content not in self._kinds:
+    def _argument_kinds(self, content: str | None, has_tools: bool) -> set[type]:
+        """Return the argument types (dict, str) that the template renders correctly in a message with this content.
+
+        A tokenizer with named templates uses another one for a conversation that has tools.
+        """
+        if (content, has_tools) not in self._kinds:
+            has_named_templates = isinstance(getattr(self._tokenizer, "chat_template", None), dict)
+            conversation = replace(EMPTY_CONVERSATION, tools=[_PROBE_TOOL] if has_tools and has_named_templates else [])
+            question = self._renderer.probe(conversation, [QUESTION])
             kinds: set[type] = set()
-            self._kinds[content] = kinds
+            self._kinds[content, has_tools] = kinds
             key = MARK.format(0)
             value = MARK.format(1)
             for arguments in ({key: value}, json.dumps({key: value})):
                 call = {"id": "call00001", "type": "function", "function": {"name": "f", "arguments": arguments}}
                 answer = {"role": "assistant", "content": content, "tool_calls": [call]}
-                text = self._renderer.probe(EMPTY_CONVERSATION, [QUESTION, answer])
+                text = self._renderer.probe(conversation, [QUESTION, answer])
+                text = text[common_prefix(question, text) :]  # The instructions for tools may contain "None".
                 if value in text and not any(artifact in text for artifact in (f'\\"{key}', f"'{key}'", "None")):
                     kinds.add(type(arguments))
                     if f'"{key}":' not in text:
                         # The template's call syntax is not JSON, so it would copy JSON text without converting it.
                         break
-        return self._kinds[content]
+        return self._kinds[content, has_tools]
 
     def _completion(self, conversation: ChatTranscript) -> Example:
         """Concatenate prompt, completion and end token, for base models and for prompts that are already formatted."""

@@ -1,4 +1,4 @@
-"""Direct preference optimization on pairs of a chosen and a rejected answer. Tokenization and loss match TRL's."""
+"""Direct preference optimization on pairs of a chosen and a rejected answer. The loss matches TRL's."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _PROMPT_COLUMNS = (*PROMPT_COLUMNS, *MESSAGE_COLUMNS)
 _OTHER_ANSWERS = ("completion", "output", "response", "answer")
 _FORMAT_FIX = 'write {"prompt": …, "chosen": …, "rejected": …}'
 _EQUAL = "left out, because both answers are the same, as far as they are within the maximum length"
-_UNTEMPLATED = "joined as plain text without the chat template, as in TRL; to apply it, write them as messages"
+_UNTEMPLATED = "joined as plain text without the chat template, as in TRL; to apply it, give a prompt"
 _IMPLICIT = "there is no prompt, so the text with which both answers begin is taken as one"
 _NO_ANSWER = "trained on an answer that is empty or looks like a missing value, such as NA or nan"
 _SLOPE_MIN = 1e-10
@@ -90,7 +90,9 @@ def _encode_pair(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> 
     changes.count(record, "preference pair")
     examples = list[Example]()
     for conversation in conversations:
-        if conversation.is_completion and not conversation.tools:
+        # A prompt that is only the answers' common beginning may end in the middle of a turn.
+        uses_template = has_prompt and encoder.has_template and not encoder.special.is_formatted(conversation)
+        if conversation.is_completion and not conversation.tools and not uses_template:
             prompt, answer = (message["content"] for message in conversation.messages)
             changes.add(_UNTEMPLATED, record, encoder.has_template and not encoder.special.has_header(prompt))
             changes.add(_IMPLICIT, record, not has_prompt)

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from copy import deepcopy
 
 import pytest
 import torch
@@ -130,7 +131,7 @@ TRIMMED_PAIRS = [
 @pytest.mark.filterwarnings("ignore:.*(joined as plain text|there is no prompt|merges with its answer)")
 @pytest.mark.parametrize("records", [STANDARD, implicit(STANDARD), TRIMMED_PAIRS, implicit(TRIMMED_PAIRS)])
 def test_the_tokens_of_pairs_are_those_of_trl(folder, tmp_path, records):
-    tokenizer = tokenizer_of("qwen2_5")
+    tokenizer = deepcopy(tokenizer_with(None)) if records is STANDARD else tokenizer_of("qwen2_5")
     tokenizer.pad_token = tokenizer.eos_token
     model = peft.get_peft_model(AutoModelForCausalLM.from_pretrained(folder), peft.LoraConfig())
     wanted = [
@@ -152,6 +153,7 @@ def test_the_tokens_of_pairs_are_those_of_trl(folder, tmp_path, records):
         {"conversations": [{"from": "human", "value": "Q"}]}
         | {"chosen": {"from": "gpt", "value": "A"}, "rejected": {"from": "gpt", "value": "B"}},
         {"system": "", "question": "Q", "chosen": "A", "rejected": "B"},
+        {"system": "", "prompt": "Q", "chosen": "A", "rejected": "B"},
         {"Prompt": json.dumps([user("Q")]), "Chosen": "A", "Rejected": "B"},
     ],
 )

@@ -1,6 +1,7 @@
 """Tokens and labels against `apply_chat_template`, with the templates of real models."""
 
 import json
+from copy import deepcopy
 
 import pytest
 from hypothesis import given, settings
@@ -114,6 +115,16 @@ def test_tools_are_shown_and_calls_are_trained_but_not_their_results(family, arg
     ]
     called, answered = trained_texts(tokenizer, piece["labels"][0].tolist())
     assert "tide" in called and "north" in called and "At six." in answered and "RESULT" not in called + answered
+
+
+@pytest.mark.parametrize("arguments", [{"port": "north"}, '{"port": "north"}'], ids=["object", "text"])
+def test_arguments_suit_the_named_template_for_tools(arguments):
+    tokenizer = deepcopy(tokenizer_of("qwen2_5"))
+    default = "{% for m in messages %}{{ m.content }}<|im_end|>{% endfor %}"
+    tokenizer.chat_template = {"default": default, "tool_use": "Returns: None" + tokenizer.chat_template}
+    piece = encoded(tokenizer, [user("When?"), assistant("", tool_calls=[call(arguments)])], tools=TOOLS)
+    messages = [user("When?"), assistant("", tool_calls=[call({"port": "north"})])]
+    assert piece["input_ids"].tolist() == [template_tokens(tokenizer, messages, tools=TOOLS)]
 
 
 def test_arguments_become_text_for_a_template_that_concatenates_them():
