@@ -13,6 +13,7 @@ from pathlib import Path
 
 import api_reference
 import cli_reference
+import family_table
 import message_tables
 import settings_reference
 
@@ -24,6 +25,7 @@ WRITERS: dict[str, Callable[[], str]] = {
     "messages": message_tables.message_list,
     "commands": cli_reference.command_reference,
     "exit codes": cli_reference.exit_codes,
+    "families": family_table.family_table,
     "metrics": cli_reference.metrics_table,
     "python api": api_reference.api_reference,
     "settings": settings_reference.settings_reference,

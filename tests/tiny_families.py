@@ -29,6 +29,12 @@ TEXT = {
     "gemma2": _GEMMA3 | {"attn_logit_softcapping": 1.0},
     "gemma3_text": _GEMMA3,
     "gemma4_text": _GEMMA4,
+    "gemma4_unified_text": _HEADS | _MIXED | {"global_head_dim": 16, "attention_k_eq_v": True},
+    "muse_glimmer_text": _HEADS | _MIXED,
+    "qwen3_vl_text": _HEADS,
+    "qwen3_5_moe_text": _QWEN3_5 | _EXPERTS | {
+        "num_experts": 4, "moe_intermediate_size": 16, "shared_expert_intermediate_size": 16,
+    },
     "gpt2": {"attn_pdrop": 0.0, "resid_pdrop": 0.0, "embd_pdrop": 0.0, "scale_attn_by_inverse_layer_idx": True},
     "gpt_neox": {},
     "granite": {"logits_scaling": 3.0, "attention_multiplier": 0.2, "embedding_multiplier": 2.0},
@@ -58,11 +64,16 @@ TEXT = {
     "bamba": {"attn_layer_indices": [0, 1], "z_loss_coefficient": 0.1, "mamba_n_heads": 4},
 }  # fmt: skip
 _VISION = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
+_QWEN_VISION = {"depth": 1, "hidden_size": 16, "intermediate_size": 16, "num_heads": 2}
 MULTIMODAL = {
     "gemma3": ("gemma3_text", _VISION | {"image_size": 28, "patch_size": 14}),
     "gemma4": ("gemma4_text", None),
     "mistral3": ("mistral", _VISION | {"model_type": "pixtral"}),
-    "qwen3_5": ("qwen3_5_text", {"depth": 1, "hidden_size": 16, "intermediate_size": 16, "num_heads": 2}),
+    "qwen3_5": ("qwen3_5_text", _QWEN_VISION),
+    "qwen3_5_moe": ("qwen3_5_moe_text", _QWEN_VISION),
+    "qwen3_vl": ("qwen3_vl_text", _QWEN_VISION),
+    "gemma4_unified": ("gemma4_unified_text", None),
+    "muse_glimmer": ("muse_glimmer_text", _VISION),
 }
 
 
@@ -70,7 +81,8 @@ def tiny_config(kind, **changes):
     if kind in MULTIMODAL:
         text, vision = MULTIMODAL[kind]
         text_config = SIZES | TEXT[text] | changes | {"model_type": text}
-        return transformers.AutoConfig.for_model(kind, text_config=text_config, vision_config=vision)
+        projector = {"out_hidden_size": 64, "projector_hidden_size": 16} if kind == "muse_glimmer" else {}
+        return transformers.AutoConfig.for_model(kind, text_config=text_config, vision_config=vision, **projector)
     return transformers.AutoConfig.for_model(kind, **SIZES | TEXT[kind] | changes)
 
 

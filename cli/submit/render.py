@@ -219,15 +219,19 @@ def last_lines(result: Result, display: Display = MARKET, validation_step: int |
 
 
 def adapter_hints(folder: str) -> list[str]:
-    """Return suggested commands for an adapter. The last is the chat, if nodes can download its base model."""
-    from ...client.chat.adapter_folder import has_hub_base
+    """Return the commands that work with an adapter. The last is the chat, if any node can serve it."""
+    from ...client.chat.adapter_folder import has_hub_base, read_limitations
 
     adapter = shell_line(folder)
+    limitations = read_limitations(Path(folder))
+    if limitations.gguf:
+        return [f"to merge it   cyxnode export {adapter} --output FOLDER"]
+    can_chat = has_hub_base(Path(folder)) and not limitations.chat
     hints = [
         f"to serve it   cyxnode models add NAME --from {adapter}",
         f"for Ollama    cyxnode export {adapter} --format gguf --output NAME.gguf",
     ]
-    return [*hints, f"to chat       cyxnode chat --model {adapter}"] if has_hub_base(Path(folder)) else hints
+    return [*hints, f"to chat       cyxnode chat --model {adapter}"] if can_chat else hints
 
 
 def _end_metrics(result: Result) -> list[str]:

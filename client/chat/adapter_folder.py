@@ -13,7 +13,7 @@ import msgspec
 from ...common.files import read_or_map
 from ...common.text import plain, size_text
 from ...frontend.finetuning.saved_adapter import PICKLED_WEIGHTS, SavedAdapter, adapter_error
-from ...frontend.finetuning.settings import CONFIG, WEIGHTS
+from ...frontend.finetuning.settings import CONFIG, WEIGHTS, Limitations
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.hub import REPOSITORY_PATTERN
@@ -78,6 +78,14 @@ def has_hub_base(folder: Path) -> bool:
     except LocalError:
         return False
     return True
+
+
+def read_limitations(folder: Path) -> Limitations:
+    """Return the limitations that `finetune` recorded for an adapter. An unreadable folder has none."""
+    try:
+        return SavedAdapter(folder).limitations
+    except LocalError:
+        return Limitations()
 
 
 def _check_is_adapter(path: Path) -> None:

@@ -26,7 +26,7 @@ from ...frontend.finetuning.adapter_files import (
     tokenizer_folder,
     write_files,
 )
-from ...frontend.finetuning.settings import QUANTIZATION_FILE, QUANTIZATION_KEY, TEMPLATE_KEY
+from ...frontend.finetuning.settings import LIMITATIONS_FILE, QUANTIZATION_FILE, QUANTIZATION_KEY, TEMPLATE_KEY
 from ...frontend.readers.prompting import PROMPTING_FILE
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.log.job_log import JobLog
@@ -158,8 +158,8 @@ def _restore_missing_files(config: dict[str, Any], folder: Path) -> None:
 def write_adapter_config(config: dict[str, Any], folder: Path) -> None:
     """Write all files of an adapter except for its weights. Files that differ are renamed. Raises OSError."""
     files = config_files(config)
-    for name in {QUANTIZATION_FILE, PROMPTING_FILE} - files.keys():  # They would describe an earlier adapter.
-        keep_previous(folder / name)
+    for name in {QUANTIZATION_FILE, PROMPTING_FILE, LIMITATIONS_FILE} - files.keys():
+        keep_previous(folder / name)  # It would describe an earlier adapter.
     for name, content in files.items():
         deliver(folder / name, content)
 

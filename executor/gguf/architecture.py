@@ -1,20 +1,25 @@
-"""The settings of a Llama-like model's `config.json` that llama.cpp needs. `families.py` has the variants."""
+"""The settings of a Llama-like model's `config.json` that llama.cpp needs. Other families subclass it."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from math import pi
-from typing import ClassVar, Literal
+from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 import msgspec
 import numpy as np
-from gguf import GGUFWriter, RopeScalingType
 from numpy.typing import NDArray
 
 from ...protocol.errors import LocalError
 from .errors import NeedsGgufFile
 from .folder import Count, Shape
 
+if TYPE_CHECKING:
+    from gguf import GGUFWriter
+
 Array = NDArray[np.float32]
+TensorNames = Mapping[str, str | tuple[str, str]]
+CONVOLUTIONS = ("ssm_conv1d.weight", "shortconv.conv.weight")
 ROPE_FREQUENCIES = "rope_freqs.weight"
 
 
@@ -50,8 +55,10 @@ class Architecture(Shape, frozen=True):
     """A Llama or Mistral model."""
 
     NAME: ClassVar[str] = "llama"  # in llama.cpp
+    NAMED_LIKE: ClassVar[str] = ""  # another architecture whose tensor names in the `gguf` package apply
     ROPES: ClassVar[tuple[str, ...]] = ("default", "linear", "llama3")
     DEFAULTS: ClassVar[dict[str, object]] = {}  # transformers' defaults for keys that config.json may omit
+    ALIASES: ClassVar[dict[str, str]] = {}  # keys of config.json, and the fields that they override
 
     rms_norm_eps: float
     max_position_embeddings: Count = 2_048
@@ -65,6 +72,22 @@ class Architecture(Shape, frozen=True):
     rope_theta: float | None = None
     rope_scaling: Rope | None = None
     rope_parameters: Rope | None = None
+
+    @classmethod
+    def from_config(cls, config: dict[str, Any]) -> Architecture:
+        """Decode the text model's part of `config.json`. Raises msgspec.ValidationError."""
+        overrides = {field: config[key] for key, field in cls.ALIASES.items() if key in config}
+        return msgspec.convert(cls.DEFAULTS | config | overrides, cls)
+
+    @property
+    def has_attention(self) -> list[bool]:
+        """Whether each layer has key-value heads in the GGUF metadata."""
+        return [True] * self.num_hidden_layers
+
+    @property
+    def feed_forward_size(self) -> int | list[int]:
+        """The inner size of the feed-forward network, for all layers or for each."""
+        return self.intermediate_size
 
     @property
     def head_size(self) -> int:
@@ -102,12 +125,22 @@ class Architecture(Shape, frozen=True):
         """Raise LocalError for a setting that llama.cpp would compute differently."""
         if self.rope.kind not in self.ROPES:
             raise unsupported(f"RoPE type {self.rope.kind[:40]!r}")
+        if len(self.has_attention) != self.num_hidden_layers or not any(self.has_attention):
+            raise unsupported("order of layer_types")
+
+    def layer_tensors(self) -> TensorNames:
+        """Return the GGUF names of those modules or tensors of a layer that the `gguf` package does not map correctly.
+
+        A fused tensor has two names: those of its gate projection and its up projection.
+        """
+        return {}
 
     def required_shapes(self) -> dict[str, tuple[int, ...]]:
         """Return the shapes, by GGUF name, of the tensors that confirm the sizes in `config.json`."""
         return {
             f"blk.{block}.attn_{kind}.weight": (heads * self.head_size, self.hidden_size)
-            for block in range(self.num_hidden_layers)
+            for block, has_attention in enumerate(self.has_attention)
+            if has_attention
             for kind, heads in (("q", self.num_attention_heads), ("k", self.kv_heads))
         }
 
@@ -121,14 +154,15 @@ class Architecture(Shape, frozen=True):
         writer.add_rope_freq_base(self.theta)
         writer.add_layer_norm_rms_eps(self.rms_norm_eps)
         if self.rope.kind == "linear":
-            writer.add_rope_scaling_type(RopeScalingType.LINEAR)
+            writer.add_string(f"{self.NAME}.rope.scaling.type", "linear")
             writer.add_rope_scaling_factor(self.rope.factor or 1.0)
 
     def write_layer_metadata(self, writer: GGUFWriter) -> None:
         """Write the attention and feed-forward sizes to the GGUF metadata."""
-        writer.add_feed_forward_length(self.intermediate_size)
+        writer.add_feed_forward_length(self.feed_forward_size)
         writer.add_head_count(self.num_attention_heads)
-        writer.add_head_count_kv(self.kv_heads)
+        kv_heads = [self.kv_heads if has_attention else 0 for has_attention in self.has_attention]
+        writer.add_head_count_kv(self.kv_heads if all(kv_heads) else kv_heads)
         writer.add_key_length(self.head_size)
         writer.add_value_length(self.head_size)
         writer.add_rope_dimension_count(self.rotary_size)
@@ -144,6 +178,13 @@ class Architecture(Shape, frozen=True):
             ((self.rope.original_max_position_embeddings or 8_192) / wavelengths - low) / (high - low), 0, 1
         )
         return {ROPE_FREQUENCIES: (1 / ((1 - blend) / (self.rope.factor or 1.0) + blend)).astype(np.float32)}
+
+    def view_tensor(self, name: str, array: Array, is_fused: bool) -> Array:
+        """Return a view of a stored tensor, or of one of its experts, with the shape of the GGUF tensor `name`."""
+        if is_fused:
+            gate, up = np.split(array, 2, axis=-2)
+            return up if ".ffn_up" in name else gate
+        return array.squeeze(1) if name.endswith(CONVOLUTIONS) else array  # one filter for each channel
 
     def convert_tensor(self, name: str, array: Array) -> Array:
         """Return a tensor in llama.cpp's layout.

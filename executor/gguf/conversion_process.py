@@ -20,10 +20,10 @@ from ..limits import CONVERSION_MEMORY_MAX_BYTES, CONVERSION_MIN_BYTES_PER_S, CO
 from ..worker import landlock, seccomp
 from ..worker.sandbox import allow_mapped, limit_memory, limit_self, limit_threads
 from .chat_settings import chat_settings
+from .configuration import read_architecture
 from .conversion import SERVED_QUANTISATIONS, ConversionJob, ConversionReport
 from .encoder import EncoderShape
 from .errors import NeedsGgufFile
-from .families import read_architecture
 from .lora import LoraWeights
 from .mapped_weights import MappedWeights, Shard
 from .writing import gguf_header, tensor_bytes, translate_writer_errors, write_tensors

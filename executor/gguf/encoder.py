@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Literal
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
 import msgspec
-from gguf import GGUFWriter, PoolingType
 from msgspec import Meta
 
 from ...protocol.causes import shortened
@@ -15,8 +14,11 @@ from ..limits import UNIT_VECTORS_KEY
 from .errors import NeedsGgufFile
 from .folder import POOLING_FOLDER, Count, Shape, read_json
 
-POOLING = {"pooling_mode_cls_token": PoolingType.CLS, "pooling_mode_mean_tokens": PoolingType.MEAN}
-"""The supported pooling modes of sentence-transformers, and their equivalents in llama.cpp."""
+if TYPE_CHECKING:
+    from gguf import GGUFWriter
+
+POOLING = {"pooling_mode_cls_token": 2, "pooling_mode_mean_tokens": 1}
+"""The supported pooling modes of sentence-transformers, and their numbers in llama.cpp."""
 POSITIONS = "position_embd.weight"
 TYPES = "token_types.weight"
 
@@ -104,5 +106,5 @@ def write_pooling(folder: Path, writer: GGUFWriter) -> None:
         raise NeedsGgufFile(
             f"its pooling is {shortened(', '.join(modes), 80) or 'unknown'}", field="from", fix="use a GGUF file"
         )
-    writer.add_pooling_type(POOLING[modes[0]])
+    writer.add_uint32(f"{writer.arch}.pooling_type", POOLING[modes[0]])
     writer.add_bool(UNIT_VECTORS_KEY, len(modules) == 3)

@@ -1,27 +1,29 @@
 """The model families that can be converted to GGUF, each with what distinguishes it from Llama.
 
-Only what the tests compare with transformers through llama.cpp is listed. Everything else is refused by name.
+A setting that llama.cpp would compute differently is refused. `hybrids.py` has further families.
 """
 
 from __future__ import annotations
 
 from math import log, sqrt
-from pathlib import Path
-from typing import Any, ClassVar, Literal
+from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 import msgspec
 import numpy as np
-from gguf import GGUFWriter, RopeScalingType
 
-from ...protocol.errors import LocalError
-from .architecture import ROPE_FREQUENCIES, Architecture, Array, Rope, unsupported
-from .encoder import EncoderShape, read_encoder
-from .errors import NeedsGgufFile
-from .folder import Count, read_json
+from .architecture import ROPE_FREQUENCIES, Architecture, Array, Rope, TensorNames, unsupported
+from .folder import Count
+
+if TYPE_CHECKING:
+    from gguf import GGUFWriter
 
 _SLIDING = "sliding_attention"
 _FULL = "full_attention"
 _LINEAR = "linear_attention"
+_STACKED_EXPERTS: TensorNames = {
+    "mlp.experts.gate_up_proj": ("ffn_gate_exps.weight", "ffn_up_exps.weight"),
+    "mlp.experts.down_proj": "ffn_down_exps.weight",
+}
 
 
 class Ministral3(Architecture, frozen=True):
@@ -40,11 +42,7 @@ class Ministral3(Architecture, frozen=True):
 
     def write_metadata(self, writer: GGUFWriter) -> None:
         super().write_metadata(writer)
-        writer.add_rope_scaling_type(RopeScalingType.YARN)
-        writer.add_rope_scaling_factor(self.rope.factor)
-        writer.add_rope_scaling_orig_ctx_len(self.rope.original_max_position_embeddings)
-        writer.add_rope_scaling_yarn_beta_fast(self.rope.beta_fast)
-        writer.add_rope_scaling_yarn_beta_slow(self.rope.beta_slow)
+        _write_yarn(writer, self.rope)
         writer.add_rope_scaling_yarn_log_mul(self.rope.mscale_all_dim)
         writer.add_attn_temperature_scale(self.rope.llama_4_scaling_beta)
         for key in ("beta_fast", "beta_slow", "mscale", "mscale_all_dim"):  # the same under Ollama's names
@@ -206,6 +204,139 @@ class Qwen35(_RotatesHalves, frozen=True):
         return array[:, values] if kind == "ssm_out" else array
 
 
+class Qwen35Moe(Qwen35, frozen=True):
+    """Qwen 3.5 and 3.6 with experts, which are stored either one by one or stacked."""
+
+    NAME = "qwen35moe"
+    ALIASES: ClassVar[dict[str, str]] = {
+        "moe_intermediate_size": "intermediate_size",
+        "num_local_experts": "num_experts",
+    }
+
+    num_experts: Count = 256
+    num_experts_per_tok: Count = 8
+    shared_expert_intermediate_size: Count = 512
+
+    def layer_tensors(self) -> TensorNames:
+        return _STACKED_EXPERTS
+
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        super().write_metadata(writer)
+        writer.add_expert_count(self.num_experts)
+        writer.add_expert_used_count(self.num_experts_per_tok)
+        writer.add_expert_feed_forward_length(self.intermediate_size)
+        writer.add_expert_shared_feed_forward_length(self.shared_expert_intermediate_size)
+
+
+class GptOss(_RotatesHalves, frozen=True):
+    """gpt-oss with unquantised experts. llama.cpp rounds the ends of YaRN's ramp, whatever `truncate` says."""
+
+    NAME = "gpt-oss"
+    ROPES = ("yarn",)
+    DEFAULTS: ClassVar[dict[str, object]] = {"head_dim": 64, "rope_theta": 150_000.0, "sliding_window": 128}
+
+    num_local_experts: Count = 128
+    num_experts_per_tok: Count = 4
+    swiglu_alpha: float = 1.702
+    swiglu_limit: float = 7.0
+
+    @property
+    def context(self) -> int:
+        return self.max_position_embeddings
+
+    def check(self) -> None:
+        super().check()
+        rope = self.rope
+        if not (rope.factor and rope.original_max_position_embeddings) or rope.attention_factor or rope.mscale:
+            raise unsupported("form of YaRN")
+        if self.layer_types not in (None, _layer_pattern(2, _SLIDING, self.num_hidden_layers)):
+            raise unsupported("order of layer_types")
+        if (self.swiglu_alpha, self.swiglu_limit) != (1.702, 7.0):
+            raise unsupported("form of SwiGLU")
+
+    def layer_tensors(self) -> TensorNames:
+        return {
+            **_STACKED_EXPERTS,
+            "mlp.experts.gate_up_proj_bias": ("ffn_gate_exps.bias", "ffn_up_exps.bias"),
+            "mlp.experts.down_proj_bias": "ffn_down_exps.bias",
+            "self_attn.sinks": "attn_sinks.weight",
+        }
+
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        super().write_metadata(writer)
+        _write_yarn(writer, self.rope)
+        writer.add_sliding_window(self.sliding_window)
+        writer.add_expert_count(self.num_local_experts)
+        writer.add_expert_used_count(self.num_experts_per_tok)
+        writer.add_expert_feed_forward_length(self.intermediate_size)
+
+    def view_tensor(self, name: str, array: Array, is_fused: bool) -> Array:
+        """The experts are stored transposed, and the columns of their gate and up projections alternate."""
+        if is_fused:
+            array = array[..., 1::2] if ".ffn_up" in name else array[..., ::2]
+        return array.swapaxes(-1, -2) if name.endswith("_exps.weight") else array
+
+
+class MuseGlimmer(Architecture, frozen=True):
+    """Muse Glimmer: gated attention, with RoPE only in the layers that have a sliding window."""
+
+    NAME = "muse-glimmer"
+    NAMED_LIKE = "llama"
+    ROPES = ("default",)
+    DEFAULTS: ClassVar[dict[str, object]] = {"head_dim": 128, "num_key_value_heads": 2, "sliding_window": 2_048}
+
+    hidden_activation: Literal["silu"] = "silu"
+    layer_rope_theta: list[float] | None = None
+    final_logit_softcapping: float = 20.0
+    output_multiplier: float = 26**-0.5
+    qk_scale_factor: float = 3.87
+    post_norm_eps: float = 1e-8
+
+    @property
+    def context(self) -> int:
+        return self.max_position_embeddings
+
+    @property
+    def _sliding(self) -> list[bool]:
+        return [kind == _SLIDING for kind in self.layer_types or ()]
+
+    def check(self) -> None:
+        super().check()
+        if len(self._sliding) != self.num_hidden_layers:
+            raise unsupported("order of layer_types")
+        if self.layer_rope_theta != [self.theta if sliding else 0 for sliding in self._sliding]:
+            raise unsupported("layer_rope_theta")
+        if self.post_norm_eps != 1e-8:
+            raise unsupported("post_norm_eps")
+
+    def layer_tensors(self) -> TensorNames:
+        return {
+            "self_attn.gate_proj": "attn_gate",
+            "post_attention_layernorm": "post_attention_norm",
+            "pre_feedforward_layernorm": "ffn_norm",
+            "post_feedforward_layernorm": "post_ffw_norm",
+        }
+
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        super().write_metadata(writer)
+        writer.add_sliding_window(self.sliding_window)
+        writer.add_sliding_window_pattern(self._sliding)
+        writer.add_logit_scale(self.output_multiplier)
+        writer.add_final_logit_softcapping(self.final_logit_softcapping)
+
+    def derived_tensors(self) -> dict[str, Array]:
+        """Return weights for the norms of queries and keys, which have none in transformers."""
+        return {
+            f"blk.{block}.attn_{kind}_norm.weight": np.full(self.head_size, scale, np.float32)
+            for block in range(self.num_hidden_layers)
+            for kind, scale in (("q", self.qk_scale_factor), ("k", 1.0))
+        }
+
+    def convert_tensor(self, name: str, array: Array) -> Array:
+        is_layer_norm = name.startswith("blk.") and name.endswith("norm.weight")
+        return array + 1 if is_layer_norm else super().convert_tensor(name, array)
+
+
 class Phi3(_RotatesHalves, frozen=True):
     """Phi-3, Phi-3.5 and Phi-4."""
 
@@ -361,6 +492,12 @@ class Gemma4(_Gemma, frozen=True):
     use_double_wide_mlp: bool = False
     enable_moe_block: bool = False
 
+    @classmethod
+    def from_config(cls, config: dict[str, Any]) -> Architecture:
+        if config["model_type"] == "gemma4_unified_text":  # It has no embeddings for single layers.
+            config = config | {"hidden_size_per_layer_input": 0}
+        return super().from_config(config)
+
     @property
     def _sliding(self) -> list[bool]:
         return [kind == _SLIDING for kind in self.layer_types or ()]
@@ -418,55 +555,14 @@ class Gemma4(_Gemma, frozen=True):
         return {ROPE_FREQUENCIES: np.where(is_rotated, self.rope.factor or 1, 1e30).astype(np.float32)}
 
 
+def _write_yarn(writer: GGUFWriter, rope: Rope) -> None:
+    writer.add_string(f"{writer.arch}.rope.scaling.type", "yarn")
+    writer.add_rope_scaling_factor(rope.factor)
+    writer.add_rope_scaling_orig_ctx_len(rope.original_max_position_embeddings)
+    writer.add_rope_scaling_yarn_beta_fast(rope.beta_fast)
+    writer.add_rope_scaling_yarn_beta_slow(rope.beta_slow)
+
+
 def _layer_pattern(period: int, other_type: str, layers: int) -> list[str]:
     """Return `layer_types` with full attention at the end of each period, and `other_type` elsewhere."""
     return [other_type if (layer + 1) % max(1, period) else _FULL for layer in range(layers)]
-
-
-FAMILIES: dict[str, type[Architecture]] = {
-    "llama": Architecture,
-    "mistral": Architecture,
-    "ministral3": Ministral3,
-    "qwen2": Qwen2,
-    "qwen3": Qwen3,
-    "qwen3_moe": Qwen3Moe,
-    "qwen3_5_text": Qwen35,
-    "phi3": Phi3,
-    "smollm3": SmolLm3,
-    "granite": Granite,
-    "olmo2": Olmo2,
-    "gemma2": Gemma2,
-    "gemma3_text": Gemma3,
-    "gemma4_text": Gemma4,
-}
-"""The supported families, by transformers' `model_type`."""
-_MULTIMODAL = {"gemma3": "gemma3_text", "gemma4": "gemma4_text", "mistral3": "mistral", "qwen3_5": "qwen3_5_text"}
-"""The default text model type of each multimodal type. Only the text model is converted."""
-_ENCODERS = ("bert", "xlm-roberta")
-
-
-def read_architecture(folder: Path) -> Architecture | EncoderShape:
-    """Read the configuration of the model in `folder`. Raises LocalError if it cannot be converted."""
-    name = read_json(folder, "config.json", _ModelType).model_type
-    config = read_json(folder, "config.json", dict[str, Any])
-    if name in _ENCODERS:
-        return read_encoder(folder)
-    if config.get("quantization_config") is not None:
-        raise NeedsGgufFile("its weights are already quantised", field="from", fix="use the original, or a GGUF file")
-    if name in _MULTIMODAL and isinstance(config.get("text_config"), dict):
-        config = {"model_type": _MULTIMODAL[name]} | config["text_config"]
-        name = str(config["model_type"])
-    if name not in FAMILIES:
-        fix = f"use one of the families {', '.join([*FAMILIES, *_ENCODERS])}, or a GGUF file"
-        raise NeedsGgufFile(f"its architecture {name[:40]!r} is not supported", field="from", fix=fix)
-    try:
-        architecture = msgspec.convert(FAMILIES[name].DEFAULTS | config, FAMILIES[name])
-    except (msgspec.ValidationError, RecursionError) as error:
-        problem = f"config.json does not belong to a language model: {error}"
-        raise LocalError(problem, field="from", fix="use another model") from None
-    architecture.check()
-    return architecture
-
-
-class _ModelType(msgspec.Struct, frozen=True):
-    model_type: str = ""

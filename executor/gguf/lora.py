@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping
+from itertools import pairwise
 from typing import BinaryIO, NamedTuple
 
 import numpy as np
@@ -20,7 +21,7 @@ from ...protocol.messages.hosting import LoraAdapter
 from ..data.tensors import BadTensors, TensorLocation, locate_tensors
 from .architecture import Architecture, Array
 from .mapped_weights import VOCABULARY_TENSORS
-from .weights import NOT_TEXT, name_mapping
+from .weights import NOT_LINEAR, NOT_TEXT, name_mapping
 from .writing import encode_header, padding
 
 _PREFIX = "base_model.model."
@@ -55,15 +56,16 @@ class LoraWeights:
         self._data = data
         self._architecture = architecture
         self._pairs: dict[str, _Pair] = {}
-        to_gguf_name = name_mapping(architecture)
+        to_gguf_names = name_mapping(architecture)
         for pair in _read_pairs(data, adapter):
             if NOT_TEXT.match(pair.layer):  # Text never passes through a vision or audio tower.
                 continue
-            name = to_gguf_name(f"{pair.layer}.weight") or ""
-            _check_pair(pair, name, shapes.get(name, ()))
-            if name in self._pairs:
-                raise _error(f"it adapts {pair.layer} under two names", _SAVE_FIX)
-            self._pairs[name] = pair
+            names = to_gguf_names(f"{pair.layer}.weight") or [""]
+            for name, part in zip(names, _split_rows(pair, len(names)), strict=True):
+                _check_pair(part, name, shapes.get(name, ()))
+                if name in self._pairs:
+                    raise _error(f"it adapts {pair.layer} under two names", _SAVE_FIX)
+                self._pairs[name] = part
         if not self._pairs:
             raise _error("it has no LoRA matrices for the text model", _SAVE_FIX)
 
@@ -129,10 +131,21 @@ def _read_pairs(data: bytes | memoryview, adapter: LoraAdapter) -> list[_Pair]:
     return pairs
 
 
+def _split_rows(pair: _Pair, count: int) -> list[_Pair]:
+    """Split the update of a layer that fuses `count` projections. They share A, and each has its own rows of B."""
+    rows, rank = pair.b.shape
+    bounds = [rows * index // count for index in range(count + 1)]
+    row_bytes = rank * pair.b.dtype.itemsize
+    return [
+        pair._replace(b=TensorLocation(pair.b.dtype, (end - start, rank), pair.b.offset + start * row_bytes))
+        for start, end in pairwise(bounds)
+    ]
+
+
 def _check_pair(pair: _Pair, name: str, shape: tuple[int, ...]) -> None:
     if ".experts" in pair.layer:
         raise _error(f"it adapts experts ({pair.layer})", MERGE_FIX)
-    if len(shape) != 2 or name in VOCABULARY_TENSORS or "conv1d" in name:
+    if len(shape) != 2 or name in VOCABULARY_TENSORS or name.endswith(NOT_LINEAR):
         raise _error(f"its base model has no linear layer {pair.layer}", _BASE_FIX)
     rank = pair.a.shape[0]
     if rank > ADAPTER_RANK_MAX:

@@ -7,6 +7,8 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
+import numpy as np
+
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ..data.tensors import BadTensors, TensorLocation, locate_tensors
@@ -17,7 +19,8 @@ from .weights import StoredTensor, Weights
 
 _PART_NUMBERS = 1 << 22
 VOCABULARY_TENSORS = ("token_embd.weight", "per_layer_token_embd.weight", "output.weight")
-_NOT_NF4 = re.compile(r"embed_tokens|lm_head|\.experts\.|\.mlp\.gate\.")  # the matrices that training does not round
+_NOT_NF4 = re.compile(r"embed_tokens|lm_head|\.(embeddings|experts|gate|router)\.")
+"""The matrices that training does not round."""
 
 
 class Shard(NamedTuple):
@@ -56,7 +59,10 @@ class MappedWeights(Weights):
         return array + self.updates[name] if name in self.updates else array
 
     def read_in_parts(self, name: str) -> Iterator[Array]:
-        """Split the embeddings, which can take more than 10 GB as float32. No family rearranges them."""
+        """Split the embeddings and the experts, which can take many GB as float32. `convert_tensor` changes neither."""
+        if len(self.shapes[name]) == 3:
+            yield from self._read_experts(name)
+            return
         if name not in VOCABULARY_TENSORS:
             yield self.read(name)
             return
@@ -64,6 +70,16 @@ class MappedWeights(Weights):
         step = max(1, _PART_NUMBERS // location.shape[-1])
         for first_row in range(0, location.shape[0], step):
             yield location.read(shard.data, slice(first_row, first_row + step))
+
+    def _read_experts(self, name: str) -> Iterator[Array]:
+        assert isinstance(self._architecture, Architecture)
+        source = self._sources[name]
+        for part in source.parts:
+            shard, location = self._locations[part.name]
+            step = 1 if len(part.shape) == 3 else max(1, part.shape[0])
+            for start in range(0, part.shape[0], step):
+                expert = location.read(shard.data, slice(start, start + step))
+                yield np.ascontiguousarray(self._architecture.view_tensor(name, expert, source.is_fused))
 
     def _read_stored(self, name: str) -> Array:
         shard, location = self._locations[name]

@@ -11,15 +11,18 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
-from gguf import GGUFWriter, SpecialVocab, TokenType
 
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..limits import CHAT_FORMAT_KEY
 from .architecture import unsupported
 from .folder import read_json
+
+if TYPE_CHECKING:
+    from gguf import GGUFWriter
 
 _REST = r"| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
 _WORDS = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+"
@@ -140,6 +143,8 @@ def write_vocabulary(
     omits_bos: bool = False,
 ) -> None:
     """Write a vocabulary of `size` tokens to the GGUF metadata. Raises LocalError if it cannot be converted."""
+    from gguf import SpecialVocab  # Checking a vocabulary needs no optional package.
+
     tokenizer, token_texts = _read_tokenizer(folder, size, chat)
     writer.add_token_list([token_texts.get(token_id, f"[PAD{token_id}]") for token_id in range(size)])
     writer.add_token_types(_token_types(tokenizer, token_texts, size))
@@ -171,6 +176,8 @@ def write_vocabulary(
 
 
 def _token_types(tokenizer: _Tokenizer, token_texts: dict[int, str], size: int) -> list[int]:
+    from gguf import TokenType
+
     types = dict.fromkeys(token_texts, TokenType.NORMAL)
     if tokenizer.model.byte_fallback:
         types |= {

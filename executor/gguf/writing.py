@@ -32,17 +32,17 @@ from gguf import (
 from ...common.files import move_durably
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
+from .configuration import read_architecture
 from .encoder import POSITIONS, TYPES, EncoderShape, write_pooling
-from .families import read_architecture
 from .folder import CONFIG_FILES as CONFIG_FILES
 from .folder import CONVERTER_VERSION
 from .vocabulary import ChatTokens, check_vocabulary, write_vocabulary
-from .weights import WEIGHTS, Weights, stored_tensors
+from .weights import NOT_LINEAR, WEIGHTS, Weights, stored_tensors
 from .word_pieces import write_word_pieces
 
 _WRITER_ERRORS = (AttributeError, ArithmeticError, LookupError, TypeError, ValueError, struct.error)
 """The exceptions that the `gguf` package raises for numbers and templates that it cannot write."""
-_UNQUANTISED = (POSITIONS, TYPES, "ffn_gate_inp.weight", "ssm_conv1d.weight")
+_UNQUANTISED = (POSITIONS, TYPES, "ffn_gate_inp.weight", "ffn_gate_inp_shexp.weight", *NOT_LINEAR)
 
 
 def convert_cached(folder: Path, name: str, cache_folder: Path, quantisation: str) -> Path:

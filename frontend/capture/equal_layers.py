@@ -14,19 +14,14 @@ from types import MethodType
 
 from torch import Tensor, nn
 
+from ...executor.families import FAMILIES
 from ...executor.program.document import decode_document, encode_document
 from ...protocol.errors import LocalError
 from .capture import CapturedTraining
 from .holding import tensor_identity
 from .repetition import LayersDiffer, Repetition, repeat_layers
 
-REPEATING_FAMILIES = frozenset(
-    (
-        "cohere", "cohere2", "gemma", "gemma2", "gemma3_text", "gpt2", "gpt_neox", "granite", "llama", "ministral",
-        "ministral3", "mistral", "mixtral", "olmo2", "olmo3", "phi", "phi3", "qwen2", "qwen3", "qwen3_5_text",
-        "qwen3_moe", "smollm3", "starcoder2",
-    )
-)  # fmt: skip
+_REPEATING_TYPES = frozenset(family.model_type for family in FAMILIES if family.repeats_layers)
 _LIBRARIES = ("torch.", "transformers.", "peft.", f"{__name__.partition('.')[0]}.")
 
 
@@ -93,7 +88,7 @@ def _find_equal_layers(model: nn.Module) -> _EqualLayers | None:
     stacks = [
         (f"{path}.{name}.".removeprefix("."), child, vars(owner.config))
         for path, owner in modules.items()
-        if getattr(vars(owner).get("config"), "model_type", None) in REPEATING_FAMILIES
+        if getattr(vars(owner).get("config"), "model_type", None) in _REPEATING_TYPES
         for name, child in owner.named_children()
         if isinstance(child, nn.ModuleList) and len(child) == getattr(owner.config, "num_hidden_layers", None)
     ]

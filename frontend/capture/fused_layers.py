@@ -30,9 +30,9 @@ def fuse_layers(model: nn.Module) -> None:
 
 
 def is_experts(module: nn.Module) -> bool:
-    """Return whether a module holds one layer's gated experts in the standard Transformers layout."""
+    """Return whether a module holds one layer's experts in the standard Transformers layout."""
     flags = vars(module)
-    return bool(flags.get("has_gate")) and "is_transposed" in flags and not flags.get("has_post_expert_norm")
+    return "has_gate" in flags and "is_transposed" in flags and not flags.get("has_post_expert_norm")
 
 
 def _long_rope(self: Any, *args: Any, **kwargs: Any) -> Any:
@@ -52,7 +52,8 @@ def _experts(self: Any, hidden_states: Tensor, top_k_index: Tensor, top_k_weight
         return result + getattr(self, f"{name}_bias")[experts] if self.has_bias else result
 
     rows = hidden_states[:, None].expand(-1, top_k, -1).reshape(tokens * top_k, -1)
-    results = project(self._apply_gate(project(rows, "gate_up_proj")), "down_proj")
+    inner = self._apply_gate(project(rows, "gate_up_proj")) if self.has_gate else self.act_fn(project(rows, "up_proj"))
+    results = project(inner, "down_proj")
     return (results.view(tokens, top_k, -1) * top_k_weights[..., None]).sum(1).to(hidden_states.dtype)
 
 

@@ -42,7 +42,7 @@ class Adapter(SavedAdapter):
         self.config = self._peft_config()
         if not self.tensors:
             raise LocalError(f"{folder} has no tensors", field="adapter", fix="save the adapter again")
-        self.base = _base_model(config, base)
+        self.base = _base_model(config, base, list(self.tensors))
 
     @property
     def vocabulary_size(self) -> int | None:
@@ -73,13 +73,13 @@ def _check_mergeable(config: _Config) -> None:
             raise LocalError(f"it has {name}, so it cannot be merged", field="adapter", fix="load it with PEFT")
 
 
-def _base_model(config: _Config, override: str | None) -> BaseModel:
+def _base_model(config: _Config, override: str | None, tensor_names: list[str]) -> BaseModel:
     fix = "name the unquantized base model with `cyxnode export --base`"
     name = override or config.base_model_name_or_path
     if not name:
         raise LocalError("the adapter does not name its base model", field="base", fix=fix)
     try:
-        return BaseModel(name, config.revision if name == config.base_model_name_or_path else None)
+        return BaseModel(name, config.revision if name == config.base_model_name_or_path else None, tensor_names)
     except LocalError as error:
         if override is not None or isinstance(error, NoAccess):
             fix = error.fix

@@ -53,11 +53,11 @@ class Shard:
 class BaseFiles:
     """A base model as it is stored. Weights in another format are first converted to safetensors in `scratch`."""
 
-    def __init__(self, base: BaseModel, scratch: Path, *, multimodal: bool) -> None:
+    def __init__(self, base: BaseModel, scratch: Path) -> None:
         self._base = base
         entry_file = base.file(_SINGLE_FILE) or base.file(INDEX_FILE)
         if entry_file is None:
-            _save_as_safetensors(base.stored(multimodal=multimodal), scratch)
+            _save_as_safetensors(base.stored(), scratch)
         self.weights_folder = scratch if entry_file is None else Path(entry_file).parent
         self.is_sharded = not (self.weights_folder / _SINGLE_FILE).exists()
         try:

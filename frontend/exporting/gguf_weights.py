@@ -12,7 +12,7 @@ from gguf import GGML_QUANT_SIZES, GGMLQuantizationType, quant_shape_to_byte_sha
 from torch import Tensor
 
 from ...executor.gguf.architecture import Array
-from ...executor.gguf.families import read_architecture
+from ...executor.gguf.configuration import read_architecture
 from ...executor.gguf.vocabulary import ChatTokens
 from ...executor.gguf.weights import StoredTensor, Weights
 from ...executor.gguf.writing import stored_type, write_gguf

@@ -50,11 +50,10 @@ def merge(adapter: Adapter, folder: Path) -> MergedModel:
     """Merge an adapter. The result is backed by files in the new `folder`. Raises LocalError and OSError."""
     folder.mkdir()
     scratch = _Scratch(folder)
-    multimodal = any(".language_model." in name for name in adapter.tensors)
-    base = BaseFiles(adapter.base, folder / "base", multimodal=multimodal)
+    base = BaseFiles(adapter.base, folder / "base")
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", ".*: not loaded, because")  # Such tensors are exported from the files.
-        model = adapter.base.stored(base.dtype, multimodal=multimodal)
+        model = adapter.base.stored(base.dtype)
     stored_names = _stored_names(model, base)
     for name, weight in model.named_parameters():
         for stored_name in stored_names.get(name, ()):

@@ -14,7 +14,7 @@ from pathlib import Path
 from ...common.files import default_home, write_atomically
 from ...protocol.errors import LocalError
 from ..readers.prompting import PROMPTING_FILE
-from .settings import CONFIG, QUANTIZATION_FILE, TEMPLATE, WEIGHTS
+from .settings import CONFIG, LIMITATIONS_FILE, QUANTIZATION_FILE, TEMPLATE, WEIGHTS
 
 GENERATION_CONFIG = "generation_config.json"
 TOKENIZER_CONFIG = "tokenizer_config.json"
@@ -29,7 +29,7 @@ _NAMED_TEMPLATES = "additional_chat_templates"
 _NAMED_TEMPLATE_FILE = re.compile(rf"{_NAMED_TEMPLATES}/\w[\w.-]*\.jinja")
 _FIXED_NAMES = frozenset([
     CONFIG, WEIGHTS, TEMPLATE, QUANTIZATION_FILE, PROMPTING_FILE, GENERATION_CONFIG, TOKENIZER_CONFIG,
-    "special_tokens_map.json", "added_tokens.json", "merges.txt", "bpe.codes", "emoji.json",
+    LIMITATIONS_FILE, "special_tokens_map.json", "added_tokens.json", "merges.txt", "bpe.codes", "emoji.json",
 ])  # fmt: skip
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import warnings
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from copy import deepcopy
 from pathlib import Path
@@ -13,6 +13,7 @@ from typing import Any, cast
 
 from ...common.hints import extra_command
 from ...common.proxies import route_hugging_face
+from ...executor.families import find_family
 from ...executor.serving.models.gguf import read_gguf_header
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.units import Precision
@@ -48,7 +49,8 @@ _INCOMPLETE_FIX = "give a model that was saved as a causal language model"
 class BaseModel:
     """A causal language model. The constructor loads only its configuration, and raises LocalError if that fails."""
 
-    def __init__(self, model: str, revision: str | None = None) -> None:
+    def __init__(self, model: str, revision: str | None = None, adapter_tensors: Collection[str] = ()) -> None:
+        """`adapter_tensors` are the names in an adapter that will be loaded into the model."""
         path = Path(model).expanduser()
         self.is_local = _exists(path)
         if not self.is_local and (model.startswith((".", "/", "~")) or path.suffix == ".gguf"):
@@ -70,12 +72,10 @@ class BaseModel:
                 self.revision = extract_commit_hash(config_path, None) or revision or "main"
                 self._source["revision"] = self.revision
             self._config = AutoConfig.from_pretrained(**self._source, trust_remote_code=False)
-        self._auto_class, architecture = _classes(self._config)
+        self._auto_class, architecture = _classes(self._config, adapter_tensors)
         if getattr(self._config, "quantization_config", None) and path.suffix != ".gguf":
             raise LocalError("is quantized", field="model", fix="give the unquantized model")
-        # Always set this explicitly, because config.json could name an attention kernel on the Hub, which is remote
-        # code.
-        self._attention = "sdpa" if architecture._supports_sdpa else "eager"
+        self._attention = _attention_of(self._config, architecture)
 
     @property
     def config(self) -> Any:
@@ -118,15 +118,10 @@ class BaseModel:
                 cached_file(self.name, name, revision=self.revision, _raise_exceptions_for_missing_entries=False),
             )
 
-    def stored(self, dtype: torch.dtype | str = "auto", *, multimodal: bool = False) -> Any:
-        """Load the unmodified model with Transformers.
-
-        Weights loaded in their stored dtype stay memory-mapped. `multimodal` keeps the vision tower of a model that can
-        also be loaded without it.
-        """
-        auto_class = AutoModelForImageTextToText if multimodal else self._auto_class
+    def stored(self, dtype: torch.dtype | str = "auto") -> Any:
+        """Load the unmodified model with Transformers. Weights loaded in their stored dtype stay memory-mapped."""
         with _errors_explained(self.name), progress_if_watched():
-            model, report = auto_class.from_pretrained(
+            model, report = self._auto_class.from_pretrained(
                 **self._source,
                 dtype=dtype,
                 attn_implementation=self._attention,
@@ -194,19 +189,35 @@ def bitsandbytes_type(model: str) -> str | None:
     return "int8" if settings.get("load_in_8bit") else None
 
 
-def _classes(config: Any) -> tuple[Any, Any]:
+def _classes(config: Any, adapter_tensors: Collection[str]) -> tuple[Any, Any]:
     """Return the model's auto class and the architecture that it selects.
 
-    This is the auto class that users load the model with, so the adapter's tensor names will match.
+    Some multimodal models also load as a text model, with other tensor names. A new adapter for a known family gets the
+    names of the repository's own class, and an existing adapter gets the class whose names it has.
     """
+    if adapter_tensors:
+        keeps_towers = any(".language_model." in name for name in adapter_tensors)
+    else:
+        is_text_only = any(name.endswith("ForCausalLM") for name in config.architectures or ())
+        keeps_towers = not is_text_only and config.model_type == find_family(config.model_type).multimodal_type
     if not config.is_encoder_decoder:
-        if type(config) in MODEL_FOR_CAUSAL_LM_MAPPING:
-            return AutoModelForCausalLM, MODEL_FOR_CAUSAL_LM_MAPPING[type(config)]
-        generates_text = type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING
-        if generates_text and type(config) in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING:
+        is_causal = type(config) in MODEL_FOR_CAUSAL_LM_MAPPING
+        if type(config) in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING and (keeps_towers or not is_causal):
             return AutoModelForImageTextToText, MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING[type(config)]
+        if is_causal:
+            return AutoModelForCausalLM, MODEL_FOR_CAUSAL_LM_MAPPING[type(config)]
     fix = "use cyxnode.train for other kinds of models"
     raise LocalError(f"is a {config.model_type}, not a causal language model", field="model", fix=fix)
+
+
+def _attention_of(config: Any, architecture: Any) -> str | dict[str, str]:
+    """Return `attn_implementation`. It covers every tower, because config.json could name remote code as a kernel."""
+    attention = "sdpa" if architecture._supports_sdpa else "eager"
+    if config.get_text_config() is config:
+        return attention
+    # Text never passes through the other towers, and some of them lack sdpa.
+    towers = {name: getattr(config, name, None) is config.get_text_config() for name in config.sub_configs}
+    return {"": attention} | {name: attention if is_text else "eager" for name, is_text in towers.items()}
 
 
 def _check_stored(model: Any, checkpoint: StoredWeights) -> None:

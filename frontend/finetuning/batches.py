@@ -23,7 +23,7 @@ from ..jobs.preview import preview_of
 from ..jobs.recipe import warn
 from ..spec import FinetuneSpec
 from ..spec.finetune import BATCH_SIZE
-from .families import family_of
+from .batch_support import batch_support
 from .loss import ModelLoss, Packing
 from .objectives import SFT, Objective
 from .outliers import outlier_threshold
@@ -74,15 +74,15 @@ def plan_batches(
     )
     tokens = max(tokens, gpus * lengths.mean())
     is_large = _is_large(job, config, device, tokens, min(tokens, lengths.max() + QUERIES_MAX))
-    family = family_of(config, longest)
-    if family.not_packed:
-        warn(f"conversations are not packed, since {family.not_packed}: each has its own padded row")
-    optional = {POSITIONS: family.fused, NOT_PADDING: family.balances_experts, SEQUENCE_IDS: objective.sequences}
+    support = batch_support(config, longest)
+    if support.not_packed:
+        warn(f"conversations are not packed, since {support.not_packed}: each has its own padded row")
+    optional = {POSITIONS: support.fused, NOT_PADDING: support.balances_experts, SEQUENCE_IDS: objective.sequences}
     batching = Batching(
-        packed=not family.not_packed,
+        packed=not support.not_packed,
         size=size,
         tokens=_step_tokens(lengths, for_gpu=is_large or device == "cuda"),
-        divisible=not family.balances_experts,
+        divisible=not support.balances_experts,
         attention_tokens=_ATTENTION_WIDTHS * _hidden_size(config),
         names=("input_ids", "labels", *(name for name, is_needed in optional.items() if is_needed)),
         noun=objective.noun,
@@ -95,7 +95,7 @@ def plan_batches(
     data = TokenData(batches, validation_batches, (*notes, *planner.notes), preview)
     parts = [batches] if validation_batches is None else [batches, validation_batches]
     sequences = max(int(part.entries[..., 2].max()) for part in parts) if objective.sequences else 0
-    loss = replace(loss, packing=_packing_of(parts) if family.fused else None, sequences=sequences)
+    loss = replace(loss, packing=_packing_of(parts) if support.fused else None, sequences=sequences)
     job = replace(job, recipe=replace(job.recipe, accumulation=planner.accumulation))
     return replace(with_precision(job, is_large, gpu_precision), data=data, validation=None, loss=loss)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import replace
+from dataclasses import asdict, replace
 from os import PathLike, fspath
 from pathlib import Path
 from typing import Any
@@ -34,14 +34,16 @@ from ..readers.load import load_tokens
 from ..readers.model_columns import model_columns
 from ..spec import UNSET, FinetuneSpec
 from ..spec.finetune import ALL_LINEAR, CLIP, EPOCHS, LEARNING_RATE, RANK
+from .adapter_files import DOCUMENTS_KEY, SOURCE_KEY
 from .base_model import BaseModel
 from .batches import plan_batches
 from .inference_files import inference_files, inference_notes
+from .limitations import find_limitations, limitation_notes
 from .loss import with_chunked_loss
 from .objectives import SFT, Objective, ObjectiveChoice
 from .precision import GpuPrecision
 from .reference import add_reference
-from .settings import QUANTIZATION_KEY
+from .settings import LIMITATIONS_FILE, QUANTIZATION_KEY, Limitations
 from .starting_adapter import StartingAdapter, starting_point
 from .targets import lora_targets
 
@@ -75,7 +77,7 @@ def lora_job(
     validation = job.validation
     begin_phase("loading the model's configuration and tokenizer")
     name, settings, starting_adapter = starting_point(fspath(model), settings)
-    base = BaseModel(name, settings.revision or None)
+    base = BaseModel(name, settings.revision or None, starting_adapter.weights if starting_adapter else ())
     terms = {**terms, "run_name": terms.get("run_name") or Path(base.name).name}
     if starting_adapter is not None:
         starting_adapter.check_revision(base)
@@ -102,10 +104,8 @@ def lora_job(
         warn_of_joined_splits(validation.source, validation.held_out)
     job = replace(job, data=train, validation=validation, tokenizer=tokenizer)
     job = plan_batches(job, base.config, device, objective, settings, gpu_precision)
-    if isinstance(job.data, TokenData):
-        job = replace(job, data=replace(job.data, notes=(*job.data.notes, *notes)))
-    elif choice.prompting is not None:  # Otherwise `prepare` makes the same check.
-        print_notes(notes)
+    if isinstance(job.data, TokenData) or choice.prompting is not None:  # Otherwise `prepare` makes the same check.
+        job = _with_notes(job, notes)
     begin_phase("building the model")
     precision = job.recipe.precision or "float32"
     base_module = None if settings.upload_base else base.with_hub_weights(precision)
@@ -118,12 +118,27 @@ def lora_job(
         begin_phase("loading the model's weights" if base.is_local else "downloading the model's weights")
         base_module = base.loaded(precision)
     peft_model = _with_adapter(base_module, settings, seed, objective, starting_adapter)
+    limitations = find_limitations(base, tokenizer, Path(file_entries[SOURCE_KEY]), peft_model)
+    if limitations != Limitations():
+        file_entries[DOCUMENTS_KEY][LIMITATIONS_FILE] = asdict(limitations)
+    if settings.quantize:
+        file_entries[QUANTIZATION_KEY] = {"quantize": settings.quantize, "precision": precision}
+    job = _with_notes(replace(job, model=peft_model), limitation_notes(limitations, base))
+    return with_chunked_loss(job), terms, _adapter_config(peft_model, base, file_entries)
+
+
+def _adapter_config(peft_model: Any, base: BaseModel, file_entries: dict[str, Any]) -> dict[str, Any]:
     config = peft_model.peft_config["default"].to_dict()
     config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
-    config |= file_entries
-    if settings.quantize:
-        config[QUANTIZATION_KEY] = {"quantize": settings.quantize, "precision": precision}
-    return with_chunked_loss(replace(job, model=peft_model)), terms, json.loads(json.dumps(config, default=sorted))
+    return dict(json.loads(json.dumps(config | file_entries, default=sorted)))
+
+
+def _with_notes(job: Job, notes: list[str]) -> Job:
+    """Add notes to the job's quote, or print them if its data has no place for them."""
+    if isinstance(job.data, TokenData):
+        return replace(job, data=replace(job.data, notes=(*job.data.notes, *notes)))
+    print_notes(notes)
+    return job
 
 
 def _for_objective(job: Job, objective: Objective, options: Mapping[str, Any]) -> Job:

@@ -14,7 +14,7 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..readers.prompting import PROMPTING_FILE, Prompting
 from .adapter_files import GENERATION_CONFIG, TOKENIZER_CONFIG, VOCABULARY_FILE, adapter_files
-from .settings import CONFIG, QUANTIZATION_FILE, TEMPLATE, WEIGHTS, BaseQuantization
+from .settings import CONFIG, LIMITATIONS_FILE, QUANTIZATION_FILE, TEMPLATE, WEIGHTS, BaseQuantization, Limitations
 
 if TYPE_CHECKING:
     from .base_model import BaseModel
@@ -75,6 +75,7 @@ class SavedAdapter:
         self.peft_settings: dict[str, Any] = self._read_json(CONFIG, dict[str, Any])
         self.quantization: BaseQuantization | None = self._read_json(QUANTIZATION_FILE, BaseQuantization)
         self.prompting: Prompting | None = self._read_json(PROMPTING_FILE, Prompting)
+        self.limitations: Limitations = self._read_json(LIMITATIONS_FILE, Limitations) or Limitations()
         generation = self._read_json(GENERATION_CONFIG, _GenerationConfig) or _GenerationConfig()
         stop_ids = generation.eos_token_id
         self.stop_token_ids = (stop_ids,) if isinstance(stop_ids, int) else tuple(stop_ids or ())

@@ -8,6 +8,7 @@ from typing import Literal
 CONFIG = "adapter_config.json"
 WEIGHTS = "adapter_model.safetensors"
 TEMPLATE = "chat_template.jinja"
+LIMITATIONS_FILE = "limitations.json"
 
 
 # These extra keys of an adapter's configuration carry the chat template and the `BaseQuantization` to its folder.
@@ -22,3 +23,11 @@ class BaseQuantization:
 
     quantize: Literal["nf4"]
     precision: Literal["float32", "bf16"]
+
+
+@dataclass(frozen=True, slots=True)
+class Limitations:
+    """Records why a later step does not work with an adapter. A step that works has an empty text."""
+
+    gguf: str = ""  # Any conversion to GGUF, and therefore also serving and chatting.
+    chat: str = ""  # Serving by a node that is given only the adapter.

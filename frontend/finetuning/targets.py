@@ -7,6 +7,7 @@ from typing import Any
 from torch import nn
 from transformers.pytorch_utils import Conv1D
 
+from ...executor.families import find_family
 from ...protocol.errors import LocalError
 from ..capture.fused_layers import is_experts
 from ..spec.finetune import ALL_LINEAR
@@ -21,7 +22,7 @@ def lora_targets(model: Any, targets: tuple[str, ...]) -> str | list[str]:
     modules = text_modules(model)
     needs_full_names = _is_multimodal(model) or any(map(is_experts, modules.values()))
     layer_names = targeted_layers(model, targets)
-    if needs_full_names:
+    if needs_full_names or find_family(model.config.model_type).excluded_targets:
         return layer_names
     return ALL_LINEAR if targets == (ALL_LINEAR,) else list(targets)
 
@@ -29,7 +30,12 @@ def lora_targets(model: Any, targets: tuple[str, ...]) -> str | list[str]:
 def targeted_layers(model: Any, targets: tuple[str, ...]) -> list[str]:
     """Return the full names of the layers that match `targets`. Raises LocalError if a target matches nothing."""
     modules = text_modules(model)
-    linear = [name for name, module in modules.items() if isinstance(module, nn.Linear | Conv1D)]
+    excluded_targets = find_family(model.config.model_type).excluded_targets
+    linear = [
+        name
+        for name, module in modules.items()
+        if isinstance(module, nn.Linear | Conv1D) and not name.endswith(excluded_targets)
+    ]
     if targets == (ALL_LINEAR,):
         return [name for name in linear if modules[name] is not model.get_output_embeddings()]
     layer_names = []

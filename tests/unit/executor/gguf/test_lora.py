@@ -15,6 +15,7 @@ from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.messages.hosting import LoraAdapter
 from gguf_families import FAMILIES, saved_family
+from published_models import PUBLISHED, save_published
 from random_adapters import TOKENS, save_adapter
 from small_model import loaded_gguf
 
@@ -69,6 +70,46 @@ def test_the_default_adapter_of_finetune_gives_the_logits_of_peft(family, tmp_pa
     model, _ = saved_family(family, tmp_path / "base", **ALL_EXPERTS)
     expected = save_adapter(model, tmp_path / "adapter", target_modules=targets.lora_targets(model, ("all-linear",)))
     assert error_against(expected, tmp_path) < 0.01
+
+
+def median_error(logits, expected):
+    """Return the error of the median token, since rounding may send a few tokens to another expert."""
+    return np.median(np.abs(logits - expected.numpy()).mean(axis=1)) / expected.std().item()
+
+
+@pytest.mark.parametrize("name", PUBLISHED)
+def test_a_published_model_has_the_same_tokens_and_logits_with_and_without_an_adapter(name, tmp_path):
+    base = tmp_path / "base"
+    model, tokenizer = save_published(name, base)
+    bare = model(TOKENS).logits[0].detach()
+    adapted = save_adapter(model, tmp_path, target_modules=targets.lora_targets(model, ("all-linear",)))[0]
+    shard = (base / "model.safetensors").read_bytes()
+    path = gguf_file(str(base), tmp_path, print, "F32")
+    assert converted(base, "model", shard, quantisation="F32")[0] == path.read_bytes()
+    with loaded_gguf(path) as file:
+        text = "It's 1234 o'clock,\n\n  they'LL say…  naïve 漢字 camelCase's a/b//\n"
+        tokens = [tokenizer.bos_token_id] * name.startswith("gemma-4") + tokenizer(text)["input_ids"]
+        assert list(file.tokenize(text)) == tokens
+        assert median_error(file.logits(TOKENS[0].tolist()), bare) < 0.004
+    weights = (tmp_path / "adapter_model.safetensors").read_bytes()
+    adapter = adapter_of(weights)
+    (tmp_path / "lora.gguf").write_bytes(converted(base, "adapter", weights, adapter=adapter, label="a")[0])
+    path.write_bytes(converted(base, "model", shard, weights, adapter=adapter, quantisation="F32")[0])
+    with loaded_gguf(path) as file:
+        error = median_error(file.logits(TOKENS[0].tolist(), str(tmp_path / "lora.gguf")), adapted)
+    assert error < 0.01 * median_error(bare.numpy(), adapted)
+
+
+@pytest.mark.parametrize("name", ["gpt-oss", "granite-4-h", "nemotron-3", "qwen3.6-moe"])
+def test_routers_and_experts_are_rounded_to_nf4_only_if_training_does_so(name, tmp_path):
+    from cyxnode.executor.gguf.mapped_weights import round_to_nf4
+
+    model, _ = save_published(name, tmp_path)
+    expected, _ = converted(tmp_path, "model", (tmp_path / "model.safetensors").read_bytes(), nf4="float32")
+    for layer in quantization.nf4_layers(model):
+        layer.weight.data = torch.from_numpy(round_to_nf4(layer.weight.detach().numpy(), "float32"))
+    model.save_pretrained(tmp_path)  # This also rewrites config.json in today's form.
+    assert converted(tmp_path, "model", (tmp_path / "model.safetensors").read_bytes())[0] == expected
 
 
 def test_rslora_and_the_ranks_and_alphas_of_single_layers_scale_as_in_peft(tmp_path):

@@ -5,8 +5,9 @@ import torch
 
 pytest.importorskip("peft")
 
+from cyxnode.executor.families import FAMILIES
 from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.capture.equal_layers import REPEATING_FAMILIES, capture_with_few_layers
+from cyxnode.frontend.capture.equal_layers import capture_with_few_layers
 from cyxnode.frontend.capture.fused_layers import fuse_layers
 from cyxnode.frontend.finetuning.head import Head
 from cyxnode.frontend.finetuning.loss import Packing
@@ -58,7 +59,7 @@ def captured_depths(model, loss=SFT, batch=BATCH, **options):
     "family",
     [
         pytest.param(family, marks=[] if family in IN_CI else [pytest.mark.long, pytest.mark.soak])
-        for family in sorted(REPEATING_FAMILIES)
+        for family in sorted(row.model_type for row in FAMILIES if row.repeats_layers)
     ],
 )
 def test_a_few_layers_give_the_graph_of_all(family):

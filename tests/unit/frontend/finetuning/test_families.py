@@ -8,8 +8,6 @@ from safetensors.torch import load
 
 import cyxnode
 from cyxnode.client.requester.adapter import AdapterPlan, export_adapter
-from cyxnode.executor.judging.perturbation import Dithered, Noise, PerturbedOperands
-from cyxnode.executor.judging.rule import can_be_judged, judge_step
 from cyxnode.executor.limits import NODES_MAX, SHAPES_NODES_MAX
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
@@ -21,6 +19,7 @@ from cyxnode.frontend.jobs.recipe import Recipe
 from cyxnode.frontend.spec import FinetuneSpec
 from hub_server import serving, use_hub
 from training_orders import CPU, finished, result_of
+from verified_steps import is_right, judged
 
 peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
 from model_families import FAMILIES, save_family  # noqa: E402
@@ -58,8 +57,7 @@ def ordered(hub, family, precision):
 
 
 def as_users_load_it(family, folder, dtype):
-    auto = transformers.AutoModelForImageTextToText if family == "mistral3" else transformers.AutoModelForCausalLM
-    return auto.from_pretrained(folder, dtype=dtype)
+    return getattr(transformers, FAMILIES[family][0]).from_pretrained(folder, dtype=dtype)
 
 
 def loss_of(model) -> float:
@@ -73,30 +71,9 @@ def loss_of(model) -> float:
     return total / count
 
 
-def judged(compute: Computation):
-    """Three steps, of which the last is computed with other rounding; the state after them and a juror's finding."""
-    assert result_of(can_be_judged(compute, 0, compute.first, 0, 2))
-    state = compute.first
-    for step in range(2):
-        state = compute.update(state, compute.gradient(state, step), step)
-    with Dithered(7) if compute.precision == "bf16" else PerturbedOperands(Noise(7)):
-        shown = compute.gradient(state, 2)
-    after = compute.update(state, shown, 2)
-
-    def elsewhere():
-        yield
-        return compute.with_masks(compute.sides(state, 2))
-
-    return after, result_of(judge_step(compute, 2, state, after | shown, compute.gradient(state, 2), 1, elsewhere))
-
-
-def is_right(finding) -> bool:
-    return not (finding.invalid or finding.unverifiable or finding.inconclusive)
-
-
 def case(family, precision):
-    """CI has each family in float32, whose tolerance is the tighter one, and two of them in bf16."""
-    is_second = precision == "bf16" and family in IN_BF16[2:]
+    """CI leaves out the families that add no kind of layer or name, and has two in bf16, whose tolerance is wider."""
+    is_second = family in (IN_BF16[2:] if precision == "bf16" else ("qwen3", "gemma3-text", "mistral", "phi4"))
     return pytest.param(family, precision, marks=[pytest.mark.soak] * is_second)
 
 

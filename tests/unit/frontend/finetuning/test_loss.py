@@ -11,13 +11,13 @@ pytest.importorskip("peft")
 import transformers
 
 from cyxnode.executor.data.columns import Columns
+from cyxnode.executor.families import FAMILIES
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.validation import evaluate
 from cyxnode.frontend.capture.fused_layers import fuse_layers
 from cyxnode.frontend.finetuning.batches import plan_batches
-from cyxnode.frontend.finetuning.families import PACKED
 from cyxnode.frontend.finetuning.loss import with_chunked_loss
 from cyxnode.frontend.jobs.fitting import tensors_of
 from cyxnode.frontend.jobs.job import Job, prepare
@@ -28,6 +28,8 @@ from tiny_families import tiny_adapted, tiny_config
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*(tie_word_embeddings|fan_in_fan_out)")]
 LENGTHS = [13, 4, 21, 9]
+PACKED = {kind for row in FAMILIES if row.packs for kind in (row.model_type, row.multimodal_type) if kind}
+PACKED -= {"muse_glimmer_text", "qwen3_vl_text"}  # These exist only with their vision towers.
 
 
 def conversations(lengths=LENGTHS):

@@ -1,40 +1,29 @@
-"""Decides which model families support packing several conversations into one row.
-
-A family is listed only if tests compare its packed loss and gradient with the model's own. Recurrent and convolutional
-layers leak state from one conversation into the next regardless of the attention mask, and an unknown model may have
-them. In Qwen 3.5, `capture/fused_layers.py` replaces such layers with ones that do not leak.
-"""
+"""Decides how a model's conversations can be batched, by its family and its configuration."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Any
 
-PACKED = frozenset(
-    (
-        "cohere", "cohere2", "gemma", "gemma2", "gemma3", "gemma3_text", "gemma4", "gemma4_text", "gpt2", "gpt_neox",
-        "granite", "llama", "ministral", "ministral3", "mistral", "mistral3", "mixtral", "olmo2", "olmo3", "phi",
-        "phi3", "qwen2", "qwen3", "qwen3_5", "qwen3_5_text", "qwen3_moe", "smollm3", "starcoder2",
-    )
-)  # fmt: skip
+from ...executor.families import find_family
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Family:
-    """The properties of a model family that affect batching."""
+class BatchSupport:
+    """The properties of a model that affect batching."""
 
     not_packed: str = ""  # The reason why packing is unsupported, or "" if it is supported.
     fused: bool = True  # Whether our packed attention operator may replace the model's attention.
     balances_experts: bool = False  # Whether the loss includes the routers' auxiliary loss.
 
 
-def family_of(config: Any, longest: int) -> Family:
+def batch_support(config: Any, longest: int) -> BatchSupport:
     """Classify a model by its Transformers configuration, for conversations of up to `longest` tokens."""
     text_config = config.get_text_config()
     not_packed = ""
     fused = True
     if unknown := [
-        model_type for model_type in (config.model_type, text_config.model_type) if model_type not in PACKED
+        model_type for model_type in (config.model_type, text_config.model_type) if not find_family(model_type).packs
     ]:
         not_packed = f"packing has not been verified for {unknown[0]} models"
         fused = False
@@ -45,7 +34,7 @@ def family_of(config: Any, longest: int) -> Family:
         fused = False
     elif longest > _fixed_rotation_tokens(text_config):
         not_packed = "the model's rotary embedding depends on the longest conversation of a batch"
-    return Family(
+    return BatchSupport(
         not_packed=not_packed, fused=fused, balances_experts=bool(getattr(text_config, "output_router_logits", False))
     )
 
