@@ -25,7 +25,7 @@ from ..scheduler.wire.supervision import plain_nursery
 from .bought import BoughtJobs
 from .diagnosis import outages
 from .earnings import EarningsSync, now_ms, run_in_thread
-from .limits import CHAIN_TIMEOUT_S, IDENTITIES_MAX, JOBS_SHOWN, SYNC_INTERVAL_S
+from .limits import IDENTITIES_MAX, JOBS_SHOWN, SYNC_INTERVAL_S
 from .network import NetworkWatcher
 from .record import RECORD_FILE, EarningsAccount, EarningsRecord
 from .running import ask_node, node_url
@@ -110,7 +110,7 @@ class HomeReader:
             log.exception("the dashboard failed to read the chain")  # this must not end a node or a gateway
         self._chain_due_s = trio.current_time() + SYNC_INTERVAL_S
 
-    async def read_chain(self, timeout_s: float = CHAIN_TIMEOUT_S) -> None:
+    async def read_chain(self, timeout_s: float) -> None:
         """Update the identities found by the last `status` from the chain. Running nodes do that themselves."""
         async with plain_nursery() as nursery:
             for identity in self._by_name.values():

@@ -20,6 +20,7 @@ import psutil
 
 from command_line import without_phases
 from patience import HANG_S
+from patient_views import patient_views
 
 CYXNODE = [sys.executable, "-m", "cyxnode.cli.main"]
 EXAMPLES = Path(__file__).parents[1] / "examples"
@@ -50,6 +51,7 @@ def in_process(home: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
         patch.dict(os.environ, environment(home), clear=True),
         patch.object(sys, "argv", ["cyxnode", *arguments]),
         patch.object(sys, "stdin", StringIO()),
+        patient_views(),
         redirect_stdout(out),
         redirect_stderr(err),
     ):

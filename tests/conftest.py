@@ -43,6 +43,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     # Whoever starts the tests in the background of a script has Ctrl-C ignored, and so has all that they start.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    if hasattr(config, "workerinput") and hasattr(os, "setsid"):
+        # Linux shares the CPU equally between sessions, and each node that a test starts has its own. In one session,
+        # all test processes together would get only as much as one node.
+        os.setsid()
     if config.getoption("--program"):
         layout.PROGRAM_PATH = config.getoption("--program")
 

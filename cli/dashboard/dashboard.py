@@ -141,11 +141,12 @@ def status(home: Path, rpc: str | None, program: str | None, limit: int, as_json
 
 async def _show_once(home: Path, rpc: str | None, program: str | None, limit: int, as_json: bool) -> None:
     from ...dashboard.home import HomeReader
+    from ...dashboard.limits import CHAIN_TIMEOUT_S
     from .text import status_lines
 
     reader = HomeReader(home, None, rpc, program)
     await reader.status(limit)
-    await reader.read_chain()
+    await reader.read_chain(CHAIN_TIMEOUT_S)
     report = await reader.status(limit)
     click.echo(_json_line(report) if as_json else "\n".join(status_lines(report)))
 

@@ -45,7 +45,9 @@ def test_what_a_release_stored_opens_whole(release, tmp_path, all_cores):
     expected = expected_outputs(release)
     today = {check["what"]: without_new_keys(now, expected[check["what"]]) for check, now in found}
     assert len(today) == len(found) > 0
-    assert today == expected
+    assert today.keys() == expected.keys()
+    for what, output in today.items():
+        assert output == expected[what], what
 
 
 @pytest.mark.slow
