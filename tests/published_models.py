@@ -180,7 +180,11 @@ _TEMPLATE = CHATML + "{% if add_generation_prompt %}<|im_start|>assistant\n{% en
 
 @cache
 def _tokenizer(pre_tokenizer):
-    return split_as(pre_tokenizer)() if pre_tokenizer else unprefixed()
+    if pre_tokenizer:
+        return split_as(pre_tokenizer)()
+    tokenizer = unprefixed()
+    tokenizer.add_special_tokens({"eos_token": "<eos>"})  # For Gemma 4, llama.cpp takes </s> for ordinary text.
+    return tokenizer
 
 
 def load_published(name, folder):
