@@ -72,15 +72,20 @@ class BaseModel:
                 self.revision = extract_commit_hash(config_path, None) or revision or "main"
                 self._source["revision"] = self.revision
             self._config = AutoConfig.from_pretrained(**self._source, trust_remote_code=False)
-        self._auto_class, architecture = _classes(self._config, adapter_tensors)
+        self._auto_class, self._architecture = _classes(self._config, adapter_tensors)
         if getattr(self._config, "quantization_config", None) and path.suffix != ".gguf":
             raise LocalError("is quantized", field="model", fix="give the unquantized model")
-        self._attention = _attention_of(self._config, architecture)
+        self._attention = _attention_of(self._config, self._architecture)
 
     @property
     def config(self) -> Any:
         """The model's Transformers configuration."""
         return self._config
+
+    @property
+    def needs_multimodal_class(self) -> bool:
+        """Whether `AutoModelForCausalLM` would fail, or give a model with other tensor names."""
+        return MODEL_FOR_CAUSAL_LM_MAPPING.get(type(self._config), None) is not self._architecture
 
     @property
     def context(self) -> int | None:

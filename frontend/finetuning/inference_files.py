@@ -43,10 +43,10 @@ def inference_files(
 
 
 def inference_notes(base: BaseModel, tokenizer: Any, prompting: Prompting | None, is_custom: bool) -> list[str]:
-    """Return a note if `pipeline` needs arguments to use the adapter as it was trained.
+    """Return notes on what transformers needs to use the adapter as it was trained.
 
-    It takes tokenizer and stop tokens from the base model, whatever an adapter's folder holds. `is_custom` means that
-    `tokenizer` may differ from the base model's.
+    `pipeline` takes tokenizer and stop tokens from the base model, whatever an adapter's folder holds. `is_custom`
+    means that `tokenizer` may differ from the base model's.
     """
     arguments = []
     if (prompting and prompting.template_arguments) or (is_custom and _traits(tokenizer) != _traits(base.tokenizer())):
@@ -54,9 +54,14 @@ def inference_notes(base: BaseModel, tokenizer: Any, prompting: Prompting | None
     base_stops = token_ids(base.generation_settings().get("eos_token_id"))
     if prompting and not set(tokenizer.convert_tokens_to_ids(list(prompting.stop_tokens))) <= set(base_stops):
         arguments.append("generation_config=GenerationConfig.from_pretrained(ADAPTER)")
-    if not arguments:
-        return []
-    return [f"pipeline() would use the base model's prompts and stop tokens, so give it {' and '.join(arguments)}"]
+    notes = []
+    if base.needs_multimodal_class:
+        notes.append("for PEFT, load the base model with AutoModelForImageTextToText, not AutoModelForCausalLM")
+    if arguments:
+        notes.append(
+            f"pipeline() would use the base model's prompts and stop tokens, so give it {' and '.join(arguments)}"
+        )
+    return notes
 
 
 def _traits(tokenizer: Any) -> tuple[object, ...]:

@@ -107,6 +107,7 @@ def test_a_multimodal_model_gets_the_class_of_its_repository(hub, tmp_path, name
     save_published(name, tmp_path / "me/model")
     job, _, _ = lora_job("me/model", CHATS, FinetuneSpec(), {})
     assert type(job.model.get_base_model()).__name__ == PUBLISHED[name][0]
+    assert any("AutoModelForImageTextToText" in note for note in job.data.notes) == (name != "gemma-4-e2b")
 
 
 def test_an_adapter_with_the_names_of_the_text_class_is_continued_and_exported(tmp_path):
