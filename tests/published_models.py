@@ -120,7 +120,7 @@ PUBLISHED = {
             "use_bidirectional_attention": "vision", "use_double_wide_mlp": False,
         },
     }),
-    "ministral-3": ("Mistral3ForConditionalGeneration", "tekken", "mistral_medium_3_5", {
+    "ministral-3": ("Mistral3ForConditionalGeneration", "tekken", "", {
         "model_type": "mistral3", "image_token_index": 607,
         "vision_config": _TOWER | {"model_type": "pixtral", "image_size": 28, "patch_size": 14},
         "text_config": _TEXT | {
