@@ -17,7 +17,6 @@ from typing import BinaryIO
 READ_WHOLE_MAX_BYTES = 512 * 1024**2  # a larger file is memory-mapped
 REPLACE_TRIES = 100
 REPLACE_RETRY_S = 0.01
-_DIGITS_TO_ZERO = bytes.maketrans(b"123456789", b"0" * 9)
 
 
 def default_home() -> Path:
@@ -85,28 +84,13 @@ def write_output(path: Path, text: str) -> None:
         file.write(text.encode())
 
 
-def write_counters(path: Path, data: bytes, *, mode: int = 0o666) -> None:
-    """Write a small file whose numbers change too often to wait for the disk each time. Raises OSError.
-
-    If only digits differ, they are overwritten in place. A power cut may then lose the latest counts, but leaves the
-    file readable, which an unsynced rename does not. Any other change is written atomically.
-    """
-    with suppress(FileNotFoundError, PermissionError), path.open("r+b") as file:
-        if file.read().translate(_DIGITS_TO_ZERO) == data.translate(_DIGITS_TO_ZERO):
-            file.seek(0)
-            file.write(data)
-            return
-    write_atomically(path, data, mode=mode)
-
-
 def move_durably(source: Path, target: Path) -> None:
     """Flush a finished file or folder to disk, and then rename it over `target`. Raises OSError."""
     for path in (*source.rglob("*"), source) if source.is_dir() else (source,):
         if path.is_dir():
             sync_folder(path)
         else:
-            with path.open("r+b") as file:  # Windows syncs only what may be written.
-                os.fsync(file.fileno())
+            sync_file(path)
     replace_file(source, target)
     sync_folder(target.parent)
 
@@ -151,6 +135,12 @@ def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.write(descriptor, data)
     return os.pwrite(descriptor, data, offset)
+
+
+def sync_file(path: Path) -> None:
+    """Flush a file's contents to disk. Raises OSError."""
+    with path.open("r+b") as file:  # Windows syncs only what may be written.
+        os.fsync(file.fileno())
 
 
 def sync_folder(folder: Path) -> None:

@@ -16,7 +16,8 @@ from pathlib import Path
 
 import msgspec
 
-from ...common.files import write_atomically, write_counters
+from ...common.files import write_atomically
+from ...common.frequent_writes import write_counters
 from ...common.records import read_json, read_stored, reporting_damage
 from ...ledger.store_format import StoreFormat
 from ...protocol.errors import DamagedRecord, LocalError

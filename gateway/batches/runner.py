@@ -1,6 +1,6 @@
 """Runs batches, with several requests in flight at a time.
 
-Each response is written to disk before the next request is sent, so a restarted gateway resumes where it stopped.
+Each response is stored before the next request is sent, so a restarted gateway resumes where it stopped.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ import trio
 from msgspec.structs import replace
 from starlette.types import ASGIApp
 
-from ...common.files import write_atomically, write_counters
+from ...common.files import write_atomically
+from ...common.frequent_writes import append_line, flush_writes, write_counters
 from ...protocol.errors import CyxError, DamagedRecord, ExecutionFailed, LocalError
 from ...protocol.units import JobId
 from ...scheduler.wire.supervision import plain_nursery, supervised
@@ -124,8 +125,7 @@ class _BatchRun:
         response = {"status_code": status, "request_id": receipt or name, "body": msgspec.Raw(body)}
         answer = {"id": name, "custom_id": line.custom_id, "response": response, "error": None}
         succeeded = status == 200
-        with self._path("answers" if succeeded else "errors").open("ab") as file:
-            file.write(msgspec.json.encode(answer) + b"\n")
+        append_line(self._path("answers" if succeeded else "errors"), msgspec.json.encode(answer))
         counts = self.batch.request_counts
         self._update_counts(counts.completed + succeeded, counts.failed + (not succeeded))
         semaphore.release()
@@ -143,7 +143,10 @@ class _BatchRun:
             batch = replace(batch, status="cancelled", cancelled_at=now)
         else:
             batch = replace(batch, status="expired", expired_at=now)
+        flush_writes()
         self.runner.batches(self.key).put(batch)
+        for kind in ("answers", "errors"):  # Until now, a restart without them would have bought every response again.
+            self._path(kind).unlink(missing_ok=True)
 
     def fail(self, error: CyxError) -> None:
         """Mark the batch as failed with `error`."""
@@ -179,7 +182,6 @@ class _BatchRun:
             return None
         with path.open("rb") as content:
             file = self.runner.files(self.key).add(f"{self.batch.id}_{kind}.jsonl", purpose, content)
-        path.unlink()
         return file.id
 
     def _path(self, kind: str) -> Path:

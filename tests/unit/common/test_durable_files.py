@@ -3,29 +3,87 @@
 import ast
 import os
 import re
+import threading
 from pathlib import Path
+from queue import SimpleQueue
 
 import pytest
 
-from cyxnode.common.files import atomic_file, move_durably, write_atomically, write_counters, write_output
+from cyxnode.common.files import atomic_file, move_durably, write_atomically, write_output
+from cyxnode.common.frequent_writes import append_line, flush_writes, write_counters
+from patience import HANG_S
 
 ROOT = Path(__file__).parents[3]
 EXEMPT = {
-    "it flushes the data itself": "common/files ledger/sqlite_journal node/network/recovery p2p/store/backends",
-    "its staging folder is moved durably": "frontend/datasets/dataset frontend/datasets/export "
-    "frontend/exporting/base_files frontend/exporting/export frontend/exporting/merged_tokenizer "
-    "client/training/run executor/gguf/writing frontend/exporting/formats frontend/exporting/merged_folder",
-    "only running processes read the file": "cli/demo/infer client/programs dashboard/running "
-    "executor/ray_cluster/blob_cache frontend/exporting/merging frontend/readers/ipfs gateway/capture/messages "
-    "gateway/capture/progress node/gpu_test/run node/gpu_test/steps node/hosting/preparation",
-    "it is a log, which grows in place": "client/local/processes gateway/batches/runner gateway/capture/process",
-    "it is a lock or a scratch file": "executor/worker/kept_checkpoints ledger/client/budget_store "
-    "ledger/identity_journal ledger/journal_copy ledger/locks ledger/sqlite_conversion "
-    "frontend/finetuning/inference_files frontend/ipfs/download node/network/archive",
-    "it is a build step": "dashboard/bundle ledger/program/build",
-    "the target is no file on a disk": "cli/help executor/worker/namespaces executor/worker/sandbox "
-    "executor/predicting/saved_outputs executor/worker/files",
+    "cli/demo/infer:prepare_inference": "only the running demo reads these weights",
+    "cli/help:_short_help": "it writes to click's formatter",
+    "client/local/processes:open_child": "a child's log grows in place",
+    "client/programs:collect_stores": "the blobs are flushed, and are found under either name",
+    "client/programs:reserve": "a reservation ends with its process",
+    "client/training/run:_save_tensors": "its staging folder is moved durably",
+    "common/files:atomic_file": "it is the durable write",
+    "common/files:_create_from": "atomic_file flushes before and after it",
+    "common/files:link_or_copy": "it gives a stored file a second name for a reader",
+    "common/files:move_durably": "it is the durable rename",
+    "common/files:output_file": "a pipe or a device cannot be renamed",
+    "common/files:replace_file": "each of its callers is listed here",
+    "common/files:set_aside": "the content is unchanged, and a lost rename is repeated",
+    "common/files:sync_file": "it only flushes",
+    "common/frequent_writes:append_line": "a thread flushes it",
+    "common/frequent_writes:write_counters": "a thread flushes it",
+    "dashboard/bundle:_build_in": "it fills a temporary build folder",
+    "dashboard/bundle:_publish": "the page is built from its sources",
+    "dashboard/running:publish_url": "the URL counts only while its process holds the lock",
+    "executor/gguf/writing:write_gguf": "its staging folder is moved durably",
+    "executor/predicting/saved_outputs:write": "it writes to a descriptor that the node owns",
+    "executor/ray_cluster/blob_cache:add": "only the running agent reads its cache",
+    "executor/worker/files:_open": "it writes to a descriptor that the node owns",
+    "executor/worker/kept_checkpoints:open": "it opens a worker's scratch file",
+    "executor/worker/namespaces:unshare": "it writes to /proc",
+    "executor/worker/sandbox:limit_self": "it writes to /proc",
+    "frontend/datasets/dataset:_write": "its staging folder is moved durably",
+    "frontend/datasets/dataset:write_dataset": "its staging folder is moved durably",
+    "frontend/datasets/export:_write_csv": "its staging folder is moved durably",
+    "frontend/datasets/export:_write_npz": "its staging folder is moved durably",
+    "frontend/datasets/export:_write_safetensors": "its staging folder is moved durably",
+    "frontend/exporting/base_files:_save_as_safetensors": "its staging folder is moved durably",
+    "frontend/exporting/base_files:copy_all_but_weights": "its staging folder is moved durably",
+    "frontend/exporting/base_files:update_settings": "its staging folder is moved durably",
+    "frontend/exporting/export:export": "its staging folder is moved durably",
+    "frontend/exporting/formats:write_gguf_file": "only the running conversion reads these files",
+    "frontend/exporting/merged_folder:_write_index": "its staging folder is moved durably",
+    "frontend/exporting/merged_folder:_write_shard": "its staging folder is moved durably",
+    "frontend/exporting/merged_tokenizer:_replace": "its staging folder is moved durably",
+    "frontend/exporting/merged_tokenizer:_write_template": "its staging folder is moved durably",
+    "frontend/exporting/merging:mapped": "it maps a temporary file into memory",
+    "frontend/finetuning/inference_files:_tokenizer_files": "it reads the temporary files back immediately",
+    "frontend/ipfs/download:write": "it fills a temporary folder",
+    "frontend/readers/ipfs:_fetch": "the copy is deleted at exit",
+    "gateway/capture/messages:write_message": "it is a message between two running processes",
+    "gateway/capture/process:_start": "a child's log grows in place",
+    "gateway/capture/progress:_write": "it is a message between two running processes",
+    "ledger/client/budget_store:locked": "running processes share their RPC rate limit through it",
+    "ledger/identity_journal:copy_database": "it fills a temporary or staging folder",
+    "ledger/journal_copy:copy_leveldb": "it fills a temporary or staging folder",
+    "ledger/locks:acquire": "it is a lock",
+    "ledger/program/build:main": "it builds the Solana program in a checkout",
+    "ledger/sqlite_conversion:_leveldb_lock": "it is a lock",
+    "ledger/sqlite_journal:create_database": "SQLite flushes the draft",
+    "node/gpu_test/run:_json_of": "a child's log grows in place",
+    "node/gpu_test/run:_read_receipt": "the temporary folder is packed into a durable archive",
+    "node/gpu_test/run:_save": "the temporary folder is packed into a durable archive",
+    "node/gpu_test/steps:record_steps": "the temporary folder is packed into a durable archive",
+    "node/hosting/preparation:_make_plan": "only the running node reads the header",
+    "node/hosting/preparation:_write_metadata": "only the running conversion reads these files",
+    "node/network/archive:copy_folder": "it fills a staging folder",
+    "node/network/archive:make_private_and_durable": "it only flushes",
+    "node/network/recovery:back_up": "make_private_and_durable flushes the archive first",
+    "node/network/recovery:restore_into": "make_private_and_durable flushes the folder first",
+    "p2p/store/backends:rename": "the store calls sync first",
+    "p2p/store/backends:sync": "it only flushes",
+    "p2p/store/backends:write": "the store calls sync before it names the blob",
 }
+"""The functions that write by other means, each with its reason."""
 PATH_NAME = re.compile(r"path|file|folder|draft|temp|tmp|staging|source|target| / ")
 WRITE_MODE = re.compile(r"'([wax]b?\+?|rb?\+)b?([:|]\w*)?'|O_CREAT")
 LIBRARY_WRITER = re.compile(r"shutil\.copy(2|file|tree)?|(np|torch)\.save\w*|.*save_(file|pretrained)")
@@ -45,24 +103,30 @@ def is_bare_write(call: ast.Call) -> bool:
     )
 
 
+def bare_writers(scope: ast.Module | ast.ClassDef):
+    """Yield the name of each function or method with a bare write, or the line of one outside a function."""
+    for statement in scope.body:
+        if isinstance(statement, ast.ClassDef):
+            yield from bare_writers(statement)
+        elif any(isinstance(node, ast.Call) and is_bare_write(node) for node in ast.walk(statement)):
+            yield getattr(statement, "name", statement.lineno)
+
+
 def test_stored_files_are_written_through_common_files():
-    exempt = " ".join(EXEMPT.values()).split()
-    bare_writes = []
+    writers = []
     for package in (ROOT / "src" / "cyxnode").iterdir():
         for path in (ROOT / package.name).rglob("*.py"):
             module = path.relative_to(ROOT).with_suffix("").as_posix()
             text = path.read_text("utf-8")
-            if module not in exempt and re.search(
-                r"(replace|rename|move|write_text|write_bytes|open)\(|replace_file|shutil|save", text
-            ):
-                calls = [node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Call)]
-                bare_writes += [f"{module}.py:{call.lineno}" for call in calls if is_bare_write(call)]
-    assert not bare_writes, "use write_atomically, atomic_file or move_durably"
+            if re.search(r"(replace|rename|move|write_text|write_bytes|open)\(|replace_file|shutil|save", text):
+                writers += [f"{module}:{name}" for name in bare_writers(ast.parse(text))]
+    assert sorted(writers) == sorted(EXEMPT), "use write_atomically, atomic_file or move_durably"
 
 
 @pytest.fixture
 def synced(monkeypatch):
     """The inodes that were flushed, in order."""
+    flush_writes()  # those of earlier tests
     inodes = []
     monkeypatch.setattr(os, "fsync", lambda descriptor: inodes.append(os.fstat(descriptor).st_ino))
     return inodes
@@ -82,11 +146,35 @@ def test_a_moved_folder_is_flushed_with_its_files(tmp_path, synced):
     assert synced == [(tmp_path / name).stat().st_ino for name in ("done/file", "done", ".")]
 
 
-def test_counters_wait_for_the_disk_only_when_their_layout_changes(tmp_path, synced):
-    for data, sync_count in [(b"10 5", 2), (b"99 7", 0), (b"100 8", 2), (b"10 88", 2), (b"1 1", 2)]:
+def test_counters_are_replaced_only_when_their_layout_changes(tmp_path, synced):
+    for data, sync_count in [(b"10 5", 2), (b"99 7", 1), (b"100 8", 2), (b"10 88", 2), (b"1 1", 2)]:
         synced.clear()
         write_counters(tmp_path / "spent", data)
+        flush_writes()
         assert ((tmp_path / "spent").read_bytes(), len(synced)) == (data, sync_count)
+
+
+@pytest.mark.parametrize(("write", "content"), [(write_counters, b"4"), (append_line, b"0\n1\n2\n3\n4\n")])
+def test_writes_go_on_during_a_flush_and_share_the_next_one(tmp_path, monkeypatch, write, content):
+    path = tmp_path / "file"
+    write(path, b"0")
+    flush_writes()
+    flushes = SimpleQueue()
+    disk_ready = threading.Event()
+
+    def slow_sync(descriptor):
+        flushes.put((threading.current_thread().name, path.read_bytes()))
+        disk_ready.wait(HANG_S)
+
+    monkeypatch.setattr(os, "fsync", slow_sync)
+    write(path, b"1")
+    flushes.get(timeout=HANG_S)
+    for data in (b"2", b"3", b"4"):
+        write(path, data)
+    disk_ready.set()
+    assert flushes.get(timeout=HANG_S) == ("flusher", content)
+    flush_writes()
+    assert flushes.empty()
 
 
 def test_an_output_keeps_its_link_and_its_permissions(tmp_path, synced):
