@@ -49,7 +49,12 @@ FAILURE_LINES = 30
 
 
 class InstallError(Exception):
-    """An error that the user can correct. Its message names the fix."""
+    """An error that the user can correct."""
+
+    def __init__(self, message: str, *, fix: str = "") -> None:
+        super().__init__(f"{message} (fix: {fix})" if fix else message)
+        self.message = message
+        self.fix = fix
 
 
 class NvidiaGpus(NamedTuple):
@@ -229,7 +234,7 @@ def install_torch(choice: str, version: str, index: str, *, exact: bool) -> None
             return
     problem = f"the {build} build of PyTorch {version} is not available from pip's index or from {index}"
     if choice != "auto":
-        raise InstallError(f"{problem} (fix: choose another --torch, or give a mirror with --torch-index URL)")
+        raise InstallError(problem, fix="choose another --torch, or give a mirror with --torch-index URL")
     fallback = (
         f"the installed {installed_build} build stays"
         if installed_build
@@ -342,15 +347,15 @@ def install_llama(choice: str, version: str, index: str) -> None:
             print(f"warning: {problem}" + (fix and f" (fix: {fix})"), file=sys.stderr)
             return
     elif build == "cpu":
-        raise InstallError(f"pip could not install xllamacpp {version} (fix: see its message above)")
+        raise InstallError(f"pip could not install xllamacpp {version}", fix="see its message above")
     else:
         problem = f"the {build} build of xllamacpp {version}, which needs glibc 2.35, is not available from {index}"
         if not has_fallback:
-            raise InstallError(f"{problem} (fix: choose another --llama, or give a mirror with --llama-index URL)")
+            raise InstallError(problem, fix="choose another --llama, or give a mirror with --llama-index URL")
     retry = shell_line(sys.executable, "-m", "cyxnode.install", "--llama", build)
     print(f"warning: {problem}. Models will run on the CPU. To try again: {retry}", file=sys.stderr)
     if not _install_llama_build("cpu", version, index):
-        raise InstallError(f"pip could not install xllamacpp {version} (fix: see its message above)")
+        raise InstallError(f"pip could not install xllamacpp {version}", fix="see its message above")
 
 
 def wants_llama(options: argparse.Namespace) -> bool:
@@ -374,9 +379,9 @@ def complete_environment(options: argparse.Namespace) -> None:
     """Install the dependencies of the installed cyxnode. Missing packages get their tested versions."""
     valid_extras = metadata.metadata("cyxnode").get_all("Provides-Extra") or []
     if unknown := [extra for extra in options.extras if extra not in valid_extras]:
-        raise InstallError(f"--extras: there is no extra {unknown[0]!r} (fix: choose from {', '.join(valid_extras)})")
+        raise InstallError(f"--extras: there is no extra {unknown[0]!r}", fix=f"choose from {', '.join(valid_extras)}")
     if util.find_spec("pip") is None and _output([sys.executable, "-m", "ensurepip"]) is None:
-        raise InstallError(f"this environment has no pip (fix: uv pip install --python {sys.executable} pip)")
+        raise InstallError("this environment has no pip", fix=f"uv pip install --python {sys.executable} pip")
     dependencies = [text for extra in ("", *options.extras) for text in requirements("cyxnode", extra)]
     pins = pinned_versions()
     if options.torch == "none":
@@ -396,12 +401,12 @@ def complete_environment(options: argparse.Namespace) -> None:
         constraints.write_text("".join(f"{name}=={version}\n" for name, version in pins.items()))
         common = ("--constraint", str(constraints), "--no-warn-conflicts", "--no-warn-script-location")
         if not _pip_install(*common, "--no-deps", *libp2p):
-            raise InstallError("pip could not install py-libp2p (fix: see its message above)")
+            raise InstallError("pip could not install py-libp2p", fix="see its message above")
         invalidate_caches()
         rest = [text for text in dependencies if text not in libp2p]
         rest += [text for text in requirements("libp2p") if package_name(text) not in SKIPPED_REQUIREMENTS]
         if not _pip_install(*common, *rest):
-            raise InstallError("pip could not install the dependencies (fix: see its message above)")
+            raise InstallError("pip could not install the dependencies", fix="see its message above")
 
 
 def prepare_page() -> None:
@@ -433,7 +438,7 @@ def choose_python(chosen: str | None) -> str:
     supported = f"Python {PYTHONS[0]} to {PYTHONS[-1]}"
     version = _version(candidates[0])
     if version is None:
-        raise InstallError(f"--python: {candidates[0]} does not run (fix: give the name or path of {supported})")
+        raise InstallError(f"--python: {candidates[0]} does not run", fix=f"give the name or path of {supported}")
     if version.endswith("t"):
         problem = "is a free-threaded build"
     else:
@@ -441,7 +446,7 @@ def choose_python(chosen: str | None) -> str:
     fix = f"install one, for example with `uv python install {PYTHONS[-1]}`, and run this again"
     if chosen:
         fix += " with that one"
-    raise InstallError(f"Python {version} {problem}: cyxnode needs a standard build of {supported} (fix: {fix})")
+    raise InstallError(f"Python {version} {problem}: cyxnode needs a standard build of {supported}", fix=fix)
 
 
 def create_environment(folder: Path, chosen: str | None) -> str:
@@ -450,11 +455,11 @@ def create_environment(folder: Path, chosen: str | None) -> str:
     if _output([interpreter, "-m", "pip", "--version"]) is not None:
         if chosen and _version(choose_python(chosen)) != _version(interpreter):
             raise InstallError(
-                f"--python: {folder} has Python {_version(interpreter)} (fix: delete it, or give --venv NEW)"
+                f"--python: {folder} has Python {_version(interpreter)}", fix="delete it, or give --venv NEW"
             )
         return interpreter
     if folder.exists() and not (folder / "pyvenv.cfg").exists() and (folder.is_file() or any(folder.iterdir())):
-        raise InstallError(f"--venv: {folder} is not a virtual environment (fix: give a new or empty folder)")
+        raise InstallError(f"--venv: {folder} is not a virtual environment", fix="give a new or empty folder")
     python = choose_python(chosen)
     has_ensurepip = _output([python, "-c", "import ensurepip"]) is not None
     # Colab and Debian's plain Python lack ensurepip. From version 22.3 on, another pip can install pip instead.
@@ -462,10 +467,10 @@ def create_environment(folder: Path, chosen: str | None) -> str:
         command = "install Python from python.org"
         if sys.platform == "linux":
             command = system_install_command(f"python{_version(python)}-venv", "python3-pip", "python-pip")
-        raise InstallError(f"{python} cannot create virtual environments (fix: {command})")
+        raise InstallError(f"{python} cannot create virtual environments", fix=command)
     venv_options = [] if has_ensurepip else ["--without-pip"]
     if subprocess.run([python, "-m", "venv", *venv_options, str(folder)], check=False).returncode:
-        raise InstallError(f"--venv: {folder} could not be created (fix: give a folder that you can write to)")
+        raise InstallError(f"--venv: {folder} could not be created", fix="give a folder that you can write to")
     install_pip = [
         sys.executable,
         "-m",
@@ -478,7 +483,7 @@ def create_environment(folder: Path, chosen: str | None) -> str:
         "pip",
     ]
     if not has_ensurepip and subprocess.run(install_pip, check=False).returncode:
-        raise InstallError(f"pip could not be installed into {folder} (fix: see its message above)")
+        raise InstallError(f"pip could not be installed into {folder}", fix="see its message above")
     return interpreter
 
 
@@ -491,7 +496,7 @@ def pip_source(source: str) -> str:
     path = Path(source).expanduser().resolve()
     if (path / "pyproject.toml").is_file() or (path.is_file() and path.name.endswith((".whl", ".tar.gz"))):
         return str(path)
-    raise InstallError(f"{source} is not a checkout, a wheel or a URL (fix: give one, e.g. git+https://HOST/PATH.git)")
+    raise InstallError(f"{source} is not a checkout, a wheel or a URL", fix="give one, e.g. git+https://HOST/PATH.git")
 
 
 def install_source(options: argparse.Namespace) -> None:
@@ -501,7 +506,7 @@ def install_source(options: argparse.Namespace) -> None:
     print("Installing cyxnode.", flush=True)
     editable = ["--editable"] if options.editable else []
     if not _pip_install("--no-deps", "--force-reinstall", *editable, source, python=python):
-        raise InstallError(f"pip could not install {source} (fix: see its message above)")
+        raise InstallError(f"pip could not install {source}", fix="see its message above")
     arguments = ["--torch", options.torch, "--torch-index", options.torch_index, "--extras", ",".join(options.extras)]
     if (options.llama, options.llama_index) != ("auto", LLAMA_INDEX):  # the installers of older releases lack these
         arguments += ["--llama", options.llama, "--llama-index", options.llama_index]
@@ -539,7 +544,7 @@ def main() -> None:
         if options.source or not __package__:
             install_source(options)
         if options.venv or options.python or options.editable:
-            raise InstallError("--venv, --python and --editable need a SOURCE (fix: give a checkout, wheel or git URL)")
+            raise InstallError("--venv, --python and --editable need a SOURCE", fix="give a checkout, wheel or git URL")
         complete_environment(options)
         prepare_page()
     except InstallError as error:

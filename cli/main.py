@@ -14,6 +14,7 @@ import sys
 import warnings
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -30,6 +31,7 @@ from ..protocol.errors import (
     TransactionUnknown,
     first_error,
 )
+from ..protocol.problems import Problem
 from .help import install_help
 from .legacy import extend
 from .linux_only import LINUX_COMMANDS, LinuxOnlyCommand, replace_linux_subcommands
@@ -148,6 +150,7 @@ def cli(ctx: click.Context, log_level: str, log_format: str, prices: bool) -> No
     from .options.configured import check_tables, default_map
 
     configure_logs(log_level, log_format)
+    ctx.ensure_object(dict)["log_format"] = log_format
     if prices:
         from .options.display import request_prices
 
@@ -161,24 +164,26 @@ def cli(ctx: click.Context, log_level: str, log_format: str, prices: bool) -> No
         ctx.default_map = {name: default_map(config, command, (name,))}
 
 
-def error_line(error: CyxError, home: Path | None = None) -> str:
+def error_problem(error: CyxError, home: Path | None = None) -> Problem:
     """Format an error as one line that says what is wrong and how to fix it."""
     if isinstance(error, TransactionUnknown | NotFinalYet):
-        return f"error: {plain(str(error))}"
+        return Problem(f"error: {plain(str(error))}", plain(error.fix))
     if isinstance(error, RpcRefused) and error.code == 401:  # Its text already has the fix.
-        return f"error: rpc: {plain(str(error))}"
+        return Problem(f"error: rpc: {plain(str(error))}")
     if isinstance(error, RpcRefused):
-        return f"error: rpc: {plain(str(error))} (fix: give --rpc the URL of an endpoint that serves this)"
+        return Problem.with_fix(
+            f"error: rpc: {plain(str(error))}", "give --rpc the URL of an endpoint that serves this"
+        )
     if isinstance(error, ChainUnreachable) and home is not None and (outage := _group_outage(home, error)):
         fix = "try again when it runs `cyxnode network run`; started jobs go on, and `cyxnode job checkpoint` works"
-        return f"error: rpc: {plain(outage)}: {plain(str(error))} (fix: {fix})"
+        return Problem.with_fix(f"error: rpc: {plain(outage)}: {plain(str(error))}", fix)
     if isinstance(error, ChainUnreachable):
         fix = (
             "a private network's operator restarts it with `cyxnode network run`; otherwise run `cyxnode up --local`, "
             "`cyxnode network join INVITE`, or give --rpc URL"
         )
-        return f"error: rpc: {plain(str(error))} (fix: {fix})"
-    return f"error: {plain(str(error))}"
+        return Problem.with_fix(f"error: rpc: {plain(str(error))}", fix)
+    return Problem(f"error: {plain(str(error))}", plain(error.fix))
 
 
 def _group_outage(home: Path, error: ChainUnreachable) -> str:
@@ -194,12 +199,12 @@ def _group_outage(home: Path, error: ChainUnreachable) -> str:
     return ""
 
 
-def usage_line(error: click.ClickException) -> str:
+def usage_problem(error: click.ClickException) -> Problem:
     """Format one of click's usage errors as one line that points to the command's help."""
     path = error.ctx.command_path if isinstance(error, click.UsageError) and error.ctx is not None else "cyxnode"
     field = _field_of(error.param) if isinstance(error, click.BadParameter) and error.param is not None else None
     text = f"{field}: {error.message}" if field and error.message else error.format_message()
-    return f"error: {' '.join(text.split()).rstrip('.')} (fix: see `{path} --help`)"
+    return Problem.with_fix(f"error: {' '.join(text.split()).rstrip('.')}", f"see `{path} --help`")
 
 
 def _field_of(parameter: click.Parameter) -> str | None:
@@ -236,6 +241,15 @@ def _skip_final_collections() -> None:
         gc.freeze()
 
 
+def _report(problem: Problem, invocation: dict[str, Any], field: str = "") -> None:
+    """Print the error that ends a command. A JSON log gets its fields first."""
+    if invocation.get("log_format") == "json":
+        from ..common.command_failure import log_failure
+
+        log_failure(problem, field)
+    click.echo(problem.text, err=True)
+
+
 def main() -> None:
     """Run the command line. An expected error prints one line, and an unexpected one prints a traceback."""
     enable_postponing()
@@ -243,7 +257,7 @@ def main() -> None:
     tolerate_encoding(sys.stdout)
     tolerate_encoding(sys.stderr)
     warnings.formatwarning = _warning_line
-    invocation = dict[str, Path]()
+    invocation = dict[str, Any]()
     try:
         code = cli.main(standalone_mode=False, obj=invocation)
     except click.exceptions.Abort:
@@ -252,7 +266,7 @@ def main() -> None:
         error.show()
         sys.exit(error.exit_code)
     except click.ClickException as error:
-        click.echo(usage_line(error), err=True)
+        _report(usage_problem(error), invocation)
         sys.exit(error.exit_code)
     except BaseException as error:
         cause = first_error(error)
@@ -264,7 +278,7 @@ def main() -> None:
             cause = _incomplete_installation() or cause
         if not isinstance(cause, CyxError):
             raise
-        click.echo(error_line(cause, invocation.get("home")), err=True)
+        _report(error_problem(cause, invocation.get("home")), invocation, getattr(cause, "field", ""))
         sys.exit(cause.exit_code)
     sys.exit(code if isinstance(code, int) else 0)
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from ..common.commands import cyxnode_command
 from ..protocol.errors import LocalError
 
 CONFIG_FILE = "config.toml"
@@ -58,7 +59,7 @@ class HomeConfig:
         path = identity / SAVED_FILE
         saved = _read(path)
         if saved.keys() - {"chosen", "proposed"} or not all(isinstance(table, dict) for table in saved.values()):
-            fix = "move the settings into one of them, or run `cyxnode up --reset`"
+            fix = f"move the settings into one of them, or run `{cyxnode_command('up')} --reset`"
             raise LocalError(f"{path} may hold only the tables [chosen] and [proposed]", field="config", fix=fix)
         return replace(self, saved_file=path, saved=saved)
 

@@ -10,6 +10,7 @@ import structlog
 
 from ..bootstrap.dns_seeds import Resolver, is_dnsaddr, resolve_dnsaddr, system_resolver
 from ..bootstrap.seed_list import read_seed_list
+from ..common.commands import cyxnode_command
 from ..protocol.errors import LocalError, TransientError
 from .network.pinning import checked_address, pinned_fingerprint, without_pin
 from .world import SystemClock
@@ -76,7 +77,8 @@ def current_sources(home: Path, rpc: str, sources: SeedSources) -> SeedSources:
 def no_peers_error(home: Path) -> LocalError:
     """Return the error for an identity that has no bootstrap address and remembers no peers."""
     fix = (
-        "join one with `cyxnode network join INVITE`, or start one here with `cyxnode up --local`; or "
+        f"join one with `{cyxnode_command('network')} join INVITE`, or start one here with "
+        f"`{cyxnode_command('up')} --local`; or "
         f"give --bootstrap ADDRESS, or write it into {home / SEEDS_FILE}"
     )
     return LocalError("no network is known", field="bootstrap", fix=fix)
@@ -88,7 +90,7 @@ def _check_pin(home: Path, entries: list[str]) -> None:
         from .network.membership import joined_invite
 
         if (invite := joined_invite(home)) is None or invite.fingerprint != fingerprint:
-            fix = "run `cyxnode network join ADDRESS#FINGERPRINT` first"
+            fix = f"run `{cyxnode_command('network')} join ADDRESS#FINGERPRINT` first"
             raise LocalError(f"{home} has not joined the network {fingerprint}", field="bootstrap", fix=fix)
 
 

@@ -126,7 +126,8 @@ def link_or_copy(file: Path, link: Path) -> None:
         try:
             link.hardlink_to(file)
         except OSError:
-            shutil.copyfile(file, link)
+            with file.open("rb") as source, atomic_file(link) as copy:
+                shutil.copyfileobj(source, copy)
 
 
 def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:

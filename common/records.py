@@ -10,13 +10,14 @@ from typing import TypeVar
 import msgspec
 
 from ..protocol.errors import CyxError, DamagedRecord
+from ..protocol.problems import Problem
 from .screen import print_notes
 
 T = TypeVar("T")
 RESTORE_FIX = "restore it from a backup, or delete it"
 CACHE_FIX = "none is needed, since it is rebuilt; check the disk if this happens again"
-_damage: dict[Path, tuple[tuple[int, ...], str]] = {}
-"""The files whose last read by this process failed, each with its version and the error's text."""
+_damage: dict[Path, tuple[tuple[int, ...], Problem]] = {}
+"""The files whose last read by this process failed, each with its version and its damage."""
 
 
 def read_stored(path: Path, parse: Callable[[bytes], T], fix: str = RESTORE_FIX) -> T | None:
@@ -32,15 +33,15 @@ def read_stored(path: Path, parse: Callable[[bytes], T], fix: str = RESTORE_FIX)
     else:
         _damage.pop(path, None)
         return record
-    _damage[path] = _version(path), f"{damage.message} (fix: {damage.fix})"
+    _damage[path] = _version(path), Problem.with_fix(damage.message, damage.fix)
     raise damage
 
 
-def known_damage(folder: Path) -> dict[Path, str]:
+def known_damage(folder: Path) -> dict[Path, Problem]:
     """Describe each file below `folder` that this process could not read, and that has not changed since."""
     return {
-        path.absolute(): text
-        for path, (version, text) in sorted(_damage.copy().items())
+        path.absolute(): problem
+        for path, (version, problem) in sorted(_damage.copy().items())
         if path.absolute().is_relative_to(folder.absolute()) and version and version == _version(path)
     }
 

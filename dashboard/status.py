@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Literal
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import astuple
 
 from ..client.network.roster import DeviceRow
@@ -278,6 +278,7 @@ class Status(Struct, frozen=True, kw_only=True):
     more_jobs: bool = False
     shows_prices: bool = True  # false in a group, whose members see amounts only on request
     notes: tuple[str, ...] = ()
+    fixes: dict[str, str] | UnsetType = UNSET  # by the text of each note that names one
     gateway: str = ""  # the identity of the gateway that serves this page, if one does
     network: NetworkStatus | None = None  # in the dashboard only
     outages: tuple[str, ...] = ()  # what is down, each in a few words

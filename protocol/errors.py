@@ -7,7 +7,26 @@ one, the fix.
 
 from __future__ import annotations
 
+from enum import StrEnum
+from typing import Self
+
 from .causes import cause_of
+
+
+class CauseCode(StrEnum):
+    """Why a job has not finished. The name of a `Reason` with which a node has declined it is such a code too."""
+
+    EVICTED = "EVICTED"
+    NO_CHAIN = "NO_CHAIN"
+    NO_PROVIDER = "NO_PROVIDER"
+    NO_RESPONSE = "NO_RESPONSE"  # No node has responded to the auction, or no winner has started.
+    SPENDING_LIMIT = "SPENDING_LIMIT"
+    WORKER_LEFT = "WORKER_LEFT"  # No other worker has taken the rest.
+
+
+def with_fix(message: str, fix: str) -> str:
+    """Return a message and its fix as one line for a person."""
+    return f"{message} (fix: {fix})" if fix else message
 
 
 class CyxError(Exception):
@@ -17,13 +36,19 @@ class CyxError(Exception):
     """
 
     exit_code = 1
+    cause_codes: tuple[str, ...] = ()  # why a job cannot start or continue: see `CauseCode`
 
     def __init__(self, *args: object, fix: str = "") -> None:
         super().__init__(*args)
         self.message = super().__str__()
         self.fix = fix
         if fix:
-            self.args = (f"{self.message} (fix: {fix})",)
+            self.args = (with_fix(self.message, fix),)
+
+    def caused_by(self, *cause_codes: str) -> Self:
+        """Set `cause_codes`, and return this error."""
+        self.cause_codes = cause_codes
+        return self
 
 
 class LocalError(CyxError):
@@ -132,13 +157,6 @@ class NotReady(Refusal):
         super().__init__(self.WIRE_CODE + message, peer=peer, fix=fix)
 
 
-def decode_refusal(text: str, *, peer: bytes = b"") -> Refusal:
-    """Return the error that a refusal's wire form, `str(refusal)`, stands for."""
-    if text.startswith(NotReady.WIRE_CODE):
-        return NotReady(text.removeprefix(NotReady.WIRE_CODE), peer=peer)
-    return Refusal(text, peer=peer)
-
-
 class VersionMismatch(Refusal):
     """A peer speaks another protocol version. It has done nothing wrong and is not penalised."""
 
@@ -162,6 +180,8 @@ class PeerUnreachable(TransientError):
 
 class ChainUnreachable(TransientError):
     """The RPC server did not answer."""
+
+    cause_codes: tuple[str, ...] = (CauseCode.NO_CHAIN,)
 
     def __init__(self, *args: object, fix: str = "", endpoint: str = "") -> None:
         super().__init__(*args, fix=fix)

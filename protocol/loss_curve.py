@@ -68,3 +68,8 @@ def with_claimed(
         points[step] = step, points[nearest][1], loss_micro
     ordered = tuple(points[step] for step in sorted(points))
     return extended(ordered[:-1], ordered[-1]) if ordered else ()
+
+
+def metric_text(value: float, number_format: str = ".4g") -> str:
+    """Format a reported metric. A worker sends LOSS_MAX in place of a value that is larger or not finite."""
+    return "diverged" if abs(value) == LOSS_MAX else format(value, number_format)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from ..protocol.contract.accounts import Contract
+from ..protocol.errors import CauseCode
+from ..protocol.messages.trade import Reason
 from ..scheduler.buyer.log.phases import JobPhase
 from ..scheduler.buyer.log.waits import NO_JURY_TO_SELL, STOPPED
-from .legacy.endings import names_spending_limit
 from .world.market_job import MarketJob
 
 
@@ -38,5 +39,5 @@ def _has_asked_its_user(record: MarketJob) -> bool:
 
 def is_out_of_money(record: MarketJob) -> bool:
     """Return whether the job stopped at its spending limit, or found no node to finish it within that limit."""
-    reason = "" if record.result is None else record.result.reason
-    return "paused" in record.stages or names_spending_limit(reason)
+    codes = () if record.result is None else record.result.cause_codes
+    return "paused" in record.stages or CauseCode.SPENDING_LIMIT in codes or Reason.PRICE.name in codes

@@ -11,16 +11,30 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from ..protocol.errors import CauseCode
+from ..protocol.messages.trade import Reason
 from ..scheduler.buyer.log.phases import JobPhase
 from ..scheduler.buyer.log.waits import NO_JURY_TO_SELL, STOPPED
 from .invariants import Auditor
-from .legacy.endings import reports_silence, stated_cause
 from .verification import FAILED_CLAIMS_PER_JOB, has_false_weights
 from .world.market_job import MarketJob
 from .world.world import World
 
 COUNTS = ("jobs", "completed", "verified", "accepted", "false_verified", "false_unverified", "failed_claims")
 UNEXPLAINED = "unexplained"
+CAUSES = {
+    CauseCode.EVICTED: "it was evicted, and no other worker took it",
+    CauseCode.NO_PROVIDER: "no provider was reachable",
+    Reason.BUSY.name: "the providers were busy",
+    Reason.ROLL.name: "too few jurors were online",
+    Reason.PRICE.name: "the remaining providers cost more than its limit",
+    CauseCode.SPENDING_LIMIT: "the remaining providers cost more than its limit",
+    Reason.DISK.name: "the providers' disks were full",
+    Reason.MEMORY.name: "other programs held the providers' memory",
+    CauseCode.NO_CHAIN: "the founder was off",
+    CauseCode.WORKER_LEFT: "its worker left, and no other took the job",
+}
+"""The causes of incomplete jobs, by a code that their buyer gets. The first match counts."""
 PROMISED_SHARE = 1 - (15 / 16) ** 2
 """The chance that one of two draws of four steps misses every false step, if half of all steps are false."""
 Summary = dict[str, Any]
@@ -75,9 +89,9 @@ def _cause(world: World, job: MarketJob, failed_claims: int) -> str:
         )
     if failed_claims and job.last_stage == STOPPED:
         return "a claim failed, and no other home took the job"
-    if "started" not in job.stages and reports_silence(job.reason) and _had_outage(world, job):
+    if "started" not in job.stages and CauseCode.NO_RESPONSE in job.cause_codes and _had_outage(world, job):
         return "the providers were cut off or switched off during the auction"
-    return stated_cause(job.reason) or UNEXPLAINED
+    return next((cause for code, cause in CAUSES.items() if code in job.cause_codes), UNEXPLAINED)
 
 
 def _had_outage(world: World, job: MarketJob) -> bool:

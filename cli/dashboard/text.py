@@ -13,6 +13,7 @@ from operator import add
 from ...common.text import aligned, plain
 from ...dashboard.status import Amounts, Earnings, IdentityStatus, JobRow, SlotRow, Status
 from ...protocol.evidence.verification import NOT_VERIFIED
+from ...protocol.loss_curve import metric_text
 from ...protocol.units import format_cyx, format_sol
 
 BARS = "▁▂▃▄▅▆▇█"
@@ -140,7 +141,8 @@ def _sparkline(losses: Sequence[int]) -> str:
     samples = [losses[index * (len(losses) - 1) // max(1, width - 1)] for index in range(width)]
     low = min(samples)
     span = max(samples) - min(samples) or 1
-    return "".join(BARS[(loss - low) * (len(BARS) - 1) // span] for loss in samples) + f" {losses[-1] / 1e6:.3g}"
+    bars = "".join(BARS[(loss - low) * (len(BARS) - 1) // span] for loss in samples)
+    return f"{bars} {metric_text(losses[-1] / 1e6, '.3g')}"
 
 
 def _balance_lines(identities: Sequence[IdentityStatus]) -> list[str]:

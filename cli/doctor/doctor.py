@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -52,7 +51,7 @@ def doctor(
     could not run here."""
     from ...node.checks.checkup import Level, run_checks
     from ...node.checks.examination import Examination
-    from .fixes import given_options, runnable
+    from .fixes import given_options, runnable_fixes
     from .gpu_report import report_on_gpu
 
     if gpu:
@@ -62,9 +61,9 @@ def doctor(
     bootstrap = current_sources(profile.home, profile.rpc, bootstrap)
     if click.get_current_context().get_parameter_source("listen") is click.core.ParameterSource.DEFAULT:
         listen = load_config(profile.home).with_saved(profile.home / profile.name).get(UP, "listen") or listen
-    results = trio.run(run_checks, Examination(profile, bootstrap, listen, send_policy()).checks())
-    options = given_options(click.get_current_context())
-    results = [(check, replace(result, fix=runnable(result.fix, options))) for check, result in results]
+    checks = Examination(profile, bootstrap, listen, send_policy()).checks()
+    with runnable_fixes(given_options(click.get_current_context())):
+        results = trio.run(run_checks, checks)
     if as_json:
         rows = [
             {"check": check, "level": result.level.value, "text": result.text, "fix": result.fix}

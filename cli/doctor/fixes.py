@@ -1,17 +1,27 @@
-"""Rewrites the commands in a fix for this installation, and for the identity and network that were examined."""
+"""Writes the commands in a fix for this installation, and for the identity and network that were examined."""
 
 from __future__ import annotations
 
-import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 
 import click
 
+from ...common.commands import COMMAND_WRITER
 from ...common.hints import cyxnode_program
 
 CARRIED_OPTIONS = ("home", "name", "key", "rpc", "program")
-_COMMAND = re.compile(r"(?<![\w/.-])cyxnode ((?:(?:wallet|chain) )?[a-z]+)")
+OPTIONS_BY_COMMAND = {
+    "chain deploy": ("home", "rpc"),
+    "chain run": ("home",),
+    "doctor": CARRIED_OPTIONS,
+    "keygen": ("home", "name", "key"),
+    "run": CARRIED_OPTIONS,
+    "up": CARRIED_OPTIONS,
+    "wallet stake": CARRIED_OPTIONS,
+}
+"""What each suggested command accepts. Importing the commands to find out would stall the checks that measure time."""
 
 
 def given_options(context: click.Context | None) -> dict[str, str]:
@@ -29,21 +39,21 @@ def given_options(context: click.Context | None) -> dict[str, str]:
     }
 
 
-def runnable(fix: str, options: Mapping[str, str]) -> str:
-    """Make each `cyxnode COMMAND` in `fix` ready to paste.
+@contextmanager
+def runnable_fixes(options: Mapping[str, str]) -> Iterator[None]:
+    """Make the commands ready to paste in all fixes that are created within this context.
 
-    This adds the executable's path if necessary, and those of `options` that the command accepts.
+    They get the executable's path if necessary, and those of `options` that they accept.
     """
-    context = click.get_current_context(silent=True)
+    program = cyxnode_program()
 
-    def complete(match: re.Match[str]) -> str:
-        command: click.Command | None = context.find_root().command if context else None
-        for word in match[1].split():
-            command = command.get_command(click.Context(command), word) if isinstance(command, click.Group) else None
-        if command is None:
-            return match[0]
-        flags = {flag for parameter in command.params for flag in parameter.opts}
-        arguments = [f"--{name} {shlex.quote(value)}" for name, value in options.items() if f"--{name}" in flags]
-        return " ".join([cyxnode_program(), match[1], *arguments])
+    def write(name: str) -> str:
+        accepted = OPTIONS_BY_COMMAND.get(name, ())
+        arguments = [f"--{option} {shlex.quote(value)}" for option, value in options.items() if option in accepted]
+        return " ".join([program, name, *arguments])
 
-    return _COMMAND.sub(complete, fix)
+    token = COMMAND_WRITER.set(write)
+    try:
+        yield
+    finally:
+        COMMAND_WRITER.reset(token)

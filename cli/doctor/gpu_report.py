@@ -58,13 +58,15 @@ def report_on_gpu(
     click.echo(summary + (f"; the report is {path}" if path else ""), err=as_json)
     if as_json:
         levels = {True: Level.OK, False: Level.FAILURE, None: Level.WARNING}
-        rows = [_json_row(row.check, levels[row.passed], row.detail, row.node_options) for row in results]
+        rows = [_json_row(row.check, levels[row.passed], row.detail, row.node_options, row.fix) for row in results]
         click.echo(json.dumps(rows))
     return False not in verdicts
 
 
-def _json_row(check: str, level: Level, text: str, node_options: tuple[str, ...] = ()) -> dict[str, object]:
-    row: dict[str, object] = {"check": check, "level": level.value, "text": text, "fix": ""}
+def _json_row(
+    check: str, level: Level, text: str, node_options: tuple[str, ...] = (), fix: str = ""
+) -> dict[str, object]:
+    row: dict[str, object] = {"check": check, "level": level.value, "text": text, "fix": fix}
     return row | {"node_options": node_options} if node_options else row
 
 

@@ -12,6 +12,7 @@ import click
 
 from ...common.text import plain
 from ...protocol.errors import LocalError
+from ...protocol.loss_curve import metric_text
 from .look import job_options
 
 if TYPE_CHECKING:
@@ -55,19 +56,22 @@ def _summary_lines(curves: Mapping[str, Curve]) -> list[str]:
     rows = [["metric", "points", "first", "last", "min (step)", "max (step)"]]
     for name, (steps, values) in curves.items():
         if name not in ("epoch", "total_time_ms"):
-            extremes = [f"{value:.4g} ({steps[values.index(value)]})" for value in (min(values), max(values))]
-            rows.append([plain(name), str(len(steps)), f"{values[0]:.4g}", f"{values[-1]:.4g}", *extremes])
+            extremes = [f"{metric_text(value)} ({steps[values.index(value)]})" for value in (min(values), max(values))]
+            rows.append([plain(name), str(len(steps)), metric_text(values[0]), metric_text(values[-1]), *extremes])
     lines = _aligned(rows)
     for name in sorted(curves.keys() & {"loss", "validation_loss"}):
         steps, values = curves[name]
         if len(steps) <= RANGES_SHOWN:
-            rows = [["step", name], *([str(step), f"{value:.4g}"] for step, value in zip(steps, values, strict=True))]
+            rows = [
+                ["step", name],
+                *([str(step), metric_text(value)] for step, value in zip(steps, values, strict=True)),
+            ]
         else:
             rows = [["steps", f"mean {name}", "min", "max"]]
             for span in index_ranges(len(steps), RANGES_SHOWN):
                 losses = values[span.start : span.stop]
                 figures = sum(losses) / len(losses), min(losses), max(losses)
-                rows.append([f"{steps[span[0]]}-{steps[span[-1]]}", *(f"{figure:.4g}" for figure in figures)])
+                rows.append([f"{steps[span[0]]}-{steps[span[-1]]}", *(metric_text(figure) for figure in figures)])
         lines += ["", *_aligned(rows)]
     return lines
 

@@ -151,7 +151,9 @@ def print_result(job_result: Result, *, as_json: bool, more_json: Mapping[str, o
     file_labels = (*RESULT_FILES, *(label for label in ("adapter", "pinned") if label in files))
     has_result = any(label in files for label in RESULTS)
     if as_json:
-        ending = {key: getattr(job_result, key) for key in ("job_state", "outcome", "steps_done", "steps_ordered")}
+        ending = {
+            key: getattr(job_result, key) for key in ("job_state", "outcome", "fix", "steps_done", "steps_ordered")
+        }
         paths = {label: files.get(label, "") for label in file_labels}
         figures = money_json(money) | saved_worker_figures(files) | checkpoints_json(files, name)
         figures |= comparison_json(job_result.start_comparison)

@@ -20,6 +20,7 @@ from ...client.requester.progress import comparison_lines
 from ...client.requester.summary import JobPart, JobSummary, PhaseSpan
 from ...common.text import aligned, elapsed_text, plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
+from ...protocol.loss_curve import metric_text
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.job_log import JobLog
 
@@ -151,7 +152,7 @@ def status_lines(summary: JobSummary, files: dict[str, str], display: Display = 
 def _progress(progress: dict[str, int]) -> str:
     return (
         f"{progress['progress_ppm'] / 10_000:.1f} %, epoch {progress['current_epoch']}, "
-        f"loss {progress['batch_loss_micro'] / 1e6:.4f}"
+        f"loss {metric_text(progress['batch_loss_micro'] / 1e6, '.4f')}"
     )
 
 

@@ -53,7 +53,7 @@ def close(home: Path, new_invite: bool, as_json: bool) -> None:
 def _report(result: ChangeResult, lines: list[str], as_json: bool, *, new_invite: bool, **fields: str) -> None:
     names = [home.name for home in result.members.homes]
     if result.warning:
-        click.echo(f"warning: {result.warning}", err=True)
+        click.echo(f"warning: {result.warning.text}", err=True)
     elif new_invite:
         lines = [*lines, f"The old invite is revoked. Give newcomers the new one: {result.invite}"]
     if as_json:

@@ -10,7 +10,7 @@ from ...node.checks.checkup import Level, run_checks
 from ...node.checks.first_start import first_start_checks
 from ...protocol.errors import LocalError
 from ..doctor.doctor import DOCTOR_FOUND_FAILURES
-from ..doctor.fixes import given_options, runnable
+from ..doctor.fixes import given_options, runnable_fixes
 from ..node.config import NodeConfig
 from ..options.paying import send_policy
 
@@ -30,11 +30,11 @@ class ChecksFailed(LocalError):
 async def check_machine(options: NodeConfig, notify: Callable[[str], None], *, network: bool) -> None:
     """Print each warning and failure. Raises ChecksFailed if there is a failure."""
     checks = first_start_checks(options, send_policy(), network=network)
-    findings = await run_checks(checks)
-    typed_options = given_options(click.get_current_context(silent=True))
+    with runnable_fixes(given_options(click.get_current_context(silent=True))):
+        findings = await run_checks(checks)
     for name, finding in findings:
         if finding.level is not Level.OK:
-            notify(f"{finding.level.value}: {name}: {finding.text} (fix: {runnable(finding.fix, typed_options)})")
+            notify(f"{finding.level.value}: {name}: {finding.text} (fix: {finding.fix})")
     if failed := dict.fromkeys(name for name, finding in findings if finding.level is Level.FAILURE):
         fix = "apply the fixes above, then run this command again"
         raise ChecksFailed(f"{', '.join(failed)} failed; nothing was staked", field="checks", fix=fix)

@@ -19,6 +19,7 @@ from ...client.training.trainers import continue_script
 from ...client.training.training import Training
 from ...common.text import plain
 from ...protocol.errors import LocalError
+from ...protocol.loss_curve import metric_text
 from ...protocol.units import format_cyx
 from ...scheduler.contract.start_comparison import comparison_json
 from .options import SubmitOptions
@@ -72,7 +73,7 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
     }
     if options.as_json:
         outcome = {"job_id": result.job, "status": result.status, "reason": result.reason, "weights": weights}
-        outcome |= {"job_state": result.job_state, "outcome": result.view.label}
+        outcome |= {"job_state": result.job_state, "outcome": result.view.label, "fix": result.fix}
         parts = {"jobs": [job.job for job in jobs], "receipts": receipts, **result.files}
         metrics = {"held_out": validation, "training_metrics": end_metrics(metric_rows)}
         click.echo(
@@ -89,7 +90,7 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
         ("status", status_text(result.view, plain(result.reason))),
         ("result", weights),
         ("adapter", result.files.get("adapter", "")),
-        ("validation", "  ".join(f"{plain(name)} {value:.4g}" for name, value in validation.items())),
+        ("validation", "  ".join(f"{plain(name)} {metric_text(value)}" for name, value in validation.items())),
         ("receipts", f"{len(receipts)} in {folder}"),
         ("outcome", result.view.label),
         *cost_rows(result.money, tracker.progress.display),

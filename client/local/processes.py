@@ -20,7 +20,9 @@ from typing import Any
 
 import trio
 
+from ...common.command_failure import logged_failure
 from ...protocol.errors import CyxError, LocalError
+from ...protocol.problems import Problem
 
 READY_TIMEOUT_S = 240.0
 """The startup timeout. It is long because a busy machine may need minutes; a child that exits is noticed at once."""
@@ -101,7 +103,7 @@ async def _ready_line(name: str, process: subprocess.Popen[bytes], log: Path) ->
                     break
                 line += chunk
     if not line.endswith(b"\n"):
-        raise ChildFailed(f"{name} did not start: {last_error(log)}")
+        raise last_error(log).after(f"{name} did not start").as_error(ChildFailed)
     ready_info = json.loads(line)
     assert isinstance(ready_info, dict)
     return ready_info
@@ -114,10 +116,12 @@ def signal_group(process: subprocess.Popen[bytes], number: signal.Signals) -> No
             os.killpg(process.pid, number)
 
 
-def last_error(log: Path) -> str:
-    """Return the last line of a log, where a command says why it exited, without exception group borders."""
+def last_error(log: Path) -> Problem:
+    """Return the error that a command has logged, or after a crash the last line of Python's traceback."""
+    if (failure := logged_failure(log.read_bytes())) is not None:
+        return failure
     lines = [line.lstrip(" |") for line in log.read_text(errors="replace").splitlines() if line.strip(" +-|")]
-    return lines[-1] if lines else f"its log {log} is empty"
+    return Problem(lines[-1] if lines else f"its log {log} is empty")
 
 
 async def stop(process: subprocess.Popen[bytes]) -> None:

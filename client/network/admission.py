@@ -8,6 +8,7 @@ from pathlib import Path
 import structlog
 import trio
 
+from ...common.commands import cyxnode_command
 from ...ledger.client.routes import token_of
 from ...p2p.members.gate import GatedTransport, MemberGate
 from ...protocol.errors import CyxError, LocalError
@@ -24,7 +25,6 @@ from .member_file import MEMBERS_FILE, read_list, store_list, stored_list
 from .membership import current_view, invite_for, joined_invite
 
 STORED_LIST_POLL_S = 1.0
-_REJOIN_FIX = "ask its operator for a new invite, and run `cyxnode network join FILE`"
 log = structlog.get_logger()
 
 
@@ -32,7 +32,8 @@ class NotAMember(LocalError):
     """The founder's node does not admit this home or this key."""
 
     def __init__(self, message: str) -> None:
-        super().__init__(message, field="network", fix=_REJOIN_FIX)
+        fix = f"ask its operator for a new invite, and run `{cyxnode_command('network')} join FILE`"
+        super().__init__(message, field="network", fix=fix)
 
 
 def gate_of(

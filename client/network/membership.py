@@ -12,6 +12,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from ...common.commands import cyxnode_command
 from ...common.files import write_atomically
 from ...common.records import read_stored, reporting_damage
 from ...ledger.client.routes import token_of, with_token
@@ -38,7 +39,7 @@ def joined_invite(home: Path) -> Invite | None:
     try:
         return read_invite(path) if path.exists() else None
     except LocalError as error:
-        fix = "run `cyxnode network leave`, then join again"
+        fix = f"run `{cyxnode_command('network')} leave`, then join again"
         raise LocalError(error.message, field="invite", fix=fix) from None
 
 

@@ -100,7 +100,7 @@ async def fetch_settings(addresses: Sequence[str], fingerprint: str) -> SignedSe
 
 
 async def _request(transport: Transport, address: str) -> bytes:
-    from ...scheduler.peers.access import JOIN_FIX, MEMBERS_ONLY, is_members_only
+    from ...scheduler.peers.access import MEMBERS_ONLY, is_members_only, join_fix
 
     try:
         peer = await transport.connect(address)
@@ -110,7 +110,7 @@ async def _request(transport: Transport, address: str) -> bytes:
             f"{_name(address)} does not answer with the id in the address: {error}", field="address", fix=fix
         ) from None
     if await is_members_only(transport, peer):
-        raise NoSettings(f"{_name(address)} {MEMBERS_ONLY}", field="address", fix=JOIN_FIX)
+        raise NoSettings(f"{_name(address)} {MEMBERS_ONLY}", field="address", fix=join_fix())
     try:
         return await transport.request(peer, SETTINGS_PROTOCOL, b"-", timeout_s=FETCH_TIMEOUT_S)
     except CyxError:

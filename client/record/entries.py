@@ -8,6 +8,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from ...scheduler.buyer.request import Measured
+from ...scheduler.contract.stage_facts import StageFacts
 from ...scheduler.contract.training_metrics import STANDARD
 
 VALIDATION_PREFIX = "validation_"
@@ -56,6 +57,7 @@ class RunEvent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     level: Level = "info"
     unverified: bool = False  # see `Stage`
     outcome: str = ""
+    facts: StageFacts | None = None  # Releases up to 0.5.0 stored none.
     step: int | None = None
     metrics: dict[str, int | float] = {}
 

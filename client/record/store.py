@@ -70,6 +70,7 @@ class RunRecord(RecordedRun):
                 detail=event.detail,
                 unverified=event.unverified,
                 outcome=event.outcome,
+                facts=event.facts,
             )
             self._append(stage, node)
         elif event.batch or event.validation:

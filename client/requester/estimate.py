@@ -5,18 +5,18 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from ...common.text import duration_text, plain_name
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, with_fix
 from ...protocol.messages.presence import Capability
 from ...protocol.order import ProgramOrder
 from ...protocol.units import base58, format_cyx
-from ...scheduler.buyer.auction.declines import with_fix
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.buyer.spending import within_limits
 from ..network.display import Display
 from ..record.duration import duration_range_s
 
-NO_PROVIDER = "no provider is online (fix: start one with `cyxnode up`)"
+_NO_PROVIDER_FIX = "start one with `cyxnode up`"
+NO_PROVIDER = with_fix("no provider is online", _NO_PROVIDER_FIX)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +38,7 @@ class Estimate:
     is_paused: bool = False  # all suitable nodes are paused, so the start is unknown
     providers: tuple[str, ...] = ()  # in a group, the owner and the hardware of each node that fits
     shows_prices: bool = True  # whether the estimate's text has the prices
+    fix: str = ""  # what to do about `reason`
 
     def __str__(self) -> str:
         if self.reason:
@@ -66,6 +67,7 @@ class NoProviderEstimate(Estimate):
     """The estimate while no provider at all is online."""
 
     reason: str = NO_PROVIDER
+    fix: str = _NO_PROVIDER_FIX
 
 
 def hardware_text(offer: Capability) -> str:
@@ -76,7 +78,7 @@ def hardware_text(offer: Capability) -> str:
 
 def no_fit(refusal: LocalError) -> Estimate:
     """Return the estimate of a job that is too large for every live node."""
-    return Estimate(reason=f"no live node fits: {refusal}")
+    return Estimate(reason=f"no live node fits: {refusal}", fix=refusal.fix)
 
 
 def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
@@ -88,13 +90,14 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
         if (shortfall := service.shortfall(request)) is not None:
             return no_fit(shortfall)
         if mismatch := service.presence.exchange.release_mismatch():
-            return Estimate(reason=with_fix(*mismatch))
+            cause, fix = mismatch
+            return Estimate(reason=with_fix(cause, fix), fix=fix)
         if all(offer.judge_only for offer in service.presence.alive().values()):
             return NoProviderEstimate()
         fix = "compare the job's device, region and memory with `cyxnode market nodes`"
-        return Estimate(reason=f"no known node meets the job's requirements (fix: {fix})")
+        return Estimate(reason=with_fix("no known node meets the job's requirements", fix), fix=fix)
     if jury is not None and (refusal := jury.refusal()) is not None:
-        return Estimate(reason=str(refusal))
+        return Estimate(reason=str(refusal), fix=refusal.fix)
     prices = [request.price_at(offer) for offer in offers]
     costs = [request.cost_at(offer) for offer in offers]
     fees = max(cost - price for price, cost in zip(prices, costs, strict=True))

@@ -87,20 +87,27 @@ async def keep_checkpoint(
 def warn_of_errors(result: Result) -> Result:
     """Issue a warning for each of the result's errors, and return the result without them."""
     for error in result.errors:
-        warnings.warn_explicit(str(error), UserWarning, "cyxnode", 0)
+        warnings.warn_explicit(_user_warning(str(error), error.fix), UserWarning, "cyxnode", 0)
     return replace(result, errors=())
 
 
 def warn_if_worse(result: Result) -> Result:
     """Issue a warning if the result is worse than the weights from which its training started, and return it."""
     if result.start_comparison is not None and result.start_comparison.is_worse:
-        warn_of(result.start_comparison.warning)
+        warn_of(result.start_comparison.warning, result.start_comparison.fix)
     return result
 
 
-def warn_of(message: str) -> None:
+def warn_of(message: str, fix: str = "") -> None:
     """Issue a warning without raising it, so that a program that turns warnings into errors keeps its job or result."""
     try:
-        warnings.warn_explicit(message, UserWarning, "cyxnode", 0)
+        warnings.warn_explicit(_user_warning(message, fix), UserWarning, "cyxnode", 0)
     except UserWarning:
         print_notes([message])
+
+
+def _user_warning(text: str, fix: str) -> UserWarning:
+    """Return a warning with the attribute `fix`. A subclass would change the name that Python prints."""
+    warning = UserWarning(text)
+    vars(warning)["fix"] = fix
+    return warning

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from ...common.text import duration_text, plain, size_text
 from ...protocol.limits.deal import ALIVE_INTERVAL_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
+from ...protocol.loss_curve import metric_text
 from ...scheduler.buyer.log.delays import DELAY_STAGES, NO_PROVIDER, RUNNING, TASK, Delay
 from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.log.waits import (
@@ -29,6 +30,7 @@ from ..limits import ID_SHOWN
 from ..network.display import MARKET, Display
 from ..record.activity import JobActivity, delay_activity
 from ..record.duration import remaining_s
+from ..record.entries import RunEvent
 
 TICK_S = 1.0  # interval between calls of `due_lines`
 FIRST_LINES_S = 10.0  # interval between log lines at the start of a stage; it then grows
@@ -73,18 +75,25 @@ Line = tuple[str, str]
 """A label and its text."""
 
 
-def stage_text(name: str, detail: str, display: Display, *, unverified: bool) -> Line:
-    """Return a stage's label and text. Its stored `detail` is worded for a market."""
-    label = stage_label(name, unverified=unverified)
-    if not display.shows_prices:
-        detail = without_prices(name, detail, unverified=unverified)
-        if name == "carried" and unverified:
-            label = "done"
+def stage_text(stage: Stage | RunEvent, display: Display, unit_name: str = "units") -> Line:
+    """Return a stage's label and text. Its stored `detail` is worded for a market, and counts in "units"."""
+    name = stage.outcome or stage.name
+    label = stage_label(name, unverified=stage.unverified)
+    is_done_unverified = name == "carried" and stage.unverified and not display.shows_prices
+    if stage.facts is None:
+        detail = with_unit_name(stage.detail, unit_name)
+        if not display.shows_prices:
+            detail = without_prices(name, detail, unverified=stage.unverified)
+    else:
+        detail = stage.facts.detail(stage.name, unit_name, shows_prices=display.shows_prices)
+        detail = detail or stage.detail + ", not verified" * is_done_unverified
+    if is_done_unverified:
+        label = "done"
     return label, display.with_names(detail) if name in ("awarded", "started", "seated", "declined") else detail
 
 
 def metrics_text(metrics: Mapping[str, float]) -> str:
-    return "  ".join(f"{plain(name)} {value:.4g}" for name, value in metrics.items())
+    return "  ".join(f"{plain(name)} {metric_text(value)}" for name, value in metrics.items())
 
 
 def loss_lines(training_loss: Mapping[str, float]) -> list[Line]:
@@ -105,7 +114,8 @@ def comparison_lines(comparison: StartComparison | None) -> list[str]:
         return []
     if comparison.is_worse:
         return [f"warning       {comparison.warning}"]
-    return [f"since step 0  validation loss {comparison.initial_loss:.4g} -> {comparison.result_loss:.4g}"]
+    before, after = map(metric_text, (comparison.initial_loss, comparison.result_loss))
+    return [f"since step 0  validation loss {before} -> {after}"]
 
 
 @dataclass(slots=True)
@@ -211,12 +221,10 @@ class JobProgress:
         """Return the line that reports a stage."""
         if stage.delay is not None:
             return stage.delay.state, delay_activity(stage.delay, stage.delay.heard_at_ms).detail
-        detail = stage.detail
         if stage.name in WAIT_STAGES:
-            detail = Wait(stage.name, detail).text(self.job)
-        if stage.name in ("claimed", "carried", "checkpoint"):
-            detail = with_unit_name(detail, self.units)
-        return stage_text(stage.outcome or stage.name, detail, self.display, unverified=stage.unverified)
+            stage = replace(stage, detail=Wait(stage.name, stage.detail).text(self.job))
+        unit_name = self.units if stage.name in ("claimed", "carried", "checkpoint") else "units"
+        return stage_text(stage, self.display, unit_name)
 
     def _delay_activity(self, now_s: float) -> JobActivity | None:
         if self._delay is None:

@@ -77,6 +77,8 @@ class Result:
     steps_done: int | None = None
     """The steps that a training has done, of `steps_ordered`. Each is None if it is not recorded."""
     steps_ordered: int | None = None
+    fix: str = ""
+    """What to do about `reason`, if that names a fix."""
 
     def __post_init__(self) -> None:
         if self.cost_micro_cyx and self.money == Money():  # callers from before `money` existed pass only the cost
@@ -153,6 +155,7 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         outcome=view.outcome,
         steps_done=steps_done,
         steps_ordered=steps_ordered,
+        fix="" if job_log.is_deleted else plain(job_log.cause_facts.fix),
     )
     if "weights" not in files:
         return result

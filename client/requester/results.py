@@ -178,6 +178,7 @@ def summary(result: Result) -> dict[str, Any]:
         "outcome": result.outcome,
         "status": result.status,
         "reason": result.reason,
+        "fix": result.fix,
         "steps_done": result.steps_done,
         "steps_ordered": result.steps_ordered,
         "activity": None if result.activity is None else asdict(result.activity),

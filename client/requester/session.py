@@ -104,9 +104,9 @@ class JobSession:
         try:
             request = await service.resolved(request)
         except LocalError as error:
-            return Estimate(reason=str(error))
+            return Estimate(reason=str(error), fix=error.fix)
         if (absence := await service.find_named(request)) is not None:
-            return Estimate(reason=str(absence))
+            return Estimate(reason=str(absence), fix=absence.fix)
         is_program = isinstance(request.order, ProgramOrder)
         exchange = service.presence.exchange
         execution_class = FLOAT32 if is_program else b""
@@ -121,7 +121,7 @@ class JobSession:
                     break
         quote = await service.with_jury(Quote.of(request))
         if not service.offers(quote.request) and (absence := await service.offline_fit(quote.request)) is not None:
-            return Estimate(reason=absence.message)
+            return Estimate(reason=absence.message, fix=absence.fix)
         estimate = estimate_of(service, quote)
         if is_program and service.party.policy.queues_jobs and service.providers.online(quote.request):
             starts_in_s = await service.providers.starts_in_s(quote.request)

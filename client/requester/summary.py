@@ -81,6 +81,8 @@ class JobSummary:
     steps_ordered: int | None = None
     is_deleted: bool = False
     """Whether its run was deleted, so that only its cost and its receipt remain."""
+    fix: str = ""
+    """What to do about the `reason` of a job that has ended or paused, if that names a fix."""
 
     @property
     def view(self) -> RunView:
@@ -138,6 +140,7 @@ def summarise(
         steps_done=steps_done,
         steps_ordered=steps_ordered,
         is_deleted=job_log.is_deleted,
+        fix=job_log.interruption_fix if is_detached else job_log.cause_facts.fix,
         start_comparison=comparison,
         worse_than_start=None if comparison is None else comparison.is_worse,
         name=submission.name if submission is not None else "",

@@ -16,6 +16,7 @@ from ...common.text import size_text
 from ...frontend.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.messages.trade import Reason
+from ...protocol.problems import Problem
 from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED, Wait
 from ...scheduler.buyer.patience import TIMED_OUT
@@ -47,9 +48,11 @@ class RunOutcome:
         """Raise ExecutionFailed if the run failed or produced no result."""
         result = self.result
         if not result.is_there:
-            raise ExecutionFailed(f"job {result.job} produced no result: {result.reason or result.status}")
+            text = f"job {result.job} produced no result: {result.reason or result.status}"
+            raise Problem(text, result.fix).as_error(ExecutionFailed)
         if result.status == "failed":
-            raise ExecutionFailed(f"job {result.job} failed: {result.reason}; Client.result has the partial result")
+            text = f"job {result.job} failed: {result.reason}; Client.result has the partial result"
+            raise Problem(text, result.fix).as_error(ExecutionFailed)
 
 
 def needs_upload(request: JobRequest, unsold_reasons: Collection[str]) -> bool:
@@ -237,7 +240,8 @@ class Driver:
                 if self._is_cancelled and index:
                     outcome, reason = Outcome.CANCELLED, "cancelled"
                     break
-                raise ExecutionFailed(f"round {index + 1} produced no result: {results[0].reason or results[0].status}")
+                text = f"round {index + 1} produced no result: {results[0].reason or results[0].status}"
+                raise Problem(text, results[0].fix).as_error(ExecutionFailed)
             for result in results:
                 if not result.weights and not self._is_cancelled:
                     cause = result.reason or result.status

@@ -25,6 +25,7 @@ from ...frontend.jobs.data import load_like, load_named
 from ...frontend.jobs.hub_weights import pin_base_revision
 from ...frontend.jobs.module import set_unsaved, unsaved_tensors, using_weights
 from ...frontend.jobs.predictions import model_inputs
+from ...protocol.loss_curve import metric_text
 from ..record.reader import RecordedRun
 from ..requester.result import Result
 from .chart import DERIVED, draw
@@ -232,7 +233,7 @@ class Run:
 
     def __repr__(self) -> str:
         last = self.metrics[-1] if self.metrics else {}
-        metrics_text = ", ".join(f"{name} {value:.4g}" for name, value in last.items() if name not in DERIVED)
+        metrics_text = ", ".join(f"{name} {metric_text(value)}" for name, value in last.items() if name not in DERIVED)
         outcome = f" for {self.money}" if self._shows_prices else f", {self.verification.verdict}"
         return f"<Run {self.job} {self.status}{outcome}: {metrics_text}>"
 

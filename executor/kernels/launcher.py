@@ -8,6 +8,8 @@ from typing import Protocol
 
 from torch import Tensor
 
+from ...protocol.errors import with_fix
+
 SOURCE = Path(__file__).with_name("kernels.cu")
 THREADS = {"blake3_chunks": 128, "blake3_merge": 512, "philox": 256, "dequantize_nf4": 256}
 """The kernels of `SOURCE`, each with the number of threads in its blocks."""
@@ -15,6 +17,11 @@ THREADS = {"blake3_chunks": 128, "blake3_merge": 512, "philox": 256, "dequantize
 
 class KernelError(RuntimeError):
     """A kernel could not be compiled, loaded or launched, or computed a wrong result. Never the fault of an order."""
+
+    def __init__(self, message: str, *, fix: str = "") -> None:
+        super().__init__(with_fix(message, fix))
+        self.message = message
+        self.fix = fix
 
 
 class Launcher(Protocol):

@@ -80,4 +80,4 @@ def _load(major: int) -> ctypes.CDLL:
             ctypes.CDLL(str(builtins))
         return ctypes.CDLL(str(folder / name))
     except OSError as error:
-        raise KernelError(f"NVRTC cannot be loaded: {error} (fix: reinstall PyTorch's CUDA build)") from error
+        raise KernelError(f"NVRTC cannot be loaded: {error}", fix="reinstall PyTorch's CUDA build") from error

@@ -10,6 +10,7 @@ from pathlib import Path
 import structlog
 import trio
 
+from ...common.commands import cyxnode_command
 from ...protocol.errors import ExecutionFailed, LocalError
 from ..device.availability import find_gpu
 from ..device.determinism import DEFAULT_CPU_SETTINGS, CpuSettings, DeviceChoice
@@ -113,7 +114,9 @@ async def _start_on_gpu(settings: WorkerSettings) -> FirstWorker | None:
     try:
         pipe, ready, gpu_settings = await _start_with_kernel_fallback(gpu_settings)
     except ExecutionFailed as error:
-        fix = "check that `nvidia-smi` works; `cyxnode doctor --gpu` shows whether the sandbox is the cause"
+        fix = (
+            f"check that `nvidia-smi` works; `{cyxnode_command('doctor')} --gpu` shows whether the sandbox is the cause"
+        )
         raise LocalError(f"no worker starts on the GPU: {error}", field="device", fix=fix) from None
     if gpu_settings.gpu and ready.gpu is not None and not gpu_settings.gpu.startswith("MIG-"):
         minors = gpu_minors()

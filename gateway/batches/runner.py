@@ -151,7 +151,8 @@ class _BatchRun:
     def fail(self, error: CyxError) -> None:
         """Mark the batch as failed with `error`."""
         field = error.field if isinstance(error, LocalError) else None
-        errors = {"object": "list", "data": [{"code": "failed", "message": str(error), "param": field, "line": None}]}
+        entry = {"code": "failed", "message": str(error), "param": field, "line": None, "fix": error.fix}
+        errors = {"object": "list", "data": [entry]}
         batch = replace(self.batch, status="failed", failed_at=int(time.time()), errors=errors)
         self.runner.batches(self.key).put(batch)
 

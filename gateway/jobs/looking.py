@@ -25,6 +25,7 @@ from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.receipts import Receipt
 from ...scheduler.buyer.request import JobUpdate, Stage
+from ...scheduler.contract.stage_facts import StageFacts
 from ...scheduler.wire.supervision import plain_nursery
 from ..auth.keys import Key, Keys
 from ..dialects.reply import encode_event
@@ -183,7 +184,13 @@ async def watch_job(visible_jobs: VisibleJobs, request: Request) -> _EventStream
 def _recorded_stages(job_log: JobLog) -> list[JobUpdate]:
     """Return each stage of a job once. The payment stage is unverified if any instalment was paid without a jury."""
     return [
-        Stage(name, at_ms, job_log.details.get(name, ""), unverified=name == "carried" and job_log.unverified)
+        Stage(
+            name,
+            at_ms,
+            job_log.details.get(name, ""),
+            unverified=name == "carried" and job_log.unverified,
+            facts=job_log.facts.get(name, StageFacts()),
+        )
         for name, at_ms in job_log.stages.items()
     ]
 

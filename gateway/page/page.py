@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct
 from msgspec.structs import replace
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
@@ -24,6 +24,7 @@ from ...dashboard.web import (
     index,
     licenses,
 )
+from ...protocol.problems import Problem, fixes_by_text
 from ..jobs.looking import VisibleJobs
 from ..routes.declaration import route
 
@@ -65,19 +66,19 @@ async def status(reader: HomeReader, visible_jobs: VisibleJobs, query: StatusQue
     if visible_jobs.key.sees_all:
         report = await reader.status(limit)
         damage = known_damage(visible_jobs.session.folder) | known_damage(visible_jobs.keys.folder)
-        notes = _first_notes([f"A stored record is damaged: {text}" for text in damage.values()])
-        return replace(report, gateway=name, notes=(*report.notes, *notes))
+        return _with_damage(replace(report, gateway=name), list(damage.values()))
     damage = known_damage(visible_jobs.keys.folder_of(visible_jobs.key))
     fix = "delete it, or ask the gateway's owner to restore it"
-    notes = _first_notes([f"A stored record is damaged: {path.stem} (fix: {fix})" for path in damage])
     summaries = await visible_jobs.summaries()
     jobs = tuple(bought_row(summary, name) for summary in summaries[:limit])
-    report = Status(at_ms=now_ms(), jobs=jobs, more_jobs=len(summaries) > limit, gateway=name, notes=notes)
+    report = Status(at_ms=now_ms(), jobs=jobs, more_jobs=len(summaries) > limit, gateway=name)
+    report = _with_damage(report, [Problem.with_fix(path.stem, fix) for path in damage])
     # Omit the network's problems, because they may name the owner's endpoints.
     return replace(reader.with_network(report, []), network=None)
 
 
-def _first_notes(notes: list[str]) -> tuple[str, ...]:
-    if len(notes) <= DAMAGE_NOTES_MAX:
-        return tuple(notes)
-    return *notes[:DAMAGE_NOTES_MAX], f"In all, {len(notes)} stored records are damaged."
+def _with_damage(report: Status, damage: list[Problem]) -> Status:
+    notes = [problem.after("A stored record is damaged") for problem in damage[:DAMAGE_NOTES_MAX]]
+    if len(damage) > DAMAGE_NOTES_MAX:
+        notes.append(Problem(f"In all, {len(damage)} stored records are damaged."))
+    return replace(report, notes=(*report.notes, *(note.text for note in notes)), fixes=fixes_by_text(notes) or UNSET)

@@ -92,12 +92,14 @@ class ActiveRun:
         if isinstance(error, LocalError):
             error = self._runs.public_error(error, self.run.spec)
         self.error = error
+        fix = error.fix or self.run.fix
         if self.run.status != "cancelled":
             self._write_record(lambda record: record.add_note(str(self.error), "error"))
         self._end(
             outcome or (Outcome.CANCELLED if self.run.status == "cancelled" else Outcome.FAILED),
             status="failed",
-            error={"code": "failed", "message": str(error), "param": getattr(error, "field", None)},
+            error={"code": "failed", "message": str(error), "param": getattr(error, "field", None), "fix": fix},
+            fix=fix,
         )
 
     @property
@@ -205,6 +207,7 @@ class ActiveRun:
         await self._planner.close()
         result = outcome.result
         if not result.weights:
+            self._update(fix=result.fix)
             error = ExecutionFailed(f"the job produced no result: {result.reason or result.status}")
             return self.fail(error, None if result.outcome is None or result.outcome.is_success else result.outcome)
         self._update(
@@ -212,6 +215,7 @@ class ActiveRun:
             start_comparison=result.start_comparison,
             verification=result.verification,
             reason=result.reason,
+            fix=result.fix,
         )
         if result.start_comparison is not None and result.start_comparison.is_worse:
             self._warn(result.start_comparison.warning)

@@ -30,6 +30,7 @@ class Run(Struct, kw_only=True):
     job_state: JobState
     outcome: Outcome | None
     reason: str  # why it has ended before its last step
+    fix: str
     status: Status
     created_at: int
     finished_at: int | None

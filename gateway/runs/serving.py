@@ -173,6 +173,7 @@ def _run_object(runner: Runner, run: StoredRun) -> Run:
         status=run.status,
         created_at=run.created_at,
         finished_at=run.finished_at,
+        fix=run.fix,
         error=run.error,
         settings=run.settings,
         data_hashes=run.data_hashes,

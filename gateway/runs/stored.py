@@ -62,6 +62,7 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     status: Status = "preparing"  # OpenAI's word for it. `view_of` gives the state.
     outcome: Outcome | None = None  # Releases up to 0.5.0 stored none.
     reason: str = ""  # why its result has fewer steps than were ordered
+    fix: str = ""  # what to do about `reason` or `error`
     is_active: bool = True
     """Whether the gateway still has work to do. A cancelled run is active until its partial result is stored."""
     steps: int | None = None

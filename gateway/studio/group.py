@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 import trio
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 from starlette.requests import Request
 
 from ...common.platforms import is_linux, needs_linux
@@ -19,6 +19,7 @@ from ...node.owner.chosen_hours import choose_hours
 from ...node.owner.hours import parse_hours
 from ...node.owner.pausing import pause_node, resume_node
 from ...protocol.errors import LocalError
+from ...protocol.problems import fixes_by_text
 from ..refusals import Refused
 from ..routes.body import Body, read_object
 from ..routes.declaration import OwnerOnly, route
@@ -54,6 +55,7 @@ class GroupInvite(Struct, kw_only=True):
     fingerprint: str
     issued_at_s: int
     warnings: Sequence[str]
+    fixes: dict[str, str] | UnsetType = UNSET  # by the text of each warning that names one
     sell_command: str
     buy_command: str
 
@@ -65,6 +67,7 @@ class MembershipChange(Struct, kw_only=True):
     homes: list[str]
     running: bool
     warnings: list[str]
+    fixes: dict[str, str] | UnsetType = UNSET  # by the text of each warning that names one
 
 
 _OWNER = OwnerOnly(
@@ -115,7 +118,8 @@ async def show_invite(group: GroupContext) -> GroupInvite:
         text=file.text,
         fingerprint=file.invite.fingerprint,
         issued_at_s=file.invite.issued_at_s,
-        warnings=file.warnings,
+        warnings=[warning.text for warning in file.warnings],
+        fixes=fixes_by_text(file.warnings) or UNSET,
         sell_command=f"cyxnode up {shlex.quote(file.name)}",
         buy_command=f"cyxnode network join {shlex.quote(file.name)}",
     )
@@ -141,7 +145,13 @@ async def remove_home(group: GroupContext, request: Request) -> MembershipChange
 def _change_response(result: ChangeResult, removed_name: str | None) -> MembershipChange:
     names = [home.name for home in result.members.homes]
     warnings = [result.warning] if result.warning else []
-    return MembershipChange(removed=removed_name, homes=names, running=result.is_running, warnings=warnings)
+    return MembershipChange(
+        removed=removed_name,
+        homes=names,
+        running=result.is_running,
+        warnings=[warning.text for warning in warnings],
+        fixes=fixes_by_text(warnings) or UNSET,
+    )
 
 
 @route("POST", "/v1/group/nodes/{name}/pause", PAUSE, access=_OWNER)

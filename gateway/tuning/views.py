@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from ...client.network.display import MARKET
 from ...client.record.entries import VALIDATION_PREFIX
 from ...client.record.run_view import RunView
 from ...client.record.store import RunRecord
-from ...scheduler.buyer.log.phases import stage_label
+from ...client.requester.progress import stage_text
+from ...protocol.loss_curve import metric_text
 from ...scheduler.buyer.terms import TERMS
-from ...scheduler.legacy.stage_details import with_unit_name
 from ..limits import EVENTS_MAX
 from ..runs.adapters import model_name
 from ..runs.stored import StoredRun
@@ -81,13 +82,14 @@ def events_of(run: StoredRun, record: RunRecord) -> Iterator[Event]:
         if event.kind == "note":
             yield Event(message=event.detail, level=event.level, **common)
         elif event.step is None:
-            label = stage_label(event.outcome or event.name, unverified=event.unverified)
-            detail = with_unit_name(event.detail, "steps")
+            label, detail = stage_text(event, MARKET, "steps")
             yield Event(message=f"{label}: {detail}" if detail else label, **common)
         elif event.step >= next_step or f"{VALIDATION_PREFIX}loss" in event.metrics:
             next_step = event.step + (run.steps or 0) / EVENTS_MAX
             metrics = _openai_metrics(event.metrics)
-            message = f"step {event.step}: " + ", ".join(f"{name} {value:.4g}" for name, value in metrics.items())
+            message = f"step {event.step}: " + ", ".join(
+                f"{name} {metric_text(value)}" for name, value in metrics.items()
+            )
             if "train_loss" in metrics:  # Programs expect it in every metrics event, and step 0 has none.
                 common |= {"type": "metrics", "data": {"step": event.step, **metrics}}
             yield Event(message=message, **common)

@@ -6,10 +6,11 @@ from dataclasses import dataclass
 from enum import StrEnum
 from hashlib import sha256
 
+from ...common.commands import cyxnode_command
 from ...protocol.units import base58
 from .loader import ProgramData
 
-UPGRADE_COMMAND = "cyxnode chain deploy --rpc URL --payer authority.json --program-key program.json --upgrade"
+UPGRADE_OPTIONS = "--rpc URL --payer authority.json --program-key program.json --upgrade"
 
 
 class CodeStatus(StrEnum):
@@ -102,6 +103,7 @@ class ProgramCode:
             "upgrade_authority": base58(self.upgrade_authority) if self.upgrade_authority else None,
             "summary": self.summary,
             "warning": self.warning,
+            "fix": self.fix,
         }
 
 
@@ -115,7 +117,7 @@ def identify_code(deployment: ProgramData) -> ProgramCode:
         fix = "the program cannot be upgraded, so the network's founder has to create a new network"
     else:
         fix = (
-            f"the program's authority upgrades it with `{UPGRADE_COMMAND}`, "
+            f"the program's authority upgrades it with `{cyxnode_command('chain deploy')} {UPGRADE_OPTIONS}`, "
             "or by restarting a private or local chain with this release"
         )
     if program is not None:

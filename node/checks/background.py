@@ -13,9 +13,11 @@ from typing import Literal
 import msgspec
 import structlog
 import trio
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from ...client.world import SystemClock
+from ...common.command_failure import logged_failure
 from ...common.files import write_atomically
 from ...common.records import read_json, reporting_damage
 from ...executor.limits import WORKER_START_TIMEOUT_S
@@ -45,6 +47,7 @@ class CheckRun(msgspec.Struct, frozen=True, kw_only=True):
     started_at_ms: int | None = None
     ended_at_ms: int | None = None
     error: str | None = None
+    fix: str | UnsetType = UNSET
     findings: tuple[Finding, ...] = ()
 
 
@@ -74,7 +77,7 @@ class BackgroundChecks:
         try:
             result = replace(self.latest, state="done", findings=await _run_doctor(self._home, name))
         except (CyxError, OSError) as error:
-            result = replace(self.latest, state="failed", error=str(error))
+            result = replace(self.latest, state="failed", error=str(error), fix=getattr(error, "fix", "") or UNSET)
         result = replace(result, ended_at_ms=SystemClock().unix_ms())
         await trio.to_thread.run_sync(self._store, result)
         self.latest = result
@@ -87,7 +90,7 @@ class BackgroundChecks:
 
 
 async def _run_doctor(home: Path, name: str) -> tuple[Finding, ...]:
-    arguments = ["doctor", "--json", f"--home={home}", f"--name={name}"]
+    arguments = ["--log-format=json", "doctor", "--json", f"--home={home}", f"--name={name}"]
     command = [sys.executable, "-P", "-m", "cyxnode.cli.main", *arguments]
     try:
         with trio.fail_after(DOCTOR_TIMEOUT_S):
@@ -97,5 +100,7 @@ async def _run_doctor(home: Path, name: str) -> tuple[Finding, ...]:
     try:
         return msgspec.json.decode(process.stdout, type=tuple[Finding, ...])
     except (msgspec.DecodeError, UnicodeError):
+        if (failure := logged_failure(process.stderr)) is not None:
+            raise failure.as_error(CyxError) from None
         last_line = process.stderr.decode(errors="replace").strip().rpartition("\n")[2]
         raise CyxError(shortened(last_line, 500) or f"`cyxnode doctor` ended with code {process.returncode}") from None

@@ -13,6 +13,7 @@ from enum import Enum
 import structlog
 import trio
 
+from ...common.commands import cyxnode_command
 from ...protocol.causes import shortened
 from ...protocol.errors import ChainUnreachable, CyxError, LocalError, first_error
 from .limits import CHECK_TIMEOUT_S
@@ -120,7 +121,7 @@ def _error_result(error: BaseException) -> CheckResult:
     if isinstance(error, LocalError):
         return failure(f"{error.field}: {error.message}", error.fix or "correct it")
     if isinstance(error, ChainUnreachable):
-        return failure(str(error), "start `cyxnode chain run`, or give --rpc URL")
+        return failure(str(error), f"start `{cyxnode_command('chain run')}`, or give --rpc URL")
     if isinstance(error, CyxError):
         return failure(str(error), "check that the service it names is running and reachable")
     # Report an unexpected error as a failure, so that the other checks can finish.

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 import structlog
 import trio
 
+from ...common.commands import cyxnode_command
 from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
@@ -38,7 +39,7 @@ class DhtCheck:
             return [
                 warning(
                     "no peer is known through which to join the DHT",
-                    "give --bootstrap ADDRESS, or on a LAN: cyxnode run --mdns",
+                    f"give --bootstrap ADDRESS, or on a LAN: {cyxnode_command('run')} --mdns",
                 )
             ]
         async with self.genesis() as genesis, self.open_transport(temporary_key) as transport:

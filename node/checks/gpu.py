@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import trio
 
+from ...common.commands import cyxnode_command
 from ...executor.device.availability import find_gpu
 from ...executor.worker.runner import open_runner
 from ...protocol.errors import LocalError
@@ -27,5 +28,5 @@ async def check_gpu() -> Sequence[CheckResult]:
     name = f"{gpu}, driver {description.get('driver', 'unknown')}, PyTorch {description['torch']}"
     results = [success(f"{name}: {slot.vram_mb} MB of VRAM are free, for {' and '.join(slot.precisions)}")]
     if fallback := description.get("kernel_fallback"):
-        results.append(warning(f"{WITHOUT_KERNELS}: {fallback}", "run `cyxnode doctor --gpu`"))
+        results.append(warning(f"{WITHOUT_KERNELS}: {fallback}", f"run `{cyxnode_command('doctor')} --gpu`"))
     return results

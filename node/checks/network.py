@@ -15,6 +15,7 @@ import trio
 from solders.pubkey import Pubkey
 
 from ... import __version__
+from ...common.commands import cyxnode_command
 from ...ledger.client.ledger import LedgerClient
 from ...ledger.client.rpc import HistoryRpc
 from ...ledger.deployment.deploy import program_data
@@ -28,7 +29,7 @@ from ...protocol.messages.presence import Capability, PeersAnswer, PeersRequest
 from ...protocol.ports.machine import Clock
 from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId, base58, format_cyx, format_sol
-from ...scheduler.peers.access import JOIN_FIX, MEMBERS_ONLY, is_members_only
+from ...scheduler.peers.access import MEMBERS_ONLY, is_members_only, join_fix
 from ...scheduler.peers.versions import upgrade_advice, version_behind
 from ...scheduler.wire.network_time import CLOCK_FIX, NAMED_PEERS_MAX, author_time_ms, difference_text, peer_clock_text
 from ...scheduler.wire.wire import PEERS
@@ -104,7 +105,12 @@ class ChainChecks:
     async def wallet(self) -> Sequence[CheckResult]:
         """Check that the node has SOL for fees, and enough stake to verify and to bid."""
         if self.node is None:
-            return [warning("there is no node key yet, so no wallet", "`cyxnode up` creates one; a buyer needs none")]
+            return [
+                warning(
+                    "there is no node key yet, so no wallet",
+                    f"`{cyxnode_command('up')}` creates one; a buyer needs none",
+                )
+            ]
         async with self.open_rpc() as rpc:
             ledger = LedgerClient(rpc, KeyPair.generate(), self.program)
             config = await ledger.config()
@@ -120,21 +126,21 @@ class ChainChecks:
                 f"{format_cyx(registration_stake)}"
             )
             fix = (
-                "run `cyxnode up`"
+                f"run `{cyxnode_command('up')}`"
                 if available >= registration_stake
-                else f"send CYX to {address} (local: cyxnode run --faucet)"
+                else f"send CYX to {address} (local: {cyxnode_command('run')} --faucet)"
             )
             return [*results, (warning if available >= registration_stake else failure)(text, fix)]
         text = f"stake {format_cyx(purse.stake)} CYX, {format_cyx(max(0, purse.free_stake))} of it free for work"
         if purse.free_stake <= 0:
-            fix = f"cyxnode wallet stake {format_cyx(registration_stake - purse.free_stake)}"
+            fix = f"{cyxnode_command('wallet stake')} {format_cyx(registration_stake - purse.free_stake)}"
             return [*results, warning(f"{text}: it can act as a juror but cannot bid", fix)]
         return [*results, success(text)]
 
 
 def _check_fee_balance(lamports: int, address: str) -> CheckResult:
     text = f"{format_sol(lamports)} SOL for fees"
-    fix = f"send SOL to {address} (local chain: cyxnode run --faucet)"
+    fix = f"send SOL to {address} (local chain: {cyxnode_command('run')} --faucet)"
     if not lamports:
         return failure(text, fix)
     return warning(text, fix) if lamports < LAMPORTS_LOW else success(text)
@@ -264,7 +270,7 @@ class PeerChecks:
             answer = open_as(raw, genesis, PeersAnswer)
         except (CyxError, trio.TooSlowError) as error:
             if node is not None and await is_members_only(transport, node):
-                return failure(f"{name} {MEMBERS_ONLY}", JOIN_FIX)
+                return failure(f"{name} {MEMBERS_ONLY}", join_fix())
             if node is not None and (peer_version := await version_behind(error, transport, key, genesis, node)):
                 text = f"{name} speaks protocol version {peer_version}, and this cyxnode version {PROTOCOL_VERSION}"
                 return failure(text, upgrade_advice(peer_version))

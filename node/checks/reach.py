@@ -13,6 +13,7 @@ from typing import Protocol
 
 import trio
 
+from ...common.commands import cyxnode_command
 from ...p2p.reach.figures import ReachReport
 from ...p2p.reach.reachability import NatMapping, ReachVerdict
 from ...protocol.errors import CyxError, LocalError
@@ -60,7 +61,8 @@ class ReachChecks:
         except LocalError as error:
             if error.field != "port":
                 raise
-            fix = "stop the node for this check, or read its output (`cyxnode run` reports whether it is reachable)"
+            command = cyxnode_command("run")
+            fix = f"stop the node for this check, or read its output (`{command}` reports whether it is reachable)"
             return [warning(f"dial-back was not tried: {self.listen} is in use, perhaps by the node itself", fix)]
 
     def findings(self, report: ReachReport, peer_count: int) -> list[CheckResult]:

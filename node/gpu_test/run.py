@@ -103,7 +103,7 @@ class GpuTest:
         with log.open("wb") as errors:
             process = await trio.run_process(
                 [sys.executable, "-P", "-m", module, *arguments],
-                env=isolated_environment(self._home),
+                env=isolated_environment(self._home) | {"CYXNODE_LOG_FORMAT": "json"},
                 stdin=subprocess.DEVNULL,
                 stderr=errors,
                 capture_stdout=True,
@@ -112,7 +112,7 @@ class GpuTest:
         try:
             return json.loads(process.stdout.strip().rpartition(b"\n")[2])
         except ValueError:
-            raise ChildFailed(f"exit code {process.returncode}: {last_error(log)}") from None
+            raise ChildFailed(f"exit code {process.returncode}: {last_error(log).text}") from None
 
     async def _doctor(self) -> Figures:
         checks = await self._json_of("doctor", _CLI, "doctor", "--gpu", "--json", "--report", self._files / "doctor.md")
@@ -138,7 +138,8 @@ class GpuTest:
                 nursery.cancel_scope.cancel()
         figures = {"worker": worker.facts, "job": job, "peak_vram_bytes": self._peak_vram_bytes}
         if job.get("status") != "settled":
-            return figures | {"passed": False, "error": job.get("reason") or last_error(self._home / "buyer.log")}
+            cause = job.get("reason") or last_error(self._home / "buyer.log").text
+            return figures | {"passed": False, "error": cause}
         return figures | self._read_receipt(Path(job["receipt"]))
 
     async def _sample_vram(self) -> None:

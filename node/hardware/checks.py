@@ -14,6 +14,7 @@ from ...executor.device.description import CPU
 from ...executor.worker.runner import ProcessRunner
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.ports.compute import Order
+from ...protocol.problems import Problem
 from ...protocol.units import Precision
 from .comparison import compare_with_cpu, judge_steps
 from .graphs import compare_graphs
@@ -23,7 +24,7 @@ from .throughput import measure
 if TYPE_CHECKING:
     from .beside_peft import ExampleJob
 
-Outcome = tuple[bool | None, str]  # None if the check could not run
+Outcome = tuple[bool | None, str | Problem]  # None if the check could not run
 LOSS_DIFFERENCE_MAX = 0.05  # the mean over all steps, as a share of PEFT's mean loss
 
 

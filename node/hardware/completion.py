@@ -18,6 +18,7 @@ from ...executor.serving.models.record import RegisteredModel
 from ...install import LLAMA_GPU_LIBRARIES, installed_llama_build
 from ...protocol.inference import Generated, InferTask, TokensGenerated
 from ...protocol.limits.shared import MICRO
+from ...protocol.problems import Problem
 from .model_device import find_model_device
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -25,18 +26,18 @@ TASK = InferTask(prompts=("Describe a harbour at dawn.",), num_predict=64, tempe
 _CONTEXT_TOKENS = 256
 
 
-async def check_completion(plan: SlotPlan) -> tuple[bool | None, str]:
+async def check_completion(plan: SlotPlan) -> tuple[bool | None, str | Problem]:
     """Download and convert a small model, and run it in the sandbox. Return whether it passed, and the details.
 
     The verdict is None if no suitable llama.cpp is installed. A GPU build that does not work is a failure.
     """
     device = await find_model_device(plan)
     if device.problem and installed_llama_build() in LLAMA_GPU_LIBRARIES:
-        return False, f"{device.problem} (fix: {device.fix})"
+        return False, Problem.with_fix(device.problem, device.fix)
     if device.problem:
-        return None, f"not run: {device.problem} (fix: {device.fix})"
+        return None, Problem.with_fix(f"not run: {device.problem}", device.fix)
     if device.gpu is None and plan.device != "cpu":
-        return None, f"not run: llama.cpp is the CPU build (fix: {installer_command('--llama', 'cu128')})"
+        return None, Problem.with_fix("not run: llama.cpp is the CPU build", installer_command("--llama", "cu128"))
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="cyxnode-model-")))
         path = gguf_file(MODEL, folder, lambda _: None)

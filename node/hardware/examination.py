@@ -20,6 +20,7 @@ from ...executor.worker.runner import ProcessRunner
 from ...protocol.errors import CyxError
 from ...protocol.ports.compute import Order
 from ...protocol.precision import PRECISIONS
+from ...protocol.problems import Problem
 from ...protocol.units import Precision
 from . import checks, models
 from .completion import check_completion
@@ -34,6 +35,7 @@ class GpuResult:
     passed: bool | None  # None if the check could not run
     detail: str
     node_options: tuple[str, ...] = ()  # the arguments of `cyxnode up` that avoid the failure
+    fix: str = ""
 
 
 class GpuExamination:
@@ -65,7 +67,7 @@ class GpuExamination:
                 await self._check_two_devices(layers)
                 return
             except CyxError as error:
-                self._add("start of a worker", False, _first_line(error))
+                self._add("start of a worker", False, _problem_of(error))
             layers = [] if self.has_worker else await self._diagnose(checks.encoded_order("cnn", "float32"))
             if not layers:
                 return
@@ -79,12 +81,13 @@ class GpuExamination:
         try:
             self._add(name, *await outcome)
         except (CyxError, RuntimeError) as error:
-            self._add(name, False, _first_line(error))
+            self._add(name, False, _problem_of(error))
             if order is not None and isinstance(error, CyxError):
                 await self._diagnose(order)
 
-    def _add(self, name: str, passed: bool | None, detail: str, node_options: tuple[str, ...] = ()) -> None:
-        self.results.append(GpuResult(name, passed, detail, node_options))
+    def _add(self, name: str, passed: bool | None, detail: str | Problem, node_options: tuple[str, ...] = ()) -> None:
+        problem = Problem(detail) if isinstance(detail, str) else detail
+        self.results.append(GpuResult(name, passed, problem.text, node_options, problem.fix))
         self._on_result(self.results[-1])
 
     async def _diagnose(self, order: Order) -> list[str]:
@@ -124,14 +127,16 @@ class GpuExamination:
     async def _check_example(self, runner: ProcessRunner, device: torch.device, precision: Precision) -> None:
         name = f"fine-tuning beside PEFT, NF4, {precision}"
         if not (find_spec("transformers") and find_spec("peft")):
-            self._add(name, None, f"not run: it needs transformers and peft (fix: {extra_command('finetune')})")
+            self._add(
+                name, None, Problem.with_fix("not run: it needs transformers and peft", extra_command("finetune"))
+            )
             return
         from .beside_peft import example_job
 
         try:
             job = example_job(precision)
         except CyxError as error:
-            self._add(name, None, f"not run: {_first_line(error)}")
+            self._add(name, None, _problem_of(error).after("not run"))
             return
         torch.cuda.empty_cache()  # the worker needs the memory that earlier checks have used
         await self.check(name, checks.example_beside_peft(runner, job, device), job.order)
@@ -150,5 +155,5 @@ class GpuExamination:
                 await self.check(f"two ranks over {'gloo' if on_cpu else 'NCCL'}", checks.two_ranks(ranks))
 
 
-def _first_line(error: Exception) -> str:
-    return str(error).partition("\n")[0]
+def _problem_of(error: Exception) -> Problem:
+    return Problem(str(error).partition("\n")[0], getattr(error, "fix", ""))

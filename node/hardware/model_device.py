@@ -8,6 +8,7 @@ from pathlib import Path
 
 import trio
 
+from ...common.commands import cyxnode_command
 from ...common.hints import extra_command, installer_command
 from ...executor.device.cores import default_threads
 from ...executor.limits import MODEL_VRAM_HEADROOM_BYTES
@@ -73,7 +74,9 @@ async def find_model_device(plan: SlotPlan) -> ModelDevice:
         return ModelDevice(on_gpu, gpu=gpus[0])
     if wants_gpu and backend.supports_gpu:
         problem = f"the {build} build of llama.cpp finds no GPU in the sandbox, so models run on the CPU"
-        return ModelDevice(on_cpu, problem=problem, fix="check the GPU's driver, and run `cyxnode doctor --gpu`")
+        return ModelDevice(
+            on_cpu, problem=problem, fix=f"check the GPU's driver, and run `{cyxnode_command('doctor')} --gpu`"
+        )
     if gpu_fix:
         problem = "this machine has a GPU, but llama.cpp is the CPU build, so models run on the CPU"
         return ModelDevice(on_cpu, problem=problem, fix=gpu_fix)

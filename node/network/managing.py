@@ -23,6 +23,7 @@ from ...protocol.envelope import codec
 from ...protocol.errors import LocalError, PeerUnreachable
 from ...protocol.members.enrolment import MANAGE_PROTOCOL, ListChange
 from ...protocol.members.member_list import Home, MemberList
+from ...protocol.problems import Problem
 from ...protocol.units import parse_id
 from .addresses import peer_address
 from .home_names import find_home
@@ -39,15 +40,15 @@ class ChangeResult:
     invite: Path | None
 
     @property
-    def warning(self) -> str:
-        """What keeps the change from taking full effect, with its fix, or an empty string."""
+    def warning(self) -> Problem | None:
+        """What keeps the change from taking full effect, if anything."""
         if not self.is_running:
             text = "the network is stopped, so members have not heard of this and no new invite is written"
-            return f"{text} (fix: run `cyxnode network run`)"
+            return Problem.with_fix(text, "run `cyxnode network run`")
         if self.invite is None:
             text = "the old invite is revoked, but no new one could be written"
-            return f"{text} (fix: start the network once with the authority's key)"
-        return ""
+            return Problem.with_fix(text, "start the network once with the authority's key")
+        return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +58,7 @@ class InviteFile:
     name: str
     text: str = field(repr=False)
     invite: Invite
-    warnings: tuple[str, ...]  # why a newcomer may be unable to join with it
+    warnings: tuple[Problem, ...]  # why a newcomer may be unable to join with it
 
 
 def valid_invite(home: Path) -> InviteFile:
@@ -73,9 +74,10 @@ def valid_invite(home: Path) -> InviteFile:
     warnings = []
     if all(is_loopback(parse_address(address).host) for address in invite.bootstrap):
         fix = "create a network for friends with `cyxnode network create`, or run this one with --host ADDRESS"
-        warnings.append(f"this invite has only a loopback address, so no other machine can join with it (fix: {fix})")
+        text = "this invite has only a loopback address, so no other machine can join with it"
+        warnings.append(Problem.with_fix(text, fix))
     if not folder.is_running():
-        warnings.append("the network is stopped, so nobody can join now (fix: run `cyxnode network run`)")
+        warnings.append(Problem.with_fix("the network is stopped, so nobody can join now", "run `cyxnode network run`"))
     return InviteFile(folder.invite_path(folder.require()).name, raw.decode(), invite, tuple(warnings))
 
 

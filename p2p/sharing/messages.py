@@ -11,8 +11,8 @@ from ...protocol.errors import (
     Refusal,
     RemoteError,
     TransientError,
-    decode_refusal,
 )
+from ...protocol.legacy.refusals import decode_refusal
 from ...protocol.units import NodeId
 
 VERSION = 1

@@ -13,7 +13,8 @@ import structlog
 import trio
 
 from ...protocol.causes import shortened
-from ...protocol.errors import CyxError, LocalError, PeerUnreachable, Refusal, decode_refusal
+from ...protocol.errors import CyxError, LocalError, PeerUnreachable, Refusal
+from ...protocol.legacy.refusals import decode_refusal
 from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S, RESPONSE_MAX_BYTES
 from ...protocol.ports.transport import RequestHandler, Stream
 from ...protocol.units import NodeId, base58

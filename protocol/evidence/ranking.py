@@ -25,7 +25,7 @@ from ..limits.data import HUB_MIN_BYTES_PER_S, LOAD_MB_PER_S, LOADED_AT_ONCE_MB,
 from ..limits.shared import GOSSIP_MESSAGE_MAX_BYTES, MICRO, SLOT_MS
 from ..messages.fields import COUNT_MAX
 from ..messages.trade import Announce, Award, Bid
-from ..units import JobId, JobKind, MicroCyx, NodeId
+from ..units import JobId, MicroCyx, NodeId
 
 TRUST_HALF_MICRO_CYX = 1_000 * MICRO  # this much paid work without a failure halves a newcomer's surcharge
 MB = 1_000_000
@@ -189,11 +189,6 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
         judged_mflop=size.judged_mflop,
         fetch_mb=min(COUNT_MAX, size.fetch_mb(count)),
     )
-
-
-def units_text(kind: JobKind, units: int, terms: Terms) -> str:
-    """Describe how many of a contract's units are done. For inference, the total is only an upper limit."""
-    return f"{units} of {'at most ' if kind in ('infer', 'converse') else ''}{terms.units} units"
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import re
+from typing import TYPE_CHECKING
 
-from ..errors import PromptError, Refusal
+from ..errors import NotReady, PromptError, Refusal
 from ..members.enrolment import INVITE_REVOKED
+
+if TYPE_CHECKING:
+    from ..messages.deal import Opinion
 
 _FIX = re.compile(r"(?s)(.*?) \(fix: (.+)\)")
 _PROMPT_INDEX = re.compile(r"(?s)task\.prompts\[([0-9]{1,9})\]: (.*)")
@@ -15,6 +19,24 @@ _OVERFLOW = re.compile(
     r"|context[ _](length|size|window)|maximum model length|max_model_len|too large to process",  # model servers
     re.IGNORECASE,
 )
+
+
+def decode_refusal(text: str, *, peer: bytes = b"") -> Refusal:
+    """Return the error that a refusal's wire form, `str(refusal)`, stands for."""
+    if text.startswith(NotReady.WIRE_CODE):
+        return NotReady(text.removeprefix(NotReady.WIRE_CODE), peer=peer)
+    return Refusal(text, peer=peer)
+
+
+def is_postponed(opinion: Opinion) -> bool:
+    """Return whether a juror will verify the claim once its device is free. Release 0.4.0 sees only "unavailable"."""
+    return opinion.status == "unavailable" and opinion.reason.startswith(NotReady.WIRE_CODE)
+
+
+def sent_fix(reason: str) -> str:
+    """Return the fix at the end of a reason that a peer has sent, or an empty string."""
+    match = _FIX.fullmatch(reason)
+    return match[2] if match else ""
 
 
 def prompt_refusal(reason: str) -> PromptError:

@@ -10,7 +10,6 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
 
-from ..errors import NotReady
 from ..limits.compute import EVALUATIONS_MAX, LEARNING_RATE_NANO_MAX, METRICS_MAX, SAVED_MAX
 from ..limits.data import RANGE_CHUNKS, STORED_MAX_BYTES
 from ..limits.deal import CLAIM_MAX_BYTES, LOSSES_MAX, MOMENTS_MAX, PROOF_MAX, UNPAID_MAX, WORK_REPORT_MAX_BYTES
@@ -227,11 +226,6 @@ class Opinion(JobMessage, frozen=True):
     reason: Text = ""
     signature: Annotated[bytes, Meta(max_length=64)] = b""  # over `statements.approval_message`
     probe: Annotated[bytes, Meta(max_length=PROBE_BYTES)] = b""  # see `probe.py`
-
-    @property
-    def is_postponed(self) -> bool:
-        """Whether the juror will verify the claim once its device is free. Release 0.4.0 sees only "unavailable"."""
-        return self.status == "unavailable" and self.reason.startswith(NotReady.WIRE_CODE)
 
 
 class ShowRequest(JobMessage, frozen=True):

@@ -11,6 +11,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, LARGE_UNIT_MFLOP, REFERENCE_MFLOP_PER_S, UPLOAD_MAX_S
 from ...protocol.messages.presence import Capability
+from ...protocol.messages.trade import Reason
 from ...protocol.units import Precision
 
 FEWER_WEIGHTS = "train fewer weights (LoRA, or a lower rank)"
@@ -35,6 +36,7 @@ class Requirement:
     message: str
     fix: Callable[[int], str]  # Returns the advice, given the largest offer.
     excess: float = 0.0  # see `NoNodeFits`; 0 if it follows from what is needed and offered
+    cause_codes: tuple[str, ...] = ()
 
     def is_met(self, node: Capability) -> bool:
         return self.offered(node) >= self.needed
@@ -110,6 +112,7 @@ def requirements(
         lambda node: node.disk_mb,
         f"the job needs {disk_mb:,} MB of disk for data and checkpoints, and the largest live node offers {{:,}} MB",
         disk_fix,
+        cause_codes=(Reason.DISK.name,),
     )
     upload_mb = footprint.upload_mb(kind, state_mb, saved_mb=saved_mb, judged=judged)
     receivers = "jurors and buyer" if judged else "the buyer"
@@ -139,7 +142,7 @@ def shortfall(needs: Collection[Requirement], nodes: Collection[Capability]) -> 
             refusal.nodes = tuple(nodes)
             refusal.offered = offered
             refusal.excess = requirement.excess or requirement.needed / max(1, offered)
-            return refusal
+            return refusal.caused_by(*requirement.cause_codes)
         remaining = matching
     return None
 

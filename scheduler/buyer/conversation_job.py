@@ -23,8 +23,10 @@ from ...protocol.limits.compute import PROMPTS_MAX
 from ...protocol.limits.conversation import ANSWER_SILENT_S
 from ...protocol.limits.job import CLOSING_TIMEOUT_S, PROVIDER_POLL_S
 from ...protocol.order import ConversationOrder, encode_order
+from ...protocol.problems import Problem
 from ...protocol.units import NodeId
-from ..contract.events import Kept, Reached, clipped, ending
+from ..contract.events import Kept, Reached, ending
+from ..contract.stage_facts import StageFacts
 from ..contract.usage import MeteredResponse
 from ..contract.watcher import ContractWatcher, FollowedContract
 from ..wire.supervision import plain_nursery
@@ -44,7 +46,7 @@ STALL_TIMEOUT_S = 2 * ANSWER_SILENT_S  # A worker that neither writes nor report
 CANCEL_POLL_S = 0.5
 STOP_TIMEOUT_S = 10.0  # After a cancellation, the worker has this long to end its response.
 CLOSE_POLL_S = 0.2
-INTERRUPTED = "the process that had its prompts has exited (fix: submit the unanswered prompts again)"
+INTERRUPTED = Problem.with_fix("the process that had its prompts has exited", "submit the unanswered prompts again")
 
 
 @dataclass(slots=True)
@@ -55,7 +57,7 @@ class ConversationJob:
     recorder: JobRecorder
     chain: ContractWatcher
     has_other_worker: Callable[[JobRequest, NodeId], Awaitable[bool]]
-    cancel_reason: Callable[[], str]
+    cancel_reason: Callable[[], Problem]
     _responses: list[SignedResponse] = field(default_factory=list)
 
     async def run(self, quote: Quote) -> JobResult:
@@ -64,7 +66,9 @@ class ConversationJob:
         for attempt in range(1, WORKERS_TRIED_MAX + 1):
             sale = await self._sell(quote)
             if isinstance(sale, Unsold):
-                return await (self._end("unsold", sale.why) if failure is None else self._end("failed", str(failure)))
+                return await (
+                    self._end("unsold", sale.problem) if failure is None else self._end("failed", Problem.of(failure))
+                )
             failure = await self._converse(sale.contract, quote.request)
             worker = sale.contract.worker
             is_final = self._responses or self.seller.cancelled or isinstance(failure, LocalError)
@@ -76,10 +80,10 @@ class ConversationJob:
             try:
                 await self.seller.prepare(quote)
             except CyxError as error:
-                return await self._end("failed", f"{failure}; {error}")
+                return await self._end("failed", replace(Problem.of(error), text=f"{failure}; {error}"))
         if failure is None:
-            return await self._end("completed", "every response is paid")
-        return await self._end("failed", str(failure))
+            return await self._end("completed")
+        return await self._end("failed", Problem.of(failure))
 
     async def resume(self) -> JobResult:
         """Return the stored responses of an earlier process, and end the job if that process did not."""
@@ -89,7 +93,7 @@ class ConversationJob:
         if job_log.ended:
             return await self._result()
         if entries and entries[-1]["is_last"]:
-            return await self._end("completed", "every response is paid")
+            return await self._end("completed")
         return await self._end("failed", INTERRUPTED)
 
     async def _sell(self, quote: Quote) -> Sold | Unsold:
@@ -188,14 +192,16 @@ class ConversationJob:
         spent = earned(contract.terms, signed_units)
         self.recorder.emit(ending(replace(contract, paid_units=signed_units, spent=spent)))
 
-    async def _end(self, stage: str, reason: str) -> JobResult:
+    async def _end(self, stage: str, problem: Problem | None = None) -> JobResult:
         if self.seller.cancelled:
             stage = "cancelled"
-            reason = self.cancel_reason()
-        is_complete = stage == "completed"
-        if self._responses and not is_complete:
-            reason = f"after response {len(self._responses)}: {reason}"
-        self.recorder.emit(Reached(stage, clipped(reason), complete=is_complete))
+            problem = self.cancel_reason()
+        if problem is None:
+            self.recorder.emit(Reached(stage, "every response is paid", complete=True))
+        else:
+            if self._responses:
+                problem = problem.after(f"after response {len(self._responses)}")
+            self.recorder.emit(Reached.of(stage, StageFacts.of(problem)))
         return await self._result()
 
     async def _result(self) -> JobResult:

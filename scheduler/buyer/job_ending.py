@@ -11,12 +11,15 @@ import trio
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import TransientError
+from ...protocol.legacy.refusals import sent_fix
 from ...protocol.limits.job import CLOSING_TIMEOUT_S
 from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.order import AnyOrder, TrainOrder, decode_order
+from ...protocol.problems import Problem
 from ...protocol.units import Buffer, parse_id
-from ..contract.events import Kept, Reached, clipped
+from ..contract.events import Kept, Reached
 from ..contract.instalments import read_claim
+from ..contract.stage_facts import StageFacts
 from .funds import Funds
 from .log.phases import EARLY_STOP, Outcome
 from .plan import JobPlan, end_plan
@@ -75,9 +78,10 @@ class JobEnding:
             outcome = Outcome.STOPPED_EARLY
         else:
             outcome = Outcome.CANCELLED if self.is_cancelled() else Outcome.FAILED
-        detail = clipped(shortcoming or "accepted and paid")
+        fix = "" if self._early_stop_reason else sent_fix(work.claim.ended)
+        facts = StageFacts.of(Problem(shortcoming, fix)) if shortcoming else StageFacts(is_accepted=True)
         done_units = order.before + work.units
-        recorder.emit(Reached(stage, detail, complete=not shortcoming, outcome=outcome, done_units=done_units))
+        recorder.emit(Reached.of(stage, facts, complete=not shortcoming, outcome=outcome, done_units=done_units))
         job_result = recorder.result()
         end_plan(recorder.journal, recorder.job_log.number)
         job_result = _with_outputs(job_result, work.result, self.receipts.receipt(work), saved)
@@ -109,25 +113,27 @@ class JobEnding:
             if juror not in job_log.opinions:
                 self.recorder.emit(Kept("opinion", b"", by=juror))
 
-    async def end_early(self, plan: JobPlan | None, stage: str, reason: str) -> JobResult:
+    async def end_early(self, plan: JobPlan | None, stage: str, problem: Problem) -> JobResult:
         """Finish an incomplete job, and return the result of its last paid instalment if there is one."""
         recorder = self.recorder
         partial_result = await self.receipts.last_result(plan.request.order.before) if plan is not None else None
         saved = None
         done_units = 0
+        facts = StageFacts.of(problem)
         if plan is not None and partial_result is not None:
             await self.save(partial_result[0])
             saved = await self._gather_saved(plan.request.order)
             done_units = plan.request.order.before
-            reason = (
-                self._early_stop_reason or f"{done_units} of {done_units + plan.request.units} units are done: {reason}"
-            )
+            if self._early_stop_reason:
+                facts = StageFacts.of(Problem(self._early_stop_reason))
+            else:
+                facts = StageFacts.of(problem, done_units, done_units + plan.request.units)
         outcome = Outcome(stage)
         if outcome is Outcome.CANCELLED and self._early_stop_reason:
             outcome = Outcome.FAILED if partial_result is None else Outcome.STOPPED_EARLY
         elif self.has_timed_out and partial_result is None:
             outcome = Outcome.UNSOLD
-        recorder.emit(Reached(stage, clipped(reason), outcome=outcome, done_units=done_units))
+        recorder.emit(Reached.of(stage, facts, outcome=outcome, done_units=done_units))
         job_result = recorder.result()
         end_plan(recorder.journal, recorder.job_log.number)
         return await self.funds.accounted(

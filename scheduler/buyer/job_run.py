@@ -17,19 +17,21 @@ from itertools import count
 import trio
 
 from ...protocol.contract.accounts import Contract
-from ...protocol.errors import ContractUndone, CyxError, LocalError
+from ...protocol.errors import CauseCode, ContractUndone, CyxError, LocalError
 from ...protocol.limits import job as limits
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Reason
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.ports.machine import Store
+from ...protocol.problems import Problem
 from ...protocol.units import JobId, NodeId, format_cyx
 from ..contract.decline_text import decline_text
-from ..contract.events import JobEvent, Reached, clipped
+from ..contract.events import JobEvent, Reached
 from ..contract.retention import UNFETCHED_KEPT_MS
+from ..contract.stage_facts import StageFacts
 from ..wire.supervision import plain_nursery, supervised
 from .auction.auction import Sold, Unsold
-from .auction.declines import QUEUEING_REASONS, with_fix
+from .auction.declines import QUEUEING_REASONS
 from .auction.sale import Sales
 from .conversation_job import ConversationJob
 from .funds import Funds
@@ -50,7 +52,7 @@ from .plan import JobPlan, forget_plan, read_plan, write_plan
 from .providers import Providers
 from .purchase.awake import AwakeClock
 from .purchase.checkpoints import ResultLost, ResultUnavailable, Save
-from .purchase.purchase import Delivered, JobRules, Purchase, Unfinished
+from .purchase.purchase import UNVERIFIABLE_FIX, Delivered, JobRules, Purchase, Unfinished
 from .purchase.purchases import Purchases
 from .purchase.saved_states import KeepCheckpoint
 from .quote import Quote
@@ -113,9 +115,7 @@ class JobRun:
             return await self._run_to_end(first_outcome, detach=detach)
 
     def _as_conversation(self) -> ConversationJob:
-        def cancel_reason() -> str:
-            return str(self.timeout or "cancelled by its buyer")
-
+        cancel_reason = partial(self._timeout_or, Problem("cancelled by its buyer"))
         return ConversationJob(self._seller, self.recorder, self.purchases.chain, self.has_other_worker, cancel_reason)
 
     async def _place_and_offer(self, quote: Quote, results: str) -> Purchase | Unsold:
@@ -178,8 +178,8 @@ class JobRun:
         try:
             await self._seller.prepare(quote)
         except CyxError as error:
-            cause = clipped(f"refused before it was announced: {error}")
-            self.recorder.emit(Reached("cancelled", cause, outcome=Outcome.FAILED))
+            facts = StageFacts.of(Problem.of(error).after("refused before it was announced"))
+            self.recorder.emit(Reached.of("cancelled", facts, outcome=Outcome.FAILED))
             raise
 
     async def sell(self, quote: Quote) -> Sold | Unsold:
@@ -187,7 +187,8 @@ class JobRun:
         outcome = await self._seller.sell(quote)
         if isinstance(outcome, Unsold):
             self._seller.void()
-            self.recorder.stage("cancelled" if self._seller.cancelled else "unsold", outcome.why)
+            stage = "cancelled" if self._seller.cancelled else "unsold"
+            self.recorder.emit(Reached.of(stage, StageFacts.of(outcome.problem)))
         return outcome
 
     def on_event(self, job: JobId, event: JobEvent | Progress) -> None:
@@ -246,7 +247,7 @@ class JobRun:
             try:
                 await self.wait_for_provider(request, lambda obstacle: None)  # `start_limit` ends this wait.
             except LocalError as error:
-                raise _CannotResume(str(error)) from None
+                raise Problem.of(error).as_error(_CannotResume) from None
         return is_busy or bool(self.providers.online(request))
 
     # from contract to contract --------------------------------------------------------------------------------------
@@ -270,32 +271,35 @@ class JobRun:
                     return await self._ending.conclude(current, outcome.work)
                 if reason := await self._plan_failover(current.contract, outcome):
                     return await self._ending.end_early(
-                        self._plan, "cancelled" if self._seller.cancelled else "failed", str(self.timeout or reason)
+                        self._plan,
+                        "cancelled" if self._seller.cancelled else "failed",
+                        self._timeout_or(Problem(reason)),
                     )
-                if reason := await self._final_decline(current.contract, outcome):
-                    return await self._ending.end_early(self._plan, "unsold", reason)
+                if problem := await self._final_decline(current.contract, outcome):
+                    return await self._ending.end_early(self._plan, "unsold", problem)
                 if self._was_evicted and not await self._has_successor(current.contract):
                     return await self._end_unsold(Unsold("none that fits it is online"))
                 current = None
         except JobStopped as error:
             if not self._ends_as_in_0_4:
                 raise
-            return await self._ending.end_early(self._plan, "failed", error.message)
+            fix = UNVERIFIABLE_FIX if self._plan is not None and self._plan.inconclusive else ""
+            return await self._ending.end_early(self._plan, "failed", Problem(error.message, fix, error.cause_codes))
         except ContractUndone as error:
             if isinstance(current, Purchase) and current.work is not None:
                 await self._ending.save(current.work.result)
                 self._plan = None  # The result of an earlier contract must not replace these weights.
             return await self._ending.end_early(
-                self._plan, "cancelled" if self._seller.cancelled else "failed", str(error)
+                self._plan, "cancelled" if self._seller.cancelled else "failed", Problem.of(error)
             )
         except ResultUnavailable as error:
             if self.recorder.clock.unix_ms() < (self.recorder.job_log.deadline_ms or 0) + UNFETCHED_KEPT_MS:
                 raise
-            return await self._ending.end_early(self._plan, "failed", f"after a year, {error.message}")
+            return await self._ending.end_early(self._plan, "failed", Problem(f"after a year, {error.message}"))
         except (ResultLost, _CannotResume) as error:
             if isinstance(current, Purchase) and current.work is not None:
                 await self._plan_failover(current.contract, Unfinished(current.work, str(error)))
-            return await self._ending.end_early(self._plan, "failed", str(error))
+            return await self._ending.end_early(self._plan, "failed", Problem.of(error))
 
     async def _await_outcome(self, purchase: Purchase) -> Delivered | Unfinished:
         """Wait for a contract's outcome, and read its worker's metrics log if the job has a run record."""
@@ -351,7 +355,7 @@ class JobRun:
         if self._seller.cancelled:
             return outcome.cause
         if not plan.needs_consent and late_decline(contract, outcome) is None:
-            self.recorder.stage("going on", f"{quote.request.order.before} units are done and paid")
+            self.recorder.emit(Reached.of("going on", StageFacts(done_units=quote.request.order.before)))
         return ""
 
     @property
@@ -365,16 +369,17 @@ class JobRun:
     async def _has_successor(self, contract: Contract) -> bool:
         return self._plan is None or await self.has_other_worker(self._plan.request, contract.worker)
 
-    async def _final_decline(self, contract: Contract, outcome: Unfinished) -> str:
-        """Return why a job ends that its only possible worker has closed in its queue, or else an empty string."""
+    async def _final_decline(self, contract: Contract, outcome: Unfinished) -> Problem | None:
+        """Return why a job ends that its only possible worker has closed in its queue, or else None."""
         plan = self._plan
         decline = late_decline(contract, outcome)
         if decline is None or plan is None or plan.failed_contracts or self._has_paid_work:
-            return ""
+            return None
         if await self._has_successor(contract):
-            return ""
+            return None
         fix = decline_text(decline.code, decline.hint).buyer if decline.code else "submit it again later"
-        return with_fix(f"its worker closed the job free of charge: {outcome.cause}", fix)
+        code = CauseCode.EVICTED if plan.was_evicted else decline.code or CauseCode.WORKER_LEFT
+        return Problem.with_fix(f"its worker closed the job free of charge: {outcome.cause}", fix, code)
 
     def _reprice(self, unsold: Unsold) -> bool:
         """Raise the default budget and return whether to retry. This happens at most once, and before any payment."""
@@ -450,7 +455,7 @@ class JobRun:
         try:
             quote = await self.funds.afford(self.recorder, rest)
         except LocalError as error:
-            raise _CannotResume(str(error)) from None
+            raise Problem.of(error).as_error(_CannotResume) from None
         await self._seller.prepare(quote)
         return quote
 
@@ -555,25 +560,30 @@ class JobRun:
             self.timeout is not None,
         )
 
+    def _timeout_or(self, problem: Problem) -> Problem:
+        """Return the missed `wait` if that has cancelled the job, or else `problem`."""
+        return problem if self.timeout is None else Problem.of(self.timeout)
+
     async def _end_unsold(self, unsold: Unsold) -> JobResult:
         plan = self._plan
-        reason = unsold.cause if plan is not None and (plan.failed_contracts or plan.was_evicted) else unsold.why
+        problem = unsold.problem
+        if plan is not None and (plan.failed_contracts or plan.was_evicted):
+            problem = replace(unsold, fix="").problem
         if plan is not None and plan.cause and not self._seller.cancelled:
             cause = plan.inconclusive[-1] if plan.inconclusive else plan.cause
-            reason = f"{cause}; no other worker accepts the job: {reason}"
+            code = CauseCode.EVICTED if plan.was_evicted else CauseCode.WORKER_LEFT
+            problem = problem.after(f"{cause}; no other worker accepts the job", code)
         if (wait := self.recorder.job_log.wait) is not None and not self._seller.cancelled:
-            raise ask_buyer(self.recorder, wait)
+            raise ask_buyer(self.recorder, wait).caused_by(*unsold.cause_codes)
         if plan is not None and plan.failed_contracts and not self._seller.cancelled:
-            raise ask_buyer(self.recorder, Wait(STOPPED, reason))
+            raise ask_buyer(self.recorder, Wait(STOPPED, problem.text)).caused_by(*problem.cause_codes)
         if plan is not None and not self._seller.cancelled and self._has_paid_work:
             done_units = plan.request.order.before
-            raise pause(
-                self.recorder, f"{done_units} of {done_units + plan.request.units} units are done and paid: {reason}"
-            )
+            raise pause(self.recorder, StageFacts.of(problem, done_units, done_units + plan.request.units))
         if self.recorder.job_log.phase is JobPhase.DRAFT and not self._seller.cancelled:
             self.recorder.stage("announced", "to nobody")
         return await self._ending.end_early(
-            self._plan, "cancelled" if self._seller.cancelled else "unsold", str(self.timeout or reason)
+            self._plan, "cancelled" if self._seller.cancelled else "unsold", self._timeout_or(problem)
         )
 
 

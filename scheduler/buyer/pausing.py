@@ -5,6 +5,8 @@ from __future__ import annotations
 from ...protocol.errors import ExecutionFailed
 from ...protocol.limits.job import RESALE_TIMEOUT_S
 from ...protocol.messages.trade import Reason
+from ..contract.events import Reached
+from ..contract.stage_facts import StageFacts
 from .auction.auction import Unsold
 from .jury import JuryChoice
 from .log.delays import Delay
@@ -44,9 +46,10 @@ def cancel_pending(job: str, obstacle: Wait | Delay) -> JobPaused:
     return JobPaused(f"is cancelled, and its worker keeps the computed work, but {cause}", field="job", fix=fix)
 
 
-def pause(recorder: JobRecorder, reason: str) -> JobPaused:
+def pause(recorder: JobRecorder, facts: StageFacts) -> JobPaused:
     """Log that a partly paid job has found no worker, and return the error that says how to resume it."""
     name = recorder.job_log.name
-    recorder.stage("paused", reason)
+    event = Reached.of("paused", facts)
+    recorder.emit(event)
     fix = f"cyxnode job result {name} resubmits the rest; cyxnode job cancel {name} keeps the partial result"
-    return JobPaused(reason, field="job", fix=fix)
+    return JobPaused(event.detail, field="job", fix=fix).caused_by(*facts.cause_codes)

@@ -12,7 +12,7 @@ from ...common.records import reporting_damage
 from ...protocol import stored
 from ...protocol.contract.accounts import Contract, Registration
 from ...protocol.contract.statements import FLOAT32
-from ...protocol.errors import LocalError
+from ...protocol.errors import CauseCode, LocalError
 from ...protocol.limits.job import MOVE_DOWNLOAD_BYTES_PER_S, MOVE_GAIN_MS, QUEUE_ASKED_S
 from ...protocol.messages.presence import Capability
 from ...protocol.order import ProgramOrder
@@ -112,7 +112,7 @@ class Providers:
             *(offer.memory_mb for offer in workers),
         ]
         if memory_sizes:
-            raise _fits_no_member(request, workers, max(memory_sizes))
+            raise _fits_no_member(request, workers, max(memory_sizes)).caused_by(CauseCode.NO_PROVIDER)
         return Absence(NOBODY_ONLINE)
 
     def _is_away(self, request: JobRequest, node: NodeId) -> bool:

@@ -15,12 +15,12 @@ from msgspec import structs
 from ...protocol.errors import LocalError
 from ...protocol.limits.job import PROGRESS_KEPT_MS
 from ...protocol.limits.shared import MICRO
-from ...protocol.loss_curve import losses_by_step, with_claimed
+from ...protocol.loss_curve import losses_by_step, metric_text, with_claimed
 from ...protocol.messages.deal import ClaimFile, Moment, Progress
 from ...protocol.messages.metrics import MetricsPage
 from ...protocol.ports.machine import Clock, Journal
 from ...protocol.ports.programs import Programs, SingleProgram
-from ..contract.events import JobEvent, Placed, Reached, Troubled, Worked, clipped, stage_of
+from ..contract.events import JobEvent, Placed, Reached, Troubled, Worked, clipped, facts_of, stage_of
 from ..contract.training_metrics import TrainingMetrics
 from .log.delays import RUNNING, TASK, TASK_PREFIX, Delay, write_delay
 from .log.job_log import JobLog, begin_job_log, read_job_log
@@ -32,7 +32,7 @@ log = structlog.get_logger()
 
 
 def evaluation_text(step: int, metrics: Mapping[str, float]) -> str:
-    return f"step {step}: validation " + ", ".join(f"{name} {value:.4g}" for name, value in metrics.items())
+    return f"step {step}: validation " + ", ".join(f"{name} {metric_text(value)}" for name, value in metrics.items())
 
 
 @dataclass(slots=True)
@@ -66,7 +66,7 @@ class EarlyStopping:
 
     @property
     def reason(self) -> str:
-        best = f"the best was {self.best:.4g}, in epoch {self.best_epoch}"
+        best = f"the best was {metric_text(self.best)}, in epoch {self.best_epoch}"
         return (
             f"validation loss did not improve for {self.epochs} {'evaluations' if self.by_steps else 'epochs'}: {best}"
         )
@@ -164,7 +164,16 @@ class JobRecorder:
         if stage:
             log.info("stage", job=self.job_log.name, stage=stage, detail=detail)
             reached = event if isinstance(event, Reached) else Reached(stage)
-            self.observe(Stage(stage, now_ms, detail, unverified=reached.unverified, outcome=str(reached.outcome)))
+            self.observe(
+                Stage(
+                    stage,
+                    now_ms,
+                    detail,
+                    unverified=reached.unverified,
+                    outcome=str(reached.outcome),
+                    facts=facts_of(event),
+                )
+            )
 
     def stage(self, name: str, detail: str = "") -> None:
         self.emit(Reached(name, clipped(detail)))
@@ -360,4 +369,5 @@ class JobRecorder:
             training_metrics=metrics,
             verification=job_log.verification,
             delay=job_log.delay,
+            cause_codes=job_log.cause_facts.cause_codes,
         )

@@ -29,6 +29,7 @@ from ...protocol.order import (
 )
 from ...protocol.units import JobKind, MicroCyx
 from ..contract.instalments import pool_of_order
+from ..contract.stage_facts import StageFacts
 from .capacity import Requirement, requirements
 from .log.account import Money
 from .log.delays import Delay
@@ -290,6 +291,7 @@ class Stage:
     unverified: bool = field(default=False, kw_only=True)  # for the stage "carried": the claim was paid without a jury
     delay: Delay | None = field(default=None, kw_only=True)  # set while the job is queued, downloading or paused
     outcome: str = field(default="", kw_only=True)  # for the last stage: the job's `Outcome`, which `name` may not be
+    facts: StageFacts = field(default=StageFacts(), kw_only=True)  # what `detail` says, as fields
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,3 +333,4 @@ class JobResult:
     verification: Verification = field(default_factory=Verification)
     delay: Delay | None = None  # Set if a detached job is not being computed yet.
     responses: tuple[SignedResponse, ...] = ()  # They replace `result` if the job was sold as a conversation.
+    cause_codes: tuple[str, ...] = ()  # see `CauseCode`

@@ -23,7 +23,7 @@ from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.contract.money import earned
 from ...protocol.contract.pools import is_large
 from ...protocol.contract.statements import FLOAT32
-from ...protocol.errors import LocalError
+from ...protocol.errors import CauseCode, LocalError
 from ...protocol.limits.job import (
     CPU_PRICED_MAX_S,
     GROUP_RATE_SPREAD,
@@ -531,7 +531,8 @@ class BuyerService:
             raise LocalError(cause, field="release", fix=fix)
         if not self.presence.alive():
             fix = "start one with `cyxnode up`, give a wait such as 1h, or give a budget to announce the job anyway"
-            raise LocalError("no provider is online, so the price cannot be estimated", field="budget", fix=fix)
+            message = "no provider is online, so the price cannot be estimated"
+            raise LocalError(message, field="budget", fix=fix).caused_by(CauseCode.NO_PROVIDER)
         if (absence := await self.offline_fit(request)) is not None:
             raise absence
         if request.terms.sellers.only:

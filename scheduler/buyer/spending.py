@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ...protocol.errors import LocalError
+from ...protocol.errors import CauseCode, LocalError
 from ...protocol.limits.job import DEFAULT_BUDGET_PRICES
 from ...protocol.limits.shared import AMOUNT_MAX
 from ...protocol.units import MicroCyx, format_cyx
@@ -29,7 +29,7 @@ def check_max_cost(max_cost: int, cheapest: int, needed: int) -> None:
             f"{format_cyx(cheapest)} for the lowest price and {format_cyx(needed - cheapest)} for jurors' fees",
             field="max_cost",
             fix=f"allow at least {format_cyx(needed)} CYX, or submit a smaller job",
-        )
+        ).caused_by(CauseCode.SPENDING_LIMIT)
 
 
 def likely_price(rest: Quote, account: JobAccount) -> int:
@@ -51,4 +51,5 @@ def exhausted(account: JobAccount, limits: Limits, allowance: Allowance, expecte
         f"the rest costs about {format_cyx(expected_price)} CYX, and a {allowance.limit} of {format_cyx(limit)} leaves "
         f"{format_cyx(allowance.price)}: paid so far {account.money}"
     )
-    return LocalError(text, field=allowance.limit, fix=f"submit it again with a higher {allowance.limit}")
+    fix = f"submit it again with a higher {allowance.limit}"
+    return LocalError(text, field=allowance.limit, fix=fix).caused_by(CauseCode.SPENDING_LIMIT)

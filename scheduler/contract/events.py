@@ -5,7 +5,7 @@ Every `detail` field is a single human-readable line.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
@@ -17,11 +17,13 @@ from ...protocol.limits.job import JOB_LOG_RECORD_MAX_BYTES
 from ...protocol.limits.shared import ID_BYTES
 from ...protocol.messages.fields import Amount, Count, Micro, Ppm, Text, UInt53, Word
 from ...protocol.units import Bytes32, JobKind, base58, format_cyx
+from .stage_facts import StageFacts
 from .training_metrics import TrainingMetrics
 
 PAID = "paid"  # The worker was paid for its approved or signed units, and the rest was refunded.
 REFUNDED = "refunded"  # The buyer got the whole price back.
 PAYMENT = "payment"  # The name of the worker's transaction that made a contract's last payment.
+_NO_FACTS = StageFacts()
 
 
 class BaseEvent(msgspec.Struct, frozen=True, tag_field="fact"):
@@ -79,6 +81,12 @@ class Reached(BaseEvent, frozen=True, tag="reached"):
     paid: tuple[PaidUnits, ...] = ()  # for the stage "fetched": all work that the contract has paid so far
     outcome: str = ""  # for the last stage: the value of an `Outcome`
     done_units: int | None = None  # for the last stage: the units in the result, over all contracts
+    facts: StageFacts | None = None  # Releases up to 0.5.0 stored none.
+
+    @staticmethod
+    def of(stage: str, facts: StageFacts, **fields: Any) -> Reached:
+        """Return the event for a stage whose detail follows from its facts."""
+        return Reached(stage, facts.detail(stage), facts=facts, **fields)
 
 
 class Troubled(BaseEvent, frozen=True, tag="troubled"):
@@ -175,3 +183,10 @@ def stage_of(event: JobEvent) -> tuple[str, str]:
             return "paid", event.ending
         case _:
             return "", ""
+
+
+def facts_of(event: JobEvent) -> StageFacts:
+    """Return the fields of an event's stage."""
+    if isinstance(event, Bound):
+        return StageFacts(worker=base58(event.worker))
+    return event.facts if isinstance(event, Reached) and event.facts is not None else _NO_FACTS

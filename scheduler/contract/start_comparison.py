@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Literal
 
+from ...protocol.loss_curve import metric_text
+
 VALIDATION_TOLERANCE = 1e-4  # Equal weights may differ by this share of their loss between two machines.
 BATCH_TOLERANCE = 0.25  # Batches differ from each other, so only a far higher training loss counts.
 BATCHES_MIN = 3
@@ -27,18 +29,24 @@ class StartComparison:
         return StartComparison(initial_loss, result_loss, not is_as_good)
 
     @property
+    def fix(self) -> str:
+        """The advice in `warning`, or an empty string."""
+        advice = "and add a validation set to be sure" if self.basis == "training" else "or train for fewer steps"
+        return f"lower the learning rate, {advice}" if self.is_worse else ""
+
+    @property
     def warning(self) -> str:
         """The message for a result that is worse than the start, or an empty string."""
         if not self.is_worse:
             return ""
         if self.basis == "training":
             return (
-                f"the result is probably worse than the start: the training loss rose from {self.initial_loss:.4g} "
-                f"to {self.result_loss:.4g} (fix: lower the learning rate, and add a validation set to be sure)"
+                f"the result is probably worse than the start: the training loss rose from "
+                f"{metric_text(self.initial_loss)} to {metric_text(self.result_loss)} (fix: {self.fix})"
             )
         return (
-            f"the result is worse than the start: its validation loss is {self.result_loss:.4g}, and was "
-            f"{self.initial_loss:.4g} at step 0 (fix: lower the learning rate, or train for fewer steps)"
+            f"the result is worse than the start: its validation loss is {metric_text(self.result_loss)}, "
+            f"and was {metric_text(self.initial_loss)} at step 0 (fix: {self.fix})"
         )
 
 

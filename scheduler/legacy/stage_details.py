@@ -1,4 +1,4 @@
-"""Rewords the details of stages, which the released formats of job logs and run records store only as text."""
+"""Rewords the details of stages in the run records of releases up to 0.5.0, which stored only their text."""
 
 from __future__ import annotations
 

@@ -17,8 +17,10 @@ def means_complete(detail: str) -> bool:
 
 def with_stage_flags(event: JobEvent) -> JobEvent:
     """Return a stored event with the flags that its text implies."""
-    if isinstance(event, Reached) and means_complete(event.detail):
+    if not isinstance(event, Reached) or event.facts is not None:
+        return event
+    if means_complete(event.detail):
         return replace(event, complete=True)
-    if isinstance(event, Reached) and event.detail.startswith(_STORED_UNVERIFIED_PREFIX):
+    if event.detail.startswith(_STORED_UNVERIFIED_PREFIX):
         return replace(event, unverified=True)
     return event

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ...common.commands import cyxnode_command
 from ...protocol.envelope import codec
 from ...protocol.errors import CyxError
 from ...protocol.limits.presence import PROBE_TIMEOUT_S
@@ -10,7 +11,6 @@ from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId
 
 MEMBERS_ONLY = "admits only the members of its network"
-JOIN_FIX = "ask the network's operator for an invite, and run `cyxnode network join FILE`"
 
 
 async def is_members_only(transport: Transport, peer: NodeId) -> bool:
@@ -22,3 +22,8 @@ async def is_members_only(transport: Transport, peer: NodeId) -> bool:
         return decode_greeting(raw).standing != "admitted"
     except CyxError:
         return False
+
+
+def join_fix() -> str:
+    """Return the fix for a node that admits only members."""
+    return f"ask the network's operator for an invite, and run `{cyxnode_command('network')} join FILE`"

@@ -25,7 +25,7 @@ from ...protocol.units import NodeId, base58
 from ..presence.answers import duplicate_heartbeat_of, packed, select_members
 from ..wire.network_time import author_time_ms
 from ..wire.wire import PEERS
-from .access import JOIN_FIX, MEMBERS_ONLY, is_members_only
+from .access import MEMBERS_ONLY, is_members_only, join_fix
 from .sight import PeerView
 from .versions import IncompatiblePeers, mismatch_text, upgrade_advice, version_behind
 
@@ -103,7 +103,7 @@ class PeerExchange:
                 self._report_version(peer, peer_version)
             elif peer in self.bootstrap_nodes - self._closed_to_us and await is_members_only(wire.transport, peer):
                 self._closed_to_us.add(peer)
-                log.warning(f"the bootstrap node {MEMBERS_ONLY}", peer=base58(peer), fix=JOIN_FIX)
+                log.warning(f"the bootstrap node {MEMBERS_ONLY}", peer=base58(peer), fix=join_fix())
             return False
         self.incompatible.forget(peer)
         records_by_node = self._open_new_records(peer, answer.message)

@@ -12,6 +12,7 @@ from ...protocol.contract.statements import approval_message
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import CyxError, RemoteError
+from ...protocol.legacy.refusals import is_postponed
 from ...protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S, POSTPONED_MAX_S, VERIFICATION_MAX_S
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.messages.deal import Approval, Looking, Opinion, Summons
@@ -108,7 +109,7 @@ class SignatureCollector:
         """Return whether jurors that still work, or have postponed their verdict, could complete the majority."""
         jurors = self._tracker.still_working(now_s, self._max_wait_s)
         for juror, signed in self.opinions.items():
-            if signed.message.status == "valid" or (signed.message.is_postponed and now_s < self._postponed_until_s):
+            if signed.message.status == "valid" or (is_postponed(signed.message) and now_s < self._postponed_until_s):
                 jurors.add(juror)
         return len(jurors) >= self._tracker.needed
 
@@ -148,7 +149,7 @@ class SignatureCollector:
             if opinion.status == "valid":
                 answer = "approved" if await self._has_right_probe(juror, opinion) else "wrong probe"
                 summary += "" if answer == "approved" else ", with a wrong probe"
-            elif opinion.is_postponed:
+            elif is_postponed(opinion):
                 self.absent.add(juror)
             elif opinion.status != "unavailable":
                 answer = "refused"

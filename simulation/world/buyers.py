@@ -71,6 +71,7 @@ class SimulatedBuyer:
                     record.result = await self._run_to_end(record)
                 except CyxError as error:
                     record.error = str(error)
+                    record.error_codes = error.cause_codes
                     self.world.trace.event("job", f"{record.number} error {error}")
                 nursery.cancel_scope.cancel()
             numbers = range(previous_number + 1, self._last_number() + 1)

@@ -38,6 +38,12 @@ class MarketJob:
     second_command: str = ""  # Why its user had to resume or retry it.
     last_stage: str = ""
     unattended: UnattendedContract | None = None
+    error_codes: tuple[str, ...] = ()
+
+    @property
+    def cause_codes(self) -> tuple[str, ...]:
+        """The causes that its error or its result names: see `CauseCode`."""
+        return self.error_codes if self.result is None else self.result.cause_codes
 
     @property
     def reason(self) -> str:

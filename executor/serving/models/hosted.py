@@ -63,8 +63,11 @@ class _HostedSource:
             if template_problem := str(error).partition("common_chat_templates_init: ")[2]:
                 problem = f"llama.cpp cannot read its chat template: {template_problem}"
                 raise LocalError(problem, fix="correct or simplify chat_template.jinja") from None
-            problem = str(error).replace(registered.record.path, "the model")
-            raise ExecutionFailed(problem.replace(f"{registered.folder.absolute()}/", "")) from None
+            message, fix = (
+                text.replace(registered.record.path, "the model").replace(f"{registered.folder.absolute()}/", "")
+                for text in (error.message, error.fix)
+            )
+            raise ExecutionFailed(message, fix=fix) from None
 
     async def _load(self, registered: RegisteredModel, placement: ModelPlacement) -> ModelHandle:
         files = self.files

@@ -18,10 +18,12 @@ import trio
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from ....common.command_failure import logged_failure
 from ....frontend.exporting.export import DTYPES, GGUF_TYPES
 from ....frontend.finetuning.adapter_files import write_files
 from ....protocol.causes import cause_of, cause_of_exit
 from ....protocol.errors import LocalError
+from ....protocol.problems import Problem
 from ....protocol.units import JobId
 from ....scheduler.wire.supervision import supervised
 from ...files.record_store import RecordStore
@@ -60,6 +62,7 @@ class Export(msgspec.Struct, frozen=True, kw_only=True):
     options: ExportFields
     status: Literal["queued", "running", "completed", "failed"] = "queued"
     error: str = ""
+    fix: str | UnsetType = UNSET
     bytes: int = 0
     report: ExportReport | None = None
 
@@ -146,11 +149,13 @@ class Exporter:
             "quantize" if is_gguf else "dtype": options.weight_type,
             "base": options.base,
         }
-        command = [sys.executable, "-P", "-m", "cyxnode.cli.main", "export", str(folder / "adapter"), "--json"]
+        command = [sys.executable, "-P", "-m", "cyxnode.cli.main", "--log-format=json"]
+        command += ["export", str(folder / "adapter"), "--json"]
         command += [f"--{name}={value}" for name, value in flags.items() if value]
         process = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
         if process.returncode:
-            return replace(export, status="failed", error=cause_of_exit(process.returncode, process.stderr))
+            failure = logged_failure(process.stderr) or Problem(cause_of_exit(process.returncode, process.stderr))
+            return replace(export, status="failed", error=cause_of(failure.text), fix=failure.fix or UNSET)
         size = sum(path.stat().st_size for path in self.files(export).values())
         report = msgspec.convert(json.loads(process.stdout), ExportReport)
         return replace(export, status="completed", bytes=size, report=report)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from ....client.record.activity import JobActivity
 from ....client.record.states import JobState
@@ -100,6 +100,7 @@ class RunDetail(RunRow, kw_only=True):
     nodes: int
     error: str
     warnings: list[str]
+    fixes: dict[str, str] | UnsetType = UNSET  # by the text of each error or warning that names one
     notes: list[str]
     actions: list[RunAction]
     decisions: list[Decision]

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import PurePath
 from typing import Any
 
+from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
 from ....client.legacy.status_words import studio_state
@@ -101,6 +102,7 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
     display = Display.of_home(training.session.folder.parent)
     events = [event for event in events if display.shows_prices or event.name not in MONEY_STAGES]
     warnings = _warnings(training, current)
+    errors = {run.error["message"]: run.fix} if run is not None and run.error else {}
     notes = dict.fromkeys(_event_text(training, event, display) for event in events if event.level == "warn")
     return RunDetail(
         **asdict(run_row(training, summaries, names)),
@@ -111,7 +113,8 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
         best_step=best_step if run is None else run.best_step,
         nodes=1 + max((link.node for link in links), default=0),
         error=run.error["message"] if run is not None and run.error else "",
-        warnings=warnings,
+        warnings=list(warnings),
+        fixes={text: fix for text, fix in (errors | warnings).items() if fix} or UNSET,
         notes=[note for note in notes if note not in warnings],
         actions=list(_actions(training, summaries, outputs)),
         decisions=list(_decisions(training, summaries)),
@@ -182,20 +185,23 @@ def _shown_settings(training: Training, settings: dict[str, Any]) -> dict[str, A
     }
 
 
-def _warnings(training: Training, current: JobSummary | None) -> list[str]:
-    """Return why a training is held up or has ended early, and whether it has done harm."""
+def _warnings(training: Training, current: JobSummary | None) -> dict[str, str]:
+    """Return why a training is held up or has ended early, and whether it has done harm, each with its fix."""
     run = training.stored
-    texts = [] if run is None or run.start_comparison is None else [run.start_comparison.warning]
+    fixes = {}
+    if run is not None and run.start_comparison is not None:
+        fixes[run.start_comparison.warning] = run.start_comparison.fix
     if current is not None:
         is_shown_elsewhere = current.left or current.waiting or (run is not None and run.error)
         is_as_requested = training.view.outcome is Outcome.CANCELLED and not current.locked_micro_cyx
         if current.reason and not (is_shown_elsewhere or is_as_requested):
-            texts.append(f"the run ended early: {current.reason}" if current.completed_at_ms else current.reason)
+            fixes[f"the run ended early: {current.reason}" if current.completed_at_ms else current.reason] = current.fix
         if run is None and current.start_comparison is not None and not training.has_rounds:
-            texts.append(current.start_comparison.warning)
-        texts += current.notes
-    texts += [warning for job_log in training.job_logs for warning in claim_warnings(job_log)]
-    return list(dict.fromkeys(map(training.runs.without_paths, filter(None, texts))))
+            fixes[current.start_comparison.warning] = current.start_comparison.fix
+        fixes |= dict.fromkeys(current.notes, "")
+    fixes |= {warning: "" for job_log in training.job_logs for warning in claim_warnings(job_log)}
+    without_paths = training.runs.without_paths
+    return {without_paths(text): without_paths(fix) for text, fix in fixes.items() if text}
 
 
 def _actions(training: Training, summaries: list[JobSummary], outputs: dict[int | None, Output]) -> Iterator[RunAction]:
@@ -250,5 +256,5 @@ def _run_job(training: Training, summary: JobSummary) -> RunJob:
 
 
 def _event_text(training: Training, event: RunEvent, display: Display) -> str:
-    line = stage_text(event.outcome or event.name, event.detail, display, unverified=event.unverified)
+    line = stage_text(event, display) if event.kind == "stage" else ("", event.detail)
     return training.runs.without_paths(": ".join(filter(None, line)))

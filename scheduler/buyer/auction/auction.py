@@ -26,6 +26,7 @@ from dataclasses import dataclass, field, replace
 
 from ....protocol.contract.accounts import NUMBERS_KEPT, Contract, JurorRegistry, Purse, Terms
 from ....protocol.envelope.envelope import Signed
+from ....protocol.errors import CauseCode
 from ....protocol.evidence.ranking import asked, slow_download_ms, slow_upload_ms, terms_of, trial_ms
 from ....protocol.limits import trade as limits
 from ....protocol.limits.data import LOAD_MB_PER_S
@@ -33,12 +34,13 @@ from ....protocol.limits.job import BUSY_AUCTION_S, QUEUE_AWARD_S, QUEUE_BIDS_WI
 from ....protocol.limits.shared import SLOT_MS
 from ....protocol.messages.queue import QueueBid
 from ....protocol.messages.trade import Bid, NoBid, Reason
+from ....protocol.problems import Problem
 from ....protocol.units import JobId, NodeId, format_cyx
 from ...contract.decline_text import PASSED_OVER, decline_text
 from ...contract.events import Declined, Reached, clipped
 from .bids import READ_TIMEOUT_MS, RECHECK_INTERVAL_MS, BidBook, BidEntry
 from .busy import is_long_wait
-from .declines import QUEUEING_REASONS, TEMPORARY_REASONS, bid_timeout_s, why_unsold, with_fix
+from .declines import QUEUEING_REASONS, TEMPORARY_REASONS, bid_timeout_s, why_unsold
 
 ANNOUNCE_MS = int(1_000 * limits.ANNOUNCE_INTERVAL_S)
 UNSOLD_MS = int(1_000 * limits.UNSOLD_AFTER_S)
@@ -101,11 +103,16 @@ class Unsold:
     fix: str = ""
     is_overtaken: bool = False  # So many later jobs have started that the chain no longer takes its number.
     busy_hints: tuple[str, ...] = ()  # For a conversation, the hints of the nodes that are training or paused.
+    cause_codes: tuple[str, ...] = field(default=(), compare=False)
+
+    @property
+    def problem(self) -> Problem:
+        return Problem.with_fix(self.cause, self.fix, *self.cause_codes)
 
     @property
     def why(self) -> str:
         """The cause and the fix as one message."""
-        return with_fix(self.cause, self.fix)
+        return self.problem.text
 
 
 Effect = PublishAnnounce | ReadPurse | PublishAward | VoidAwards | Reached | Declined
@@ -453,7 +460,11 @@ class Auction:
         reasons = {**self.reasons, **rejected}
         declined = {node: Reason(decline.reason) for node, decline in self.declines.items()}
         cause, fix = why_unsold(cause, reasons, self.declines, cancelled=self.cancelled)
-        self.outcome = Unsold(cause, declined, fix, self._is_overtaken, self._busy_hints())
+        codes = sorted(Reason.__members__.keys() & reasons.values())
+        has_bid = not sellers.only.isdisjoint(bids) if sellers.only else bool(bids)
+        if not self.cancelled and (self.awarded or not (self.reasons or has_bid)):
+            codes.append(CauseCode.NO_RESPONSE)
+        self.outcome = Unsold(cause, declined, fix, self._is_overtaken, self._busy_hints(), tuple(codes))
 
 
 def initial_invitees(job: JobId, registry: JurorRegistry, slot: int) -> frozenset[NodeId]:

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from ....protocol.causes import shortened
+from ....protocol.errors import with_fix
 from ....protocol.limits.shared import TEXT_MAX_CHARS
 from ....protocol.limits.trade import DECLINED_AFTER_S, DECLINED_FOR_NOW_AFTER_S, UNSOLD_AFTER_S
 from ....protocol.messages.trade import NoBid, Reason
@@ -64,7 +65,3 @@ def why_unsold(
     if len("; ".join(hints)) > max_hint_chars:
         hints = [shortened(hints[0], max_hint_chars)] if hints and max_hint_chars >= HINT_MIN_CHARS else []
     return f"{head}: {'; '.join(hints)}" if hints else head, fix
-
-
-def with_fix(cause: str, fix: str) -> str:
-    return f"{cause} (fix: {fix})" if fix else cause

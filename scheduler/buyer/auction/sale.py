@@ -38,6 +38,7 @@ from ...contract.decline_text import counted, decline_text
 from ...contract.events import Declined, JobEvent, Kept, Reached, Troubled, clipped
 from ...contract.ignore_list import IgnoreList
 from ...contract.market import MarketTopics
+from ...contract.stage_facts import StageFacts
 from ...contract.watcher import backoff
 from ...wire.party import Party
 from ...wire.protocols import ORDER, QUEUE_BID, STARTED
@@ -376,6 +377,7 @@ class Sale:
         )
         raw = wire.seal(award_record)
         self._awards[award.worker, terms] = raw
-        self.on_event(Reached("awarded", clipped(f"{base58(award.worker)[:8]}: {award.why}")))
+        facts = StageFacts(worker=base58(award.worker))
+        self.on_event(Reached("awarded", clipped(f"{facts.worker[:8]}: {award.why}"), facts=facts))
         self.on_event(Kept("award", raw))
         await wire.post(trade_topic(self.announce.pool), raw)

@@ -40,8 +40,10 @@ from ...contract.events import (
     Sent,
     Troubled,
     Worked,
+    facts_of,
     stage_of,
 )
+from ...contract.stage_facts import StageFacts
 from ...legacy.stage_flags import means_complete, with_stage_flags
 from .accepted import forget_accepted, read_accepted
 from .account import JobAccount, Limits
@@ -79,6 +81,7 @@ class JobLog:
     phase: JobPhase = JobPhase.DRAFT
     since_ms: int = 0
     cause: str = ""
+    cause_facts: StageFacts = field(default_factory=StageFacts)
     moves: list[tuple[int, int, JobPhase, str]] = field(default_factory=list)
     """The phase transitions, each as (record position, time, new phase, cause)."""
     unverified_places: set[int] = field(default_factory=set)
@@ -86,6 +89,7 @@ class JobLog:
     complete: bool = False  # the job has ended and delivered everything that was ordered
     stages: dict[str, int] = field(default_factory=dict)
     details: dict[str, str] = field(default_factory=dict)  # Each stage's latest detail under the current contract.
+    facts: dict[str, StageFacts] = field(default_factory=dict)  # The fields of those details.
     bound: Bound | None = None
     paid: list[Paid] = field(default_factory=list)  # contracts that have ended, one for each worker
     declines: dict[bytes, Declined] = field(default_factory=dict)
@@ -107,6 +111,7 @@ class JobLog:
     task: str = ""  # What that worker was doing between two steps, in its own words.
     is_cancelling: bool = False  # Its buyer had cancelled it when the log was read, but it had not ended.
     interruption: str = ""  # Why its last worker has left it, or why no other took it. A new contract clears this.
+    interruption_fix: str = ""
     _named_outcome: Outcome | None = None
     _named_units: int | None = None
     _decline_codes: set[str] = field(default_factory=set)
@@ -283,6 +288,7 @@ class JobLog:
                 self.evidence = {}
                 self.opinions = {}
                 self.details = {}
+                self.facts = {}
                 self.accepted = frozenset()
                 if not self.was_awarded:
                     self.min_jury = event.min_jury
@@ -290,9 +296,10 @@ class JobLog:
                 self.fetched[self.jobs[-1].job] = event.paid
             case Reached(stage="left" | "paused"):
                 self.interruption = event.detail
+                self.interruption_fix = facts_of(event).fix
             case Bound():
                 self.bound = event
-                self.interruption = ""
+                self.interruption = self.interruption_fix = ""
             case Troubled():
                 self.last_problem = (at_ms, event.detail)
                 return
@@ -315,10 +322,12 @@ class JobLog:
         if stage:
             self.stages.setdefault(stage, at_ms)
             self.details[stage] = detail
+            self.facts[stage] = facts_of(event)
         if (phase := phase_after(self.phase, stage)) is not None:
             self.phase = phase
             self.since_ms = at_ms
             self.cause = detail
+            self.cause_facts = facts_of(event)
             self.moves.append((self.place, at_ms, phase, detail))
             if isinstance(event, Reached):
                 self.complete = event.complete

@@ -22,8 +22,7 @@ from ....protocol.causes import shortened
 from ....protocol.contract.accounts import NO_DIGEST, Contract
 from ....protocol.contract.instructions import Close, Notice
 from ....protocol.contract.money import closable_from
-from ....protocol.errors import ContractUndone, CyxError, LocalError, RemoteError, TransientError
-from ....protocol.evidence.ranking import units_text
+from ....protocol.errors import ContractUndone, CyxError, LocalError, RemoteError, TransientError, with_fix
 from ....protocol.limits import deal as limits
 from ....protocol.limits.job import CLOSING_TIMEOUT_S, MOVE_GAIN_MS, QUEUE_POLL_S, RESALE_INTERVAL_S, UNPAID_POLL_S
 from ....protocol.messages.deal import Opinion, Update
@@ -32,6 +31,7 @@ from ....protocol.order import decode_order
 from ....protocol.units import JobId, NodeId, base58
 from ...contract.events import Reached, ending
 from ...contract.records import ContractStore
+from ...contract.stage_facts import StageFacts
 from ...contract.watcher import FollowedContract, backoff
 from ...wire.supervision import plain_nursery
 from ..log.delays import Delay
@@ -44,10 +44,8 @@ from .queue_watch import QueueWatch
 from .saved_states import KeepCheckpoint, prefetch_saved
 from .unpaid import ask_unpaid, reported_wait, signed_opinions
 
-UNVERIFIABLE = (
-    "jurors could not verify the work, so nothing was paid for it: {reason} "
-    '(fix: order it with precision="float32" or a lower learning rate)'
-)
+UNVERIFIABLE_FIX = 'order it with precision="float32" or a lower learning rate'
+UNVERIFIABLE = with_fix("jurors could not verify the work, so nothing was paid for it: {reason}", UNVERIFIABLE_FIX)
 
 
 async def _always(*_: object) -> bool:
@@ -249,16 +247,22 @@ class Purchase:
         loss = "this job's contract" if contract is None else "this job's latest claims"
         raise ContractUndone(f"{self._chain.party.ledger.restores[-1]}, which lacks {loss}", fix="submit the job again")
 
+    def _count_facts(self, contract: Contract, done_units: int, approvals: int = 0) -> StageFacts:
+        return StageFacts(
+            done_units=done_units,
+            total_units=contract.terms.units,
+            is_total_a_limit=self._kind in ("infer", "converse"),
+            approvals=approvals,
+        )
+
     def _on_change(self, old: Contract, new: Contract) -> None:
         chain = self._chain
         job = self.job
         claim = new.claim
         self._records.update(job, contract=new)
         if new.result != old.result:
-            jurors = "1 juror" if len(new.signers) == 1 else f"{len(new.signers)} jurors"
-            summary = f"{jurors} approved the claim" if new.signers else "the claim was paid unverified"
-            detail = f"{summary}: {units_text(self._kind, new.paid_units, new.terms)}"
-            chain.emit(job, Reached("carried", detail, unverified=not new.signers))
+            facts = self._count_facts(new, new.paid_units, approvals=len(new.signers))
+            chain.emit(job, Reached.of("carried", facts, unverified=not new.signers))
             self._worker_reason = ""
             self._has_unpaid_work = False
             self.opinions = {}
@@ -266,7 +270,7 @@ class Purchase:
                 self._set_wait(None)
                 self._wait_changed.set()
         if claim is not None and new.claims != old.claims:
-            chain.reached(job, "claimed", units_text(self._kind, new.paid_units + claim.units, new.terms))
+            chain.emit(job, Reached.of("claimed", self._count_facts(new, new.paid_units + claim.units)))
         if claim is not None and claim.jury and claim != old.claim:
             self._jury = claim.jury
             record_draw(self._records, new)
@@ -419,7 +423,7 @@ class Purchase:
                 self._chain.emit(self.job, Reached("fetched", work.claim.result, paid=payments))
                 if work.is_last:
                     return work
-                self._chain.reached(self.job, "checkpoint", units_text(self._kind, work.units, contract.terms))
+                self._chain.emit(self.job, Reached.of("checkpoint", self._count_facts(contract, work.units)))
                 if (paid_claims := work.paid_claims) is not None:
                     await prefetch_saved(self._records.data, paid_claims, delivered_steps, self._rules.keep_checkpoint)
 

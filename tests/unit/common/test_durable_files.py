@@ -23,7 +23,6 @@ EXEMPT = {
     "client/training/run:_save_tensors": "its staging folder is moved durably",
     "common/files:atomic_file": "it is the durable write",
     "common/files:_create_from": "atomic_file flushes before and after it",
-    "common/files:link_or_copy": "it gives a stored file a second name for a reader",
     "common/files:move_durably": "it is the durable rename",
     "common/files:output_file": "a pipe or a device cannot be renamed",
     "common/files:replace_file": "each of its callers is listed here",

@@ -5,13 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from chronicles import BOUND
-from cyxnode.protocol.errors import LocalError, VersionMismatch, decode_refusal
+from cyxnode.protocol.errors import LocalError, VersionMismatch
 from cyxnode.protocol.legacy.hints import decline_cause, split_wait, with_wait
-from cyxnode.protocol.legacy.refusals import prompt_refusal, refuser_version
+from cyxnode.protocol.legacy.refusals import decode_refusal, prompt_refusal, refuser_version
 from cyxnode.protocol.messages.trade import DeclineCause, Reason
-from cyxnode.scheduler.contract.events import stage_of
-from cyxnode.scheduler.legacy.stage_details import without_prices
 
 ROOT = Path(__file__).parents[3]
 
@@ -75,16 +72,3 @@ def test_each_engines_refusal_of_a_long_prompt_is_read(module):
 
 def test_a_refusers_version_is_read():
     assert refuser_version(decode_refusal(str(VersionMismatch(3, 4)))) == 4
-
-
-def test_a_group_sees_stages_without_their_prices():
-    assert without_prices(*stage_of(BOUND), unverified=False).endswith("started its contract")
-    details = {}
-    for source in map(Source, ("scheduler/buyer/auction/sale", "scheduler/buyer/purchase/purchase")):
-        for node in source.nodes:
-            match node:
-                case ast.Call(
-                    func=ast.Name(id="Reached"), args=[ast.Constant(stage), ast.Call(args=[detail]) | detail]
-                ):
-                    details[stage] = without_prices(stage, source.text(detail), unverified=True)
-    assert (details["awarded"], details["carried"]) == ("to 7", "7, not verified")

@@ -1,7 +1,7 @@
 import { useEffect, useEffectEvent, useLayoutEffect, useMemo, useRef, useState } from "react";
 import uPlot from "uplot";
 
-import { formatCount, formatNumber, useTheme } from "../ui";
+import { formatCount, formatMetric, useTheme } from "../ui";
 import "./charts.css";
 import { type Curve, nearestIndex, smoothed, type StepRange } from "./curve";
 import { plotData, plotOptions, type Stroke } from "./plot";
@@ -95,7 +95,7 @@ export function LineChart({ title, lines, range: [first, last], smoothing, isLog
   }, [look, width, height, isLog, layers, first, last]);
 
   const summaries = lines.map(
-    ({ label, curve: { values } }) => `${label} from ${formatNumber(values[0])} to ${formatNumber(values.at(-1))}`,
+    ({ label, curve: { values } }) => `${label} from ${formatMetric(values[0])} to ${formatMetric(values.at(-1))}`,
   );
   return (
     <figure className="chart" aria-label={title}>
@@ -116,7 +116,7 @@ export function LineChart({ title, lines, range: [first, last], smoothing, isLog
               <bdi className="truncate" title={label}>
                 {label}
               </bdi>
-              <strong>{formatNumber(curve.values[index])}</strong>
+              <strong>{formatMetric(curve.values[index])}</strong>
               <span className="muted">step {formatCount(curve.steps[index])}</span>
             </li>
           );

@@ -3,6 +3,7 @@
 type Value = number | null | undefined;
 
 const UNKNOWN = "–";
+const METRIC_MAX = 1e9;
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 
 function orUnknown(format: (value: number) => string): (value: Value) => string {
@@ -31,6 +32,9 @@ export const formatNumber = orUnknown((value) => {
   if (size !== 0 && (size < 1e-4 || size >= 1e12)) return Number(value.toPrecision(3)).toExponential();
   return size >= 1000 ? whole(value) : fourDigits(value);
 });
+
+/** Format a reported metric. A worker sends METRIC_MAX in place of a value that is larger or not finite. */
+export const formatMetric = orUnknown((value) => (Math.abs(value) === METRIC_MAX ? "diverged" : formatNumber(value)));
 
 export const formatBytes = orUnknown((bytes) => {
   const power = Math.min(BYTE_UNITS.length - 1, Math.floor(Math.log2(Math.max(1, bytes)) / 10));

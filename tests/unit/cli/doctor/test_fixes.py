@@ -6,22 +6,18 @@ import sys
 
 import click
 import pytest
+import trio
 
 from commands import environment, in_process
 from cyxnode.cli import main
 from cyxnode.cli.doctor.doctor import doctor
-from cyxnode.cli.doctor.fixes import given_options, runnable
+from cyxnode.cli.doctor.fixes import CARRIED_OPTIONS, OPTIONS_BY_COMMAND, given_options, runnable_fixes
 from cyxnode.cli.main import cli
 from cyxnode.common import hints
+from cyxnode.common.commands import cyxnode_command
 from cyxnode.node.checks import machine
-from cyxnode.node.checks.checkup import Level
+from cyxnode.node.checks.checkup import Level, in_thread
 from patience import HANG_S
-
-
-@pytest.fixture(autouse=True)
-def inside_a_command():
-    with click.Context(cli):
-        yield
 
 
 @pytest.mark.slow
@@ -30,7 +26,8 @@ def test_the_fix_for_a_missing_key_makes_the_examined_key_without_cyxnode_on_the
     monkeypatch.setenv("PATH", str(tmp_path))
     typed = ["--home", str(home), "--name", "second", "--rpc", "http://127.0.0.1:1"]
     options = given_options(doctor.make_context("doctor", typed))
-    command = runnable(machine.check_key(key)[0].fix, options).rpartition("run: ")[2]
+    with runnable_fixes(options):
+        command = trio.run(in_thread(lambda: machine.check_key(key)))[0].fix.rpartition("run: ")[2]
     subprocess.run(command, shell=True, env=environment(tmp_path), check=True, timeout=HANG_S)
     assert machine.check_key(key)[0].level is Level.OK
 
@@ -38,11 +35,21 @@ def test_the_fix_for_a_missing_key_makes_the_examined_key_without_cyxnode_on_the
 def test_commands_get_only_the_options_that_they_take(monkeypatch):
     monkeypatch.setattr("cyxnode.cli.doctor.fixes.cyxnode_program", lambda: "/bin/cyxnode")
     options = {"name": "b", "rpc": "http://h"}
-    assert runnable("cyxnode wallet stake 5", options) == "/bin/cyxnode wallet stake --name b --rpc http://h 5"
-    assert runnable("run `cyxnode keygen`", options) == "run `/bin/cyxnode keygen --name b`"
-    for untouched in "upgrade cyxnode to 1.0", hints.installer_command("--exact"):
-        assert runnable(untouched, options) == untouched
-    assert runnable("run `cyxnode doctor --gpu`", {}) == "run `/bin/cyxnode doctor --gpu`"
+    with runnable_fixes(options):
+        assert cyxnode_command("wallet stake") == "/bin/cyxnode wallet stake --name b --rpc http://h"
+        assert cyxnode_command("keygen") == "/bin/cyxnode keygen --name b"
+    with runnable_fixes({}):
+        assert cyxnode_command("doctor") == "/bin/cyxnode doctor"
+    assert cyxnode_command("doctor") == "cyxnode doctor"
+
+
+def test_the_listed_options_are_those_of_the_commands():
+    for name, options in OPTIONS_BY_COMMAND.items():
+        command = cli
+        for word in name.split():
+            command = command.get_command(click.Context(command), word)
+        flags = {flag for parameter in command.params for flag in parameter.opts}
+        assert options == tuple(option for option in CARRIED_OPTIONS if f"--{option}" in flags), name
 
 
 @pytest.mark.parametrize(

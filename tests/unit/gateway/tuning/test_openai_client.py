@@ -8,6 +8,7 @@ from cyxnode.gateway.runs.stored import StoredRun
 from cyxnode.gateway.tuning.translation import spec_of_request
 from cyxnode.gateway.tuning.views import events_of
 from cyxnode.scheduler.buyer.request import Stage
+from cyxnode.scheduler.contract.stage_facts import StageFacts
 from gateway_world import opened
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:deprecated:DeprecationWarning")]
@@ -92,14 +93,14 @@ def test_a_setting_means_the_same_at_every_depth():
 
 def test_events_use_the_words_of_the_command_line_and_thin_out_a_long_run(tmp_path):
     record = RunRecord.create(tmp_path)
-    record.add(Stage("carried", 0, "4 of 8 units"))
+    record.add(Stage("carried", 0, "any wording", facts=StageFacts(done_units=4, total_units=8, approvals=1)))
     record.add(Stage("carried", 0, "", unverified=True))
     record.add_validation(0, {"loss": 2})
     record.add_rows({"step": step, "epoch": 0, "loss": 1.5, "batch_loss": 1.5} for step in range(1, 16))
     record.add_validation(12, {"loss": 1})
     run = StoredRun(id="ftjob-" + 24 * "0", created_at=0, kind="finetune", spec={}, given=[], steps=10_000)
     assert [(event.type, event.message) for event in events_of(run, record)] == [
-        ("message", "approved: 4 of 8 steps"),
+        ("message", "approved: 1 juror approved the claim: 4 of 8 steps"),
         ("message", "paid"),
         ("message", "step 0: valid_loss 2"),
         ("metrics", "step 10: train_loss 1.5"),

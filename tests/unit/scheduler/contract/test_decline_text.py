@@ -13,11 +13,12 @@ from cyxnode.cli.job.text import explanation_json, explanation_lines
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
 from cyxnode.dashboard.diagnosis import NodeFacts, diagnose
+from cyxnode.protocol.errors import with_fix
 from cyxnode.protocol.legacy.hints import PHRASES
 from cyxnode.protocol.limits.shared import TEXT_MAX_CHARS
 from cyxnode.protocol.limits.trade import HINT_MAX_CHARS
 from cyxnode.protocol.messages.trade import NoBid, Reason
-from cyxnode.scheduler.buyer.auction.declines import why_unsold, with_fix
+from cyxnode.scheduler.buyer.auction.declines import why_unsold
 from cyxnode.scheduler.contract.decline_text import DECLINES, PASSED_OVER, decline_text
 from cyxnode.scheduler.contract.events import Declined, Reached
 from cyxnode.scheduler.worker.bid_log import BidOutcome

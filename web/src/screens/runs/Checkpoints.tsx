@@ -1,7 +1,7 @@
 import { MessageSquare, Package, StepForward } from "lucide-react";
 
 import { valueAt } from "../../charts/curve";
-import { Badge, Button, Card, type Column, formatCount, formatNumber, LinkButton, Row, Table } from "../../ui";
+import { Badge, Button, Card, type Column, formatCount, formatMetric, LinkButton, Row, Table } from "../../ui";
 import { chatLink, outputPath } from "./names";
 import { DownloadButton } from "./parts";
 import type { Output, Run } from "./types";
@@ -62,7 +62,7 @@ export function Checkpoints({
     {
       header: validation ? "Validation loss" : "Batch loss",
       numeric: true,
-      cell: ({ step }) => formatNumber(valueAt(validation ?? curves?.loss, step ?? 0)),
+      cell: ({ step }) => formatMetric(valueAt(validation ?? curves?.loss, step ?? 0)),
     },
     { header: <span className="visually-hidden">Actions</span>, cell: actions },
   ];

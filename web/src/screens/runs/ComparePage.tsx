@@ -2,7 +2,7 @@ import { type ReactNode, useEffect, useMemo, useState } from "react";
 
 import { showMoreJobs, useAccess, useResource, useStatus, useShowsPrices } from "../../api";
 import { Swatch } from "../../charts/LineChart";
-import { Card, ErrorNotice, formatCount, formatNumber, Notice, Page, shortId, Switch, Table } from "../../ui";
+import { Card, ErrorNotice, formatCount, formatMetric, Notice, Page, shortId, Switch, Table } from "../../ui";
 import { CurvesCard } from "./CurvesCard";
 import { chartsOfComparison, jobCurves } from "./metrics";
 import { dotted, findJob, isJobKey, jobLink, jobState, jobTitle, runState, shortRunId } from "./names";
@@ -160,7 +160,7 @@ export function ComparePage({ ids }: { ids: string[] }) {
     { name: "Steps", cell: ({ curves }) => formatCount(curves.loss?.steps.at(-1)) },
     ...charts.map(({ title, lines }): ComparedRow => ({
       name: title,
-      cell: ({ color }) => formatNumber(lines.find((line) => line.color === color)?.curve.values.at(-1)),
+      cell: ({ color }) => formatMetric(lines.find((line) => line.color === color)?.curve.values.at(-1)),
     })),
   ];
   if (showsPrices) results.push({ name: "CYX", cell: ({ amount }) => amount });

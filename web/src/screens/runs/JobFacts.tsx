@@ -1,7 +1,7 @@
 import type { ReactNode } from "react";
 
 import { useShowsPrices } from "../../api";
-import { Facts, formatCount, formatCyx, formatNumber, formatSol, formatTime, shortId } from "../../ui";
+import { Facts, formatCount, formatCyx, formatMetric, formatSol, formatTime, shortId } from "../../ui";
 import { metricTitle } from "./metrics";
 import type { Job, Money } from "./types";
 
@@ -43,7 +43,7 @@ export function JobFacts({ job, money }: { job: Job; money: Money | undefined })
       claim && `no. ${claim.number}: ${formatCount(claim.units, "unit")}, ${formatCount(claim.jurors, "juror")}`,
     ],
     ["Deposit", showsPrices && claim && formatCyx(claim.deposit_micro_cyx)],
-    ...Object.entries(job.metrics).map(([name, value]) => [metricTitle(name), formatNumber(value)]),
+    ...Object.entries(job.metrics).map(([name, value]) => [metricTitle(name), formatMetric(value)]),
     ["More", isBought && code(`cyxnode job explain ${job.job_id.slice(0, 10)}`)],
   ];
   return <Facts items={facts.filter(([, value]) => Boolean(value))} />;

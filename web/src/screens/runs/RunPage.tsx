@@ -10,7 +10,7 @@ import {
   formatCyx,
   formatCyxAmount,
   formatDuration,
-  formatNumber,
+  formatMetric,
   formatTime,
   Grid,
   Loaded,
@@ -50,8 +50,8 @@ function Summary({ run, curves, nowMs }: { run: Run; curves: Curves | undefined;
   const lossStat = (label: string, values: number[] = []) => (
     <Stat
       label={label}
-      value={formatNumber(values.at(-1))}
-      hint={values.length > 1 && `from ${formatNumber(values[0])}`}
+      value={formatMetric(values.at(-1))}
+      hint={values.length > 1 && `from ${formatMetric(values[0])}`}
     />
   );
   const progress = run.nodes > 1 && step && run.steps ? step / run.steps : activity?.progress;

@@ -1,0 +1,57 @@
+"""The fields of a job's stage, from which each view words its detail."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ...protocol.causes import ID_SHOWN_CHARS, shortened
+from ...protocol.problems import Problem
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StageFacts:
+    """What a stage's detail says, as fields. Those that do not apply to the stage keep their defaults."""
+
+    worker: str = ""
+    done_units: int | None = None
+    total_units: int = 0
+    is_total_a_limit: bool = False  # Inference may end before its last unit.
+    approvals: int = 0  # The jurors who have signed a paid claim.
+    is_accepted: bool = False  # The whole result has arrived and is paid.
+    reason: str = ""  # Why the job has paused or ended early.
+    fix: str = ""
+    cause_codes: tuple[str, ...] = ()  # see `CauseCode`
+
+    @staticmethod
+    def of(problem: Problem, done_units: int | None = None, total_units: int = 0) -> StageFacts:
+        """Return the facts of a job that pauses or ends early."""
+        return StageFacts(
+            done_units=done_units,
+            total_units=total_units,
+            reason=shortened(problem.text),
+            fix=problem.fix,
+            cause_codes=problem.cause_codes,
+        )
+
+    def detail(self, stage: str, unit_name: str = "units", *, shows_prices: bool = True) -> str:
+        """Return the stage's detail for a view, or an empty string if the one that it was logged with applies."""
+        if self.is_accepted:
+            return "accepted and paid" if shows_prices else "accepted"
+        if self.worker and not shows_prices:
+            worker = self.worker[:ID_SHOWN_CHARS]
+            return f"to {worker}" if stage == "awarded" else f"worker {worker} started its contract"
+        if self.done_units is None:
+            return self.reason
+        count = f"{self.done_units} of {'at most ' * self.is_total_a_limit}{self.total_units} {unit_name}"
+        match stage:
+            case "claimed" | "checkpoint":
+                return count
+            case "carried" if self.approvals:
+                return f"{self.approvals} juror{'s' * (self.approvals > 1)} approved the claim: {count}"
+            case "carried":
+                return f"the claim was paid unverified: {count}" if shows_prices else f"{count}, not verified"
+            case "going on":
+                return f"{self.done_units} {unit_name} are done and paid"
+            case "paused":
+                return shortened(f"{count} are done and paid: {self.reason}")
+        return shortened(f"{count} are done: {self.reason}")

@@ -1,1 +1,0 @@
-"""Reads what the released format of job logs stores only as text."""
