@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from ...common.text import duration_text, plain, size_text
+from ...protocol.causes import shortened
 from ...protocol.limits.deal import ALIVE_INTERVAL_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
@@ -86,7 +87,7 @@ def stage_text(stage: Stage | RunEvent, display: Display, unit_name: str = "unit
             detail = without_prices(name, detail, unverified=stage.unverified)
     else:
         detail = stage.facts.detail(stage.name, unit_name, shows_prices=display.shows_prices)
-        detail = detail or stage.detail + ", not verified" * is_done_unverified
+        detail = shortened(detail) or stage.detail + ", not verified" * is_done_unverified
     if is_done_unverified:
         label = "done"
     return label, display.with_names(detail) if name in ("awarded", "started", "seated", "declined") else detail

@@ -49,7 +49,6 @@ def cancel_pending(job: str, obstacle: Wait | Delay) -> JobPaused:
 def pause(recorder: JobRecorder, facts: StageFacts) -> JobPaused:
     """Log that a partly paid job has found no worker, and return the error that says how to resume it."""
     name = recorder.job_log.name
-    event = Reached.of("paused", facts)
-    recorder.emit(event)
+    recorder.emit(Reached.of("paused", facts))
     fix = f"cyxnode job result {name} resubmits the rest; cyxnode job cancel {name} keeps the partial result"
-    return JobPaused(event.detail, field="job", fix=fix).caused_by(*facts.cause_codes)
+    return JobPaused(facts.detail("paused"), field="job", fix=fix).caused_by(*facts.cause_codes)

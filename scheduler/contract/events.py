@@ -86,7 +86,7 @@ class Reached(BaseEvent, frozen=True, tag="reached"):
     @staticmethod
     def of(stage: str, facts: StageFacts, **fields: Any) -> Reached:
         """Return the event for a stage whose detail follows from its facts."""
-        return Reached(stage, facts.detail(stage), facts=facts, **fields)
+        return Reached(stage, clipped(facts.detail(stage)), facts=facts, **fields)
 
 
 class Troubled(BaseEvent, frozen=True, tag="troubled"):

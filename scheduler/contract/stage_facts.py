@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ...protocol.causes import ID_SHOWN_CHARS, shortened
+from ...protocol.causes import ID_SHOWN_CHARS
 from ...protocol.problems import Problem
 
 
@@ -28,7 +28,7 @@ class StageFacts:
         return StageFacts(
             done_units=done_units,
             total_units=total_units,
-            reason=shortened(problem.text),
+            reason=problem.text,
             fix=problem.fix,
             cause_codes=problem.cause_codes,
         )
@@ -53,5 +53,5 @@ class StageFacts:
             case "going on":
                 return f"{self.done_units} {unit_name} are done and paid"
             case "paused":
-                return shortened(f"{count} are done and paid: {self.reason}")
-        return shortened(f"{count} are done: {self.reason}")
+                return f"{count} are done and paid: {self.reason}"
+        return f"{count} are done: {self.reason}"

@@ -245,6 +245,7 @@ def test_a_result_that_is_here_is_named(job: Command, journal: SqliteJournal, tm
     assert ended.code == 0 and said == {
         "job_state": "ended",
         "outcome": "completed",
+        "fix": "",
         "steps_done": None,
         "steps_ordered": None,
         "worse_than_start": None,

@@ -6,6 +6,7 @@ import pytest
 import trio
 from msgspec import structs
 
+from cyxnode.client.requester.result import read_result
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
@@ -90,7 +91,8 @@ async def test_only_the_declines_of_named_nodes_count(autojump_clock):
         (named_node,) = await add_expensive_nodes(laptop, 1)
         laptop.submit(job_for(named_node, budget=800_000).with_size(memory_mb=3_000))
         assert (await laptop.result()).phase is JobPhase.UNSOLD
-        assert laptop.told.unsold_reasons == ("PRICE",)
+        assert laptop.told.unsold_reasons == laptop.told.cause_facts.cause_codes == ("PRICE",)
+        assert read_result(laptop.told, {}).fix == laptop.stages[-1].facts.fix == "raise --budget"
         assert laptop.stages[-1].at_ms - laptop.stages[0].at_ms < 10_000, "another node's bid must not prolong the wait"
 
 
