@@ -64,6 +64,7 @@ _RETURNED = {
     "RunEvent": "client.record.entries",
     "RunSettings": "client.record.entries",
     "Stage": "scheduler.buyer.request",
+    "StageFacts": "scheduler.contract.stage_facts",
     "StartComparison": "scheduler.contract.start_comparison",
     "Verification": "protocol.evidence.verification",
 }

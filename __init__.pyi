@@ -50,6 +50,7 @@ from .scheduler.buyer.log.phases import Outcome as Outcome
 from .scheduler.buyer.purchase.unpaid import AcceptedWork as AcceptedWork
 from .scheduler.buyer.request import Measured as Measured
 from .scheduler.buyer.request import Stage as Stage
+from .scheduler.contract.stage_facts import StageFacts as StageFacts
 from .scheduler.contract.start_comparison import StartComparison as StartComparison
 
 __version__: str
@@ -94,6 +95,7 @@ __all__ = [
     "RunEvent",
     "RunSettings",
     "Stage",
+    "StageFacts",
     "StartComparison",
     "TransientError",
     "Verification",

@@ -34,6 +34,7 @@ RECORDS = (
     "DataSource",
     "RunEvent",
     "Curve",
+    "StageFacts",
     "StartComparison",
     "Verification",
     "PaidUnits",

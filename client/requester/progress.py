@@ -25,6 +25,7 @@ from ...scheduler.buyer.log.waits import (
 )
 from ...scheduler.buyer.recorder import evaluation_text
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
+from ...scheduler.contract.stage_facts import stage_detail
 from ...scheduler.contract.start_comparison import StartComparison
 from ...scheduler.legacy.stage_details import with_unit_name, without_prices
 from ..limits import ID_SHOWN
@@ -86,7 +87,7 @@ def stage_text(stage: Stage | RunEvent, display: Display, unit_name: str = "unit
         if not display.shows_prices:
             detail = without_prices(name, detail, unverified=stage.unverified)
     else:
-        detail = stage.facts.detail(stage.name, unit_name, shows_prices=display.shows_prices)
+        detail = stage_detail(stage.name, stage.facts, unit_name, shows_prices=display.shows_prices)
         detail = shortened(detail) or stage.detail + ", not verified" * is_done_unverified
     if is_done_unverified:
         label = "done"

@@ -26,7 +26,7 @@ from ...protocol.order import ConversationOrder, encode_order
 from ...protocol.problems import Problem
 from ...protocol.units import NodeId
 from ..contract.events import Kept, Reached, ending
-from ..contract.stage_facts import StageFacts
+from ..contract.stage_facts import problem_facts
 from ..contract.usage import MeteredResponse
 from ..contract.watcher import ContractWatcher, FollowedContract
 from ..wire.supervision import plain_nursery
@@ -201,7 +201,7 @@ class ConversationJob:
         else:
             if self._responses:
                 problem = problem.after(f"after response {len(self._responses)}")
-            self.recorder.emit(Reached.of(stage, StageFacts.of(problem)))
+            self.recorder.emit(Reached.of(stage, problem_facts(problem)))
         return await self._result()
 
     async def _result(self) -> JobResult:

@@ -19,7 +19,7 @@ from ...protocol.problems import Problem
 from ...protocol.units import Buffer, parse_id
 from ..contract.events import Kept, Reached
 from ..contract.instalments import read_claim
-from ..contract.stage_facts import StageFacts
+from ..contract.stage_facts import StageFacts, problem_facts
 from .funds import Funds
 from .log.phases import EARLY_STOP, Outcome
 from .plan import JobPlan, end_plan
@@ -79,7 +79,7 @@ class JobEnding:
         else:
             outcome = Outcome.CANCELLED if self.is_cancelled() else Outcome.FAILED
         fix = "" if self._early_stop_reason else sent_fix(work.claim.ended)
-        facts = StageFacts.of(Problem(shortcoming, fix)) if shortcoming else StageFacts(is_accepted=True)
+        facts = problem_facts(Problem(shortcoming, fix)) if shortcoming else StageFacts(is_accepted=True)
         done_units = order.before + work.units
         recorder.emit(Reached.of(stage, facts, complete=not shortcoming, outcome=outcome, done_units=done_units))
         job_result = recorder.result()
@@ -119,15 +119,15 @@ class JobEnding:
         partial_result = await self.receipts.last_result(plan.request.order.before) if plan is not None else None
         saved = None
         done_units = 0
-        facts = StageFacts.of(problem)
+        facts = problem_facts(problem)
         if plan is not None and partial_result is not None:
             await self.save(partial_result[0])
             saved = await self._gather_saved(plan.request.order)
             done_units = plan.request.order.before
             if self._early_stop_reason:
-                facts = StageFacts.of(Problem(self._early_stop_reason))
+                facts = problem_facts(Problem(self._early_stop_reason))
             else:
-                facts = StageFacts.of(problem, done_units, done_units + plan.request.units)
+                facts = problem_facts(problem, done_units, done_units + plan.request.units)
         outcome = Outcome(stage)
         if outcome is Outcome.CANCELLED and self._early_stop_reason:
             outcome = Outcome.FAILED if partial_result is None else Outcome.STOPPED_EARLY

@@ -28,7 +28,7 @@ from ...protocol.units import JobId, NodeId, format_cyx
 from ..contract.decline_text import decline_text
 from ..contract.events import JobEvent, Reached
 from ..contract.retention import UNFETCHED_KEPT_MS
-from ..contract.stage_facts import StageFacts
+from ..contract.stage_facts import StageFacts, problem_facts
 from ..wire.supervision import plain_nursery, supervised
 from .auction.auction import Sold, Unsold
 from .auction.declines import QUEUEING_REASONS
@@ -178,7 +178,7 @@ class JobRun:
         try:
             await self._seller.prepare(quote)
         except CyxError as error:
-            facts = StageFacts.of(Problem.of(error).after("refused before it was announced"))
+            facts = problem_facts(Problem.of(error).after("refused before it was announced"))
             self.recorder.emit(Reached.of("cancelled", facts, outcome=Outcome.FAILED))
             raise
 
@@ -188,7 +188,7 @@ class JobRun:
         if isinstance(outcome, Unsold):
             self._seller.void()
             stage = "cancelled" if self._seller.cancelled else "unsold"
-            self.recorder.emit(Reached.of(stage, StageFacts.of(outcome.problem)))
+            self.recorder.emit(Reached.of(stage, problem_facts(outcome.problem)))
         return outcome
 
     def on_event(self, job: JobId, event: JobEvent | Progress) -> None:
@@ -579,7 +579,7 @@ class JobRun:
             raise ask_buyer(self.recorder, Wait(STOPPED, problem.text)).caused_by(*problem.cause_codes)
         if plan is not None and not self._seller.cancelled and self._has_paid_work:
             done_units = plan.request.order.before
-            raise pause(self.recorder, StageFacts.of(problem, done_units, done_units + plan.request.units))
+            raise pause(self.recorder, problem_facts(problem, done_units, done_units + plan.request.units))
         if self.recorder.job_log.phase is JobPhase.DRAFT and not self._seller.cancelled:
             self.recorder.stage("announced", "to nobody")
         return await self._ending.end_early(

@@ -6,7 +6,7 @@ from ...protocol.errors import ExecutionFailed
 from ...protocol.limits.job import RESALE_TIMEOUT_S
 from ...protocol.messages.trade import Reason
 from ..contract.events import Reached
-from ..contract.stage_facts import StageFacts
+from ..contract.stage_facts import StageFacts, stage_detail
 from .auction.auction import Unsold
 from .jury import JuryChoice
 from .log.delays import Delay
@@ -51,4 +51,4 @@ def pause(recorder: JobRecorder, facts: StageFacts) -> JobPaused:
     name = recorder.job_log.name
     recorder.emit(Reached.of("paused", facts))
     fix = f"cyxnode job result {name} resubmits the rest; cyxnode job cancel {name} keeps the partial result"
-    return JobPaused(facts.detail("paused"), field="job", fix=fix).caused_by(*facts.cause_codes)
+    return JobPaused(stage_detail("paused", facts), field="job", fix=fix).caused_by(*facts.cause_codes)

@@ -17,7 +17,7 @@ from ...protocol.limits.job import JOB_LOG_RECORD_MAX_BYTES
 from ...protocol.limits.shared import ID_BYTES
 from ...protocol.messages.fields import Amount, Count, Micro, Ppm, Text, UInt53, Word
 from ...protocol.units import Bytes32, JobKind, base58, format_cyx
-from .stage_facts import StageFacts
+from .stage_facts import StageFacts, stage_detail
 from .training_metrics import TrainingMetrics
 
 PAID = "paid"  # The worker was paid for its approved or signed units, and the rest was refunded.
@@ -86,7 +86,7 @@ class Reached(BaseEvent, frozen=True, tag="reached"):
     @staticmethod
     def of(stage: str, facts: StageFacts, **fields: Any) -> Reached:
         """Return the event for a stage whose detail follows from its facts."""
-        return Reached(stage, clipped(facts.detail(stage)), facts=facts, **fields)
+        return Reached(stage, clipped(stage_detail(stage, facts)), facts=facts, **fields)
 
 
 class Troubled(BaseEvent, frozen=True, tag="troubled"):

@@ -22,36 +22,37 @@ class StageFacts:
     fix: str = ""
     cause_codes: tuple[str, ...] = ()  # see `CauseCode`
 
-    @staticmethod
-    def of(problem: Problem, done_units: int | None = None, total_units: int = 0) -> StageFacts:
-        """Return the facts of a job that pauses or ends early."""
-        return StageFacts(
-            done_units=done_units,
-            total_units=total_units,
-            reason=problem.text,
-            fix=problem.fix,
-            cause_codes=problem.cause_codes,
-        )
 
-    def detail(self, stage: str, unit_name: str = "units", *, shows_prices: bool = True) -> str:
-        """Return the stage's detail for a view, or an empty string if the one that it was logged with applies."""
-        if self.is_accepted:
-            return "accepted and paid" if shows_prices else "accepted"
-        if self.worker and not shows_prices:
-            worker = self.worker[:ID_SHOWN_CHARS]
-            return f"to {worker}" if stage == "awarded" else f"worker {worker} started its contract"
-        if self.done_units is None:
-            return self.reason
-        count = f"{self.done_units} of {'at most ' * self.is_total_a_limit}{self.total_units} {unit_name}"
-        match stage:
-            case "claimed" | "checkpoint":
-                return count
-            case "carried" if self.approvals:
-                return f"{self.approvals} juror{'s' * (self.approvals > 1)} approved the claim: {count}"
-            case "carried":
-                return f"the claim was paid unverified: {count}" if shows_prices else f"{count}, not verified"
-            case "going on":
-                return f"{self.done_units} {unit_name} are done and paid"
-            case "paused":
-                return f"{count} are done and paid: {self.reason}"
-        return f"{count} are done: {self.reason}"
+def problem_facts(problem: Problem, done_units: int | None = None, total_units: int = 0) -> StageFacts:
+    """Return the facts of a job that pauses or ends early."""
+    return StageFacts(
+        done_units=done_units,
+        total_units=total_units,
+        reason=problem.text,
+        fix=problem.fix,
+        cause_codes=problem.cause_codes,
+    )
+
+
+def stage_detail(stage: str, facts: StageFacts, unit_name: str = "units", *, shows_prices: bool = True) -> str:
+    """Return the stage's detail for a view, or an empty string if the one that it was logged with applies."""
+    if facts.is_accepted:
+        return "accepted and paid" if shows_prices else "accepted"
+    if facts.worker and not shows_prices:
+        worker = facts.worker[:ID_SHOWN_CHARS]
+        return f"to {worker}" if stage == "awarded" else f"worker {worker} started its contract"
+    if facts.done_units is None:
+        return facts.reason
+    count = f"{facts.done_units} of {'at most ' * facts.is_total_a_limit}{facts.total_units} {unit_name}"
+    match stage:
+        case "claimed" | "checkpoint":
+            return count
+        case "carried" if facts.approvals:
+            return f"{facts.approvals} juror{'s' * (facts.approvals > 1)} approved the claim: {count}"
+        case "carried":
+            return f"the claim was paid unverified: {count}" if shows_prices else f"{count}, not verified"
+        case "going on":
+            return f"{facts.done_units} {unit_name} are done and paid"
+        case "paused":
+            return f"{count} are done and paid: {facts.reason}"
+    return f"{count} are done: {facts.reason}"
