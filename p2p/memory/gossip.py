@@ -24,6 +24,7 @@ from ..limits.transport import (
     GOSSIP_OFFER_AFTER_S,
     GOSSIP_REPLAYED_HEARTBEATS,
     GOSSIP_RESUBSCRIBE_S,
+    GOSSIP_STEADY_ROUNDS,
 )
 from . import framing
 from .network import Link, MemoryNetwork
@@ -81,6 +82,8 @@ class MemoryRouter:
         self._offers = PendingOffers[_Flood, NodeId]()
         self._phase_s = node_id[-1] % _HEARTBEAT_PHASES * GOSSIP_HEARTBEAT_S / _HEARTBEAT_PHASES
         self._resubscribe_at_s = 0.0
+        self._previous_state = set[NodeId](), set[str]()
+        self._steady_rounds = 0
 
     # the mesh
 
@@ -165,7 +168,7 @@ class MemoryRouter:
         self._send(flood, subscribers, _padded(data, size), now_s)
         if now_s >= self._resubscribe_at_s:  # Providers publish more often than this, so it needs no timer.
             self._resubscribe_at_s = (now_s // GOSSIP_RESUBSCRIBE_S + 1) * GOSSIP_RESUBSCRIBE_S
-            self._count_subscriptions(self._peers, self._topics)
+            self._count_resubscription()
         return bool(subscribers)
 
     def _send(self, flood: _Flood, nodes: list[NodeId], frame: bytes, now_s: float) -> None:
@@ -264,6 +267,14 @@ class MemoryRouter:
             remote._count_control(self._node_id, topic, framing.iwant_size(len(requested)))
         for flood in (*own_floods, *requested):
             self._network.traffic("duplicate", self._node_id, node, topic, flood.frame)
+
+    def _count_resubscription(self) -> None:
+        """Count one round of `keep_announcing_topics`, which skips most rounds while peers and topics are unchanged."""
+        state = set(self._peers), set(self._topics)
+        self._steady_rounds = self._steady_rounds + 1 if state == self._previous_state else 0
+        self._previous_state = state
+        if self._steady_rounds % GOSSIP_STEADY_ROUNDS == 0:
+            self._count_subscriptions(self._peers, self._topics)
 
     def _count_subscriptions(self, nodes: Iterable[NodeId], topics: Iterable[str]) -> None:
         if size := sum(map(framing.subscription_size, topics)):

@@ -81,6 +81,24 @@ async def test_all_honest_nodes_get_few_copies(autojump_clock: MockClock, honest
         assert copies_min < (frames["gossip"] + frames["duplicate"]) / len(nodes) < 3.2
 
 
+async def test_unchanged_subscriptions_are_counted_every_two_minutes(autojump_clock: MockClock) -> None:
+    times_s = []
+
+    def record(kind, sender, receiver, topic, data):
+        if (kind, topic) == ("control", ""):
+            times_s.append(round(trio.current_time(), -1))
+
+    async with MemoryNetwork(Random(1)).run() as network:
+        node, peer = (MemoryTransport(network, key(number).node_id) for number in (1, 2))
+        async with node.run(), peer.run(), node.subscribe(TOPIC, hearing([])):
+            await node.connect(peer.addresses()[0])
+            network.traffic = record
+            for _ in range(30):
+                await node.publish(TOPIC, b"heartbeat")
+                await trio.sleep(10)
+            assert times_s == [0, 120, 240]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("fast", [True, False])
 async def test_offers_carry_a_message_without_any_mesh(monkeypatch: pytest.MonkeyPatch, fast: bool) -> None:
