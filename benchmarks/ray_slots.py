@@ -62,7 +62,7 @@ async def run_job(slots: SlotSet, order: Order) -> tuple[float, bytes]:
     async def ignore(_: BatchDone) -> None:
         pass
 
-    slots.prepare()  # A node does this when it bids.
+    slots.prepare()  # A node does this when it wins.
     await trio.sleep(1)
     start_s = time.perf_counter()
     async with slots.work(order) as session:

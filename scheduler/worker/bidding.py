@@ -21,7 +21,6 @@ import trio
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Config, JurorRegistry, Purse, Terms
-from ...protocol.contract.draw import JURORS_MAX
 from ...protocol.contract.footprint import disk_mb
 from ...protocol.contract.money import largest_deposit
 from ...protocol.contract.pools import PROGRAM_POOLS, pools_for, precision_of
@@ -330,17 +329,9 @@ class Bidder:
             # Gossip drops a message that it has seen, so a renewed bid differs by a millisecond.
             response = msgspec.structs.replace(response, starts_in_ms=response.starts_in_ms + state.busy_awards)
             state.has_gossiped_bid = True
-            self.prepare_if_needed(announce)
         is_wanted = isinstance(response, Bid) or asked(job, party.me, limits.REASONS_REPETITION, len(registry.places))
         if self.record_response(job, signed.sender, response, state, repetition) and is_wanted:
             await party.wire.publish(trade_topic(announce.pool), response)
-
-    def prepare_if_needed(self, announce: Announce) -> None:
-        """Load PyTorch after a bid only in a pool so small that each bidder becomes the worker or a juror."""
-        if announce.min_jury and precision_of(announce.pool) and (cached := self._registries.get(announce.pool)):
-            _, slot, registry = cached
-            if sum(entry.until > slot for entry in registry.places) <= 1 + JURORS_MAX:
-                self.compute.prepare()
 
     def record_response(
         self, job: JobId, buyer: NodeId, response: Bid | NoBid, state: AnnounceState, repetition: int

@@ -73,8 +73,6 @@ class QueueBidder:
         self.bidder.record_response(job, buyer, response, state, repetition)
         if isinstance(response, NoBid):
             state.queue_decline = response.reason
-        elif not message.position:
-            self.bidder.prepare_if_needed(announce)
         return True
 
     async def _quotes(self, job: JobId, announce: Announce, buyer: NodeId) -> list[Bid | NoBid]:

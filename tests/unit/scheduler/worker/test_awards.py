@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import partial
 
 import msgspec
 import pytest
@@ -45,12 +46,12 @@ async def test_the_cheapest_tries_and_starts_within_two_seconds(autojump_clock: 
         assert trio.current_time() - times(news, "announced")[0] < 1.8
 
 
-@pytest.mark.parametrize(("count", "prepared"), [(5, 5), (6, 1)])
-async def test_only_the_winner_loads_pytorch_unless_all_others_are_its_jury(autojump_clock, count, prepared) -> None:
+@pytest.mark.parametrize("count", [2, 6])
+async def test_only_the_winner_loads_pytorch(autojump_clock, count) -> None:
     async with world() as made:  # It has three more jurors.
         sellers = [await made.seller(rate=10_000 + 100 * number) for number in range(count)]
         assert isinstance(await sale(await made.buyer(), announce())[0].run(), Sold)
-        assert [seller for seller in sellers if seller.compute.is_prepared] == sellers[:prepared]
+        assert [seller for seller in sellers if seller.compute.is_prepared] == sellers[:1]
 
 
 async def test_everybody_computes_the_same_winner_from_gossip_and_from_the_award(autojump_clock: object) -> None:
@@ -73,13 +74,14 @@ async def test_everybody_computes_the_same_winner_from_gossip_and_from_the_award
 
 
 @pytest.mark.parametrize("has_bid", [False, True])
-async def test_a_private_pool_ignores_the_announces_and_awards_of_others(autojump_clock: object, has_bid: bool) -> None:
+async def test_a_private_pool_ignores_the_announces_and_awards_of_others(autojump_clock, monkeypatch, has_bid) -> None:
     async with world() as made:
         seller = await made.seller()
         buying = await made.buyer()
         owner = NodeId(bytes(32))
         if has_bid:
-            seller.compute.prepare = lambda: seller.bidder.private_pools.update({POOL: {owner}})
+            make_private = partial(seller.bidder.private_pools.update, {POOL: {owner}})
+            monkeypatch.setattr(type(seller.bidder.bid_log), "answered", lambda *_: make_private())
         else:
             seller.bidder.private_pools[POOL] = {owner}
         assert isinstance(await sale(buying, announce())[0].run(), Unsold)
