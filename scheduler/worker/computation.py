@@ -86,7 +86,9 @@ class Computation:
         log.info("computed", job=base58(job), units=total)
 
     async def _work(self, instalment: Instalment) -> WorkDone:
-        if self.faults.is_exhausted:  # An order could crash on purpose at its last unit, to get the others for free.
+        # An order could crash on purpose at its last unit, to get the others for free. Attempts that a claim has used
+        # up do not stop the job, since the device may have recovered.
+        if self.faults.is_exhausted and self.backlog.stop_reason and self.completed_units:
             done = await self.runner.repeat(instalment, self.completed_units)
             return replace(done, ended=self.backlog.stop_reason, fault=False)
         self.progress.begin_instalment()

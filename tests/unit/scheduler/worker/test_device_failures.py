@@ -40,6 +40,17 @@ async def test_a_device_has_the_judging_time_to_recover(autojump_clock, for_s, g
         assert deal.contract.claims == 1 and world.gains("worker") == (gain,)
 
 
+async def test_a_device_that_recovers_late_in_a_claim_computes_the_next_instalments(autojump_clock):
+    device = FailingCompute()
+    async with open_deals(worker=device) as world:
+        deal = await world.start(instalments=3, judging_slots=1_000, follow=False)
+        await deal.until(is_seated)
+        device.fail(200)
+        contract = await deal.closed(within_s=600)
+        assert any("every attempt has failed" in event.detail for event in world["worker"].heard(Troubled))
+        assert (contract.paid_units, contract.claims) == (30, 3)
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_once_the_drawn_states_are_stored_a_dead_device_costs_nothing(autojump_clock, restarts):
     device = FailingCompute()
