@@ -46,6 +46,7 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     from ...client.requester.results import ensure_writable
     from ...client.requester.session import open_session
     from ...client.requester.without_chain import fetch_checkpoint
+    from ...protocol.envelope.cid import cid_of
     from ...scheduler.buyer.log.phases import JobPhase
 
     with open_job_index(profile.home, profile.name) as job_index:
@@ -87,6 +88,9 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     if not latest.is_paid:
         fields["unverified"] = True
         text += "; unverified"
+    else:
+        fields["checkpoint_uri"] = f"ipfs://{cid_of(latest.result)}"
+        text += f"; {fields['checkpoint_uri']}"
     click.echo(json.dumps(fields) if as_json else text)
     return 0
 

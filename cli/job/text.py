@@ -126,6 +126,8 @@ def status_lines(summary: JobSummary, files: dict[str, str], display: Display = 
         lines.append(f"waiting       {summary.waiting}")
     elif summary.activity.next_command:
         lines.append(f"next          {summary.activity.next_command}")
+    if summary.checkpoint_uri:
+        lines.append(f"checkpoint    {summary.checkpoint_uri}")
     if summary.verified_by:
         lines.append(f"verified by   {display.names(summary.verified_by)}")
     lines.append(f"verification  {summary.verification}")

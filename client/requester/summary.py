@@ -83,6 +83,8 @@ class JobSummary:
     """Whether its run was deleted, so that only its cost and its receipt remain."""
     fix: str = ""
     """What to do about the `reason` of a job that has ended or paused, if that names a fix."""
+    checkpoint_uri: str = ""
+    """The `ipfs://` URI of the last paid checkpoint that this machine has followed. A settled job has `result`."""
 
     @property
     def view(self) -> RunView:
@@ -141,6 +143,7 @@ def summarise(
         steps_ordered=steps_ordered,
         is_deleted=job_log.is_deleted,
         fix=job_log.interruption_fix if is_detached else job_log.cause_facts.fix,
+        checkpoint_uri="" if job_log.phase is JobPhase.SETTLED or job_log.is_deleted else job_log.checkpoint_uri,
         start_comparison=comparison,
         worse_than_start=None if comparison is None else comparison.is_worse,
         name=submission.name if submission is not None else "",

@@ -355,7 +355,9 @@ class JobRun:
         if self._seller.cancelled:
             return outcome.cause
         if not plan.needs_consent and late_decline(contract, outcome) is None:
-            self.recorder.emit(Reached.of("going on", StageFacts(done_units=quote.request.order.before)))
+            job_log = self.recorder.job_log
+            facts = StageFacts(done_units=quote.request.order.before, checkpoint_uri=job_log.checkpoint_uri)
+            self.recorder.emit(Reached.of("going on", facts))
         return ""
 
     @property

@@ -21,6 +21,7 @@ class StageFacts:
     reason: str = ""  # Why the job has paused or ended early.
     fix: str = ""
     cause_codes: tuple[str, ...] = ()  # see `CauseCode`
+    checkpoint_uri: str = ""  # The last paid checkpoint before a failover.
 
 
 def problem_facts(problem: Problem, done_units: int | None = None, total_units: int = 0) -> StageFacts:
@@ -51,6 +52,8 @@ def stage_detail(stage: str, facts: StageFacts, unit_name: str = "units", *, sho
             return f"{facts.approvals} juror{'s' * (facts.approvals > 1)} approved the claim: {count}"
         case "carried":
             return f"the claim was paid unverified: {count}" if shows_prices else f"{count}, not verified"
+        case "going on" if facts.checkpoint_uri:
+            return f"{facts.done_units} {unit_name} are done and paid; the last checkpoint is {facts.checkpoint_uri}"
         case "going on":
             return f"{facts.done_units} {unit_name} are done and paid"
         case "paused":

@@ -123,6 +123,7 @@ def test_a_job_of_instalments_without_its_buyer_and_with_a_killed_worker_gives_t
 
     saved = run(network, "job", "checkpoint", job, "--output", str(tmp_path / "early.safetensors"))  # from a juror
     assert 0 < saved["units"] < saved["units_total"] == epochs * STEPS_PER_EPOCH
+    assert saved["checkpoint_uri"].startswith("ipfs://")
 
     network.nodes[worker] = network.node(worker)  # on another port, and with a new log
     while run(network, "job", "explain", job)["activity"]["state"] != "ready":

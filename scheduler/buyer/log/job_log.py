@@ -112,6 +112,7 @@ class JobLog:
     is_cancelling: bool = False  # Its buyer had cancelled it when the log was read, but it had not ended.
     interruption: str = ""  # Why its last worker has left it, or why no other took it. A new contract clears this.
     interruption_fix: str = ""
+    checkpoint_uri: str = ""  # The last downloaded result of an instalment that left work to do, in any contract.
     _named_outcome: Outcome | None = None
     _named_units: int | None = None
     _decline_codes: set[str] = field(default_factory=set)
@@ -294,6 +295,8 @@ class JobLog:
                     self.min_jury = event.min_jury
             case Reached() if event.paid and self.jobs:
                 self.fetched[self.jobs[-1].job] = event.paid
+            case Reached(stage="checkpoint") if "fetched" in self.details:
+                self.checkpoint_uri = f"ipfs://{self.details['fetched']}"
             case Reached(stage="left" | "paused"):
                 self.interruption = event.detail
                 self.interruption_fix = facts_of(event).fix

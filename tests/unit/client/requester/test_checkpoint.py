@@ -5,11 +5,15 @@ from __future__ import annotations
 import math
 import struct
 
+import trio
 from msgspec.structs import replace
 
+from cyxnode.cli.job.text import status_lines
 from cyxnode.client.requester.checkpoint import last_checkpoint
+from cyxnode.client.requester.summary import summarise
 from cyxnode.client.world import SystemClock
 from cyxnode.ledger.journal import MemoryJournal
+from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.scheduler.buyer.log.job_log import read_job_log
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.recorder import JobRecorder
@@ -39,6 +43,30 @@ async def test_it_follows_the_instalments_outlasts_a_failover_and_leaves_the_job
         second = await last_checkpoint(laptop.service, laptop.told)
         assert (second.units, second.units_total) == (2 * STEPS // 3, STEPS) and second.result != first.result
         assert (await laptop.result()).receipt["total"]["units"] == {"paid": STEPS, "all": STEPS}
+
+
+async def test_a_training_that_keeps_crashing_continues_elsewhere_from_the_checkpoint_that_is_shown(autojump_clock):
+    async with open_laptop() as laptop:
+        laptop.submit(wish(STEPS))
+        await laptop.reaches("checkpoint")
+        worker = laptop.worker()
+        with trio.fail_after(600):
+            while not laptop.heard("left"):
+                worker.compute.device.kill_processes()
+                await trio.sleep(0.02)  # less than a step
+        assert "killed by signal 9" in laptop.heard("left")[0]
+
+        await laptop.reaches("started", 2)
+        assert laptop.worker() is not worker
+        checkpoint = await last_checkpoint(laptop.service, laptop.told)
+        uri = f"ipfs://{cid_of(checkpoint.result)}"
+        assert laptop.heard("going on") == [f"{checkpoint.units} units are done and paid; the last checkpoint is {uri}"]
+        assert f"checkpoint    {uri}" in status_lines(summarise(laptop.told, running=True), {})
+
+        first, second = (await laptop.result()).receipt["stages"]
+        assert first["result"]["uri"] == uri
+        assert STEPS // 3 <= first["units"]["paid"] == checkpoint.units == STEPS - second["units"]["paid"]
+        assert summarise(laptop.told, running=False).checkpoint_uri == ""
 
 
 def test_claims_fill_the_loss_curve_where_no_progress_was_heard():
