@@ -90,12 +90,14 @@ def capture_file(spec: TrainSpec, seed: int | None = None) -> tuple[PreparedJob,
     """
     import torch
 
+    from .capture.placeholders import NeedsWeights
     from .jobs.frozen_record import FrozenRecord, new_seed, seeded
     from .jobs.job import prepare
     from .jobs.job_file import read_job
     from .jobs.origin import Origin, job_objects
     from .jobs.resolving import spec_of
     from .spec.graph_request import SUFFIXES
+    from .trainers.deferred_weights import has_deferred_weights, load_deferred
     from .trainers.settings import TrainerData
 
     spec.check_complete()
@@ -106,7 +108,13 @@ def capture_file(spec: TrainSpec, seed: int | None = None) -> tuple[PreparedJob,
         record = FrozenRecord(job.model, seed, has_own_seed=torch.initial_seed() != seed)
         # A graph has its own seed, and a Trainer saves its frozen weights itself.
         attach = None if path.suffix.lower() in SUFFIXES or isinstance(job.data, TrainerData) else record
-        prepared = prepare(job, attach)
+        try:
+            prepared = prepare(job, attach)
+        except NeedsWeights:
+            if not has_deferred_weights(job.model):
+                raise
+            load_deferred(job.model.parameters())
+            prepared = prepare(job, attach)
     resolved = spec_of(job, spec.given())
     return replace(prepared, origin=Origin(spec, resolved, job_objects(job), script_seed=seed)), terms, resolved
 

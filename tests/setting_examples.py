@@ -77,6 +77,7 @@ EXAMPLES = {
     "size": [2, 3],
     "loss": "mae",
     "job": "other.py",
+    "script_args": ["four", "rows"],
     "tokenizer": "tokenizer",
     "drawn_epochs": 1,
     "model_definition": '{"version":1}',

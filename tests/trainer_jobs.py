@@ -153,3 +153,16 @@ def sft_trainer(folder, kind=None, parts=None, **arguments):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("huggingface_hub.constants.HF_HUB_DISABLE_TELEMETRY", True)
         return (kind or SFTTrainer)(args=options, processing_class=tokenizer(), **parts)
+
+
+def dpo_trainer(folder, parts=None, **arguments):
+    from datasets import Dataset
+    from trl import DPOConfig, DPOTrainer
+
+    pairs = [{"prompt": f"{count}:", "chosen": "1 " * count, "rejected": "no" * (count % 3)} for count in range(1, 7)]
+    dataset = Dataset.from_list(pairs)
+    parts = {"model": language_model(), "train_dataset": dataset, "eval_dataset": dataset, **(parts or {})}
+    options = DPOConfig(str(folder), **ARGUMENTS | {"bf16": False, "pad_to_multiple_of": 16} | arguments)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("huggingface_hub.constants.HF_HUB_DISABLE_TELEMETRY", True)
+        return DPOTrainer(args=options, processing_class=tokenizer(), **parts)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ...client.training.preflight import check_data, check_path
-from ...common.options import Heading, option, stacked
+from ...common.options import Heading, option, stacked, was_given
 from ...common.phases import begin_phase
 from ...frontend.spec import JobSpec, TrainSpec
 from ...protocol.errors import LocalError
@@ -120,7 +121,23 @@ def training_options(command: Command) -> Command:
     return stacked(*options, bundled("options", TrainOptions))(command)
 
 
-@submit.command("train")
+class _ScriptCommand(click.Command):
+    """A command that takes the words after `--` as the setting `script_args`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if "--" in args:
+            own_words = args[: args.index("--")]
+            script_words = args[len(own_words) + 1 :]
+            values = self.make_parser(ctx).parse_args(list(own_words))[0]
+            job_words = []
+            if not was_given(values.get("job")) and (len(script_words) == 1 or not was_given(values.get("config"))):
+                job_words = script_words[:1]  # `-- JOB` names a file that may begin with a dash.
+            if arguments := script_words[len(job_words) :]:
+                args = [*own_words, "--script-args", json.dumps(arguments), "--", *job_words]
+        return super().parse_args(ctx, args)
+
+
+@submit.command("train", cls=_ScriptCommand)
 @spec_options(TrainSpec)
 @training_options
 def submit_train(spec: TrainSpec, options: TrainOptions) -> int:
@@ -129,7 +146,7 @@ def submit_train(spec: TrainSpec, options: TrainOptions) -> int:
     JOB is a Python file that defines `model`, `data` and the training settings; it is executed only on this machine. A
     script that calls a Hugging Face `trainer.train()` also works, as does a JSON or TOML file with a model graph. Flags
     override the job file. The worker and its jurors can read the captured model and the data, and so can their
-    replacements after a failover.
+    replacements after a failover. The words after `--` are passed to the Python file.
     """
     return submit_job_file(spec, options)
 

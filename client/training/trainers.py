@@ -5,14 +5,18 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import redirect_stdout
+from pathlib import Path
 from typing import Any
 
+import msgspec
 import torch
 
 from ...common.screen import print_notes
 from ...executor.data.tensors import read_tensors
 from ...frontend.capture.step import LOSS_PREFIXES
+from ...frontend.finetuning.settings import QUANTIZATION_FILE, BaseQuantization
 from ...frontend.jobs.job import PreparedJob
+from ...frontend.jobs.quantization import has_nf4
 from ...frontend.trainers.results import save_model, update_state
 from ...protocol.errors import LocalError
 from ..requester.result import Result
@@ -44,6 +48,9 @@ def continue_script(prepared: PreparedJob, result: Result, rows: Sequence[Mappin
     with redirect_stdout(sys.stderr):  # Standard output has the command's result, which may be JSON.
         try:
             folder = save_model(prepared.trainer.trainer)
+            if has_nf4(prepared.model):  # Exporting and serving the adapter read this file.
+                quantization = BaseQuantization("nf4", prepared.order.precision)
+                Path(folder, QUANTIZATION_FILE).write_bytes(msgspec.json.encode(quantization))
         except OSError as error:
             fix = "load the job's weights with model.load_state_dict(..., strict=False)"
             raise LocalError(f"cannot be written: {error}", field="output_dir", fix=fix) from error

@@ -39,8 +39,9 @@ def needs_upcast(node: GraphNode, device: torch.device) -> bool:
 def upcast(function: Function) -> Function:
     """Wrap a bf16 operator to compute in float32 and round once. The caller must install the saved-tensor hooks."""
 
-    def run(*args: Any, **kwargs: Any) -> Any:
-        return _to_bfloat16(function(*_to_float32(args), **{key: _to_float32(value) for key, value in kwargs.items()}))
+    def run(*args: Any, out: Tensor | None = None, **kwargs: Any) -> Any:
+        result = function(*_to_float32(args), **{key: _to_float32(value) for key, value in kwargs.items()})
+        return _to_bfloat16(result) if out is None else out.resize_(result.shape).copy_(result)
 
     return run
 

@@ -184,6 +184,8 @@ def _call_mixed(func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> An
     if torch.bfloat16 not in types:
         return func(*args, **kwargs)
     if autocast_enabled() and (name in _FLOAT32_FUNCTIONS or torch.float32 in types):
+        if kwargs.get("out") is not None:  # Autocast leaves such calls alone, and a copy would get the result.
+            return func(*args, **kwargs)
         args, kwargs = pytree.tree_map_only(Tensor, _upcast_bf16, (args, kwargs))
     elif name in _SLOW_FUNCTIONS and torch.float32 not in types and _lacks_fast_bf16(tensors):
         func = through_float32(func)

@@ -7,12 +7,14 @@ So it is limited to families of transformers for which the tests compare the res
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from types import MethodType
+from typing import Any
 
 from torch import Tensor, nn
+from torch.func import functional_call
 
 from ...executor.families import FAMILIES
 from ...executor.program.document import decode_document, encode_document
@@ -54,6 +56,39 @@ def few_layers(model: nn.Module) -> Iterator[None]:
         yield
 
 
+def has_equal_layers(model: nn.Module) -> bool:
+    """Return whether `capture_with_few_layers` would try to leave out layers."""
+    return _find_equal_layers(model) is not None
+
+
+@contextmanager
+def repeated_layers(model: nn.Module) -> Iterator[None]:
+    """Make one forward pass compute what the expanded graph would, so that it can be compared with the model's own.
+
+    The shortened model runs. After its first block, that block runs again with the weights of each omitted one.
+    """
+    if (equal_layers := _find_equal_layers(model)) is None:
+        yield
+        return
+    size = equal_layers.repetition.block_layers
+    layers = list(equal_layers.layers)
+    omitted_layers = layers[2 * size : (2 + equal_layers.repetition.omitted_blocks) * size]
+    calls = list[Any]()
+
+    def record_and_repeat(layer: nn.Module, args: Any, kwargs: Any, hidden_states: Any) -> Any:
+        calls.append((layer, args[1:], kwargs))
+        for index, omitted_layer in enumerate(omitted_layers if len(calls) == size else ()):
+            template, other_args, keywords = calls[index % size]
+            tensors = dict([*omitted_layer.named_parameters(), *omitted_layer.named_buffers()])
+            hidden_states = functional_call(template, tensors, (hidden_states, *other_args), keywords)
+        return hidden_states
+
+    with _shortened(equal_layers), ExitStack() as hooks:
+        for layer in layers[size : 2 * size]:
+            hooks.enter_context(layer.register_forward_hook(record_and_repeat, with_kwargs=True))
+        yield
+
+
 @contextmanager
 def _shortened(equal_layers: _EqualLayers) -> Iterator[None]:
     """Temporarily remove the middle layers.
@@ -92,7 +127,7 @@ def _find_equal_layers(model: nn.Module) -> _EqualLayers | None:
         for name, child in owner.named_children()
         if isinstance(child, nn.ModuleList) and len(child) == getattr(owner.config, "num_hidden_layers", None)
     ]
-    if len(stacks) != 1 or not all(map(_is_library_code, modules.values())):
+    if len(stacks) != 1 or not all(map(is_library_code, modules.values())):
         return None
     prefix, layers, config = stacks[0]
     if _shares_tensors(model, prefix):
@@ -116,7 +151,8 @@ def _shortest_repetition(prefix: str, signatures: Sequence[object]) -> Repetitio
     return None
 
 
-def _is_library_code(module: nn.Module) -> bool:
+def is_library_code(module: nn.Module) -> bool:
+    """Return whether a module's class, `forward` and hooks all come from a known library."""
     code = (type(module), module.forward, *module._forward_hooks.values(), *module._forward_pre_hooks.values())
     return all(str(getattr(function, "__module__", "")).startswith(_LIBRARIES) for function in code)
 

@@ -29,6 +29,11 @@ def fuse_layers(model: nn.Module) -> None:
             module.forward = MethodType(_long_rope, module)
 
 
+def has_fused_layers(model: nn.Module) -> bool:
+    """Return whether `fuse_layers` has replaced any layer of the model."""
+    return any(getattr(module.forward, "__module__", None) == __name__ for module in model.modules())
+
+
 def is_experts(module: nn.Module) -> bool:
     """Return whether a module holds one layer's experts in the standard Transformers layout."""
     flags = vars(module)
@@ -64,8 +69,11 @@ def _delta_net(self: Any, hidden_states: Tensor, attention_mask: Tensor | None =
         original_output: Tensor = type(self).forward(self, hidden_states, attention_mask=attention_mask, **kwargs)
         return original_output
     rows, tokens, _ = hidden_states.shape
-    unpacked = torch.arange(tokens, device=hidden_states.device).expand(rows, tokens)
-    positions = kwargs["packed"][0] if "packed" in kwargs else unpacked  # as `ModelLoss` passes them
+    positions = torch.arange(tokens, device=hidden_states.device).expand(rows, tokens)
+    if "packed" in kwargs:  # as `ModelLoss` passes them
+        positions = kwargs["packed"][0]
+    elif (sequence_ids := kwargs.get("seq_idx")) is not None:  # as the collators of TRL and Transformers pass them
+        positions = _capped_positions(sequence_ids, max(1, self.conv_kernel_size - 1))
     if attention_mask is not None:
         hidden_states = (hidden_states * attention_mask[:, :, None]).to(hidden_states.dtype)
 
@@ -95,3 +103,10 @@ def _delta_net(self: Any, hidden_states: Tensor, attention_mask: Tensor | None =
     gate = self.in_proj_z(hidden_states).reshape(-1, self.head_v_dim)
     output: Tensor = self.out_proj(self.norm(result, gate).reshape(rows, tokens, -1))
     return output
+
+
+def _capped_positions(sequence_ids: Tensor, limit: int) -> Tensor:
+    """Return each token's position within its sequence, or `limit` if that is less."""
+    earlier_ids = functional.pad(sequence_ids, (limit, 0), value=-1)
+    tokens = sequence_ids.shape[1]
+    return torch.stack([earlier_ids[:, start : start + tokens] == sequence_ids for start in range(limit)]).sum(0)

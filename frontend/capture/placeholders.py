@@ -15,9 +15,11 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 from torch._subclasses.fake_tensor import FakeTensor
+from torch.nn.modules.module import register_module_parameter_registration_hook
 
 from ...protocol.errors import LocalError
 
+LINK = "_cyxnode_hub_tensor"  # the attribute by which `link_to_hub` marks a parameter
 _aten = torch.ops.aten
 _COPIES = (_aten.detach.default, _aten.alias.default, _aten.clone.default)
 _FLOATS = (torch.float32, torch.bfloat16, torch.float16)
@@ -99,3 +101,17 @@ def weights_follow() -> Iterator[None]:
 def stays_shapes_only(module: nn.Module) -> bool:
     """Return whether the module lacks weights and will not be captured again with them."""
     return not _WEIGHTS_FOLLOW.get() and is_shapes_only(module)
+
+
+@contextmanager
+def parameters_on_meta() -> Iterator[None]:
+    """Move new parameters to the meta device before they are initialized.
+
+    Buffers stay real, because checkpoints omit some of them.
+    """
+
+    def to_meta(module: nn.Module, name: str, parameter: nn.Parameter) -> nn.Parameter | None:
+        return None if parameter.is_meta else nn.Parameter(parameter.to("meta"), parameter.requires_grad)
+
+    with register_module_parameter_registration_hook(to_meta):  # type: ignore[arg-type]
+        yield

@@ -17,6 +17,8 @@ from transformers import AttentionInterface
 from ...executor.data.token_stream import NOT_PADDING, POSITIONS, SEQUENCE_IDS
 from ...executor.program.fused import IGNORED
 from ...executor.program.operators import fused_linear_cross_entropy, fused_packed_attention
+from ..capture.reduced_model import LENGTHS, sample_row
+from ..capture.substitute_checks import check_substitute
 from ..jobs.definition import Job
 from ..jobs.recipe import warn
 from .head import LOSS_FUNCTION, Head, override_attribute, probe_head
@@ -131,6 +133,11 @@ def with_chunked_loss(job: Job) -> Job:
         positions = {} if loss.packing is None else {POSITIONS: torch.arange(tokens.shape[1])[None]}
         return loss.outputs(model, {"input_ids": tokens, "labels": tokens, **positions})
 
+    if loss.packing is not None:
+        tokens, positions = sample_row()
+        sample_loss = replace(loss, packing=Packing({sum(LENGTHS): (len(LENGTHS), max(LENGTHS))}))
+        sample = {"input_ids": tokens, POSITIONS: positions}
+        check_substitute(model, lambda copy: sample_loss.outputs(copy, sample).logits, "packed attention")
     if (head := probe_head(model, forward)) is None:
         warn(
             "the loss holds all logits in memory, since this model's loss is not the cross entropy of one linear layer"

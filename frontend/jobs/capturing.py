@@ -14,6 +14,7 @@ from ..capture.capture import CapturedTraining
 from ..capture.equal_layers import capture_with_few_layers
 from ..capture.large_batches import capture_cheaply
 from ..capture.step import TrainingStep as CapturedStep
+from ..capture.substitute_checks import can_omit_layers, check_fused_layers
 from .class_loss import ClassLossCall, Step, counting_items
 from .fitting import model_loss
 from .optimizers import optimizer_object, training_only, warn_of_unused
@@ -35,6 +36,7 @@ def capture_training(
     """
     optimizer = optimizer_object(recipe)
     warn_of_unused(recipe)
+    check_fused_layers(model)
 
     @cache
     def occurs(target: int) -> bool:
@@ -49,7 +51,8 @@ def capture_training(
     capture = partial(capture_cheaply, model, counting_step, batch, needs_comparison=not is_objective(step), **options)
     with training_only(optimizer, CapturedStep(model, counting_step, paired=False)):
         reads_no_layer = is_objective(step) or step is model_loss or getattr(step, "reads_no_layer", False)
-        if reads_no_layer and capture_options.get("attach") is None:  # `attach` reads every layer
+        # `attach` reads every layer.
+        if reads_no_layer and capture_options.get("attach") is None and can_omit_layers(model):
             return capture_with_few_layers(model, capture)
         return capture()
 

@@ -80,6 +80,12 @@ class RemoteTensor:
         """A tuple of just this tensor, for compatibility with `StackedTensor`."""
         return (self,)
 
+    def read_cached(self) -> bytes:
+        """Read the tensor's bytes from the cache of `from_pretrained`, into which its file is downloaded first."""
+        with download_file(self.file).open("rb") as stream:
+            stream.seek(self.offset)
+            return stream.read(self.nbytes)
+
     def download(self) -> bytes:
         """Download only this tensor's bytes. Raises LocalError or TransientError."""
         with _errors_explained(self.file.repository):

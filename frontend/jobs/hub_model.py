@@ -6,24 +6,22 @@ import re
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from fnmatch import fnmatchcase
 from pathlib import PurePosixPath
 from typing import Any, TypeVar, cast
 
 import torch
 from torch import Tensor, nn
-from torch.nn.modules.module import register_module_parameter_registration_hook
 
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ..capture.fused_layers import fuse_layers
-from ..capture.placeholders import Placeholder
+from ..capture.placeholders import LINK, Placeholder, parameters_on_meta
 from ..capture.pretrained import is_pretrained
 from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteFile, RemoteTensor, read_index
 from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint, warn_of_unused
-from .hub_weights import FLOAT_TYPES, LINK
+from .hub_weights import FLOAT_TYPES
 from .model_notes import LOADED
 
 Module = TypeVar("Module", bound=nn.Module)
@@ -76,6 +74,18 @@ def from_hub(
     return model
 
 
+def from_configuration(repository: str, kind: Any, config: Any, revision: str, dtype: torch.dtype | None) -> Any:
+    """Build a model like `from_hub`, from a model class and a loaded configuration of Transformers."""
+    weights = getattr(config, "transformers_weights", None) or WEIGHTS
+    index = _index(repository, revision, weights.removesuffix(".index.json"))
+    _configuration(kind, next(iter(index.values())).file, {})  # Refuses a repository with an adapter.
+    config.name_or_path = repository
+    dtype = dtype or _default_dtype(config, index)
+    model = _without_weights(lambda: kind._from_config(config, dtype=dtype))
+    _fill_weights(model, index, dtype, ())
+    return model
+
+
 def _index(repository: str, revision: str, weights: str) -> dict[str, RemoteTensor]:
     if not (index := read_index(repository, revision, weights)):
         raise LocalError(f"{repository} has no weights of a supported dtype", field="hub", fix="use another one")
@@ -94,7 +104,7 @@ def shapes_only(build: Callable[[], object]) -> nn.Module:
 
 def _without_weights(build: Callable[[], object]) -> nn.Module:
     """Call `build` with all parameters created on the meta device. Raises LocalError."""
-    with _parameters_on_meta():
+    with parameters_on_meta():
         model = build()
     if not isinstance(model, nn.Module):
         raise LocalError(f"returns {type(model).__name__}", field="architecture", fix="return a torch.nn.Module")
@@ -181,20 +191,6 @@ def _default_dtype(settings: Any, index: Mapping[str, RemoteTensor]) -> torch.dt
         stacklevel=3,
     )
     return stored_dtype
-
-
-@contextmanager
-def _parameters_on_meta() -> Iterator[None]:
-    """Move new parameters to the meta device before they are initialized.
-
-    Buffers stay real, because checkpoints omit some of them.
-    """
-
-    def to_meta(module: nn.Module, name: str, parameter: nn.Parameter) -> nn.Parameter | None:
-        return None if parameter.is_meta else nn.Parameter(parameter.to("meta"), parameter.requires_grad)
-
-    with register_module_parameter_registration_hook(to_meta):  # type: ignore[arg-type]
-        yield
 
 
 def _fill_weights(

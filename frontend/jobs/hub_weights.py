@@ -26,14 +26,13 @@ from ...protocol.hub import HubFile, HubTensor, StoredType
 from ...protocol.limits.data import HUB_FILES_MAX, STORED_MAX_BYTES
 from ...protocol.limits.shared import SPEC_MAX_BYTES
 from ...protocol.order import AnyOrder
-from ..capture.placeholders import Placeholder
+from ..capture.placeholders import LINK, Placeholder
 
 if TYPE_CHECKING:
     from .hub_index import RemoteFile, RemoteTensor
     from .hub_names import StoredWeight
 
 FLOAT_TYPES: tuple[str, ...] = get_args(StoredType)
-LINK = "_cyxnode_hub_tensor"  # the attribute by which `link_to_hub` marks a parameter
 _FILE_LIST_MAX_BYTES = SPEC_MAX_BYTES - 2_048  # 2,048 bytes are enough for the rest of an order.
 
 

@@ -17,12 +17,14 @@ from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.buyer.terms import TERMS, JobTerms, terms_of
 from ..spec.graph_request import SUFFIXES, read_request
+from ..trainers.deferred_weights import load_deferred
 from ..trainers.discovery import run_file
 from .file_names import settings_in
 from .frozen_record import check_frozen, recorded_seed, seeded
 from .graph_job import graph_job
 from .job import Job
 from .module import load_weights, read_weights
+from .script_loading import check_has_adapter, load_for_nodes
 from .settings import job_and_rest, overridden
 
 OTHER_NAMES = (*TERMS, "pin")  # The settings of `train` that are not fields of a Job.
@@ -52,6 +54,7 @@ def read_trained_job(path: Path, weights: Path, precision: Precision | None = No
         job, terms = read_job(path, {"precision": precision})
     if not isinstance(job.model, nn.Module):
         raise LocalError(f"is {type(job.model).__name__}", field="model", fix="give a torch.nn.Module")
+    load_deferred(job.model.parameters())
     load_weights(job.model, weights)
     check_frozen(job.model, tensors)
     return job, terms
@@ -59,11 +62,16 @@ def read_trained_job(path: Path, weights: Path, precision: Precision | None = No
 
 def _python_job(path: Path, overrides: Mapping[str, Any], patience: int | None) -> tuple[Job, dict[str, Any]]:
     _check_exists(path)
-    script = run_file(path)
+    overrides = dict(overrides)
+    script = run_file(path, overrides.pop("script_args", ()), load_for_nodes)
     if script.trainer is not None:
+        check_has_adapter(script.trainer.model)
         job, terms = job_and_rest({"model": script.trainer, "patience": patience, **overrides}, TERMS)
         return replace(job, data=replace(job.data, script=script)), terms
     variables = script.variables
+    for value in variables.values():
+        if isinstance(value, nn.Module):  # The file looked like a Trainer's script, but is a job file.
+            load_deferred(value.parameters())
     if callable(variables.get("precision")):  # a function of that name is a metric
         del variables["precision"]
     if "gpus" in overrides:  # The warnings about the file's own `gpus` no longer apply.

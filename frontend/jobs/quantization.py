@@ -32,6 +32,11 @@ def mark_nf4(weight: Tensor) -> None:
     setattr(weight, _NF4, True)
 
 
+def has_nf4(model: nn.Module) -> bool:
+    """Return whether any weight of the model is marked."""
+    return any(hasattr(weight, _NF4) for weight in model.parameters())
+
+
 def with_quantization(captured: CapturedTraining) -> CapturedTraining:
     """Return the capture with the marked weights listed in its document."""
     marked_names = {name for name, parameter in captured.parameters.items() if hasattr(parameter, _NF4)}

@@ -58,7 +58,8 @@ def _obstacle_to_padding(
 ) -> str:
     """Return why the batches cannot be padded to `shapes`, or "". Batches are tried until each column has grown."""
     if is_shapes_only(model):
-        return "padding cannot be checked without the model's weights"
+        is_checked = getattr(step, "ignores_padding", False)  # A Trainer's loss is checked on a reduced copy.
+        return "" if is_checked else "padding cannot be checked without the model's weights"
     padded_plan = replace(plan, shapes=tuple(shapes))
     growth = _column_sizes(shapes) - _column_sizes(plan.shapes)
     unchecked = growth.any(0)

@@ -50,7 +50,7 @@ def _pad_value(name: str, column: Array, batches: Iterator[tuple[Array, list[int
     """Infer what the collator pads with: by the column's name, or as the value that examples repeat at their end."""
     if is_label_column(name, column):
         return IGNORED
-    if name.endswith("attention_mask") or column.ndim != 2:
+    if name.endswith(("attention_mask", "completion_mask")) or column.ndim != 2:
         return 0
     repeats = Counter[Any]()
     for rows, (size,) in batches:

@@ -87,6 +87,15 @@ class TrainSpec(ModuleSpec, frozen=True, kw_only=True):
             is_path=True,
         ),
     ] = UNSET
+    script_args: Annotated[
+        tuple[str, ...] | UnsetType,
+        Setting(
+            Names("a list of words"),
+            "The Python file's own command line arguments, which may also follow `--`.",
+            group=Heading.DATA,
+            metavar="WORDS",
+        ),
+    ] = UNSET
     data: Annotated[
         str | UnsetType,
         Setting(

@@ -23,12 +23,16 @@ HONOURED = frozenset(
         # These become settings of the job.
         "output_dir", "max_grad_norm", "bf16", "eval_strategy", "eval_steps", "per_device_eval_batch_size",
         "eval_on_start", "save_strategy", "save_steps", "load_best_model_at_end", "metric_for_best_model",
-        "greater_is_better", "report_to", "run_name",
+        "greater_is_better", "report_to", "run_name", "fp16",
         # SFTConfig
         "model_init_kwargs", "trust_remote_code", "router_aux_loss_coef", "chat_template_path", "dataset_text_field",
         "dataset_kwargs", "eos_token", "pad_token", "max_length", "truncation_mode", "shuffle_dataset", "packing",
         "packing_strategy", "padding_free", "pad_to_multiple_of", "eval_packing", "completion_only_loss",
         "assistant_only_loss", "loss_type",
+        # DPOConfig. `dpo.py` refuses the values that its loss does not implement.
+        "beta", "loss_weights", "label_smoothing", "disable_dropout", "f_divergence_type", "f_alpha_divergence_coef",
+        "ld_alpha", "use_weighting", "discopop_tau", "sync_ref_model", "ref_model_mixup_alpha", "ref_model_sync_steps",
+        "precompute_ref_log_probs", "precompute_ref_batch_size",
         # sentence-transformers
         "prompts", "batch_sampler", "multi_dataset_batch_sampler", "router_mapping", "learning_rate_mapping",
     }
@@ -68,7 +72,6 @@ REPORTED = {
 """What happens instead, for each field that is not applied and does not change the weights."""
 _SEVERAL_GPUS = "leave it out; gpus=N trains on several GPUs"
 REFUSED = {
-    "fp16": 'set bf16=True instead, or give precision="bf16" (--precision bf16)',
     "neftune_noise_alpha": "leave it out",
     "resume_from_checkpoint": "load the checkpoint with from_pretrained, and train it with a new optimizer",
     "deepspeed": _SEVERAL_GPUS,

@@ -5,8 +5,11 @@ from __future__ import annotations
 import inspect
 import re
 import sys
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Any
 
+from ...protocol.errors import LocalError
 from ..capture.places import is_user_file
 from ..datasets.notes import warn
 from .script import Script
@@ -15,24 +18,28 @@ _TRAINER_LIBRARY = re.compile(rb"\b(from|import) +(transformers|trl|sentence_tra
 _SUBMITS_JOBS = re.compile(rb"cyxnode\.(train|finetune|Client)\b|from cyxnode\b|import cyxnode as")
 
 
-def run_file(path: Path) -> Script:
+def run_file(path: Path, arguments: Sequence[str], load: Callable[..., Any]) -> Script:
     """Run a file to its end or to `trainer.train()`. Raises LocalError.
 
     A job file's `if __name__ == "__main__"` block never runs. A Trainer's script usually trains there, so it is run
-    again as `__main__` once it has turned out not to be a job file.
+    again as `__main__` once it has turned out not to be a job file. In such a script, `load` replaces
+    `from_pretrained`.
     """
-    script = Script(path, "job")
+    try:
+        source = path.read_bytes()
+    except OSError as error:
+        raise LocalError(f"cannot be read: {error.strerror}", field=str(path), fix="check its permissions") from error
+    names_trainer = b"Trainer" in source and _TRAINER_LIBRARY.search(source) is not None
+    script = Script(path, "job", arguments, load if names_trainer and b".train(" in source else None)
     script.start()
-    source = path.read_bytes()
     if script.trainer is not None or b"__main__" not in source or _SUBMITS_JOBS.search(source):
         return script
     names = {name.lower() for name in script.variables}
-    names_trainer = b"Trainer" in source and _TRAINER_LIBRARY.search(source)
     if names >= {"model", "data"}:
         if names_trainer:
             warn(str(path), ["defines model and data, so its Trainer is not used; to use it, rename data"])
     elif names_trainer or ("model" not in names and _imports_trainer(script)):
-        script = Script(path, "__main__")
+        script = Script(path, "__main__", arguments, load)
         script.start()
     return script
 

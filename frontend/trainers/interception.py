@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from functools import wraps
+from functools import partial, wraps
 from importlib.abc import MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
@@ -13,13 +13,20 @@ from typing import Any
 
 import torch
 
+from .deferred_weights import has_deferred_weights
+
 
 @contextmanager
-def intercepting(train: Callable[..., Any], trainers: Sequence[Any] = ()) -> Iterator[None]:
-    """Call `train(trainer, ...)` in place of the method, for `Trainer`, for `trainers` and for new Trainers."""
+def intercepting(
+    train: Callable[..., Any], trainers: Sequence[Any] = (), load: Callable[..., Any] | None = None
+) -> Iterator[None]:
+    """Call `train(trainer, ...)` in place of the method, for `Trainer`, for `trainers` and for new Trainers.
+
+    If `load` is given, a model's `from_pretrained` calls it, with the real function before its own arguments.
+    """
     with ExitStack() as stack:
 
-        def patch(owner: type, name: str, function: Callable[..., Any]) -> None:
+        def patch(owner: type, name: str, function: object) -> None:
             stack.callback(setattr, owner, name, vars(owner)[name])
             setattr(owner, name, function)
 
@@ -36,19 +43,39 @@ def intercepting(train: Callable[..., Any], trainers: Sequence[Any] = ()) -> Ite
                 initialize(trainer, *args, **kwargs)
 
             patch(module.Trainer, "__init__", initialize_and_redirect)
+            patch(module.Trainer, "_move_model_to_device", _unless_deferred(module.Trainer._move_model_to_device))
             for kind in (module.Trainer, *map(type, trainers)):
                 redirect(kind)
 
         def patch_arguments(module: ModuleType) -> None:
             patch(module.TrainingArguments, "__post_init__", _without_gpu(module.TrainingArguments.__post_init__))
 
-        patches = {"transformers.trainer": patch_trainer, "transformers.training_args": patch_arguments}
+        def patch_models(module: ModuleType) -> None:
+            if load is not None:
+                original = module.PreTrainedModel.from_pretrained.__func__
+                patch(module.PreTrainedModel, "from_pretrained", classmethod(wraps(original)(partial(load, original))))
+
+        patches = {
+            "transformers.modeling_utils": patch_models,
+            "transformers.trainer": patch_trainer,
+            "transformers.training_args": patch_arguments,
+        }
         for name in patches.keys() & sys.modules.keys():
             patches[name](sys.modules[name])
         finder = _PatchingFinder(patches)
         sys.meta_path.insert(0, finder)
         stack.callback(sys.meta_path.remove, finder)
         yield
+
+
+def _unless_deferred(move: Callable[..., None]) -> Callable[..., None]:
+    """Wrap a Trainer's placement of its model, which would download all weights to put them on a local GPU."""
+
+    def move_loaded_model(trainer: Any, model: Any, device: torch.device) -> None:
+        if not has_deferred_weights(model):
+            move(trainer, model, device)
+
+    return move_loaded_model
 
 
 def _without_gpu(validate: Callable[[Any], None]) -> Callable[[Any], None]:

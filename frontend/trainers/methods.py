@@ -37,7 +37,7 @@ REPORTED = frozenset(
 )  # fmt: skip
 _KNOWN_SUBCLASSES = {
     "transformers": ("Seq2SeqTrainer",),
-    "trl": ("SFTTrainer", "_BaseTrainer", "BaseTrainer"),
+    "trl": ("SFTTrainer", "DPOTrainer", "_BaseTrainer", "BaseTrainer"),
     "sentence_transformers": ("SentenceTransformerTrainer", "BaseTrainer"),
 }
 """By package, the subclasses whose overrides of the training loop leave the weights as they are."""
@@ -51,6 +51,8 @@ def check_methods(trainer: Any) -> list[str]:
             warnings.append(f"{owner}.{name} is not called during training")
         elif name not in HONOURED | WITHOUT_EFFECT:
             fix = "move the change into compute_loss, the data collator, create_optimizer or create_scheduler"
+            if type(trainer).__module__.startswith("trl."):
+                fix = "of TRL's trainers, use SFTTrainer or DPOTrainer"
             message = "overrides a part of the Trainer's loop, which nodes do not run"
             raise LocalError(message, field=f"{owner}.{name}", fix=fix)
     return warnings

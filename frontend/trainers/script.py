@@ -9,7 +9,7 @@ from __future__ import annotations
 import runpy
 import sys
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -26,10 +26,12 @@ _paused = set[greenlet]()  # Collecting a suspended greenlet would unwind it.
 
 
 class Script:
-    """One run of a Python file, under the module name `name`."""
+    """One run of a Python file, under the module name `name` and with the command line `arguments`."""
 
-    def __init__(self, path: Path, name: str) -> None:
+    def __init__(self, path: Path, name: str, arguments: Sequence[str], load: Callable[..., Any] | None) -> None:
         self.path = path
+        self._arguments = arguments
+        self._load = load  # The replacement for `from_pretrained`, as `intercepting` takes it.
         self.variables: dict[str, Any] = {}
         """The file's global variables, once it has ended."""
         self.trainer: Any = None
@@ -53,8 +55,9 @@ class Script:
         self.variables = runpy.run_path(str(self.path), run_name=self._name)
 
     def _switch(self, *values: Any) -> None:
+        trainers = [] if self.trainer is None else [self.trainer]
         try:
-            with self._environment(), intercepting(self._pause, [] if self.trainer is None else [self.trainer]):
+            with self._environment(), intercepting(self._pause, trainers, self._load):
                 self._greenlet.switch(*values)
         except LocalError:
             raise
@@ -89,7 +92,7 @@ class Script:
         folder = str(self.path.resolve().parent)
         sys.path.insert(0, folder)
         arguments = sys.argv
-        sys.argv = [str(self.path)]  # Hide our own arguments from the file's argparse.
+        sys.argv = [str(self.path), *self._arguments]  # Hide our own arguments from the file's argparse.
         outer_module = sys.modules.get(self._name)
         if self._module is not None:
             sys.modules[self._name] = self._module
@@ -108,7 +111,7 @@ class Script:
         if self.trainer is not None:
             fix = "the job is complete and its model is saved, so run only the remaining lines again"
         elif isinstance(error, SystemExit):
-            fix = "a job file gets no command line arguments and must not exit: give its options defaults"
+            fix = "a job file must not exit: give its options defaults, or write its command line arguments after --"
         path = str(self.path)
         lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == path]
         if isinstance(error, SyntaxError) and error.filename == path:

@@ -12,21 +12,29 @@ from torch import nn
 
 from ...common.phases import begin_phase
 from ...protocol.causes import headline_of
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, TransientError
 from ...protocol.limits.compute import ACCUMULATION_MAX
+from ..capture.fused_layers import fuse_layers
 from ..capture.places import error_location
 from ..datasets.notes import warn
 from .arguments import check_arguments
 from .batches import RecordedBatches, planned_steps, record_training, record_validation
 from .callbacks import check_callbacks, check_loss_reads_no_callback, reporters_of
+from .deferred_weights import load_deferred
+from .dpo import is_dpo, prepare_dpo
 from .evaluation import evaluation_settings, validation_loader
 from .loss import step_of
 from .methods import check_methods
 from .overrides import APPLIED, copy_with
+from .packing import check_packing
 from .script import Script
 
 _DISABLED_BY_NONE = ("clip", "save_steps")
 _TORCH_OPTIMIZERS = ("adamw_torch", "adamw_torch_fused", "sgd")
+_ADAMW_VARIANTS = (
+    "adamw_8bit", "adamw_bnb_8bit", "paged_adamw_8bit", "paged_adamw_32bit", "adamw_torch_8bit", "adamw_torch_4bit",
+    "adamw_apex_fused",
+)  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +62,7 @@ def trainer_settings(trainer: Any, overrides: Mapping[str, Any]) -> dict[str, An
     changes = {name: value for name, value in overrides.items() if value is not None or name in _DISABLED_BY_NONE}
     try:
         return _settings_of(trainer, changes)
-    except (LocalError, Warning):
+    except (LocalError, TransientError, Warning):
         raise
     except Exception as error:  # The user's dataset, collator and methods can raise anything.
         message = f"{type(error).__name__}: {headline_of(error)}"
@@ -65,6 +73,9 @@ def trainer_settings(trainer: Any, overrides: Mapping[str, Any]) -> dict[str, An
 def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
     trainer = copy_with(original, overrides)
     arguments = trainer.args
+    if is_dpo(trainer):
+        prepare_dpo(trainer)
+    notes = _use_equivalents(arguments)
     warn("Trainer", [*check_methods(trainer), *check_arguments(arguments), *check_callbacks(trainer)])
     _check_optimization(trainer)
     begin_phase("reading the Trainer's batches")
@@ -81,7 +92,7 @@ def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
         **evaluation_settings(trainer, overrides, steps),
         **{name: value for name, value in overrides.items() if name not in APPLIED},
     }
-    notes = _prepare_model(trainer)
+    notes += _prepare_model(trainer)
     trainer.state.max_steps = steps
     trainer.create_optimizer()
     trainer.create_scheduler(num_training_steps=steps)
@@ -90,6 +101,8 @@ def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
         warn("Trainer", ["batch norm's running statistics count an epoch's last batch repeatedly, to fill its step"])
     loader = validation_loader(trainer, settings)
     validation = None if loader is None else record_validation(trainer, loader, train)
+    for batches in filter(None, (train, validation)):
+        check_packing(trainer.model, batches.columns)
     settings |= {
         "data": TrainerData(original, train, validation, notes),
         "loss": step_of(trainer, original, train),
@@ -102,6 +115,19 @@ def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
     }
     check_loss_reads_no_callback(trainer, settings["loss"])
     return {name: value for name, value in settings.items() if value is not None}
+
+
+def _use_equivalents(arguments: Any) -> tuple[str, ...]:
+    """Replace the arguments for which nodes have a close equivalent, and return notes for the user."""
+    notes = []
+    if arguments.fp16:
+        arguments.fp16 = False
+        arguments.bf16 = True
+        notes.append("fp16 is replaced by bf16, which needs no loss scaling")
+    if (name := getattr(arguments.optim, "value", arguments.optim)) in _ADAMW_VARIANTS:
+        arguments.optim = "adamw_torch"
+        notes.append(f"{name} is replaced by PyTorch's AdamW, whose state is float32")
+    return tuple(notes)
 
 
 def _check_optimization(trainer: Any) -> None:
@@ -123,14 +149,16 @@ def _prepare_model(trainer: Any) -> tuple[str, ...]:
 
     model: nn.Module = trainer.model
     if getattr(model, "is_quantized", False):
-        fix = 'load it without quantization_config, or use cyxnode.finetune with quantize="nf4"'
+        fix = "load an unquantized repository; under `cyxnode submit train`, a BitsAndBytesConfig then gives NF4"
         raise LocalError("is quantized by a library whose kernels nodes do not run", field="model", fix=fix)
+    load_deferred(parameter for parameter in model.parameters() if parameter.requires_grad)
+    fuse_layers(model)
     model.train()
     has_tokenizer = isinstance(trainer.processing_class, PreTrainedTokenizerBase | ProcessorMixin)
     if has_tokenizer and hasattr(model, "config") and hasattr(trainer_utils, "align_special_tokens"):
         trainer_utils.align_special_tokens(model, trainer.processing_class)
     trained_types = {parameter.dtype for parameter in model.parameters() if parameter.requires_grad}
-    if trained_types & {torch.bfloat16, torch.float16}:
+    if trained_types & {torch.bfloat16, torch.float16} or getattr(model, "dtype", None) == torch.float16:
         model.float()
         return ("the model is converted from half precision to float32, in which nodes keep trained weights",)
     return ()

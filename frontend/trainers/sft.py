@@ -1,13 +1,11 @@
 """Gives TRL's `SFTTrainer` a loss that can be traced.
 
 Its own `compute_loss` reads tensor values for its log, and has a custom backward pass. The replacement is compared with
-it on a batch whenever the weights are here, so a loss that it does not reproduce is refused.
+it on a batch, so a loss that it does not reproduce is refused.
 """
 
 from __future__ import annotations
 
-import copy
-import sys
 from collections.abc import Mapping
 from typing import Any
 
@@ -19,22 +17,10 @@ from ...executor.data.columns import IGNORED
 from ...executor.program.operators import fused_linear_cross_entropy
 
 
-def with_traceable_loss(trainer: Any) -> Any:
-    """Return a copy of an `SFTTrainer` with the replacement loss. Any other Trainer is returned as it is."""
-    module = sys.modules.get("trl.trainer.sft_trainer")
-    if module is None or not isinstance(trainer, module.SFTTrainer):
-        return trainer
-    kind = type("SFTTrainer", (module.SFTTrainer,), {"compute_loss": _compute_loss})
-    if type(trainer) is not module.SFTTrainer:  # A subclass reaches the replacement through `super()`.
-        kind = type(type(trainer).__name__, (type(trainer), kind), {"__module__": type(trainer).__module__})
-    traceable_trainer = copy.copy(trainer)
-    traceable_trainer.__class__ = kind
-    return traceable_trainer
-
-
-def _compute_loss(
+def sft_loss(
     trainer: Any, model: Any, inputs: Mapping[str, Any], return_outputs: bool = False, num_items_in_batch: Any = None
 ) -> Any:
+    """Compute what `SFTTrainer.compute_loss` does, without reading tensor values."""
     labels = inputs["labels"]
     model_inputs = {name: value for name, value in inputs.items() if name not in ("labels", "shift_labels")}
     model_inputs["use_cache"] = False
@@ -48,7 +34,7 @@ def _compute_loss(
         if has_router_loss := getattr(trainer, "aux_loss_enabled", False):
             model_inputs["output_router_logits"] = True
         targets = inputs.get("shift_labels", functional.pad(labels[:, 1:], (0, 1), value=IGNORED)).flatten()
-        entropies, outputs = _cross_entropies(model, model_inputs, targets, needs_logits=return_outputs)
+        entropies, outputs = cross_entropies(model, model_inputs, targets, needs_logits=return_outputs)
         if trainer.args.loss_type == "dft":  # Dynamic fine-tuning weights each token by its probability.
             entropies = entropies * torch.exp(-entropies.detach())
         items = (targets != IGNORED).sum() if num_items_in_batch is None else num_items_in_batch
@@ -59,7 +45,7 @@ def _compute_loss(
     return (loss, outputs) if return_outputs else loss
 
 
-def _cross_entropies(
+def cross_entropies(
     model: Any, inputs: Mapping[str, Any], targets: Tensor, *, needs_logits: bool
 ) -> tuple[Tensor, Any]:
     """Return each token's cross entropy and the model's outputs, if possible without holding all logits in memory."""

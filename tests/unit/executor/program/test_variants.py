@@ -102,3 +102,10 @@ def test_half_a_batch_repeats_the_first_half(rows, chosen):
     captured = capture(module, loss, batch, precision="bf16")
     halved = {name: chosen(one) for name, one in batch.items()}
     assert torch.equal(gradient(captured, batch, "half batch"), gradient(captured, halved))
+
+
+def test_an_upcast_product_writes_into_its_out_argument():
+    tile = torch.zeros(2, 4, dtype=torch.bfloat16)
+    ones = torch.ones(2, 2, dtype=torch.bfloat16)
+    upcasting.through_float32(torch.mm)(ones, ones, out=tile[:, :2])
+    assert tile.tolist() == [[2, 2, 0, 0]] * 2

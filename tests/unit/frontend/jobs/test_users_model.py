@@ -183,5 +183,5 @@ def test_a_job_file_gets_no_arguments_and_needs_no_batch_size(tmp_path, monkeypa
     (job := tmp_path / "job.py").write_text(JOB.format("torch.eye(4)"))
     assert read_predictions(job, None, None, None, {}).units == 1 and sys.argv == ["cyxnode", "submit"]
     job.write_text("import argparse\np = argparse.ArgumentParser()\np.add_argument('path')\np.parse_args()")
-    with pytest.raises(LocalError, match=r"job\.py:4: .*gets no command line arguments"):
+    with pytest.raises(LocalError, match=r"job\.py:4: .*command line arguments after --"):
         read_job(job)

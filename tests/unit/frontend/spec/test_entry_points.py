@@ -137,7 +137,7 @@ def test_python_signatures_have_the_names_and_defaults_of_the_spec(function, kin
 
 def test_train_declares_every_setting_and_no_other():
     keywords = {*inspect.signature(cyxnode.train).parameters, *TrainOptions.__annotations__}
-    assert TrainSpec.settings().keys() - keywords == {"job"}
+    assert TrainSpec.settings().keys() - keywords == {"job", "script_args"}
     assert keywords - TrainSpec.names() - {*TrainSpec.python_names} == {"module", "watch", "client", "more"}
 
 

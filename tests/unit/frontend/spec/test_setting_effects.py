@@ -35,6 +35,7 @@ FILE_SETTINGS = {"data": "rows.csv", "target": "y", "batch_size": 4, "epochs": 2
 FINETUNING = {"model": "tiny", "data": "chats.jsonl", "validation": 0.25}
 OUTPUTS = {"output", "tensorboard", "pin"}
 CHOSEN_BY_DATA = {
+    "script_args": ("import sys\ndata = torch.rand(2, 4, len(sys.argv)).unbind()", EXAMPLES["script_args"]),
     "size": ("data = 'images'\nsize = 4", EXAMPLES["size"]),
     "max_length": ("data = 'chats.jsonl'\ntokenizer = 'tiny'", 10),
     "tokenizer": ("data = 'chats.jsonl'\ntokenizer = 'tiny'", "other"),

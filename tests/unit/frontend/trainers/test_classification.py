@@ -18,10 +18,10 @@ BEST = {"eval_strategy": "epoch", "save_strategy": "epoch", "load_best_model_at_
 
 
 def test_every_field_is_in_exactly_one_class() -> None:
-    from trl import SFTConfig
+    from trl import DPOConfig, SFTConfig
 
     names = [*arguments.HONOURED, *arguments.WITHOUT_EFFECT, *arguments.REPORTED, *arguments.REFUSED]
-    all_fields = (*fields(Seq2SeqTrainingArguments), *fields(SFTConfig))
+    all_fields = (*fields(Seq2SeqTrainingArguments), *fields(SFTConfig), *fields(DPOConfig))
     assert [field.name for field in all_fields if names.count(field.name) != 1] == []
 
 
@@ -43,7 +43,7 @@ def test_an_unknown_field_is_named_unless_it_has_its_default(tmp_path) -> None:
             {},
             "neftune_noise_alpha, resume_from_checkpoint",
         ),
-        ({"optim": "paged_adamw_8bit"}, {}, "optim"),
+        ({"optim": "paged_lion_8bit"}, {}, "optim"),
         (BEST | {"metric_for_best_model": "accuracy"}, {}, "metric_for_best_model"),
         ({"num_train_epochs": 0}, {}, "Trainer"),
         ({}, {"data": [1]}, "data"),

@@ -9,6 +9,7 @@ import pytest
 import torch
 from safetensors.torch import save
 
+from commands import in_process
 from cyxnode.client.requester.result import Result
 from cyxnode.client.training.trainers import continue_script
 from cyxnode.frontend.jobs.job_file import read_job
@@ -107,3 +108,18 @@ def test_a_job_file_keeps_its_meaning(tmp_path) -> None:
     source = SCRIPT + "import torch\nmodel = torch.nn.Linear(1, 1)\ndata = 'digits'\n"
     with pytest.warns(UserWarning, match="its Trainer is not used"):
         assert read_job(write_script(tmp_path, source))[0].data == "digits"
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        (["script.py", "--", "--lr", "a, b", "", "--", "--help"], ["--lr", "a, b", "", "--", "--help"]),
+        (["--config", "run.toml", "--", "--lr", "1"], ["--lr", "1"]),
+        (["--", "script.py"], []),
+    ],
+)
+def test_a_script_gets_the_words_after_two_dashes(tmp_path, monkeypatch, words, expected) -> None:
+    monkeypatch.chdir(tmp_path)
+    write_script(tmp_path, "import sys\nsys.exit(str(sys.argv[1:]))")
+    (tmp_path / "run.toml").write_text('job = "script.py"')
+    assert f"SystemExit: {expected}" in in_process(tmp_path, "submit", "train", "--dry-run", *words).stderr

@@ -1,0 +1,127 @@
+"""Stands in for `from_pretrained` while a Trainer's script runs, so that a script for a GPU server runs on a laptop."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from copy import deepcopy
+from typing import Any
+
+import torch
+
+from ...common.screen import print_notes
+from ...protocol.errors import LocalError, TransientError
+from ..capture.placeholders import Placeholder
+from ..trainers.deferred_weights import defer
+from .quantization import mark_nf4, nf4_layers
+
+_QUANTIZED = "_cyxnode_quantized"  # The attribute that marks a model.
+_PLACEMENT = ("device_map", "max_memory", "offload_folder")
+_HANDLED = frozenset(
+    {
+        "config", "dtype", "torch_dtype", "revision", "attn_implementation", "token", "trust_remote_code",
+        "low_cpu_mem_usage", "use_safetensors", "adapter_kwargs", "name_or_path", "_from_auto", "_commit_hash",
+    }
+)  # fmt: skip
+
+
+def load_for_nodes(
+    load: Callable[..., Any], kind: Any, /, pretrained_model_name_or_path: Any, *args: Any, **options: Any
+) -> Any:
+    """Return the model that `load`, the real `from_pretrained` of the class `kind`, would give on a node.
+
+    A language model's weights stay on the hub until they are used. With a local GPU, only a quantized model's do.
+    """
+    name = pretrained_model_name_or_path
+    quantization = _take_bitsandbytes(options)
+    is_on_cpu = quantization is not None or not torch.cuda.is_available()
+    _replace_gpu_options(options, is_on_cpu=is_on_cpu)
+    result = None
+    if is_on_cpu and not args and isinstance(name, str) and not os.path.exists(name):
+        with suppress(LocalError, TransientError, OSError):  # `load` reads more formats, or reports the error.
+            result = _with_hub_weights(kind, name, options, is_frozen=quantization is not None)
+    if result is None:
+        result = load(kind, name, *args, **options)
+    if quantization is not None:
+        _quantize(result[0] if options.get("output_loading_info") else result, quantization)
+    return result
+
+
+def check_has_adapter(model: torch.nn.Module) -> None:
+    """Raise LocalError if a model that was loaded as quantized has no adapter, as Transformers does."""
+    if hasattr(model, _QUANTIZED) and not hasattr(model, "peft_config"):
+        raise LocalError("is quantized, and has no adapter to train", field="model", fix="add one with PEFT")
+
+
+def _take_bitsandbytes(options: dict[str, Any]) -> Any:
+    """Remove a `BitsAndBytesConfig` from the options and return it, or else None."""
+    config = options.get("quantization_config")
+    is_bitsandbytes = getattr(config, "load_in_4bit", False) or getattr(config, "load_in_8bit", False)
+    return options.pop("quantization_config") if is_bitsandbytes else None
+
+
+def _replace_gpu_options(options: dict[str, Any], *, is_on_cpu: bool) -> None:
+    if is_on_cpu:
+        if options.get("device_map") not in (None, "cpu"):
+            print_notes(["device_map is not applied: each node places the model on its own device"])
+        for name in _PLACEMENT:
+            options.pop(name, None)
+    attention = options.get("attn_implementation") or getattr(options.get("config"), "_attn_implementation", None)
+    if "flash" in str(attention):
+        print_notes([f"{attention} is replaced by the model's default attention, for which nodes choose the kernel"])
+        options["attn_implementation"] = None
+
+
+def _with_hub_weights(kind: Any, repository: str, options: dict[str, Any], *, is_frozen: bool) -> Any:
+    """Return a causal language model with deferred weights, or None if it could differ from a loaded one."""
+    from transformers import GenerationConfig, PreTrainedConfig
+
+    from .hub_model import from_configuration
+
+    if not kind.__module__.startswith("transformers.") or not kind.can_generate():
+        return None
+    revision = options.get("revision") or "main"
+    other_options = {name: value for name, value in options.items() if name not in _HANDLED}
+    config = deepcopy(options.get("config"))
+    if config is None and not any(other_options.values()):
+        changes = {name: value for name, value in other_options.items() if name != "quantization_config"}
+        config = kind.config_class.from_pretrained(repository, revision=revision, **changes)
+    if not isinstance(config, PreTrainedConfig) or config.is_encoder_decoder or any(other_options.values()):
+        return None
+    if getattr(config, "quantization_config", None) or (options.get("adapter_kwargs") or {}).get("_adapter_model_path"):
+        return None
+    if "attn_implementation" in options:
+        config._attn_implementation = options["attn_implementation"]
+    dtype = options.get("dtype") or options.get("torch_dtype") or "auto"
+    dtype = config.dtype if dtype == "auto" else getattr(torch, dtype) if isinstance(dtype, str) else dtype
+    with torch.random.fork_rng(devices=[]):
+        model = from_configuration(
+            repository, kind, config, revision, torch.float32 if dtype == torch.float16 else dtype
+        )
+    is_tied = getattr(model.get_output_embeddings(), "weight", None) is model.get_input_embeddings().weight
+    if getattr(config, "tie_word_embeddings", False) and not is_tied and not is_frozen:
+        return None  # Both embeddings are stored, and only their values tell whether they are trained as one.
+    for weight in model.parameters():
+        if isinstance(weight, Placeholder):
+            defer(weight, []).requires_grad_()
+    with suppress(OSError):  # The file is optional.
+        model.generation_config = GenerationConfig.from_pretrained(repository, revision=revision)
+    return model.eval()
+
+
+def _quantize(model: Any, config: Any) -> None:
+    """Freeze the layers that bitsandbytes would quantize, and mark 4-bit ones for NF4 on the nodes."""
+    from transformers.quantizers.quantizers_utils import should_convert_module
+
+    setattr(model, _QUANTIZED, True)
+    names = {module: name for name, module in model.named_modules()}
+    for layer in nf4_layers(model):
+        if should_convert_module(names[layer], config.llm_int8_skip_modules):
+            layer.requires_grad_(False)
+            if config.load_in_4bit:
+                mark_nf4(layer.weight)
+    if config.load_in_4bit:
+        print_notes([f"nodes use their own NF4 in place of bitsandbytes' {config.bnb_4bit_quant_type}"])
+    else:
+        print_notes(["load_in_8bit is not applied: nodes keep the weights as they are stored, which takes more memory"])

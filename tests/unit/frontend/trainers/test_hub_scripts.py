@@ -1,0 +1,154 @@
+"""A script's frozen weights stay on the hub until it uses them, and its packed rows are right or refused."""
+
+from __future__ import annotations
+
+import copy
+import json
+
+import pytest
+import torch
+from peft import LoraConfig, PeftModel
+from transformers import AutoModelForCausalLM
+
+import cyxnode
+from cyxnode.client.requester.result import Result
+from cyxnode.client.training.trainers import continue_script
+from cyxnode.executor.program.document import decode_document
+from cyxnode.executor.steps.order import check_order
+from cyxnode.frontend.capture.placeholders import has_values
+from cyxnode.frontend.jobs.job_file import read_job
+from cyxnode.frontend.jobs.script_loading import load_for_nodes
+from cyxnode.frontend.jobs.shapes import with_few_shapes
+from cyxnode.frontend.request import read_training
+from cyxnode.frontend.trainers.interception import intercepting
+from cyxnode.frontend.trainers.settings import trainer_settings
+from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.log.phases import Outcome
+from hub_server import serving, use_hub
+from model_families import DELTA_NET
+from trainer_jobs import language_model, prepare_trainer, sft_trainer
+from training_orders import finished
+
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+SCRIPT = """
+import torch
+from datasets import Dataset
+from peft import LoraConfig, prepare_model_for_kbit_training
+from transformers import AutoModelForCausalLM, BitsAndBytesConfig
+from trl import SFTTrainer
+from trainer_jobs import sft_trainer
+
+model = AutoModelForCausalLM.from_pretrained("me/model", {loading})
+parts = dict(model=model, peft_config=LoraConfig(r=2, task_type="CAUSAL_LM"))
+{preparation}
+trainer = sft_trainer("output", SFTTrainer, parts, {arguments})
+trainer.train()
+trainer.model.merge_and_unload().save_pretrained("merged")
+"""
+NF4 = 'quantization_config=BitsAndBytesConfig(load_in_4bit=True, bnb_4bit_quant_type="nf4")'
+
+
+@pytest.fixture(autouse=True)
+def hub(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    language_model(hidden_size=64).bfloat16().save_pretrained(tmp_path / "hub/me/model")
+    with serving(tmp_path / "hub") as server:
+        use_hub(server, monkeypatch)
+        monkeypatch.setattr("huggingface_hub.hf_api.api.endpoint", server.url)  # PEFT asks it when it saves.
+        yield server
+
+
+def write_script(folder, loading="", preparation="", arguments=""):
+    path = folder / "script.py"
+    path.write_text(SCRIPT.format(loading=loading, preparation=preparation, arguments=arguments))
+    return path
+
+
+def outcome_on_node(hub, prepared):
+    files = {file.cid: (hub.folder / "me/model" / file.path).read_bytes() for file in prepared.order.hub_files}
+    return finished(check_order(prepared.order, {**prepared.blobs, **files}))[2]
+
+
+def test_a_qlora_script_downloads_its_weights_only_to_merge_them(hub, tmp_path, capsys) -> None:
+    loading = NF4 + ', device_map={"": 0}, attn_implementation="flash_attention_2", dtype=torch.float16'
+    preparation = "model.activation_checkpointing_enable(); prepare_model_for_kbit_training(model)"
+    arguments = 'fp16=True, optim="paged_adamw_8bit", max_steps=2'
+    prepared, _ = read_training(write_script(tmp_path, loading, preparation, arguments))
+    notes = capsys.readouterr().err + " ".join(prepared.notes)
+    assert all(name in notes for name in ("NF4", "device_map", "flash_attention_2", "fp16", "paged_adamw_8bit"))
+    assert (prepared.order.precision, len(decode_document(prepared.captured.document).nf4)) == ("bf16", 7)
+    assert hub.sent_bytes < 2_000
+
+    weights = bytes(outcome_on_node(hub, prepared).weights)
+    continue_script(prepared, Result("job", "settled", "", 1, weights, (), None, outcome=Outcome.COMPLETED), [])
+    assert json.loads((tmp_path / "output/base_quantization.json").read_text())["quantize"] == "nf4"
+    base = AutoModelForCausalLM.from_pretrained("me/model", dtype=torch.float32)
+    expected = PeftModel.from_pretrained(copy.deepcopy(base), "output").merge_and_unload().state_dict()
+    torch.testing.assert_close(AutoModelForCausalLM.from_pretrained("merged").state_dict(), expected, rtol=0, atol=0)
+    assert any(not torch.equal(weight, expected[name]) for name, weight in base.state_dict().items())
+
+
+def test_without_an_adapter_the_weights_are_loaded_unless_they_are_quantized(tmp_path) -> None:
+    model = read_job(write_script(tmp_path, preparation='del parts["peft_config"]'))[0].model
+    assert all(has_values(weight) and weight.requires_grad for weight in model.parameters())
+    with pytest.raises(LocalError, match="has no adapter"):
+        read_job(write_script(tmp_path, NF4, 'del parts["peft_config"]'))
+
+
+def test_batches_are_padded_to_few_shapes_without_the_weights(tmp_path) -> None:
+    texts = 'parts["train_dataset"] = Dataset.from_dict(dict(text=["a" * n for n in range(2, 12)]))'
+    job, _ = read_job(write_script(tmp_path, "", texts, "pad_to_multiple_of=1, per_device_train_batch_size=1"))
+    _, (note,) = with_few_shapes(job.model, job.loss, job.data.train.columns, job.data.train.plan)
+    assert "10 shapes are padded" in note
+    assert not has_values(job.model.get_input_embeddings().weight)
+
+
+USES = {
+    "generate": lambda model: model.generate(torch.tensor([[5, 6]]), max_new_tokens=2),
+    "backward": lambda model: torch.autograd.grad(model(torch.tensor([[5]])).logits.sum(), model.lm_head.weight),
+    "resize": lambda model: model.resize_token_embeddings(300, mean_resizing=False).weight,
+    "write": lambda model: model.float().lm_head.weight.data[3].zero_(),
+    "assign": lambda model: setattr(model.model.norm.weight, "data", torch.zeros(64)),
+    "state_dict": lambda model: model.state_dict()["lm_head.weight"].mul_(2),
+    "cast": lambda model: model.lm_head.weight.data.float().mul_(2),
+    "copy": lambda model: copy.deepcopy(model).lm_head.weight.data.mul_(2),
+}
+
+
+@pytest.mark.parametrize("use", USES)
+def test_a_deferred_model_behaves_like_a_loaded_one(use) -> None:
+    with intercepting(print, load=load_for_nodes):
+        deferred = AutoModelForCausalLM.from_pretrained("me/model")
+    assert not any(map(has_values, deferred.parameters()))
+    results = []
+    for model in (deferred, AutoModelForCausalLM.from_pretrained("me/model")):
+        torch.manual_seed(0)
+        results.append([USES[use](model), {name: weight + 0 for name, weight in model.named_parameters()}])
+    torch.testing.assert_close(*results, rtol=0, atol=0)
+
+
+def packing_trainer(hub, model, **arguments):
+    model.save_pretrained(hub.folder / "me/model")
+    lora = LoraConfig(r=2, target_modules=["q_proj"], task_type="CAUSAL_LM")
+    parts = {"model": cyxnode.from_hub("me/model", AutoModelForCausalLM), "peft_config": lora}
+    return sft_trainer("output", None, parts, packing=True, max_length=2_048, max_steps=1, **arguments)
+
+
+def test_packed_chats_do_not_continue_each_others_recurrent_state(hub) -> None:
+    model = language_model("qwen3_5_text", num_hidden_layers=2, initializer_range=0.3, **DELTA_NET)
+    trainer = packing_trainer(hub, model, learning_rate=1e-9, eval_on_start=True)
+    trainer.eval_dataset = trainer.train_dataset
+    (row,) = trainer.train_dataset
+    chats = torch.tensor([row["input_ids"]]).split(row["seq_lengths"], 1)
+    total = sum(model(chat, labels=chat).loss.item() * (chat.numel() - 1) for chat in chats)
+    loss = outcome_on_node(hub, prepare_trainer(trainer)).metrics_micro[0] / 1e6
+    assert loss == pytest.approx(total / (len(row["input_ids"]) - len(chats)), abs=2e-5)
+
+
+@pytest.mark.parametrize(
+    ("family", "settings"),
+    [("bamba", {"attn_layer_indices": [1], "mamba_n_heads": 4}), ("lfm2", {"layer_types": ["conv", "full_attention"]})],
+)
+def test_packing_is_refused_where_sequences_would_mix(hub, family, settings) -> None:
+    with pytest.raises(LocalError, match="packing: would let"):
+        trainer_settings(packing_trainer(hub, language_model(family, num_hidden_layers=2, **settings)), {})
