@@ -27,7 +27,7 @@ class DeferredWeight(Placeholder):
     aliases: list[DeferredWeight]
 
     @classmethod
-    def __torch_function__(cls, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
+    def __torch_function__(cls, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:  # type: ignore[override]
         name = getattr(func, "__name__", "")
         kwargs = kwargs or {}
         with torch._C.DisableTorchFunctionSubclass():
