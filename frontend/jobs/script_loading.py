@@ -31,16 +31,17 @@ def load_for_nodes(
 ) -> Any:
     """Return the model that `load`, the real `from_pretrained` of the class `kind`, would give on a node.
 
-    A language model's weights stay on the hub until they are used. With a local GPU, only a quantized model's do.
+    A quantized language model's weights stay on the hub until they are used. Any other model is loaded and uploaded,
+    because scripts written for earlier releases rely on that where nodes cannot reach the hub.
     """
     name = pretrained_model_name_or_path
     quantization = _take_bitsandbytes(options)
     is_on_cpu = quantization is not None or not torch.cuda.is_available()
     _replace_gpu_options(options, is_on_cpu=is_on_cpu)
     result = None
-    if is_on_cpu and not args and isinstance(name, str) and not os.path.exists(name):
+    if quantization is not None and not args and isinstance(name, str) and not os.path.exists(name):
         with suppress(LocalError, TransientError, OSError):  # `load` reads more formats, or reports the error.
-            result = _with_hub_weights(kind, name, options, is_frozen=quantization is not None)
+            result = _with_hub_weights(kind, name, options)
     if result is None:
         result = load(kind, name, *args, **options)
     if quantization is not None:
@@ -73,7 +74,7 @@ def _replace_gpu_options(options: dict[str, Any], *, is_on_cpu: bool) -> None:
         options["attn_implementation"] = None
 
 
-def _with_hub_weights(kind: Any, repository: str, options: dict[str, Any], *, is_frozen: bool) -> Any:
+def _with_hub_weights(kind: Any, repository: str, options: dict[str, Any]) -> Any:
     """Return a causal language model with deferred weights, or None if it could differ from a loaded one."""
     from transformers import GenerationConfig, PreTrainedConfig
 
@@ -99,9 +100,6 @@ def _with_hub_weights(kind: Any, repository: str, options: dict[str, Any], *, is
         model = from_configuration(
             repository, kind, config, revision, torch.float32 if dtype == torch.float16 else dtype
         )
-    is_tied = getattr(model.get_output_embeddings(), "weight", None) is model.get_input_embeddings().weight
-    if getattr(config, "tie_word_embeddings", False) and not is_tied and not is_frozen:
-        return None  # Both embeddings are stored, and only their values tell whether they are trained as one.
     for weight in model.parameters():
         if isinstance(weight, Placeholder):
             defer(weight, []).requires_grad_()

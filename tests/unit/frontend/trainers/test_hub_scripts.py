@@ -1,4 +1,4 @@
-"""A script's frozen weights stay on the hub until it uses them, and its packed rows are right or refused."""
+"""A script's quantized weights stay on the hub until it uses them, and its packed rows are right or refused."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import json
 import pytest
 import torch
 from peft import LoraConfig, PeftModel
-from transformers import AutoModelForCausalLM
+from transformers import AutoModelForCausalLM, BitsAndBytesConfig
 
 import cyxnode
 from cyxnode.client.requester.result import Result
@@ -88,16 +88,19 @@ def test_a_qlora_script_downloads_its_weights_only_to_merge_them(hub, tmp_path, 
     assert any(not torch.equal(weight, expected[name]) for name, weight in base.state_dict().items())
 
 
-def test_without_an_adapter_the_weights_are_loaded_unless_they_are_quantized(tmp_path) -> None:
-    model = read_job(write_script(tmp_path, preparation='del parts["peft_config"]'))[0].model
-    assert all(has_values(weight) and weight.requires_grad for weight in model.parameters())
+def test_an_unquantized_model_is_uploaded_so_that_nodes_need_no_hub(tmp_path) -> None:
+    prepared, _ = read_training(write_script(tmp_path, arguments="max_steps=1"))
+    assert not prepared.order.hub_files and prepared.order.fixed in prepared.blobs
+
+
+def test_a_quantized_model_without_an_adapter_is_refused(tmp_path) -> None:
     with pytest.raises(LocalError, match="has no adapter"):
         read_job(write_script(tmp_path, NF4, 'del parts["peft_config"]'))
 
 
 def test_batches_are_padded_to_few_shapes_without_the_weights(tmp_path) -> None:
     texts = 'parts["train_dataset"] = Dataset.from_dict(dict(text=["a" * n for n in range(2, 12)]))'
-    job, _ = read_job(write_script(tmp_path, "", texts, "pad_to_multiple_of=1, per_device_train_batch_size=1"))
+    job, _ = read_job(write_script(tmp_path, NF4, texts, "pad_to_multiple_of=1, per_device_train_batch_size=1"))
     _, (note,) = with_few_shapes(job.model, job.loss, job.data.train.columns, job.data.train.plan)
     assert "10 shapes are padded" in note
     assert not has_values(job.model.get_input_embeddings().weight)
@@ -118,7 +121,8 @@ USES = {
 @pytest.mark.parametrize("use", USES)
 def test_a_deferred_model_behaves_like_a_loaded_one(use) -> None:
     with intercepting(print, load=load_for_nodes):
-        deferred = AutoModelForCausalLM.from_pretrained("me/model")
+        quantization = BitsAndBytesConfig(load_in_8bit=True)
+        deferred = AutoModelForCausalLM.from_pretrained("me/model", quantization_config=quantization)
     assert not any(map(has_values, deferred.parameters()))
     results = []
     for model in (deferred, AutoModelForCausalLM.from_pretrained("me/model")):
