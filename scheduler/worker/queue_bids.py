@@ -109,7 +109,8 @@ class QueueBidder:
         responses = await self._quotes(award.job, award.announce, buyer)
         if not responses:
             raise Unfit(Reason.PURSE, "the escrow account no longer exists on the chain")
-        if isinstance(responses[0], NoBid):
+        # The bid has fixed the price, even if this node has measured a lower speed since.
+        if isinstance(responses[0], NoBid) and responses[0].reason != Reason.PRICE:
             raise Unfit(responses[0].reason, responses[0].hint)
         if hint := self._why_full(buyer, award.announce):
             raise Unfit(Reason.BUSY, hint)
