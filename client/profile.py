@@ -8,6 +8,7 @@ Windows has no modes: there the file has the access list of its folder, by defau
 from __future__ import annotations
 
 import json
+import shlex
 import stat
 import sys
 from dataclasses import dataclass, field
@@ -106,7 +107,8 @@ def load_key(path: Path) -> KeyPair:
         if not text.strip("\0 \t\r\n"):
             raise _empty_key_file(path)
         if mode & 0o077 and sys.platform != "win32":
-            raise LocalError(f"{path} has mode {mode:04o}, others may read it", field="key", fix=f"chmod 600 {path}")
+            fix = shlex.join(["chmod", "600", str(path)])
+            raise LocalError(f"{path} has mode {mode:04o}, others may read it", field="key", fix=fix)
         values = json.loads(text)
         if not isinstance(values, list):
             raise TypeError("a key file holds an array")

@@ -132,7 +132,8 @@ def status_lines(summary: JobSummary, files: dict[str, str], display: Display = 
         lines.append(f"verified by   {display.names(summary.verified_by)}")
     lines.append(f"verification  {summary.verification}")
     if summary.outcome is not None:
-        lines.append(f"outcome       {summary.outcome}")
+        steps = f", with {summary.steps_done:,} of {summary.steps_ordered:,} steps" if summary.steps_done else ""
+        lines.append(f"outcome       {summary.outcome}{steps}")
     if summary.name or summary.is_deleted:
         lines.append(f"run           {'deleted' if summary.is_deleted else summary.name}")
     lines += [f"{name:13} {text}" for name, text in money if display.shows_prices]
@@ -141,9 +142,8 @@ def status_lines(summary: JobSummary, files: dict[str, str], display: Display = 
         lines.append(f"worker        {worker} for at most {format_cyx(summary.price_micro_cyx)} CYX")
     lines += [f"{name:13} {files[name]}" for name in RESULTS if name in files]
     if summary.training_metrics:
-        lines.append(
-            f"metrics       {', '.join(f'{name} {value:g}' for name, value in summary.training_metrics.items())}"
-        )
+        metrics = (f"{name} {metric_text(value, 'g')}" for name, value in summary.training_metrics.items())
+        lines.append(f"metrics       {', '.join(metrics)}")
     lines += comparison_lines(summary.start_comparison)
     if summary.progress:
         lines.append(f"progress      {_progress(summary.progress)}")
@@ -196,6 +196,7 @@ def explanation_json(name: str, explanation: Explanation) -> dict[str, Any]:
         "activity": asdict(explanation.view.activity),
         "since_ms": explanation.since_ms,
         "why": explanation.why,
+        "fix": explanation.fix,
         "waits_for": explanation.waits_for,
         "until_ms": explanation.until_ms,
         "then": explanation.then,

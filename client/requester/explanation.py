@@ -62,6 +62,7 @@ class Explanation:
     verification: Verification = field(default_factory=Verification)
     view: RunView = RunView(JobState.UNKNOWN)  # noqa: RUF009 - frozen
     worker: str = ""
+    fix: str = ""  # as in `JobSummary`
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +85,8 @@ def explain(
 ) -> Explanation:
     """Explain a job's state. `chain` and the worker's `report` are used if no process is `running` the job."""
     is_detached = not job_log.ended and not running
-    causes = _causes(job_log) if shows_prices or job_log.phase in UNDECIDED else ()
+    lacks_worker = job_log.phase in UNDECIDED or job_log.outcome is Outcome.UNSOLD
+    causes = _causes(job_log) if shows_prices or lacks_worker else ()
     view = RunView.of(job_log, now_ms, running=running, report=report)
     activity = view.activity
     if not job_log.ended and _is_started_conversation(job_log):
@@ -103,13 +105,14 @@ def explain(
     else:
         explanation = _explain_running(job_log, now_ms, shows_prices)
     advice = explanation.advice
-    if job_log.phase in UNDECIDED and not is_detached:
+    if lacks_worker and not is_detached:
         advice += tuple(hint for hint in dict.fromkeys(cause.advice for cause in causes) if hint not in advice)
     state = job_log.phase.value
     notes = _notes(job_log, now_ms)
     worker = "" if job_log.bound is None else base58(job_log.bound.worker)
+    fix = job_log.interruption_fix if is_detached else job_log.cause_facts.fix
     explanation = replace(
-        explanation, worker=worker, money=job_log.account.money, verification=job_log.verification, view=view
+        explanation, fix=fix, worker=worker, money=job_log.account.money, verification=job_log.verification, view=view
     )
     return replace(explanation, state=state, since_ms=job_log.since_ms, causes=causes, advice=advice, notes=notes)
 

@@ -138,7 +138,7 @@ async def fetch_result(visible_jobs: VisibleJobs, request: Request) -> Response:
     path = next((path for kind, path in job_index.results(job_log).items() if kind in RESULTS), None)
     if path is None:
         cause = "its run was deleted" if job_log.is_deleted else job_log.shortcoming or job_log.outcome
-        raise Refused(404, f"{name} has no result: {cause}", field="job_id")
+        raise _missing_file(f"{name} has no result: {cause}", "" if job_log.is_deleted else job_log.cause_facts.fix)
     headers = {"x-cyxnode-verification": str(job_log.verification)}
     return FileResponse(path, headers=headers, media_type="application/octet-stream", filename=Path(path).name)
 
@@ -153,8 +153,15 @@ async def show_receipt(visible_jobs: VisibleJobs, request: Request) -> Receipt:
         )
     result = await visible_jobs.session.result(summary.job_id)
     if result.receipt is None:
-        raise Refused(404, f"{result.job} has no receipt: {result.reason or result.status}", field="job_id")
+        raise _missing_file(f"{result.job} has no receipt: {result.reason or result.status}", result.fix)
     return dict(result.receipt)
+
+
+def _missing_file(text: str, fix: str) -> Refused:
+    """Return the error for a job that has ended without a file. `text` already includes the fix."""
+    error = Refused(404, text, field="job_id")
+    error.fix = fix
+    return error
 
 
 @route("DELETE", "/v1/jobs/{name}", status=204)

@@ -11,6 +11,7 @@ replayed.
 
 from __future__ import annotations
 
+import shlex
 import struct
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -167,7 +168,8 @@ class ChainStore:
             raise self._damage_error(error) from error
 
     def _damage_error(self, error: Exception) -> LocalError:
-        fix = f"restore it from a backup, or start a new chain: mv {self._path} {self._path}.damaged"
+        command = shlex.join(["mv", str(self._path), f"{self._path}.damaged"])
+        fix = f"restore it from a backup, or start a new chain: {command}"
         return LocalError(f"{self._path} is damaged: {error}", field="data dir", fix=fix)
 
 

@@ -77,7 +77,8 @@ async def _wait_until_overdue(recorder: JobRecorder, purchases: Purchases, deadl
     while not _has_run(job_log := recorder.job_log):
         purchase = None if job_log.job is None else purchases.running.get(job_log.job)
         if purchase is None and job_log.phase in (JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED):
-            return "no provider has taken it"
+            hints = [decline.hint for decline in job_log.declines.values() if decline.hint]
+            return "no provider has taken it" + (f", and one said: {hints[-1]}" if hints else "")
         if purchase is not None and purchases.chain.party.policy.queues_jobs:
             is_online = await purchase.queue.refresh()
             delay = purchase.queue.delay

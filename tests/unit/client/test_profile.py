@@ -50,13 +50,13 @@ def test_a_key_is_never_overwritten(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o644, 0o601, 0o666])
 def test_a_key_that_others_may_touch_is_refused(tmp_path: Path, mode: int) -> None:
-    path = tmp_path / "key.json"
+    path = tmp_path / "my key.json"
     save_key(path, KEY)
     path.chmod(mode)
     with pytest.raises(LocalError, match=f"mode {mode:04o}") as caught:
         load_key(path)
     assert caught.value.field == "key"
-    assert caught.value.fix == f"chmod 600 {path}"
+    assert caught.value.fix == f"chmod 600 '{path}'"
 
 
 def test_a_missing_key_names_the_command_that_makes_one(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ import pytest
 import trio
 from msgspec import structs
 
+from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
 from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.protocol.contract.accounts import JurorRegistry, Registration
@@ -24,6 +25,8 @@ from cyxnode.scheduler.buyer.log.job_log import read_job_log, read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.purchase import purchase
 from cyxnode.scheduler.wire.wire import Wire
+from cyxnode.scheduler.worker.queue_bids import QueueBidder
+from cyxnode.scheduler.worker.throughput import Throughput
 from laptop_world import MACHINE, open_laptop
 from node_world import add_nodes, wish
 
@@ -363,3 +366,27 @@ async def test_a_provider_that_registers_during_the_search_is_waited_for(autojum
 
         laptop._start(search_twice)
         assert await laptop.result() == ["no provider is online", "no provider is online (offline: buyer)"]
+
+
+async def test_a_bid_holds_if_its_node_measures_a_lower_speed_before_the_award(autojump_clock, monkeypatch):
+    admit = QueueBidder.admit
+    current_speed = Throughput.current
+
+    async def slow_down_and_admit(bidder, award):
+        monkeypatch.setattr(Throughput, "current", lambda *arguments: current_speed(*arguments) // 4)
+        await admit(bidder, award)
+
+    monkeypatch.setattr(QueueBidder, "admit", slow_down_and_admit)
+    async with open_laptop(1, private=True) as laptop:
+        laptop.submit(job(100, budget=0))
+        assert (await laptop.result()).phase is JobPhase.SETTLED
+        assert not laptop.told.declines
+
+
+async def test_a_job_that_has_waited_in_vain_names_why_nodes_declined_it(autojump_clock):
+    async with open_laptop(1, private=True) as laptop:
+        laptop.submit(job(wait_s=10, device="cuda", budget=5_000_000))
+        assert "one said: this node computes on cpu" in (await laptop.result()).reason
+        explanation = explain(laptop.told, 0, running=False, shows_prices=False)
+        assert "leave out --required-device" in explanation.advice
+        assert explanation.fix == summarise(laptop.told, running=False).fix != ""
