@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import torch
 
+from ...common.files import write_atomically
 from ...common.screen import print_notes
 from ...executor.data.tensors import read_tensors
 from ...frontend.capture.step import LOSS_PREFIXES
@@ -50,7 +51,7 @@ def continue_script(prepared: PreparedJob, result: Result, rows: Sequence[Mappin
             folder = save_model(prepared.trainer.trainer)
             if has_nf4(prepared.model):  # Exporting and serving the adapter read this file.
                 quantization = BaseQuantization("nf4", prepared.order.precision)
-                Path(folder, QUANTIZATION_FILE).write_bytes(msgspec.json.encode(quantization))
+                write_atomically(Path(folder, QUANTIZATION_FILE), msgspec.json.encode(quantization))
         except OSError as error:
             fix = "load the job's weights with model.load_state_dict(..., strict=False)"
             raise LocalError(f"cannot be written: {error}", field="output_dir", fix=fix) from error
