@@ -295,7 +295,10 @@ class Router:
                 with pool.add(conversation) as connection, connection.scope:
                     await trio.sleep_forever()
         except CyxError as error:
-            log.warning("no inference session", model=request.model, cause=str(error))
+            if connection is None and (request.terms.sellers.but or not pool.waiting):  # No request depends on it.
+                log.info("no spare worker", model=request.model, cause=str(error))
+            else:
+                log.warning("no inference session", model=request.model, cause=str(error))
             failure = error
         finally:
             if connection is None:

@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 import trio
 from msgspec.structs import replace
+from structlog.testing import capture_logs
 
 from conversation_world import MODEL
 from cyxnode.gateway.limits import CONNECTION_IDLE_S
@@ -76,4 +77,17 @@ async def test_the_idle_connections_to_a_lost_worker_are_not_tried_one_by_one(au
         await router.market.refresh()
         world.kill(world.peers["node0"].node_id)
         assert (await say(router, LONG)).worker == world.peers["spare"].node_id
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_missing_spare_worker_causes_no_warning(autojump_clock):
+    async with talkers(serve=EightPlaces, nodes=2) as world, plain_nursery() as nursery:
+        router = Router(world.service, Market(world.service), nursery)
+        await router.market.refresh()
+        world.kill(world.peers["node0"].node_id)
+        with capture_logs() as events:
+            assert (await say(router, LONG)).worker == world.peers["node1"].node_id
+            await trio.sleep(120)
+        levels = {event["event"]: event["log_level"] for event in events}
+        assert "no inference session" not in levels and levels["no spare worker"] == "info"
         nursery.cancel_scope.cancel()
