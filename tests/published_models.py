@@ -16,7 +16,8 @@ from chat_tokenizers import CONTROL_TOKEN
 from gguf_families import CHATML, split_as, torch, transformers, unprefixed
 
 # fmt: off
-_SLIDING, _FULL = "sliding_attention", "full_attention"
+_SLIDING = "sliding_attention"
+_FULL = "full_attention"
 _SIZES = {
     "vocab_size": 608, "hidden_size": 64, "num_hidden_layers": 2, "num_attention_heads": 4, "num_key_value_heads": 2,
     "max_position_embeddings": 131_072,

@@ -6,21 +6,21 @@ from cyxnode.executor.steps.computation import Computation
 from training_orders import result_of
 
 
-def judged(compute: Computation):
+def train_and_judge(compute: Computation):
     """Three steps, of which the last is computed with other rounding; the state after them and a juror's finding."""
     assert result_of(can_be_judged(compute, 0, compute.first, 0, 2))
     state = compute.first
     for step in range(2):
         state = compute.update(state, compute.gradient(state, step), step)
     with Dithered(7) if compute.precision == "bf16" else PerturbedOperands(Noise(7)):
-        shown = compute.gradient(state, 2)
-    after = compute.update(state, shown, 2)
+        gradient = compute.gradient(state, 2)
+    after = compute.update(state, gradient, 2)
 
     def elsewhere():
         yield
         return compute.with_masks(compute.sides(state, 2))
 
-    return after, result_of(judge_step(compute, 2, state, after | shown, compute.gradient(state, 2), 1, elsewhere))
+    return after, result_of(judge_step(compute, 2, state, after | gradient, compute.gradient(state, 2), 1, elsewhere))
 
 
 def is_right(finding) -> bool:

@@ -19,7 +19,7 @@ from cyxnode.frontend.jobs.recipe import Recipe
 from cyxnode.frontend.spec import FinetuneSpec
 from hub_server import serving, use_hub
 from training_orders import CPU, finished, result_of
-from verified_steps import is_right, judged
+from verified_steps import is_right, train_and_judge
 
 peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
 from model_families import FAMILIES, save_family  # noqa: E402
@@ -99,7 +99,7 @@ def test_a_family_is_fine_tuned_from_its_shapes(hub, tmp_path, family, precision
     )
     assert operations <= min(NODES_MAX, SHAPES_NODES_MAX // 5)
 
-    state, finding = judged(compute)
+    state, finding = train_and_judge(compute)
     assert is_right(finding), finding
     before, reported = loss_of(base), result_of(evaluate(compute, state))[0] / 1e6
     adapter = export_adapter(AdapterPlan(config).encode(), "job", tmp_path, compute.deliver(state))
@@ -124,7 +124,7 @@ def test_experts_that_have_to_be_uploaded_keep_their_numbers_and_their_size(hub,
 @pytest.mark.parametrize("family", ["qwen3-moe", "qwen3.5"])
 def test_our_operators_for_a_family_pass_on_a_gpu(hub, device, family):
     checked = ordered(hub, family, "bf16")[1]
-    assert is_right(judged(Computation(checked, device))[1])
+    assert is_right(train_and_judge(Computation(checked, device))[1])
     assert finished(checked, device=device)[2].weights
 
 
@@ -153,7 +153,7 @@ def test_a_unet_of_diffusers_is_trained_from_its_shapes(hub, precision):
     prepared = prepare(Job(model=unet, data=data, loss=loss, batch_size=4, validation=data, recipe=recipe))
     files = {file.cid: (hub.folder / "me/diffusion" / weights).read_bytes() for file in prepared.order.hub_files}
     compute = Computation(check_order(prepared.order, {**prepared.blobs, **files}), CPU)
-    state, finding = judged(compute)
+    state, finding = train_and_judge(compute)
     assert files and is_right(finding) and unet.config["cross_attention_dim"] == 16
     assert not loaded.load_state_dict(load(bytes(compute.deliver(state))), strict=False).unexpected_keys
     reported = result_of(evaluate(compute, state))[0] / 1e6

@@ -26,7 +26,7 @@ from published_models import PUBLISHED, load_published, save_published, torch, t
 from random_adapters import TOKENS, save_adapter
 from small_model import loaded_gguf
 from training_orders import CPU, result_of
-from verified_steps import is_right, judged
+from verified_steps import is_right, train_and_judge
 
 peft = pytest.importorskip("peft")
 lora_job = pytest.importorskip("cyxnode.frontend.finetuning.lora").lora_job
@@ -35,7 +35,8 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:(the model was captured from its shapes|conversations are not packed)"),
     pytest.mark.filterwarnings("ignore::cyxnode.frontend.datasets.notes.DataWarning"),
 ]
-QUESTION, ANSWER = "Tide?", "low"
+QUESTION = "Tide?"
+ANSWER = "low"
 CHATS = [{"prompt": QUESTION, "completion": ANSWER}]
 STEPS = 40
 
@@ -57,7 +58,7 @@ def train(name, folder, steps):
     prepared = prepare(job)
     files = {file.cid: (folder / "me/model" / file.path).read_bytes() for file in prepared.order.hub_files}
     compute = Computation(check_order(prepared.order, {**prepared.blobs, **files}), CPU)
-    state, finding = judged(compute)
+    state, finding = train_and_judge(compute)
     assert files and is_right(finding), finding
     for step in range(3, steps):
         state = compute.update(state, compute.gradient(state, step), step)
