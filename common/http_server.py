@@ -213,7 +213,12 @@ class _Connection(TCPServer):
                 await send(message)
                 nursery.cancel_scope.cancel()
 
-        await self._asgi(scope, receive_tracked, send_draining)
+        try:
+            await self._asgi(scope, receive_tracked, send_draining)
+        finally:
+            is_cancelled = trio.current_effective_deadline() == -math.inf
+            if is_cancelled:  # Otherwise Hypercorn answers 500, as if the application had failed.
+                await trio.aclose_forcefully(self.stream)
 
 
 async def _discard(receive: Receive) -> None:

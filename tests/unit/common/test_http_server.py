@@ -68,3 +68,19 @@ async def test_a_request_that_does_not_end_gives_its_connection_back(nursery, li
     port = await started(nursery, **limits)
     await exchange(port, sent)
     assert await served_again(port)
+
+
+async def test_a_server_that_stops_closes_an_unanswered_request_and_reports_no_internal_error(nursery):
+    server_scope = trio.CancelScope()
+
+    async def stopping_app(scope, receive, send):
+        server_scope.cancel()
+        await trio.sleep_forever()
+
+    async def serve():
+        with server_scope:
+            await serve_asgi(stopping_app, listeners, HttpLimits())
+
+    listeners = await open_listeners("127.0.0.1", 0, field="port")
+    nursery.start_soon(serve)
+    assert await exchange(listeners[0].socket.getsockname()[1], GET) == b""
