@@ -14,6 +14,7 @@ from ...common.screen import print_notes
 from ...protocol.errors import LocalError, TransientError
 from ..capture.placeholders import Placeholder
 from ..trainers.deferred_weights import defer
+from ..trainers.gpu_substitutes import BITSANDBYTES_CLASS
 from .quantization import mark_nf4, nf4_layers
 
 _QUANTIZED = "_cyxnode_quantized"  # The attribute that marks a model.
@@ -117,6 +118,7 @@ def _quantize(model: Any, config: Any) -> None:
     for layer in nf4_layers(model):
         if should_convert_module(names[layer], config.llm_int8_skip_modules):
             layer.requires_grad_(False)
+            setattr(layer, BITSANDBYTES_CLASS, "Linear4bit" if config.load_in_4bit else "Linear8bitLt")
             if config.load_in_4bit:
                 mark_nf4(layer.weight)
     if config.load_in_4bit:

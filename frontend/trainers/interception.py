@@ -14,6 +14,7 @@ from typing import Any
 import torch
 
 from .deferred_weights import has_deferred_weights
+from .gpu_substitutes import BF16_CAPABILITY, CpuForCuda, matching_marked_layers
 
 
 @contextmanager
@@ -22,11 +23,12 @@ def intercepting(
 ) -> Iterator[None]:
     """Call `train(trainer, ...)` in place of the method, for `Trainer`, for `trainers` and for new Trainers.
 
-    If `load` is given, a model's `from_pretrained` calls it, with the real function before its own arguments.
+    If `load` is given, a model's `from_pretrained` calls it, with the real function before its own arguments, and the
+    CPU stands in for a missing GPU.
     """
     with ExitStack() as stack:
 
-        def patch(owner: type, name: str, function: object) -> None:
+        def patch(owner: object, name: str, function: object) -> None:
             stack.callback(setattr, owner, name, vars(owner)[name])
             setattr(owner, name, function)
 
@@ -55,7 +57,17 @@ def intercepting(
                 original = module.PreTrainedModel.from_pretrained.__func__
                 patch(module.PreTrainedModel, "from_pretrained", classmethod(wraps(original)(partial(load, original))))
 
+        def patch_quantized_layers(module: ModuleType) -> None:
+            if load is not None:
+                for name in ("Linear4bit", "Linear8bitLt"):
+                    patch(module, name, matching_marked_layers(getattr(module, name)))
+
+        if load is not None and not torch.cuda.is_available():
+            stack.enter_context(CpuForCuda())
+            patch(torch.cuda, "current_device", lambda: 0)
+            patch(torch.cuda, "get_device_capability", lambda device=None: BF16_CAPABILITY)
         patches = {
+            "bitsandbytes.nn": patch_quantized_layers,
             "transformers.modeling_utils": patch_models,
             "transformers.trainer": patch_trainer,
             "transformers.training_args": patch_arguments,
