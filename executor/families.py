@@ -21,6 +21,8 @@ class Family:
     """Whether conversations may share a row. Recurrent and convolutional layers would leak state between them."""
     repeats_layers: bool = True  # Whether capture may trace a few layers, and copy their graph for the others.
     excluded_targets: tuple[str, ...] = ()  # The linear layers that PEFT refuses to adapt.
+    router: str = ""
+    """The module that selects experts, if the family has any. NF4 covers linear layers and experts, but not this."""
 
 
 FAMILIES = (
@@ -33,18 +35,24 @@ FAMILIES = (
     Family("Gemma 4 12B", "gemma4_unified_text", "gemma4_unified", gguf="gemma4", repeats_layers=False),
     Family("GPT-2", "gpt2"),
     Family("GPT-NeoX", "gpt_neox"),
-    Family("gpt-oss", "gpt_oss", gguf="gpt-oss", packs=False, repeats_layers=False),
+    Family("gpt-oss", "gpt_oss", gguf="gpt-oss", packs=False, repeats_layers=False, router="router"),
     Family("Granite 3", "granite", gguf="granite"),
-    Family("Granite 4", "granitemoehybrid", gguf="granitehybrid", packs=False, repeats_layers=False),
+    Family("Granite 4", "granitemoehybrid", gguf="granitehybrid", packs=False, repeats_layers=False, router="router"),
     Family("LFM2 and 2.5", "lfm2", gguf="lfm2", packs=False, repeats_layers=False),
     Family("Llama, SmolLM2", "llama", gguf="llama"),
     Family("Mistral", "mistral", "mistral3", gguf="llama"),
     Family("Ministral", "ministral"),
     Family("Ministral 3", "ministral3", "mistral3", gguf="mistral3"),
-    Family("Mixtral", "mixtral"),
+    Family("Mixtral", "mixtral", router="gate"),
     Family("Muse Glimmer", "muse_glimmer_text", "muse_glimmer", gguf="muse-glimmer", repeats_layers=False),
     Family(
-        "Nemotron 3", "nemotron_h", gguf="nemotron_h", packs=False, repeats_layers=False, excluded_targets=("out_proj",)
+        "Nemotron 3",
+        "nemotron_h",
+        gguf="nemotron_h",
+        packs=False,
+        repeats_layers=False,
+        excluded_targets=("out_proj",),
+        router="gate",
     ),
     Family("OLMo 2", "olmo2", gguf="olmo2"),
     Family("OLMo 3", "olmo3"),
@@ -52,10 +60,12 @@ FAMILIES = (
     Family("Phi-3 and 4", "phi3", gguf="phi3"),
     Family("Qwen 2 and 2.5", "qwen2", gguf="qwen2"),
     Family("Qwen3", "qwen3", gguf="qwen3"),
-    Family("Qwen3 MoE", "qwen3_moe", gguf="qwen3moe"),
+    Family("Qwen3 MoE", "qwen3_moe", gguf="qwen3moe", router="gate"),
     Family("Qwen3-VL", "qwen3_vl_text", "qwen3_vl", gguf="qwen3", repeats_layers=False),  # On text, it equals Qwen3.
     Family("Qwen3.5", "qwen3_5_text", "qwen3_5", gguf="qwen35"),
-    Family("Qwen3.5 and 3.6 MoE", "qwen3_5_moe_text", "qwen3_5_moe", gguf="qwen35moe", repeats_layers=False),
+    Family(
+        "Qwen3.5 and 3.6 MoE", "qwen3_5_moe_text", "qwen3_5_moe", gguf="qwen35moe", repeats_layers=False, router="gate"
+    ),
     Family("SmolLM3", "smollm3", gguf="smollm3"),
     Family("StarCoder2", "starcoder2"),
 )

@@ -132,6 +132,7 @@ NAME_MAX_CHARS = TENSOR_NAME_MAX_CHARS
 LIST_MAX = 4_096  # items of an argument, and results of an operation
 RANK_MAX = 8
 DIMENSION_MAX = 1 << 31
+QUANTIZED_COMPONENTS_MAX = 1 << 18  # stored tensors behind a model's quantized weights; an expert has up to 15
 NF4_BLOCK = 64  # elements that share a scale
 NF4_PIECE = 1 << 24  # elements that are dequantized at a time
 # Sanity bounds against hostile numbers. What a job may really need is limited by the device slot that bids for it.

@@ -43,7 +43,7 @@ class HubFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     path: Annotated[str, Meta(pattern=PATH_PATTERN)]
     sha256: Bytes32
     size: Annotated[int, Meta(ge=1, le=STORED_MAX_BYTES)]
-    tensors: Annotated[tuple[HubTensor, ...], Meta(min_length=1)]
+    tensors: tuple[HubTensor, ...]  # without quantized weights, whose locations are in the blob `fixed`
     gated: Literal[True] | UnsetType = UNSET  # the hub gives it only to accounts that were granted access
     parts: tuple[Annotated[int, Meta(ge=0, lt=2**31)], ...] | UnsetType = UNSET
     """The part number of each of `tensors`, absent if all are 0. A tensor may be stored in equal parts, such as one per

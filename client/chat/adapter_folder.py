@@ -62,6 +62,8 @@ def read_adapter(folder: Path, name: str) -> HostedModel:
         "eos_token": saved.special_token("eos_token"),
         "stop_tokens": (*saved.stop_token_ids, *trained_stops),
     }
+    if saved.quantization and saved.quantization.experts:
+        adapter["nf4_experts"] = True
     fields = {"repository": config.base_model_name_or_path, "revision": config.revision or "main", "adapter": adapter}
     try:
         model = msgspec.convert(fields, HubModel)

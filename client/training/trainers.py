@@ -15,9 +15,9 @@ from ...common.files import write_atomically
 from ...common.screen import print_notes
 from ...executor.data.tensors import read_tensors
 from ...frontend.capture.step import LOSS_PREFIXES
-from ...frontend.finetuning.settings import QUANTIZATION_FILE, BaseQuantization
+from ...frontend.finetuning.settings import QUANTIZATION_FILE
 from ...frontend.jobs.job import PreparedJob
-from ...frontend.jobs.quantization import has_nf4
+from ...frontend.jobs.quantization import nf4_record
 from ...frontend.trainers.results import save_model, update_state
 from ...protocol.errors import LocalError
 from ..requester.result import Result
@@ -49,8 +49,7 @@ def continue_script(prepared: PreparedJob, result: Result, rows: Sequence[Mappin
     with redirect_stdout(sys.stderr):  # Standard output has the command's result, which may be JSON.
         try:
             folder = save_model(prepared.trainer.trainer)
-            if has_nf4(prepared.model):  # Exporting and serving the adapter read this file.
-                quantization = BaseQuantization("nf4", prepared.order.precision)
+            if quantization := nf4_record(prepared.model, prepared.order.precision):  # Export and chat read this file.
                 write_atomically(Path(folder, QUANTIZATION_FILE), msgspec.json.encode(quantization))
         except OSError as error:
             fix = "load the job's weights with model.load_state_dict(..., strict=False)"

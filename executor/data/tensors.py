@@ -40,6 +40,10 @@ _KINDS: dict[str, tuple[str, np.dtype[Any]]] = {
 TYPES = {name: kind for name, (_, kind) in _KINDS.items()}
 """The dtypes allowed in a blob, by their names in torch."""
 TYPES_BY_CODE = {code: name for name, (code, _) in _KINDS.items()}
+FLOAT8 = "float8_e4m3fn"
+CHECKPOINT_TYPES = TYPES | {FLOAT8: np.dtype([(FLOAT8, "u1")])}
+"""The dtypes allowed in a published model's files."""
+CHECKPOINT_TYPES_BY_CODE = TYPES_BY_CODE | {"F8_E4M3": FLOAT8}
 _RANK_MAX = 8
 _ELEMENTS_MAX = 1 << 40  # NumPy limits the product of the nonzero dimensions even of an empty tensor
 
@@ -65,8 +69,10 @@ class TensorLocation(NamedTuple):
         return as_numeric(view[rows]).astype(np.float32, copy=self.dtype != BFLOAT16)
 
 
-def type_name(array: Array) -> str:
-    """Return the array's key in TYPES, or NumPy's name for any other dtype."""
+def type_name(array: Array | TensorLocation) -> str:
+    """Return the array's key in CHECKPOINT_TYPES, or NumPy's name for any other dtype."""
+    if array.dtype == CHECKPOINT_TYPES[FLOAT8]:
+        return FLOAT8
     return "bfloat16" if array.dtype == BFLOAT16 else array.dtype.name
 
 
@@ -77,11 +83,11 @@ def as_numeric(array: Array) -> Array:
 
 def read_tensors(blob: bytes | memoryview | mmap, header_max_bytes: int = WEIGHTS_HEADER_MAX_BYTES) -> dict[str, Array]:
     """Return the blob's tensors as views, by name. Raises BadTensors if it is invalid."""
-    header, base = _read_header(blob, header_max_bytes)
+    header, base = _read_header(blob, header_max_bytes, TENSORS_MAX)
     tensors: dict[str, Array] = {}
     spans: list[tuple[int, int]] = []
     for name, entry in header.items():
-        dtype, shape, first, last = _parse_entry(name, entry)
+        dtype, shape, first, last = _parse_entry(name, entry, TYPES_BY_CODE)
         if last > len(blob) - base or math.prod(shape) * dtype.itemsize != last - first:
             raise BadTensors(f"tensor {name[:40]!a} has a shape that does not match its bytes")
         spans.append((first, last))
@@ -98,14 +104,14 @@ def read_tensors(blob: bytes | memoryview | mmap, header_max_bytes: int = WEIGHT
     return tensors
 
 
-def locate_tensors(head: bytes | memoryview, size: int) -> dict[str, TensorLocation]:
+def locate_tensors(head: bytes | memoryview, size: int, max_tensors: int = TENSORS_MAX) -> dict[str, TensorLocation]:
     """Return where the tensors lie in a file of `size` bytes that begins with `head`. Raises BadTensors.
 
-    Unlike `read_tensors`, this accepts the metadata that other programs write.
+    Unlike `read_tensors`, this accepts FP8 and the metadata that other programs write.
     """
-    header, base = _read_header(head, WEIGHTS_HEADER_MAX_BYTES)
+    header, base = _read_header(head, WEIGHTS_HEADER_MAX_BYTES, max_tensors)
     header.pop("__metadata__", None)
-    entries = {name: _parse_entry(name, entry) for name, entry in header.items()}
+    entries = {name: _parse_entry(name, entry, CHECKPOINT_TYPES_BY_CODE) for name, entry in header.items()}
     locations = {}
     end = 0
     for name, (dtype, shape, first, last) in sorted(entries.items(), key=lambda item: item[1][2:]):
@@ -116,7 +122,7 @@ def locate_tensors(head: bytes | memoryview, size: int) -> dict[str, TensorLocat
     return locations
 
 
-def _read_header(blob: bytes | memoryview | mmap, max_bytes: int) -> tuple[dict[str, Any], int]:
+def _read_header(blob: bytes | memoryview | mmap, max_bytes: int, max_tensors: int) -> tuple[dict[str, Any], int]:
     if len(blob) < 8:
         raise BadTensors("is shorter than a header")
     (length,) = struct.unpack_from("<Q", blob)
@@ -126,12 +132,12 @@ def _read_header(blob: bytes | memoryview | mmap, max_bytes: int) -> tuple[dict[
         header = read_json(bytes(blob[8 : 8 + length]))
     except (ValueError, RecursionError):
         raise BadTensors("has a header that is not JSON") from None
-    if not isinstance(header, dict) or len(header) > TENSORS_MAX:
+    if not isinstance(header, dict) or len(header) > max_tensors:
         raise BadTensors("has a header that is not a table of tensors")
     return header, 8 + length
 
 
-def _parse_entry(name: str, entry: object) -> tuple[np.dtype[Any], tuple[int, ...], int, int]:
+def _parse_entry(name: str, entry: object, types: Mapping[str, str]) -> tuple[np.dtype[Any], tuple[int, ...], int, int]:
     if (
         len(name) > TENSOR_NAME_MAX_CHARS
         or not isinstance(entry, dict)
@@ -141,7 +147,7 @@ def _parse_entry(name: str, entry: object) -> tuple[np.dtype[Any], tuple[int, ..
     dtype = entry["dtype"]
     shape = entry["shape"]
     offsets = entry["data_offsets"]
-    if not isinstance(dtype, str) or dtype not in TYPES_BY_CODE:
+    if not isinstance(dtype, str) or dtype not in types:
         raise BadTensors(f"tensor {name[:40]!a} has an unknown dtype")
     if (
         not isinstance(shape, list)
@@ -154,7 +160,7 @@ def _parse_entry(name: str, entry: object) -> tuple[np.dtype[Any], tuple[int, ..
         raise BadTensors(f"tensor {name[:40]!a} has invalid offsets")
     if offsets[0] > offsets[1]:
         raise BadTensors(f"tensor {name[:40]!a} has invalid offsets")
-    return TYPES[TYPES_BY_CODE[dtype]], tuple(shape), offsets[0], offsets[1]
+    return CHECKPOINT_TYPES[types[dtype]], tuple(shape), offsets[0], offsets[1]
 
 
 def _is_size(value: object) -> bool:

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from ...protocol.errors import LocalError
+from ..data.quantized import BadQuantization, Quantization, read_quantization
 from ..families import FAMILIES, find_family
 from . import families, hybrids
 from .architecture import Architecture
@@ -32,14 +33,21 @@ class _ModelType(msgspec.Struct, frozen=True):
     model_type: str = ""
 
 
+def stored_quantization(folder: Path) -> Quantization | None:
+    """Return how the weights in `folder` are quantized, if they are. Raises LocalError for an unsupported format."""
+    try:
+        return read_quantization(read_json(folder, "config.json", dict[str, Any]))
+    except BadQuantization as error:
+        raise NeedsGgufFile(error.message, field="from", fix="use the original, or a GGUF file") from None
+
+
 def read_architecture(folder: Path) -> Architecture | EncoderShape:
     """Read the configuration of the text model in `folder`. Raises LocalError if it cannot be converted."""
     name = read_json(folder, "config.json", _ModelType).model_type
     config = read_json(folder, "config.json", dict[str, Any])
     if name in _ENCODERS:
         return read_encoder(folder)
-    if config.get("quantization_config") is not None:
-        raise NeedsGgufFile("its weights are already quantised", field="from", fix="use the original, or a GGUF file")
+    stored_quantization(folder)
     family = find_family(name)
     if name != family.model_type and isinstance(config.get("text_config"), dict):
         config = {"model_type": family.model_type} | config["text_config"]

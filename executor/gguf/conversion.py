@@ -46,6 +46,7 @@ class ConversionJob(msgspec.Struct, frozen=True):
     quantisation: str = SERVED_QUANTISATIONS[0]
     nf4: Precision | None = None
     omits_bos: bool = False  # see `ChatSettings`
+    nf4_experts: bool = False
 
 
 class ChatSettings(msgspec.Struct, frozen=True):

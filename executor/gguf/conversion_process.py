@@ -20,7 +20,7 @@ from ..limits import CONVERSION_MEMORY_MAX_BYTES, CONVERSION_MIN_BYTES_PER_S, CO
 from ..worker import landlock, seccomp
 from ..worker.sandbox import allow_mapped, limit_memory, limit_self, limit_threads
 from .chat_settings import chat_settings
-from .configuration import read_architecture
+from .configuration import read_architecture, stored_quantization
 from .conversion import SERVED_QUANTISATIONS, ConversionJob, ConversionReport
 from .encoder import EncoderShape
 from .errors import NeedsGgufFile
@@ -35,7 +35,7 @@ def convert(job: ConversionJob, folder: Path, inputs: Sequence[memoryview], outp
     shards = [Shard(header, size) for header, size in job.shards]
     if job.step == "model":
         shards = [Shard(data, shard.size) for data, shard in zip(inputs, shards, strict=False)]
-    weights = MappedWeights(shards, architecture, job.nf4)
+    weights = MappedWeights(shards, architecture, stored_quantization(folder), job.nf4, nf4_experts=job.nf4_experts)
     lora = None
     if job.adapter is not None:
         if isinstance(architecture, EncoderShape):
@@ -67,9 +67,12 @@ def main(folder: str) -> None:
     job = msgspec.msgpack.decode(files[0], type=ConversionJob)
     output = os.fdopen(os.dup(1), "wb", closefd=False)
     os.dup2(2, 1)
-    if job.nf4 is not None:
+    # The headers may not be parsed yet, but every quantized weight has a tensor of one of these types.
+    is_quantized = any(b'"U8"' in header or b'"F8_E4M3"' in header for header, _ in job.shards)
+    if job.nf4 is not None or (is_quantized and job.step == "model"):
         tempfile.tempdir = "/tmp"  # torch looks for this folder, which is not writable here
         import_module("..program.nf4", __package__)  # torch reads /proc while it is imported
+        import_module("..program.quantized_loading", __package__)
     _confine(folder, job)
     try:
         with translate_writer_errors():

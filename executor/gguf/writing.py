@@ -36,8 +36,9 @@ from .configuration import read_architecture
 from .encoder import POSITIONS, TYPES, EncoderShape, write_pooling
 from .folder import CONFIG_FILES as CONFIG_FILES
 from .folder import CONVERTER_VERSION
+from .mapped_weights import folder_weights
 from .vocabulary import ChatTokens, check_vocabulary, write_vocabulary
-from .weights import NOT_LINEAR, WEIGHTS, Weights, stored_tensors
+from .weights import NOT_LINEAR, WEIGHTS, Weights
 from .word_pieces import write_word_pieces
 
 _WRITER_ERRORS = (AttributeError, ArithmeticError, LookupError, TypeError, ValueError, struct.error)
@@ -94,7 +95,7 @@ def write_gguf(
     `weights` replaces the folder's own. Raises LocalError if the model is unsupported, and OSError if writing fails.
     """
     with translate_writer_errors():
-        weights = weights or Weights(stored_tensors(folder), read_architecture(folder))
+        weights = weights or folder_weights(folder)
     header = gguf_header(folder, weights, quantisation, chat)
     with target.open("wb") as file:
         file.write(header)

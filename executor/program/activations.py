@@ -19,6 +19,7 @@ from .document import Graph, GraphNode, ProgramDocument, TensorSpec
 from .edges import EDGES, POOL, TOP_K
 from .fused import (
     DROPOUT_MAX,
+    EXPERT_LINEAR,
     FUSED,
     LINEAR_CROSS_ENTROPY,
     SCORES_MAX,
@@ -113,15 +114,17 @@ class _ActivationWalk:
         self._flow = flow = Dataflow(document.tensors, graph)
         self._end = len(graph.nodes)
         self._perturbed = perturbed
-        self._casts = deferred_casts(document.tensors, graph, flow)
+        self._casts = deferred_casts(document, graph, flow)
         self._conversion_bytes: dict[int, int] = {}
         """The memory needed to convert each value that is upcast or dequantized on use."""
-        quantized = set(document.nf4 or ())
+        quantized = document.dequantized_names
         self._dequantized = {slot for slot, tensor in enumerate(document.tensors) if tensor.name in quantized}
         for slot, tensor in enumerate(document.tensors):
             if tensor.name in stored:
                 piece = min(NF4_PIECE, math.prod(tensor.shape)) if tensor.name in quantized else 0
                 self._conversion_bytes[slot] = tensor_bytes(tensor) + _DEQUANTIZING_BYTES * piece
+            if tensor.name in (document.quantized or ()):  # Its file may ask for a rounding to another 16-bit dtype.
+                self._conversion_bytes[slot] = self._conversion_bytes.get(slot, 0) + 2 * math.prod(tensor.shape)
         trained = {slot for slot, tensor in enumerate(document.tensors) if tensor.kind == "trained"}
         self._differentiable = trained if training else set()
         self._owners = list(range(flow.first))
@@ -196,7 +199,12 @@ class _ActivationWalk:
         if name == "embedding" and self._dequantized.isdisjoint(input_slots):  # neither converts nor perturbs the table
             return 0 if self._conversion_bytes.keys().isdisjoint(input_slots) else output_bytes
         as_stored = set(converted_by_operator(node)) - self._dequantized
-        scratch = sum(self._conversion_bytes.get(operand, 0) for operand in input_slots if operand not in as_stored)
+        scratch = 0
+        if node.operation == EXPERT_LINEAR and (stack := input_slots[1]) in self._dequantized:
+            as_stored.add(stack)  # Only one expert is dequantized at a time.
+            experts, outputs, inputs = self._spec(stack).shape
+            scratch = self._conversion_bytes.get(stack, 0) // experts + _DEQUANTIZING_BYTES * outputs * inputs
+        scratch += sum(self._conversion_bytes.get(operand, 0) for operand in input_slots if operand not in as_stored)
         operand_specs = [self._spec(operand) for operand in input_slots if operand not in as_stored]
         input_bytes = sum(tensor_bytes(spec) for spec in operand_specs if _is_float(spec))
         if self._perturbed and family != "write":

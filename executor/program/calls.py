@@ -19,7 +19,7 @@ from torch.autograd.graph import saved_tensors_hooks
 
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from .dataflow import Dataflow, deferred_casts, mutable_values, operands
+from .dataflow import TRANSPOSE, Dataflow, deferred_casts, mutable_values, operands
 from .document import Graph, GraphNode, ProgramDocument, TensorSpec
 from .drawn import RANDOM_OPERATORS
 from .draws import RandomStream
@@ -33,7 +33,17 @@ from .operations import operations
 from .operators import function_of
 from .peak import Groups
 from .recompute import PassState, Tap, run_group
-from .stored_weights import StoredWeight, Weight, before_widening, deferred_cast, embedding, materialized, pack, unpack
+from .stored_weights import (
+    StoredWeight,
+    Weight,
+    before_widening,
+    deferred_cast,
+    deferred_transpose,
+    embedding,
+    materialized,
+    pack,
+    unpack,
+)
 from .upcasting import needs_upcast, upcast
 
 _VERSIONED_VIEWS = {"_unsafe_view.default": "view.default"}
@@ -80,7 +90,9 @@ def _linear_cross_entropy(inputs: list[Weight], weights: list[Weight], target: W
 
 
 def _expert_linear(input: Weight, weight: Weight, experts: Weight) -> Any:
-    return function_of(EXPERT_LINEAR)(*materialized([input, before_widening(weight), experts]))
+    if isinstance(weight, StoredWeight) and not weight.is_quantized:
+        weight = materialized(before_widening(weight))
+    return function_of(EXPERT_LINEAR)(materialized(input), weight, materialized(experts))
 
 
 _TAKING_STORED: Mapping[str, Callable[..., Any]] = {
@@ -134,11 +146,13 @@ class GraphRunner:
         self._calls = [
             _build_call(node, device, flow.is_written(slot)) for slot, node in enumerate(graph.nodes, self._first)
         ]
-        casts = deferred_casts(document.tensors, graph, flow)
+        casts = deferred_casts(document, graph, flow)
         frozen = casts | {slot for slot, spec in enumerate(document.tensors) if spec.kind == "fixed"}
         self._converts = bool(casts)
         for slot, (node, call) in enumerate(zip(graph.nodes, self._calls, strict=True), self._first):
-            if slot in casts:
+            if slot in casts and "dtype" not in call.kwargs:
+                call.function = deferred_transpose if node.operation == TRANSPOSE else lambda weight: weight
+            elif slot in casts:
                 call.function = deferred_cast
                 call.kwargs = {"dtype": call.kwargs["dtype"]}
             elif node.operation in _TAKING_STORED:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .document import Graph, GraphNode, ModelTensor, TensorSpec
+from .document import Graph, GraphNode, ModelTensor, ProgramDocument, TensorSpec
 from .operations import operations, references
 
 CASTS = ("_to_copy.default", "to.device", "to.dtype", "to.dtype_layout", "type_as.default")
 FLOAT_TYPES = "float32", "bfloat16", "float16"  # storage dtypes of frozen weights
+TRANSPOSE = "mT.default"
 _PRODUCT_FAMILIES = ("attention", "convolution", "einsum", "matmul", "recurrent")
 
 
@@ -103,8 +104,14 @@ def mutable_values(tensors: Sequence[ModelTensor], graph: Graph, flow: Dataflow)
     return originals
 
 
-def deferred_casts(tensors: Sequence[ModelTensor], graph: Graph, flow: Dataflow) -> set[int]:
-    """Return the values that are plain floating-point casts of frozen weights. These are recomputed on each use."""
+def deferred_casts(document: ProgramDocument, graph: Graph, flow: Dataflow) -> set[int]:
+    """Return the values that are plain floating-point casts of frozen weights. These are recomputed on each use.
+
+    Transposes and aliases of quantized experts count as casts, since a real view would dequantize the whole stack.
+    """
+    tensors = document.tensors
+    quantized = document.dequantized_names
+    stacks = {slot for slot, tensor in enumerate(tensors) if tensor.name in quantized and len(tensor.shape) == 3}
     frozen = {slot for slot, tensor in enumerate(tensors) if tensor.kind == "fixed"}
     casts = set[int]()
     for slot, node in enumerate(graph.nodes, flow.first):
@@ -116,4 +123,10 @@ def deferred_casts(tensors: Sequence[ModelTensor], graph: Graph, flow: Dataflow)
                 and node.named["dtype"] == {"dtype": flow.dtype(slot)}
             ):
                 casts.add(slot)
+                stacks |= {slot} if input_slots[0] in stacks else set()
+        elif (
+            node.operation in (TRANSPOSE, "alias.default") and stacks & {*operands(node)} and not flow.is_written(slot)
+        ):
+            casts.add(slot)
+            stacks.add(slot)
     return casts

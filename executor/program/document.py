@@ -17,6 +17,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
+from ..data.quantized import Encoding
 from ..limits import (
     DIMENSION_MAX,
     INPUTS_MAX,
@@ -108,6 +109,13 @@ class ProgramDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The training graph for each further batch shape. Absent if all batches have one shape."""
     nf4: Annotated[tuple[Name, ...], Meta(min_length=1, max_length=MODEL_TENSORS_MAX)] | UnsetType = UNSET
     """Frozen tensors that each node quantizes to NF4 when it loads them. The graphs use the dequantized numbers."""
+    quantized: Annotated[dict[Name, Encoding], Meta(min_length=1, max_length=MODEL_TENSORS_MAX)] | UnsetType = UNSET
+    """Frozen tensors that are already quantized in their files. The graphs use their dequantized numbers too."""
+
+    @property
+    def dequantized_names(self) -> set[str]:
+        """The names of the tensors that a device holds quantized."""
+        return {*(self.nf4 or ()), *(self.quantized or ())}
 
     @property
     def graphs(self) -> tuple[Graph, ...]:

@@ -14,13 +14,15 @@ import torch
 from torch import Tensor
 from torch.autograd.function import once_differentiable
 
+from .stored_weights import Weight, deferred_transpose
 from .upcasting import has_fast_bf16
 
 
-def expert_linear(input: Tensor, weight: Tensor, experts: Tensor) -> Tensor:
+def expert_linear(input: Tensor, weight: Weight, experts: Tensor) -> Tensor:
     """Compute `weight[experts[row]] @ input[row]` for each row, in the dtype of `input`.
 
     A row with an invalid expert index gives NaN. This synchronizes with the device to count each expert's rows.
+    A quantized weight is dequantized one expert at a time, in both passes.
     """
     result: Tensor = _ExpertFunction.apply(input, weight, experts)  # type: ignore[no-untyped-call]
     return result
@@ -33,17 +35,19 @@ def shapes_only(input: Tensor, weight: Tensor, experts: Tensor) -> Tensor:
 
 class _ExpertFunction(torch.autograd.Function):
     @staticmethod
-    def forward(ctx: Any, input: Tensor, weight: Tensor, experts: Tensor) -> Tensor:
+    def forward(ctx: Any, input: Tensor, weight: Weight, experts: Tensor) -> Tensor:
         sorted_experts, order = experts.sort(stable=True)
-        bounds = torch.searchsorted(sorted_experts, torch.arange(len(weight) + 1, device=experts.device)).cpu()
+        bounds = torch.searchsorted(sorted_experts, torch.arange(weight.shape[0] + 1, device=experts.device)).cpu()
+        tensor, ctx.stored_weight = (weight, None) if isinstance(weight, Tensor) else (None, weight)
         # Save the bounds with the order, since a perturbed recomputation may route a row to another expert.
-        ctx.save_for_backward(input if ctx.needs_input_grad[1] else None, weight, order, bounds)
-        return _products(input, weight.mT, order, bounds.tolist())
+        ctx.save_for_backward(input if ctx.needs_input_grad[1] else None, tensor, order, bounds)
+        return _products(input, deferred_transpose(weight), order, bounds.tolist())
 
     @staticmethod
     @once_differentiable
     def backward(ctx: Any, grad_output: Tensor) -> tuple[Tensor | None, Tensor | None, None]:
-        input, weight, order, saved_bounds = ctx.saved_tensors
+        input, tensor, order, saved_bounds = ctx.saved_tensors
+        weight = ctx.stored_weight or tensor
         bounds = saved_bounds.tolist()
         grad_input = _products(grad_output, weight, order, bounds) if ctx.needs_input_grad[0] else None
         grad_weight = None
@@ -54,11 +58,12 @@ class _ExpertFunction(torch.autograd.Function):
         return grad_input, grad_weight, None
 
 
-def _products(rows: Tensor, matrices: Tensor, order: Tensor, bounds: Sequence[int]) -> Tensor:
+def _products(rows: Tensor, matrices: Weight, order: Tensor, bounds: Sequence[int]) -> Tensor:
     rows = rows.index_select(0, order)
     result = rows.new_full((len(rows), matrices.shape[2]), torch.nan)
     for expert, group in _groups(bounds):
-        result[group] = _product(rows[group], matrices[expert])
+        matrix = matrices[expert] if isinstance(matrices, Tensor) else matrices.expert(expert).materialize()
+        result[group] = _product(rows[group], matrix)
     return result.index_select(0, order.argsort())
 
 

@@ -1,6 +1,6 @@
 """Frozen weights that stay in the type they are stored in, and are converted only while an operator uses them.
 
-A graph may compute in float32 with weights that are stored in bf16 or NF4. Autograd would keep every converted copy
+A graph may compute in float32 with weights that are stored in bf16 or 4 bits. Autograd would keep each converted copy
 until the backward pass. `pack` and `unpack` are hooks that keep the stored form instead, and convert it again there.
 """
 
@@ -13,7 +13,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from .nf4 import Nf4Weight
+from .quantized_weights import QuantizedWeight
 
 _SOURCE = "_stored_weight"  # attribute of a converted copy
 
@@ -22,17 +22,31 @@ _SOURCE = "_stored_weight"  # attribute of a converted copy
 class StoredWeight:
     """A lazy conversion of `source` to `dtype`."""
 
-    source: Tensor | Nf4Weight | StoredWeight
+    source: Tensor | QuantizedWeight | StoredWeight
     dtype: torch.dtype
 
     @property
     def shape(self) -> torch.Size:
         return self.source.shape
 
+    @property
+    def is_quantized(self) -> bool:
+        source = self.source
+        return source.is_quantized if isinstance(source, StoredWeight) else isinstance(source, QuantizedWeight)
+
+    def transposed(self) -> StoredWeight:
+        """Swap the last two dimensions, without converting anything."""
+        return StoredWeight(self.source.mT if isinstance(self.source, Tensor) else self.source.transposed(), self.dtype)
+
+    def expert(self, index: int) -> StoredWeight:
+        """Select one matrix of a stack, without converting anything."""
+        source = self.source
+        return StoredWeight(source[index] if isinstance(source, Tensor) else source.expert(index), self.dtype)
+
     def materialize(self) -> Tensor:
         """Return the converted tensor, marked so that `pack` saves this object instead of the data."""
         source = self.source
-        if isinstance(source, Nf4Weight):
+        if isinstance(source, QuantizedWeight):
             copy = source.dequantize()
         else:
             source = source.materialize() if isinstance(source, StoredWeight) else source
@@ -68,6 +82,11 @@ def deferred_cast(weight: Weight, *, dtype: torch.dtype) -> Weight:
     return weight if weight.dtype == dtype else StoredWeight(weight, dtype)
 
 
+def deferred_transpose(weight: Weight) -> Weight:
+    """Return a weight with its last two dimensions swapped, which stays lazy if it was."""
+    return weight.mT if isinstance(weight, Tensor) else weight.transposed()
+
+
 def materialized(value: Any) -> Any:
     """Replace each `StoredWeight` in an argument with its converted tensor."""
     if type(value) is list:
@@ -77,7 +96,7 @@ def materialized(value: Any) -> Any:
 
 def embedding(weight: Weight, *args: Any, **kwargs: Any) -> Tensor:
     """Look up embeddings, converting only the selected rows unless the table is quantized."""
-    if isinstance(weight, StoredWeight) and not isinstance(weight.source, Nf4Weight):
+    if isinstance(weight, StoredWeight) and not isinstance(weight.source, QuantizedWeight):
         return embedding(weight.source, *args, **kwargs).to(weight.dtype)
     rows: Tensor = torch.ops.aten.embedding.default(materialized(weight), *materialized(list(args)), **kwargs)
     return rows

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NoReturn
 
 import numpy as np
@@ -17,14 +17,17 @@ from ...protocol.hub import HubFile, HubTensor
 from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.order import ProgramOrder
 from ..data.mapped import release_pages
+from ..data.quantized import Encoding
 from ..data.tensors import BFLOAT16, TYPES, Array, BadTensors, layout_of, read_tensors
-from ..limits import NF4_BLOCK
+from ..limits import NF4_BLOCK, QUANTIZED_COMPONENTS_MAX
 from ..program.dataflow import FLOAT_TYPES
 from ..program.document import ModelTensor, ProgramDocument
 from ..program.nf4 import quantize
 from ..program.operations import SIZES
-from ..program.stored_weights import StoredWeight, Weight
+from ..program.quantized_loading import load_quantized
+from ..program.stored_weights import StoredWeight, Weight, deferred_cast
 from .layout import aligned_copy
+from .quantized_sources import UPLOADED_BYTES, Parts, invalid_quantized, locate_parts
 
 _QUANTIZE_CHUNK = 1 << 21  # elements
 
@@ -39,17 +42,21 @@ class FrozenTensor:
     on_hub: bool
     nf4: bool
     parts: Sequence[Array] = ()  # flat parts in order, instead of `array`, if the tensor is stored in several
+    encoding: Encoding | None = None  # set if the tensor is stored quantized, as `components`
+    components: Parts = ()
 
     @property
     def is_converted(self) -> bool:
         """Whether the tensor is upcast or dequantized on each use. Vectors are small, so they are upcast once."""
         narrower = SIZES[self.stored_dtype] < SIZES[self.held.dtype]
-        return self.nf4 or (narrower and len(self.held.shape) > 1)
+        return self.nf4 or self.encoding is not None or (narrower and len(self.held.shape) > 1)
 
     @property
     def memory_bytes(self) -> int:
         """The tensor's size on the device."""
         count = math.prod(self.held.shape)
+        if self.encoding is not None:
+            return len(self.components) * self.encoding.memory_bytes
         if self.nf4:
             return -(-count // NF4_BLOCK) * (NF4_BLOCK // 2 + 4)
         return count * SIZES[self.stored_dtype if self.is_converted else self.held.dtype]
@@ -58,12 +65,17 @@ class FrozenTensor:
         """Load the tensor onto `device`. On a CPU, an unquantized hub tensor stays in its memory-mapped file."""
         array = self.array
         dtype = getattr(torch, self.held.dtype)
+        if self.encoding is not None:
+            weight = load_quantized(self.held.name, self.encoding, self.components, self.held.shape, device)
+            weight = replace(weight, dtype=dtype) if weight.dtype == torch.float32 else weight
+            return deferred_cast(StoredWeight(weight, weight.dtype), dtype=dtype)
+        if self.nf4:
+            pieces = (piece for part in (self.parts if array is None else [array]) for piece in _pieces(part))
+            return StoredWeight(quantize(pieces, torch.Size(self.held.shape), dtype, device), dtype)
         if self.parts:
             stacked = self._stacked(device)
             return StoredWeight(stacked, dtype) if self.is_converted else stacked.to(dtype)
         assert array is not None, "its file is here"
-        if self.nf4:
-            return StoredWeight(quantize(_pieces(array), torch.Size(self.held.shape), dtype, device), dtype)
         tensor = shared_tensor(array) if self.on_hub and device.type == "cpu" else aligned_copy(array, device)
         if not tensor.is_cpu or not self.on_hub:
             release_pages(array.ctypes.data, array.nbytes)
@@ -111,15 +123,23 @@ def read_frozen(
     order: ProgramOrder, document: ProgramDocument, blobs: Mapping[str, bytes | memoryview]
 ) -> FrozenWeights:
     """Locate the graph's frozen tensors in `blobs`. Raises LocalError unless each has exactly one source."""
-    remaining = {index: spec for index, spec in enumerate(document.tensors) if spec.kind == "fixed"}
+    _check_quantized(document)
+    nf4 = set(document.nf4 or ())
+    encodings = document.quantized or {}
+    remaining = {
+        index: spec
+        for index, spec in enumerate(document.tensors)
+        if spec.kind == "fixed" and spec.name not in encodings
+    }
     tensors = list[FrozenTensor]()
-    nf4 = _quantized_names(document)
     for index, parts in _hub_parts(order, blobs).items():
         spec = remaining.pop(index, None)
         if spec is None or spec.dtype not in FLOAT_TYPES:
             _refuse(parts[0][0], f"tensor {index} is not a frozen floating-point tensor")
         tensors.append(_from_hub(spec, parts, blobs, nf4=spec.name in nf4))
-    uploaded = _read_uploaded(list(remaining.values()), b"" if order.fixed is None else blobs[order.fixed])
+    blob = b"" if order.fixed is None else blobs[order.fixed]
+    uploaded = _read_uploaded(list(remaining.values()), blob, {*encodings, UPLOADED_BYTES} if encodings else set())
+    tensors += _stored_quantized(order, document, uploaded, blobs)
     layout = layout_of(uploaded)
     for spec in remaining.values():
         tensors.append(
@@ -153,7 +173,7 @@ def _from_hub(spec: ModelTensor, parts: _Parts, blobs: Mapping[str, bytes | memo
     for number, (file, stored, part) in enumerate(parts):
         if part != number:
             _refuse(file, f"{spec.name[:60]!a} is named twice, or lacks a part")
-        if rest or stored.dtype != dtype or (number and (nf4 or not count)):
+        if rest or stored.dtype != dtype or (number and ((nf4 and count % NF4_BLOCK) or not count)):
             _refuse(file, f"{spec.name[:60]!a} cannot be made of these {len(parts)} parts")
         if stored.offset + count * SIZES[dtype] > file.size:
             _refuse(file, f"{spec.name[:60]!a} lies beyond its end")
@@ -164,24 +184,56 @@ def _from_hub(spec: ModelTensor, parts: _Parts, blobs: Mapping[str, bytes | memo
     return FrozenTensor(spec, dtype, None, on_hub=True, nf4=nf4, parts=arrays)
 
 
-def _quantized_names(document: ProgramDocument) -> set[str]:
-    frozen = (spec for spec in document.tensors if spec.kind == "fixed" and spec.dtype in FLOAT_TYPES)
-    names = set(document.nf4 or ())
-    if invalid_names := names - {spec.name for spec in frozen if math.prod(spec.shape)}:
-        message = f"{min(invalid_names)[:60]!a} is not a frozen floating-point tensor"
-        raise LocalError(message, field="program.nf4", fix="capture the module again")
-    return names
+def _check_quantized(document: ProgramDocument) -> None:
+    frozen = {spec.name: spec for spec in document.tensors if spec.kind == "fixed" and spec.dtype in FLOAT_TYPES}
+    blocks = {name: encoding.flat_block for name, encoding in (document.quantized or {}).items()}
+    for name, block in (dict.fromkeys(document.nf4 or (), NF4_BLOCK) | blocks).items():
+        if name not in frozen or not math.prod(shape := frozen[name].shape):
+            raise invalid_quantized(name, "is not a frozen floating-point tensor")
+        if len(shape) == 3 and math.prod(shape[1:]) % block:
+            raise invalid_quantized(name, "has experts that do not consist of whole blocks")
+
+
+def _stored_quantized(
+    order: ProgramOrder,
+    document: ProgramDocument,
+    uploaded: Mapping[str, Array],
+    blobs: Mapping[str, bytes | memoryview],
+) -> Iterator[FrozenTensor]:
+    if not (encodings := document.quantized):
+        return
+    empty = np.empty(0, np.uint8)
+    uploaded_bytes = uploaded.get(UPLOADED_BYTES, empty).reshape(-1).view(np.uint8)
+    files: list[tuple[int, Array | None]] = [(len(uploaded_bytes), uploaded_bytes)]
+    for file in order.hub_files:
+        files.append((file.size, np.frombuffer(blobs[file.cid], np.uint8) if file.cid in blobs else None))
+    component_count = 0
+    for spec in document.tensors:
+        if encoding := encodings.get(spec.name):
+            table = uploaded.get(spec.name, empty)
+            component_count += table.size // 3
+            if component_count > QUANTIZED_COMPONENTS_MAX:
+                message = f"stores its quantized weights in more than {QUANTIZED_COMPONENTS_MAX} tensors"
+                raise LocalError(message, field="model", fix="use a model with fewer experts")
+            parts = locate_parts(spec, encoding, table, files)
+            on_hub = bool(table[..., 0].any())
+            yield FrozenTensor(spec, spec.dtype, None, on_hub, nf4=False, encoding=encoding, components=parts)
 
 
 def _refuse(file: HubFile, message: str) -> NoReturn:
     raise LocalError(f"{file}: {message}", field="hub", fix="capture the module again")
 
 
-def _read_uploaded(expected: list[ModelTensor], blob: bytes | memoryview) -> Mapping[str, Array]:
+def _read_uploaded(expected: list[ModelTensor], blob: bytes | memoryview, other_names: set[str]) -> Mapping[str, Array]:
+    """Read the uploaded tensors, which must match `expected`. The caller checks those in `other_names`."""
     expected_layout: dict[str, tuple[str, tuple[int, ...]]] = {spec.name: (spec.dtype, spec.shape) for spec in expected}
     try:
         arrays = read_tensors(blob) if blob else {}
-        layout = layout_of(arrays)
+        layout = {
+            name: entry
+            for name, entry in layout_of(arrays).items()
+            if name in expected_layout or name not in other_names
+        }
     except BadTensors as error:
         raise LocalError(str(error), field="fixed", fix="capture the module again") from None
     for name, (dtype, shape) in layout.items():

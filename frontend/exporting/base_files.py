@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import shutil
 from collections import Counter
 from contextlib import suppress
@@ -14,11 +15,15 @@ from typing import Any
 import msgspec
 import torch
 from safetensors import SafetensorError, safe_open
+from safetensors.torch import save_file
 from torch import Tensor
 
+from ...executor.data.quantized import read_state
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..finetuning.base_model import BaseModel, progress_if_watched
+from ..jobs.hub_index import read_folder_index
+from ..jobs.quantized_checkpoint import QuantizedTensor, grouped_index, read_values
 
 INDEX_FILE = "model.safetensors.index.json"
 _SINGLE_FILE = "model.safetensors"
@@ -26,6 +31,7 @@ TEMPLATES_FOLDER = "additional_chat_templates"
 _WEIGHT_SUFFIXES = "safetensors bin pt pth ckpt gguf onnx onnx_data h5 msgpack ot tflite npz nemo index.json"
 # Other copies of the weights would lack the update, and some programs prefer them.
 _NOT_COPIED = [".*", *(f"*.{suffix}" for suffix in _WEIGHT_SUFFIXES.split())]
+_SHARD_VALUES = 1 << 29  # A dequantized shard is held in memory, and ends with the tensor that exceeds this.
 _DAMAGED_FIX = "download or save the base model again"
 
 
@@ -51,12 +57,14 @@ class Shard:
 
 
 class BaseFiles:
-    """A base model as it is stored. Weights in another format are first converted to safetensors in `scratch`."""
+    """A base model as it is stored. Quantized weights and other formats first become plain safetensors in `scratch`."""
 
     def __init__(self, base: BaseModel, scratch: Path) -> None:
         self._base = base
-        entry_file = base.file(_SINGLE_FILE) or base.file(INDEX_FILE)
-        if entry_file is None:
+        entry_file = None if base.quantization else base.file(_SINGLE_FILE) or base.file(INDEX_FILE)
+        if base.quantization:
+            _save_dequantized(base, scratch)
+        elif entry_file is None:
             _save_as_safetensors(base.stored(), scratch)
         self.weights_folder = scratch if entry_file is None else Path(entry_file).parent
         self.is_sharded = not (self.weights_folder / _SINGLE_FILE).exists()
@@ -90,6 +98,8 @@ class BaseFiles:
                 copy = target / path.relative_to(source)
                 copy.parent.mkdir(exist_ok=True)
                 shutil.copyfile(path, copy)
+        if self._base.quantization:
+            shutil.copyfile(self.weights_folder / "config.json", target / "config.json")
 
     def _download_all_but_weights(self) -> None:
         from huggingface_hub import list_repo_files
@@ -131,6 +141,36 @@ def _shard_names(folder: Path) -> list[str]:
     if not names or any(Path(name).name != name for name in names):
         raise ValueError(f"{INDEX_FILE} must name files in its own folder")
     return names
+
+
+def _save_dequantized(base: BaseModel, folder: Path) -> None:
+    """Write a quantized model's configuration and weights into a new folder, with the values that nodes use."""
+    source = base.safetensors_folder()
+    weights = grouped_index(read_folder_index(source), base.quantization)
+    shards: dict[int, list[str]] = {}
+    value_count = 0
+    for name, weight in weights.items():
+        if isinstance(weight, QuantizedTensor) and weight.encoding.is_bitsandbytes:
+            weights[name] = weight.with_columns(read_state(name, weight.components[0][2].download()).shape[1])
+        shards.setdefault(value_count // _SHARD_VALUES, []).append(name)
+        value_count += math.prod(weight.shape)
+    folder.mkdir()
+    weight_map: dict[str, str] = {}
+    size = 0
+    for number, names in enumerate(shards.values(), 1):
+        file_name = f"model-{number:05}-of-{len(shards):05}.safetensors"
+        tensors = {name: read_values(weights[name]) for name in names}
+        try:
+            save_file(tensors, folder / file_name, {"format": "pt"})
+        except SafetensorError as error:  # For example, the disk is full.
+            raise OSError(cause_of(error)) from None
+        weight_map |= dict.fromkeys(names, file_name)
+        size += sum(tensors.pop(name).nbytes for name in names)
+    update_settings(folder / INDEX_FILE, {"metadata": {"total_size": size}, "weight_map": weight_map})
+    config = read_settings(source / "config.json")
+    for section in (config, config.get("text_config") or {}):
+        section.pop("quantization_config", None)
+    update_settings(folder / "config.json", config)
 
 
 def _save_as_safetensors(model: Any, folder: Path) -> None:

@@ -18,9 +18,10 @@ import torch
 from torch import Tensor, nn
 
 from ...common.platforms import is_linux
+from ...executor.limits import NF4_PIECE
 from ...executor.program.nf4 import quantize
 from ...protocol.errors import LocalError
-from ..jobs.quantization import nf4_layers
+from ..jobs.quantization import nf4_experts, nf4_layers
 from .adapter import Adapter, adapter_error
 from .base_files import BaseFiles
 
@@ -53,7 +54,7 @@ def merge(adapter: Adapter, folder: Path) -> MergedModel:
     base = BaseFiles(adapter.base, folder / "base")
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", ".*: not loaded, because")  # Such tensors are exported from the files.
-        model = adapter.base.stored(base.dtype)
+        model = adapter.base.stored(base.dtype, base.weights_folder if adapter.base.quantization else None)
     stored_names = _stored_names(model, base)
     for name, weight in model.named_parameters():
         for stored_name in stored_names.get(name, ()):
@@ -180,7 +181,11 @@ def _merge_layers(model: Any, adapter: Adapter, scratch: _Scratch) -> dict[str, 
     """Merge the adapter into `model`. Returns the NF4 values that training used in place of the stored weights."""
     from peft.tuners.tuners_utils import BaseTunerLayer
 
-    quantized = set(nf4_layers(model)) if adapter.quantization else set()
+    quantized = set[tuple[nn.Module, str]]()
+    if adapter.quantization:
+        quantized.update((layer, "weight") for layer in nf4_layers(model))
+        quantized.update(nf4_experts(model) if adapter.quantization.experts else ())
+    quantized_layers = {layer for layer, _ in quantized}
     paths = {module: path for path, module in model.named_modules()}
     peft_model = _with_adapter(model, adapter)
     tuners: dict[nn.Module, list[Any]] = {}
@@ -188,13 +193,14 @@ def _merge_layers(model: Any, adapter: Adapter, scratch: _Scratch) -> dict[str, 
         if isinstance(module, BaseTunerLayer):
             tuners.setdefault(module.get_base_layer(), []).append(module)
     dequantized = {}
-    for layer in [module for module in model.modules() if module in tuners or module in quantized]:
+    for layer in [module for module in model.modules() if module in tuners or module in quantized_layers]:
         for name, weight in list(layer.named_parameters(recurse=False)):
             values = weight.data
-            if adapter.quantization and layer in quantized and name == "weight":
+            if adapter.quantization and (layer, name) in quantized:
                 compute_dtype = torch.bfloat16 if adapter.quantization.precision == "bf16" else torch.float32
-                values = quantize([values.reshape(-1)], values.shape, compute_dtype, values.device).dequantize()
-                dequantized[f"{paths[layer]}.weight"] = scratch.mapped(values)
+                pieces = torch.split(values.reshape(-1), NF4_PIECE)
+                values = quantize(pieces, values.shape, compute_dtype, values.device).dequantize()
+                dequantized[f"{paths[layer]}.{name}"] = scratch.mapped(values)
             # Merge into a copy, so that a tied weight is not changed.
             setattr(layer, name, nn.Parameter(values.to(torch.float32, copy=True), requires_grad=False))
         for tuner in tuners.get(layer, ()):

@@ -13,6 +13,7 @@ from typing import Any, cast
 
 from ...common.hints import extra_command
 from ...common.proxies import route_hugging_face
+from ...executor.data.quantized import BadQuantization
 from ...executor.families import find_family
 from ...executor.serving.models.gguf import read_gguf_header
 from ...protocol.errors import LocalError, TransientError
@@ -38,9 +39,10 @@ except ImportError as _error:
 from ...common.screen import is_watched
 from ...protocol.causes import cause_of
 from ..capture.fused_layers import fuse_layers
-from ..jobs.hub_index import NoAccess, no_access, read_index
-from ..jobs.hub_model import from_hub, shapes_only
+from ..jobs.hub_index import WEIGHTS, NoAccess, no_access, read_index
+from ..jobs.hub_model import from_configuration, from_hub, shapes_only
 from ..jobs.hub_names import StoredWeights, WrongCheckpoint, warn_of_unused
+from ..jobs.quantized_checkpoint import take_quantization
 
 _MODEL_FIX = "give OWNER/NAME of a model on Hugging Face, or a folder written by save_pretrained"
 _INCOMPLETE_FIX = "give a model that was saved as a causal language model"
@@ -73,8 +75,8 @@ class BaseModel:
                 self._source["revision"] = self.revision
             self._config = AutoConfig.from_pretrained(**self._source, trust_remote_code=False)
         self._auto_class, self._architecture = _classes(self._config, adapter_tensors)
-        if getattr(self._config, "quantization_config", None) and path.suffix != ".gguf":
-            raise LocalError("is quantized", field="model", fix="give the unquantized model")
+        self.quantization = None if path.suffix == ".gguf" else take_quantization(self._config)
+        """How the weights are stored. `config` describes the dequantized model."""
         self._attention = _attention_of(self._config, self._architecture)
 
     @property
@@ -108,10 +110,32 @@ class BaseModel:
             return {name: value for name, value in settings.items() if not name.startswith("_")}
 
     def loaded(self, precision: Precision = "float32") -> Any:
-        """Load the model with all its weights, and fuse its layers for training."""
-        model = self.stored(_dtype(precision))
-        fuse_layers(model)
-        return model
+        """Load the model with all its weights, and fuse its layers for training.
+
+        A quantized model gets placeholders for its local files instead, so that it is uploaded as it is stored.
+        """
+        if self.quantization is None:
+            model = self.stored(_dtype(precision))
+            fuse_layers(model)
+            return model
+        is_text_part = self._architecture.config_class is type(self._config.get_text_config())
+        config = deepcopy(self._config.get_text_config() if is_text_part else self._config)
+        config._attn_implementation = _attention_of(config, self._architecture)
+        folder = str(self.safetensors_folder())
+        try:
+            model = from_configuration(folder, self._architecture, config, "", _dtype(precision), self.quantization)
+        except WrongCheckpoint as error:
+            raise LocalError(error.message, field=error.field, fix=_INCOMPLETE_FIX) from None
+        return _without_new_weights(model)
+
+    def safetensors_folder(self) -> Path:
+        """Return the folder with the model's configuration, after downloading its safetensors files into it."""
+        if not self.is_local and not self.file(WEIGHTS) and (index_path := self.file(f"{WEIGHTS}.index.json")):
+            with _errors_explained(self.name):
+                names = sorted(set(json.loads(Path(index_path).read_bytes())["weight_map"].values()))
+            for name in names:
+                self.file(name)
+        return Path(str(self.file("config.json"))).parent
 
     def file(self, name: str) -> str | None:
         """Return the local path of one of the model's files, or None if there is no such file."""
@@ -123,11 +147,15 @@ class BaseModel:
                 cached_file(self.name, name, revision=self.revision, _raise_exceptions_for_missing_entries=False),
             )
 
-    def stored(self, dtype: torch.dtype | str = "auto") -> Any:
-        """Load the unmodified model with Transformers. Weights loaded in their stored dtype stay memory-mapped."""
+    def stored(self, dtype: torch.dtype | str = "auto", folder: Path | None = None) -> Any:
+        """Load the unmodified model with Transformers, or its copy in `folder`.
+
+        Weights loaded in their stored dtype stay memory-mapped.
+        """
+        source = self._source if folder is None else {"pretrained_model_name_or_path": str(folder)}
         with _errors_explained(self.name), progress_if_watched():
             model, report = self._auto_class.from_pretrained(
-                **self._source,
+                **source,
                 dtype=dtype,
                 attn_implementation=self._attention,
                 trust_remote_code=False,
@@ -168,16 +196,21 @@ class BaseModel:
             )
         except WrongCheckpoint as error:
             raise LocalError(error.message, field=error.field, fix=_INCOMPLETE_FIX) from None
-        except NoAccess:
+        except (NoAccess, BadQuantization):
             raise
         except (LocalError, TransientError) as error:
             reason = error.message if isinstance(error, LocalError) else str(error)
             text = f"nodes cannot fetch {self.name} from the hub ({reason}): its weights are loaded here and uploaded"
             warnings.warn_explicit(text, UserWarning, "cyxnode", 0)
             return None
-        if missing_names := [name for name, parameter in model.named_parameters() if parameter.requires_grad]:
-            raise _missing_weight_error(missing_names[0])
-        return model
+        return _without_new_weights(model)
+
+
+def _without_new_weights(model: Any) -> Any:
+    """Return a model of placeholders, or raise LocalError if one of its weights had to be initialized."""
+    if missing_names := [name for name, parameter in model.named_parameters() if parameter.requires_grad]:
+        raise _missing_weight_error(missing_names[0])
+    return model
 
 
 def bitsandbytes_type(model: str) -> str | None:

@@ -27,7 +27,7 @@ from ..jobs.end_token import check_tokenized_answers
 from ..jobs.gpus import check_gpus, gpus_of
 from ..jobs.job import Job
 from ..jobs.job_file import OTHER_NAMES
-from ..jobs.quantization import mark_nf4, nf4_layers
+from ..jobs.quantization import mark_nf4, nf4_experts, nf4_layers, nf4_record
 from ..jobs.recipe import whole
 from ..jobs.settings import JOB_NAMES, job_and_rest
 from ..readers.load import load_tokens
@@ -78,6 +78,11 @@ def lora_job(
     begin_phase("loading the model's configuration and tokenizer")
     name, settings, starting_adapter = starting_point(fspath(model), settings)
     base = BaseModel(name, settings.revision or None, starting_adapter.weights if starting_adapter else ())
+    if settings.quantize and base.quantization and base.quantization.method != "MXFP4":  # MXFP4 covers only experts.
+        print_notes(
+            [f"quantize is not applied: the model is stored in {base.quantization.method}, and is used as it is"]
+        )
+        settings = settings.updated({"quantize": None})
     terms = {**terms, "run_name": terms.get("run_name") or Path(base.name).name}
     if starting_adapter is not None:
         starting_adapter.check_revision(base)
@@ -110,7 +115,7 @@ def lora_job(
     precision = job.recipe.precision or "float32"
     base_module = None if settings.upload_base else base.with_hub_weights(precision)
     if base_module is None:
-        if check is not None and not base.is_local:
+        if check is not None and not base.is_local and base.quantization is None:
             check(
                 replace(job, model=_with_adapter(base.shapes(precision), settings, seed, objective, starting_adapter)),
                 terms,
@@ -122,7 +127,7 @@ def lora_job(
     if limitations != Limitations():
         file_entries[DOCUMENTS_KEY][LIMITATIONS_FILE] = asdict(limitations)
     if settings.quantize:
-        file_entries[QUANTIZATION_KEY] = {"quantize": settings.quantize, "precision": precision}
+        file_entries[QUANTIZATION_KEY] = nf4_record(peft_model, precision)
     job = _with_notes(replace(job, model=peft_model), limitation_notes(limitations, base))
     return with_chunked_loss(job), terms, _adapter_config(peft_model, base, file_entries)
 
@@ -183,12 +188,16 @@ def tokenize_source(source: Any, tokenizer: Any, length: int, choice: ObjectiveC
     return replace(columns, notes=())  # The notes have already been shown.
 
 
-def _quantize(model: Any) -> None:
+def _quantize(model: Any, starting_adapter: StartingAdapter | None) -> None:
     layers = nf4_layers(model)
     if not layers:
         raise LocalError("the model has no nn.Linear layers to quantize", field="quantize", fix="leave it out")
     for layer in layers:
         mark_nf4(layer.weight)
+    earlier_quantization = starting_adapter.saved.quantization if starting_adapter else None
+    if earlier_quantization is None or earlier_quantization.experts:  # An adapter keeps the base of its training.
+        for module, name in nf4_experts(model):
+            mark_nf4(module.get_parameter(name))
 
 
 def _with_adapter(
@@ -199,7 +208,7 @@ def _with_adapter(
     from transformers.pytorch_utils import Conv1D
 
     if settings.quantize:
-        _quantize(model)
+        _quantize(model, starting_adapter)
     rank = settings.rank or RANK
     if starting_adapter is None:
         targets = lora_targets(model, settings.target_modules or (ALL_LINEAR,))

@@ -23,6 +23,7 @@ class BaseQuantization:
 
     quantize: Literal["nf4"]
     precision: Literal["float32", "bf16"]
+    experts: bool = False  # Whether the experts were rounded too, and not only the linear layers.
 
 
 @dataclass(frozen=True, slots=True)

@@ -141,9 +141,9 @@ def starting_point(model: str, settings: FinetuneSpec) -> tuple[str, FinetuneSpe
         raise _adapter_error(
             f"{folder} does not name its base model", "give that as the model, and this folder as adapter"
         )
-    if is_adapter and bitsandbytes_type(adapter.base):
+    if is_adapter and bitsandbytes_type(adapter.base) == "int8":
         fix = "give the unquantized model as the model, and this folder as adapter"
-        raise _adapter_error(f"{folder} was trained on {adapter.base}, which is stored quantized", fix)
+        raise _adapter_error(f"{folder} was trained on {adapter.base}, which is stored in int8", fix)
     if not is_adapter and adapter.base and _identity(adapter.base) != _identity(model):
         adapter, settings = _on_unquantized_base(adapter, model, settings)
     return adapter.base if is_adapter else model, adapter.complete_settings(settings), adapter

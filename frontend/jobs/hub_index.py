@@ -20,7 +20,7 @@ from msgspec import Meta
 
 from ...common.hints import extra_command
 from ...common.proxies import route_hugging_face
-from ...executor.data.tensors import TYPES, TYPES_BY_CODE
+from ...executor.data.tensors import CHECKPOINT_TYPES, CHECKPOINT_TYPES_BY_CODE
 from ...executor.limits import WEIGHTS_HEADER_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.envelope.codec import read_json
@@ -46,7 +46,7 @@ _Size = Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class RemoteFile:
-    """A safetensors file at one commit."""
+    """A safetensors file at one commit, or in a local folder, where it has neither a revision nor a hash."""
 
     repository: str
     revision: str
@@ -55,6 +55,7 @@ class RemoteFile:
     size: int
     header: bytes = field(repr=False)  # All bytes before the first tensor.
     gated: bool = False
+    local_path: Path | None = None
 
     def __deepcopy__(self, memo: object) -> RemoteFile:
         return self
@@ -66,14 +67,14 @@ class RemoteTensor:
 
     file: RemoteFile
     name: str
-    dtype: str  # a key of TYPES
+    dtype: str  # a key of CHECKPOINT_TYPES
     shape: tuple[int, ...]
     offset: int  # from the start of the file
 
     @property
     def nbytes(self) -> int:
         """The tensor's size in bytes."""
-        return math.prod(self.shape) * TYPES[self.dtype].itemsize
+        return math.prod(self.shape) * CHECKPOINT_TYPES[self.dtype].itemsize
 
     @property
     def parts(self) -> tuple[RemoteTensor, ...]:
@@ -82,12 +83,14 @@ class RemoteTensor:
 
     def read_cached(self) -> bytes:
         """Read the tensor's bytes from the cache of `from_pretrained`, into which its file is downloaded first."""
-        with download_file(self.file).open("rb") as stream:
+        with (self.file.local_path or download_file(self.file)).open("rb") as stream:
             stream.seek(self.offset)
             return stream.read(self.nbytes)
 
     def download(self) -> bytes:
         """Download only this tensor's bytes. Raises LocalError or TransientError."""
+        if self.file.local_path:
+            return self.read_cached()
         with _errors_explained(self.file.repository):
             return _read_part(self.file, self.offset, self.nbytes)
 
@@ -123,6 +126,42 @@ def read_index(repository: str, revision: str = "main", weights: str = WEIGHTS) 
                 raise
             files = _read_files(repository, revision, weights, gated=True)
     return {tensor.name: tensor for file in files for tensor in _tensors_in(file)}
+
+
+def read_folder_index(folder: Path) -> dict[str, RemoteTensor]:
+    """Return the tensors of a local model like `read_index`. Raises LocalError."""
+    fix = "download or save the model again, as safetensors"
+    try:
+        names = [WEIGHTS]
+        if not (folder / WEIGHTS).exists():
+            index = msgspec.json.decode((folder / (WEIGHTS + _INDEX)).read_text("utf-8-sig"), type=_ShardIndex)
+            names = sorted(set(index.weight_map.values()))
+        tensors = {tensor.name: tensor for name in names for tensor in _tensors_in(_local_file(folder, name))}
+    except LocalError as error:
+        raise LocalError(error.message, field="model", fix=fix) from None
+    except (OSError, ValueError, RecursionError, msgspec.MsgspecError) as error:
+        raise LocalError(f"the weights in {folder} cannot be read: {cause_of(error)}", field="model", fix=fix) from None
+    if not tensors:
+        raise LocalError(f"{folder} has no weights of a supported dtype", field="model", fix=fix)
+    return tensors
+
+
+def _local_file(folder: Path, name: str) -> RemoteFile:
+    if Path(name).name != name:
+        raise ValueError("its index names a file in another folder")
+    path = (folder / name).absolute()
+    size = path.stat().st_size
+    with path.open("rb") as stream:
+        header = stream.read(8)
+        header += stream.read(_header_length(str(path), header, size))
+    return RemoteFile(str(folder), "", name, b"", size, header, local_path=path)
+
+
+def _header_length(name: str, first_bytes: bytes, file_size: int) -> int:
+    length = int.from_bytes(first_bytes, "little")
+    if not 0 < length <= min(WEIGHTS_HEADER_MAX_BYTES, file_size - 8):
+        raise _unreadable(name, f"its header would have {length} bytes")
+    return length
 
 
 def download_file(file: RemoteFile | HubFile) -> Path:
@@ -198,9 +237,7 @@ def _read_file(repository: str, revision: str, path: str, gated: bool) -> Remote
     if not 8 < size <= STORED_MAX_BYTES:
         raise LocalError(f"{name} has {size} bytes", field="hub", fix=f"shards of {STORED_MAX_BYTES >> 30} GiB at most")
     url = hf.hf_hub_url(repository, path, revision=commit)
-    length = int.from_bytes(_read_range(url, 0, 8, gated), "little")
-    if not 0 < length <= min(WEIGHTS_HEADER_MAX_BYTES, size - 8):
-        raise _unreadable(name, f"its header would have {length} bytes")
+    length = _header_length(name, _read_range(url, 0, 8, gated), size)
     header = _read_range(url, 0, 8 + length, gated)
     return RemoteFile(repository, commit, path, bytes.fromhex(digest), size, header, gated)
 
@@ -247,10 +284,10 @@ def _tensors_in(file: RemoteFile) -> Iterator[RemoteTensor]:
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise _unreadable(f"{file.repository}/{file.path}", error) from None
     for name, entry in entries.items():
-        if entry.dtype not in TYPES_BY_CODE:
+        if entry.dtype not in CHECKPOINT_TYPES_BY_CODE:
             continue
         first, end = entry.data_offsets
-        tensor = RemoteTensor(file, name, TYPES_BY_CODE[entry.dtype], entry.shape, len(file.header) + first)
+        tensor = RemoteTensor(file, name, CHECKPOINT_TYPES_BY_CODE[entry.dtype], entry.shape, len(file.header) + first)
         if tensor.nbytes != end - first or tensor.offset + tensor.nbytes > file.size:
             raise _unreadable(f"{file.repository}/{file.path}", f"the shape of {name[:80]!a} does not match its bytes")
         yield tensor

@@ -7,22 +7,24 @@ import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 from typing import Any, TypeVar, cast
 
 import torch
 from torch import Tensor, nn
 
+from ...executor.data.quantized import Quantization
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ..capture.fused_layers import fuse_layers
 from ..capture.placeholders import LINK, Placeholder, parameters_on_meta
 from ..capture.pretrained import is_pretrained
-from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteFile, RemoteTensor, read_index
+from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteFile, RemoteTensor, read_folder_index, read_index
 from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint, warn_of_unused
 from .hub_weights import FLOAT_TYPES
 from .model_notes import LOADED
+from .quantized_checkpoint import QuantizedTensor, check_states, read_values, take_quantization
 
 Module = TypeVar("Module", bound=nn.Module)
 _LOAD_LOCALLY_FIX = "load the model yourself, and call cyxnode.link_to_hub(model, repository)"
@@ -56,6 +58,7 @@ def from_hub(
     folder = f"{config['subfolder']}/" if config.get("subfolder") and "/" not in weights else ""
     index = _index(repository, revision, folder + weights)
     factory = getattr(architecture, "from_config", None) or getattr(architecture, "_from_config", None)
+    quantization = None
     if factory is None:
         if config or not callable(architecture) or isinstance(architecture, nn.Module):
             fix = "give a model class of transformers, or a function without arguments that builds the module"
@@ -66,23 +69,32 @@ def from_hub(
         if "/" in weights and not config.get("subfolder"):
             config["subfolder"] = _configuration_folder(file, weights)
         settings = _configuration(architecture, file, config)
+        quantization = take_quantization(settings)
         if weights == WEIGHTS and (weights_name := getattr(settings, "transformers_weights", None)):
             index = _index(repository, file.revision, folder + weights_name.removesuffix(".index.json"))
         dtype = dtype or _default_dtype(settings, index)
         model = _without_weights(lambda: factory(settings, dtype=dtype))
-    _fill_weights(model, index, dtype, [load] if isinstance(load, str) else load)
+    _fill_weights(model, index, dtype, [load] if isinstance(load, str) else load, quantization)
     return model
 
 
-def from_configuration(repository: str, kind: Any, config: Any, revision: str, dtype: torch.dtype | None) -> Any:
-    """Build a model like `from_hub`, from a model class and a loaded configuration of Transformers."""
-    weights = getattr(config, "transformers_weights", None) or WEIGHTS
-    index = _index(repository, revision, weights.removesuffix(".index.json"))
-    _configuration(kind, next(iter(index.values())).file, {})  # Refuses a repository with an adapter.
+def from_configuration(
+    repository: str, kind: Any, config: Any, revision: str, dtype: torch.dtype | None, quantization: Quantization | None
+) -> Any:
+    """Build a model like `from_hub`, from a model class and a loaded configuration of Transformers.
+
+    `repository` may be a local folder, whose weights a job then uploads as they are stored.
+    """
+    if Path(repository).is_dir():
+        index = read_folder_index(Path(repository))
+    else:
+        weights = getattr(config, "transformers_weights", None) or WEIGHTS
+        index = _index(repository, revision, weights.removesuffix(".index.json"))
+        _configuration(kind, next(iter(index.values())).file, {})  # Refuses a repository with an adapter.
     config.name_or_path = repository
     dtype = dtype or _default_dtype(config, index)
     model = _without_weights(lambda: kind._from_config(config, dtype=dtype))
-    _fill_weights(model, index, dtype, ())
+    _fill_weights(model, index, dtype, (), quantization)
     return model
 
 
@@ -149,7 +161,7 @@ def _configuration_folder(file: RemoteFile, weights: str) -> str:
 def _configuration(architecture: Any, file: RemoteFile, config: dict[str, Any]) -> Any:
     """Load the configuration as `from_pretrained` does.
 
-    Raises LocalError if `from_pretrained` would also quantize the model or add an adapter.
+    Raises LocalError if `from_pretrained` would also add an adapter.
     """
     from transformers import AutoConfig
     from transformers.utils import find_adapter_config_file
@@ -163,8 +175,6 @@ def _configuration(architecture: Any, file: RemoteFile, config: dict[str, Any]) 
     )
     if misspelt := sorted(unknown.keys() & config.keys()):
         raise LocalError(f"is not a setting of {repository}", field=misspelt[0], fix="see its config.json")
-    if getattr(settings, "quantization_config", None):
-        raise WrongCheckpoint(f"{repository} is quantized", field="model", fix="give the unquantized model")
     if find_adapter_config_file(repository, subfolder=config.get("subfolder", ""), **source):
         message = f"{repository} has an adapter_config.json, so from_pretrained would add that adapter"
         raise WrongCheckpoint(message, field="model", fix="give its base model, or a merged one without that file")
@@ -194,19 +204,24 @@ def _default_dtype(settings: Any, index: Mapping[str, RemoteTensor]) -> torch.dt
 
 
 def _fill_weights(
-    model: nn.Module, index: Mapping[str, RemoteTensor], dtype: torch.dtype | None, load: Sequence[str]
+    model: nn.Module,
+    index: Mapping[str, RemoteTensor],
+    dtype: torch.dtype | None,
+    load: Sequence[str],
+    quantization: Quantization | None,
 ) -> None:
     """Replace every meta parameter, and download the buffers that the repository has."""
     parameters = _with_names(model.named_parameters(remove_duplicate=False))
     for pattern in load:
         if not any(fnmatchcase(name, pattern) for _, names in parameters for name in names):
             raise LocalError(f"{pattern!r} matches no weight", field="load", fix="see model.named_parameters()")
-    checkpoint = StoredWeights(model, index)
+    checkpoint = StoredWeights(model, index, quantization)
     missing_names = []
     _check_fit(model, checkpoint, next(iter(index.values())).file.repository)
     if checkpoint.rearranged:
         message = "is stored in a layout that only from_pretrained can convert"
         raise LocalError(message, field=f"model.{min(checkpoint.rearranged)}", fix=_LOAD_LOCALLY_FIX)
+    check_states(filter(None, (checkpoint.find(names) for _, names in parameters)))
     for tensor, tied_names in parameters:
         should_load = any(fnmatchcase(name, pattern) for name in tied_names for pattern in load)
         for names, remote in _sources(model, checkpoint, tied_names, compare=should_load):
@@ -214,14 +229,16 @@ def _fill_weights(
                 missing_names += names
                 continue
             if should_load and tensor.is_floating_point():
-                parameter = nn.Parameter(_download(remote).float())
+                parameter = nn.Parameter(read_values(remote).float())
             elif remote.dtype not in FLOAT_TYPES:
-                parameter = nn.Parameter(_download(remote).to(tensor.dtype), requires_grad=False)
+                parameter = nn.Parameter(read_values(remote).to(tensor.dtype), requires_grad=False)
             else:
                 stored_dtype = getattr(torch, remote.dtype)
                 model_dtype = (
                     _planned_dtype(model, names[0], tensor, dtype) if is_pretrained(model) else dtype or stored_dtype
                 )
+                if isinstance(remote, QuantizedTensor):  # A cast changes only the dtype to which nodes dequantize it.
+                    stored_dtype = model_dtype
                 parameter = nn.Parameter(Placeholder(remote.shape, model_dtype, remote, stored_dtype), False)
             setattr(parameter, LOADED, True)
             _assign(model, names, parameter)
@@ -232,7 +249,7 @@ def _fill_weights(
         if names[0] in persistent and (remote := _check_shape(checkpoint.find(names), buffer, names[0])) is not None
     }
     with ThreadPoolExecutor(PARALLEL_REQUESTS) as pool:  # Gemma 4 has hundreds of scalar buffers.
-        for name, values in zip(buffers, pool.map(_download, buffers.values()), strict=True):
+        for name, values in zip(buffers, pool.map(read_values, buffers.values()), strict=True):
             buffer = persistent[name]
             buffer.data = values.to(
                 _planned_dtype(model, name, buffer, dtype) if is_pretrained(model) else buffer.dtype
@@ -260,7 +277,7 @@ def _sources(
     for name in targets:
         if (stored_weight := checkpoint.find([name])) is None:
             continue
-        if stored_weight is source or (compare and torch.equal(_download(stored_weight), _download(source))):
+        if stored_weight is source or (compare and torch.equal(read_values(stored_weight), read_values(source))):
             tied_names.append(name)
         else:
             del model.all_tied_weights_keys[name]
@@ -332,14 +349,6 @@ def _assign(model: nn.Module, names: list[str], parameter: nn.Parameter) -> None
     for name in names:
         path, _, attribute = name.rpartition(".")
         setattr(model.get_submodule(path), attribute, parameter)
-
-
-def _download(remote: StoredWeight) -> Tensor:
-    dtype = getattr(torch, remote.dtype)
-    data = bytearray().join(part.download() for part in remote.parts)
-    if not data:
-        return torch.empty(remote.shape, dtype=dtype)
-    return torch.frombuffer(data, dtype=dtype).reshape(remote.shape)
 
 
 def _dtype_name(dtype: object) -> str:

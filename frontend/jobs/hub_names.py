@@ -14,10 +14,12 @@ from typing import Any
 
 from torch import nn
 
+from ...executor.data.quantized import Quantization
 from ...protocol.errors import LocalError
 from ..capture.pretrained import is_pretrained
 from ..datasets.notes import summarize_names
 from .hub_index import RemoteTensor
+from .quantized_checkpoint import QuantizedTensor, grouped_index, stack_quantized
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -39,19 +41,23 @@ class StackedTensor:
         return self
 
 
-StoredWeight = RemoteTensor | StackedTensor
+StoredWeight = RemoteTensor | StackedTensor | QuantizedTensor
+_Entry = RemoteTensor | QuantizedTensor
 
 
 class StoredWeights:
     """A repository's tensors by the names that `model` has for them."""
 
-    def __init__(self, model: nn.Module, index: Mapping[str, RemoteTensor]) -> None:
+    def __init__(
+        self, model: nn.Module, index: Mapping[str, RemoteTensor], quantization: Quantization | None = None
+    ) -> None:
+        entries = grouped_index(index, quantization)
         self._prefix = f"{getattr(model, 'base_model_prefix', '')}."
-        self._weights: dict[str, StoredWeight] = dict(index)
+        self._weights: dict[str, StoredWeight] = dict(entries)
         self.rearranged: set[str] = set()
         """The names of weights stored in a layout that nodes cannot convert."""
         if is_pretrained(model):
-            self._convert(model, index)
+            self._convert(model, entries)
 
     def find(self, names: Sequence[str]) -> StoredWeight | None:
         """Return the stored weight for any of `names`, with or without the base model's prefix."""
@@ -71,7 +77,7 @@ class StoredWeights:
         names = [name for name, weight in self._weights.items() if id(weight) not in used]
         return [name for name in names if not any(re.search(pattern, name) for pattern in obsolete)]
 
-    def _convert(self, model: Any, index: Mapping[str, RemoteTensor]) -> None:
+    def _convert(self, model: Any, index: Mapping[str, _Entry]) -> None:
         from transformers import core_model_loading as loading
         from transformers.conversion_mapping import get_model_conversion_mapping
 
@@ -80,7 +86,7 @@ class StoredWeights:
         renamings = [rule for rule in mapping if isinstance(rule, loading.WeightRenaming)]
         converters = [rule for rule in mapping if isinstance(rule, loading.WeightConverter)]
         by_pattern = {pattern: rule for rule in converters for pattern in rule.source_patterns}
-        groups_by_name: dict[str, dict[str, list[RemoteTensor]]] = {}
+        groups_by_name: dict[str, dict[str, list[_Entry]]] = {}
         for stored_name in sorted(index, key=loading.dot_natural_key):
             name, pattern = loading.rename_source_key(
                 stored_name, renamings, converters, model.base_model_prefix, state_dict
@@ -88,10 +94,13 @@ class StoredWeights:
             if name not in state_dict:
                 continue
             del self._weights[stored_name]
+            entry = index[stored_name]
+            if isinstance(entry, QuantizedTensor) and state_dict[name].dim() > 1:
+                entry = entry.with_columns(state_dict[name].shape[-1])
             if pattern is None:
-                self._weights[name] = index[stored_name]
+                self._weights[name] = entry
             else:
-                groups_by_name.setdefault(name, {}).setdefault(pattern, []).append(index[stored_name])
+                groups_by_name.setdefault(name, {}).setdefault(pattern, []).append(entry)
         for name, groups in groups_by_name.items():
             converter = by_pattern[next(iter(groups))]
             stacked = _stacked(converter.operations, [groups.get(rule, []) for rule in converter.source_patterns])
@@ -108,7 +117,7 @@ def warn_of_unused(checkpoint: str, model: nn.Module, names: Iterable[str]) -> N
         warnings.warn_explicit(text + summarize_names(unused), UserWarning, "cyxnode", 0)
 
 
-def _stacked(operations: Sequence[Any], groups: Sequence[Sequence[RemoteTensor]]) -> StackedTensor | None:
+def _stacked(operations: Sequence[Any], groups: Sequence[Sequence[_Entry]]) -> StoredWeight | None:
     """Return the stacked weight if the conversion only concatenates the stored bytes, or else None.
 
     `groups` holds one list of per-expert tensors for each projection.
@@ -119,7 +128,10 @@ def _stacked(operations: Sequence[Any], groups: Sequence[Sequence[RemoteTensor]]
     if len({len(group) for group in groups}) > 1:
         first = next(tensor for group in groups for tensor in group)
         raise WrongCheckpoint(f"lacks some experts beside {first}", field="model", fix="choose another revision")
-    parts = tuple(tensor for expert in zip(*groups, strict=True) for tensor in expert)
+    entries = [tensor for expert in zip(*groups, strict=True) for tensor in expert]
+    parts = tuple(tensor for tensor in entries if isinstance(tensor, RemoteTensor))
+    if len(parts) < len(entries):
+        return stack_quantized(entries, len(groups[0]))
     if len({(tensor.dtype, tensor.shape) for tensor in parts}) > 1 or not parts[0].shape:
         return None
     rows, *rest = parts[0].shape

@@ -16,6 +16,7 @@ from ...executor.program.operations import SIZES
 from ...executor.steps.frozen import FrozenTensor, shared_tensor
 from ...executor.steps.layout import array_of
 from ...executor.steps.order import check_order, judged_bytes
+from ...executor.steps.quantized_sources import upload_tables
 from ...protocol.envelope.cid import cid_of
 from ...protocol.order import TrainOrder
 from ...scheduler.buyer.request import JobRequest
@@ -32,13 +33,17 @@ def with_weights_uploaded(request: JobRequest) -> JobRequest:
     frozen_tensors = check_order(order, request.blobs).frozen.tensors
     check_upload_size(
         sum(
-            math.prod(tensor.held.shape) * min(SIZES[tensor.stored_dtype], SIZES[tensor.held.dtype])
+            tensor.memory_bytes
+            if tensor.encoding
+            else math.prod(tensor.held.shape) * min(SIZES[tensor.stored_dtype], SIZES[tensor.held.dtype])
             for tensor in frozen_tensors
         )
     )
     files = {file.cid: verified_file(file).data for file in order.hub_files}
     tensors = check_order(order, {**request.blobs, **files}).frozen.tensors
-    weights = spooled_tensors({tensor.held.name: _as_uploaded(tensor) for tensor in tensors})
+    arrays = {tensor.held.name: _as_uploaded(tensor) for tensor in tensors if tensor.encoding is None}
+    arrays |= upload_tables({tensor.held.name: tensor.components for tensor in tensors if tensor.encoding})
+    weights = spooled_tensors(arrays)
     order = replace_struct(order, fixed=cid_of(weights), hub=UNSET)
     blobs = {cid: weights if cid == order.fixed else request.blobs[cid] for cid in order.blobs}
     upload_request = replace(request, order=order, blobs=blobs, access_key=b"")

@@ -9,6 +9,7 @@ import hashlib
 import warnings
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import cache
 from typing import TYPE_CHECKING, Any, cast, get_args
 
 import numpy as np
@@ -16,17 +17,19 @@ import torch
 from msgspec import UNSET, UnsetType, msgpack
 from torch import Tensor, nn
 
-from ...executor.data.scratch import spooled_tensors
-from ...executor.data.tensors import TYPES, bytes_of_array
+from ...executor.data.scratch import join_arrays, spooled_tensors
+from ...executor.data.tensors import TYPES, Array, bytes_of_array
 from ...executor.program.document import ProgramDocument
 from ...executor.steps.frozen import shared_tensor
 from ...executor.steps.layout import array_of
+from ...executor.steps.quantized_sources import upload_tables
 from ...protocol.errors import LocalError
 from ...protocol.hub import HubFile, HubTensor, StoredType
 from ...protocol.limits.data import HUB_FILES_MAX, STORED_MAX_BYTES
 from ...protocol.limits.shared import SPEC_MAX_BYTES
 from ...protocol.order import AnyOrder
 from ..capture.placeholders import LINK, Placeholder
+from .quantized_checkpoint import QuantizedTensor, read_values
 
 if TYPE_CHECKING:
     from .hub_index import RemoteFile, RemoteTensor
@@ -52,13 +55,22 @@ def frozen_sources(
     Raises LocalError, or TransientError if a file is needed for comparison and the Hub does not respond.
     """
     frozen = {spec.name: index for index, spec in enumerate(document.tensors) if spec.kind == "fixed"}
-    remote = _on_hub(parameters, frozen)
+    sources = _on_hub(parameters, frozen) | {name: _source_of(parameters[name]) for name in document.quantized or ()}
+    in_folder = {name: weight for name, weight in sources.items() if weight.parts[0].file.local_path}
+    arrays = _folder_arrays(in_folder)
     by_file: dict[bytes, tuple[RemoteFile, list[HubTensor], list[int]]] = {}
-    for name, weight in remote.items():
+    for name, weight in sources.items():
+        if name in in_folder:
+            continue
         for part, tensor in enumerate(weight.parts):
             _, hub_tensors, parts = by_file.setdefault(tensor.file.sha256, (tensor.file, [], []))
-            hub_tensors.append(HubTensor(frozen[name], cast(StoredType, tensor.dtype), tensor.offset))
-            parts.append(part)
+            if not isinstance(weight, QuantizedTensor):
+                hub_tensors.append(HubTensor(frozen[name], cast(StoredType, tensor.dtype), tensor.offset))
+                parts.append(part)
+        if isinstance(weight, QuantizedTensor):
+            numbers = {digest: number for number, digest in enumerate(by_file, 1)}
+            locations = [(numbers[tensor.file.sha256], tensor.offset, tensor.nbytes) for tensor in weight.parts]
+            arrays[name] = np.array(locations, np.int64).reshape(len(weight.components), -1, 3)
     if len(by_file) > HUB_FILES_MAX:
         raise LocalError(f"uses {len(by_file)} files on a hub", field="model", fix=f"at most {HUB_FILES_MAX}")
     files = tuple(
@@ -77,12 +89,44 @@ def frozen_sources(
     if (size := len(msgpack.encode(files))) > _FILE_LIST_MAX_BYTES:
         message = f"has so many tensors that naming them takes {size} bytes, and {_FILE_LIST_MAX_BYTES} are allowed"
         raise LocalError(message, field="model", fix="use a model with fewer experts")
-    local_tensors = {name: tensors[name] for name in frozen if name not in remote}
-    arrays = {
+    local_tensors = {name: tensors[name] for name in frozen if name not in sources}
+    arrays |= {
         name: array_of(_narrowed(tensor) if name in parameters else tensor) for name, tensor in local_tensors.items()
     }
     check_upload_size(sum(tensor.nbytes for tensor in arrays.values()))
     return FrozenSources(spooled_tensors(arrays) if arrays else None, files or UNSET)
+
+
+def _folder_arrays(weights: Mapping[str, StoredWeight]) -> dict[str, Array]:
+    """Return the tensors that upload weights as a local folder stores them."""
+    check_upload_size(sum(tensor.nbytes for weight in weights.values() for tensor in weight.parts))
+    mapped_file = cache(lambda path: np.asarray(np.memmap(path, np.uint8, "r")))
+
+    def stored_bytes(tensor: RemoteTensor) -> Array:
+        return mapped_file(tensor.file.local_path)[tensor.offset : tensor.offset + tensor.nbytes]
+
+    arrays = {}
+    quantized = {}
+    for name, weight in weights.items():
+        if isinstance(weight, QuantizedTensor):
+            quantized[name] = [list(map(stored_bytes, tensors)) for tensors in weight.components]
+        else:
+            parts = list(map(stored_bytes, weight.parts))
+            data = parts[0].data if len(parts) == 1 else join_arrays(parts)
+            arrays[name] = np.frombuffer(data, TYPES[weight.dtype]).reshape(weight.shape)
+    return arrays | upload_tables(quantized)
+
+
+def _source_of(weight: Tensor) -> Any:
+    return weight.source if isinstance(weight, Placeholder) else getattr(weight, LINK, None)
+
+
+def quantized_source(weight: Tensor) -> QuantizedTensor | None:
+    """Return the quantized tensor that a weight stands for, unless its values were loaded and then changed."""
+    if not isinstance(source := _source_of(weight), QuantizedTensor):
+        return None
+    is_unchanged = isinstance(weight, Placeholder) or _equal_after_cast(read_values(source, cached=True), weight)
+    return source if is_unchanged else None
 
 
 def check_upload_size(size_bytes: int) -> None:
@@ -113,7 +157,7 @@ def access_key_of(order: AnyOrder) -> bytes:
 def hub_commit(model: nn.Module, repository: str | None) -> str | None:
     """Return the commit of `repository` that the model's weights came from, if it is known."""
     for parameter in model.parameters():
-        source: Any = parameter.source if isinstance(parameter, Placeholder) else getattr(parameter, LINK, None)
+        source = _source_of(parameter)
         if source is not None and (file := source.parts[0].file).repository == repository:
             return str(file.revision)
     return None
@@ -132,7 +176,7 @@ def _on_hub(parameters: Mapping[str, nn.Parameter], frozen: Mapping[str, int]) -
     for name, parameter in parameters.items():
         if isinstance(parameter, Placeholder):
             weights[name] = cast("StoredWeight", parameter.source)
-        elif hasattr(parameter, LINK):
+        elif hasattr(parameter, LINK) and not isinstance(_source_of(parameter), QuantizedTensor):
             by_file.setdefault(getattr(parameter, LINK).file, {})[name] = parameter
     changed_names = []
     for file, tensors in by_file.items():

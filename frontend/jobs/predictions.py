@@ -32,6 +32,7 @@ from .hub_weights import access_key_of, frozen_sources
 from .job_file import read_job, read_trained_job
 from .module import accepts_columns, input_conversion, main_output, output_of
 from .order import memory_of, named_blobs
+from .quantization import with_quantization
 from .verifiability import check_outputs
 
 BATCH = 32
@@ -146,6 +147,7 @@ def prediction_request(
     columns = examples.columns
     rows = min(batch_size, columns.rows)
     captured = capture_use(module, tensors_of(columns, slice(rows)), examples.use, OUTPUTS, precision)
+    captured = with_quantization(captured)
     frozen = frozen_sources(decode_document(captured.document), captured.tensors, captured.parameters)
     (program, fixed, data), blobs = named_blobs((captured.document, frozen.upload, blob(columns)))
     assert program is not None and data is not None

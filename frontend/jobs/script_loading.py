@@ -11,14 +11,18 @@ from typing import Any
 import torch
 
 from ...common.screen import print_notes
+from ...executor.data.quantized import BadQuantization, Quantization, read_quantization
 from ...protocol.errors import LocalError, TransientError
 from ..capture.placeholders import Placeholder
 from ..trainers.deferred_weights import defer
 from ..trainers.gpu_substitutes import BITSANDBYTES_CLASS
-from .quantization import mark_nf4, nf4_layers
+from .hub_weights import quantized_source
+from .quantization import mark_nf4, nf4_experts, nf4_layers
+from .quantized_checkpoint import take_quantization
 
 _QUANTIZED = "_cyxnode_quantized"  # The attribute that marks a model.
 _PLACEMENT = ("device_map", "max_memory", "offload_folder")
+_SOURCE_OPTIONS = ("revision", "subfolder", "token", "cache_dir", "local_files_only")
 _HANDLED = frozenset(
     {
         "config", "dtype", "torch_dtype", "revision", "attn_implementation", "token", "trust_remote_code",
@@ -32,15 +36,20 @@ def load_for_nodes(
 ) -> Any:
     """Return the model that `load`, the real `from_pretrained` of the class `kind`, would give on a node.
 
-    A quantized language model's weights stay on the hub until they are used. Any other model is loaded and uploaded,
+    A quantized language model's weights stay in their files until they are used. Any other is loaded and uploaded,
     because scripts written for earlier releases rely on that where nodes cannot reach the hub.
     """
     name = pretrained_model_name_or_path
     quantization = _take_bitsandbytes(options)
-    is_on_cpu = quantization is not None or not torch.cuda.is_available()
+    stored = None if args else _stored_quantization(kind, name, options)
+    is_on_cpu = quantization is not None or stored is not None or not torch.cuda.is_available()
     _replace_gpu_options(options, is_on_cpu=is_on_cpu)
     result = None
-    if quantization is not None and not args and isinstance(name, str) and not os.path.exists(name):
+    if stored is not None:
+        result = _as_stored(kind, os.fspath(name), options, stored)
+        if stored.method != "MXFP4":  # MXFP4 covers only experts, so NF4 still applies to the linear layers.
+            quantization = None
+    elif quantization is not None and not args and isinstance(name, str) and not os.path.exists(name):
         with suppress(LocalError, TransientError, OSError):  # `load` reads more formats, or reports the error.
             result = _with_hub_weights(kind, name, options)
     if result is None:
@@ -54,6 +63,38 @@ def check_has_adapter(model: torch.nn.Module) -> None:
     """Raise LocalError if a model that was loaded as quantized has no adapter, as Transformers does."""
     if hasattr(model, _QUANTIZED) and not hasattr(model, "peft_config"):
         raise LocalError("is quantized, and has no adapter to train", field="model", fix="add one with PEFT")
+
+
+def _stored_quantization(kind: Any, name: Any, options: dict[str, Any]) -> Quantization | None:
+    """Return how a language model's files are quantized, if they are. Raises BadQuantization."""
+    from transformers import PreTrainedConfig
+
+    if name is None or options.get("gguf_file") or not kind.can_generate():
+        return None
+    if isinstance(config := options.get("config"), PreTrainedConfig):
+        return take_quantization(deepcopy(config))
+    source = {key: options[key] for key in _SOURCE_OPTIONS if key in options}
+    try:
+        return read_quantization(PreTrainedConfig.get_config_dict(name, **source)[0])
+    except OSError:  # The real `from_pretrained` reports it.
+        return None
+
+
+def _as_stored(kind: Any, name: str, options: dict[str, Any], stored: Quantization) -> Any:
+    """Return a model whose deferred weights refer to quantized files, or None if only Transformers can load it."""
+    try:
+        model = _with_hub_weights(kind, name, options | {"quantization_config": None})
+    except (LocalError, TransientError, OSError) as error:
+        if isinstance(error, BadQuantization) or stored.method == "bnb-4bit":
+            raise
+        return None  # Transformers can dequantize the other types.
+    if model is not None:
+        print_notes([f"nodes use the {stored.method} weights of {name} as they are stored"])
+        if stored.method == "bnb-4bit":
+            setattr(model, _QUANTIZED, True)
+            for weight in filter(quantized_source, model.parameters()):
+                weight.requires_grad_(False)
+    return model
 
 
 def _take_bitsandbytes(options: dict[str, Any]) -> Any:
@@ -91,16 +132,15 @@ def _with_hub_weights(kind: Any, repository: str, options: dict[str, Any]) -> An
         config = kind.config_class.from_pretrained(repository, revision=revision, **changes)
     if not isinstance(config, PreTrainedConfig) or config.is_encoder_decoder or any(other_options.values()):
         return None
-    if getattr(config, "quantization_config", None) or (options.get("adapter_kwargs") or {}).get("_adapter_model_path"):
+    if (options.get("adapter_kwargs") or {}).get("_adapter_model_path"):
         return None
     if "attn_implementation" in options:
         config._attn_implementation = options["attn_implementation"]
     dtype = options.get("dtype") or options.get("torch_dtype") or "auto"
     dtype = config.dtype if dtype == "auto" else getattr(torch, dtype) if isinstance(dtype, str) else dtype
+    dtype = torch.float32 if dtype == torch.float16 else dtype
     with torch.random.fork_rng(devices=[]):
-        model = from_configuration(
-            repository, kind, config, revision, torch.float32 if dtype == torch.float16 else dtype
-        )
+        model = from_configuration(repository, kind, config, revision, dtype, take_quantization(config))
     for weight in model.parameters():
         if isinstance(weight, Placeholder):
             defer(weight, []).requires_grad_()
@@ -110,7 +150,7 @@ def _with_hub_weights(kind: Any, repository: str, options: dict[str, Any]) -> An
 
 
 def _quantize(model: Any, config: Any) -> None:
-    """Freeze the layers that bitsandbytes would quantize, and mark 4-bit ones for NF4 on the nodes."""
+    """Freeze the layers that bitsandbytes would quantize, and mark 4-bit ones and experts for NF4 on the nodes."""
     from transformers.quantizers.quantizers_utils import should_convert_module
 
     setattr(model, _QUANTIZED, True)
@@ -122,6 +162,9 @@ def _quantize(model: Any, config: Any) -> None:
             if config.load_in_4bit:
                 mark_nf4(layer.weight)
     if config.load_in_4bit:
+        for module, name in nf4_experts(model):
+            if should_convert_module(names[module], config.llm_int8_skip_modules):
+                mark_nf4(module.get_parameter(name).requires_grad_(False))
         print_notes([f"nodes use their own NF4 in place of bitsandbytes' {config.bnb_4bit_quant_type}"])
     else:
         print_notes(["load_in_8bit is not applied: nodes keep the weights as they are stored, which takes more memory"])

@@ -65,7 +65,8 @@ class Resources:
 def conversion_name(model: HubModel, repository: Repository, quantisation: str, omits_bos: bool) -> str:
     """Return the store's name for a converted base model, which all buyers share."""
     nf4 = model.adapter.nf4 if model.adapter else None
-    return cache_name("gguf", CONVERTER_VERSION, repository, quantisation, nf4, omits_bos)
+    rounding = f"{nf4} with experts" if nf4 and model.adapter and model.adapter.nf4_experts else nf4
+    return cache_name("gguf", CONVERTER_VERSION, repository, quantisation, rounding, omits_bos)
 
 
 @dataclass(slots=True)
@@ -257,6 +258,7 @@ class Preparation:
             adapter if is_private else None,
             quantisation=size.quantisation,
             nf4=adapter.nf4 if adapter else None,
+            nf4_experts=bool(adapter and adapter.nf4_experts),
             omits_bos=self._plan.chat.omits_bos,
         )
         paths = [_file_of(blob).path for blob in blobs] + (self._upload_paths if is_private else [])

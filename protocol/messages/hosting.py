@@ -9,7 +9,7 @@ from __future__ import annotations
 from hashlib import sha256
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from ..hub import REPOSITORY_PATTERN
 from ..limits.hosting import ADAPTER_LAYERS_MAX, ADAPTER_MAX_BYTES, STOP_TOKENS_MAX, TEMPLATE_MAX_CHARS
@@ -46,6 +46,7 @@ class LoraAdapter(Message, frozen=True, kw_only=True):
     bos_token: Token | None = None  # None for the base model's
     eos_token: Token | None = None
     stop_tokens: Annotated[tuple[Token, ...], Meta(max_length=STOP_TOKENS_MAX)] = ()  # these also end a response
+    nf4_experts: Literal[True] | UnsetType = UNSET  # with `nf4`, the experts were rounded too
 
 
 class HubModel(Message, frozen=True, kw_only=True):

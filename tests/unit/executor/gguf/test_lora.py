@@ -106,10 +106,17 @@ def test_routers_and_experts_are_rounded_to_nf4_only_if_training_does_so(name, t
 
     model, _ = save_published(name, tmp_path)
     expected, _ = converted(tmp_path, "model", (tmp_path / "model.safetensors").read_bytes(), nf4="float32")
+    shard = (tmp_path / "model.safetensors").read_bytes()
+    with_experts, _ = converted(tmp_path, "model", shard, nf4="float32", nf4_experts=True)
     for layer in quantization.nf4_layers(model):
         layer.weight.data = torch.from_numpy(round_to_nf4(layer.weight.detach().numpy(), "float32"))
     model.save_pretrained(tmp_path)  # This also rewrites config.json in today's form.
     assert converted(tmp_path, "model", (tmp_path / "model.safetensors").read_bytes())[0] == expected
+    for module, attribute in quantization.nf4_experts(model):
+        stack = getattr(module, attribute)
+        stack.data = torch.from_numpy(round_to_nf4(stack.detach().numpy(), "float32"))
+    model.save_pretrained(tmp_path)
+    assert converted(tmp_path, "model", (tmp_path / "model.safetensors").read_bytes())[0] == with_experts != expected
 
 
 def test_rslora_and_the_ranks_and_alphas_of_single_layers_scale_as_in_peft(tmp_path):

@@ -51,7 +51,7 @@ def test_a_gpu_makes_the_same_bytes_and_numbers(device):
 @pytest.mark.gpu
 def test_one_kernel_or_its_fallback_gives_the_bits_of_the_cpu(device, monkeypatch, dtype, has_kernels):
     if not has_kernels:
-        monkeypatch.setattr("cyxnode.executor.program.nf4.kernels_for", lambda _: None)
+        monkeypatch.setattr("cyxnode.executor.program.quantized_weights.kernels_for", lambda _: None)
     plain = (weight(301, 99, torch.float32) * torch.logspace(-40, 3, 301)[:, None]).to(dtype)
     packed = quantized(plain, device)
     mock_cuda.take_counts()

@@ -173,11 +173,13 @@ def test_training_continues_from_an_adapter_of_a_four_bit_copy(base, tmp_path):
     edit_json(quantized / "config.json", quantization_config={"load_in_4bit": True, "bnb_4bit_quant_type": "nf4"})
     start = save_with_peft(base, tmp_path / "start")
     edit_json(start / "adapter_config.json", base_model_name_or_path=str(quantized), revision="cd" * 20)
-    with pytest.raises(LocalError, match="give the unquantized model as the model, and this folder as adapter"):
-        job_of(start)
+    assert job_of(start)[1]["base_model_name_or_path"] == str(quantized)
     with pytest.warns(UserWarning, match="quantized to nf4"):
         _, config = job_of(base, adapter=str(start))
     assert (config["base_model_name_or_path"], config["base_quantization"]["quantize"]) == (str(base), "nf4")
+    edit_json(quantized / "config.json", quantization_config={"load_in_8bit": True})
+    with pytest.raises(LocalError, match="give the unquantized model as the model, and this folder as adapter"):
+        job_of(start)
 
 
 def test_a_packed_job_gives_its_adapter_in_another_home(base, tmp_path, monkeypatch):

@@ -11,8 +11,8 @@ from cyxnode.client.requester.result import Result
 from cyxnode.client.training.run import Run
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.frontend.capture.placeholders import Placeholder
-from cyxnode.frontend.jobs.hub_model import _download
 from cyxnode.frontend.jobs.job import prepare
+from cyxnode.frontend.jobs.quantized_checkpoint import read_values
 from cyxnode.protocol.errors import LocalError
 from data_jobs import job_from_settings
 from hub_server import COMMIT, serving, use_hub
@@ -48,7 +48,7 @@ def publish(hub, kind="LlamaForCausalLM", settings=SMALL, stored=torch.float32, 
 
 def tensors_of(model):
     named = (*model.named_parameters(remove_duplicate=False), *model.named_buffers(remove_duplicate=False))
-    return {name: _download(one.source).to(one.dtype) if isinstance(one, Placeholder) else one for name, one in named}
+    return {name: read_values(one.source).to(one.dtype) if isinstance(one, Placeholder) else one for name, one in named}
 
 
 def assert_alike(kind="AutoModelForCausalLM", **arguments):

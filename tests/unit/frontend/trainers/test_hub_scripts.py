@@ -14,6 +14,7 @@ import cyxnode
 from cyxnode.client.requester.result import Result
 from cyxnode.client.training.trainers import continue_script
 from cyxnode.executor.program.document import decode_document
+from cyxnode.executor.program.stored_weights import materialized
 from cyxnode.executor.steps.order import check_order
 from cyxnode.frontend.capture.placeholders import has_values
 from cyxnode.frontend.jobs.job_file import read_job
@@ -26,8 +27,9 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.log.phases import Outcome
 from hub_server import serving, use_hub
 from model_families import DELTA_NET
+from quantized_models import quantize_folder
 from trainer_jobs import language_model, prepare_trainer, sft_trainer
-from training_orders import finished
+from training_orders import CPU, finished
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
 SCRIPT = """
@@ -103,6 +105,23 @@ def test_a_script_may_use_cuda_and_find_its_targets_by_the_class_of_bitsandbytes
     assert sum(".lora_A." in name for name, _ in job.model.named_parameters()) == 7
     assert capsys.readouterr().err.count("no CUDA device") == (not torch.cuda.is_available())
     assert torch.cuda.is_available() or hub.sent_bytes < 2_000
+
+
+@pytest.mark.long
+def test_a_script_uploads_a_four_bit_folder_as_it_is_stored_except_for_what_it_changes(hub, tmp_path) -> None:
+    pytest.importorskip("bitsandbytes")
+    (hub.folder / "me").rename(tmp_path / "me")
+    values = quantize_folder(tmp_path / "me/model", "dynamic")
+    preparation = """prepare_model_for_kbit_training(model, use_gradient_checkpointing=False)
+model.model.layers[0].mlp(torch.ones(64))
+model.model.layers[0].mlp.up_proj.weight.data *= 2"""
+    values["model.layers.0.mlp.up_proj.weight"] *= 2
+    prepared, _ = read_training(write_script(tmp_path, NF4, preparation, "max_steps=1"))
+    checked = check_order(prepared.order, prepared.blobs)
+    assert len(checked.program.document.quantized) == 6 and not checked.program.document.nf4
+    frozen = {name.replace(".base_layer", ""): weight for name, weight in checked.frozen.on(CPU).items()}
+    for name, expected in values.items():
+        assert torch.equal(materialized(frozen[f"base_model.model.{name}"]), expected.float()), name
 
 
 def test_an_unquantized_model_is_uploaded_so_that_nodes_need_no_hub(tmp_path) -> None:

@@ -1,0 +1,264 @@
+"""Recognizes the quantized weights of a checkpoint from its config.json and its headers, without importing torch.
+
+bitsandbytes' 4-bit types, MXFP4 and FP8 all store a weight as codes and scales, in several tensors. These are called
+the weight's components, and an `Encoding` says how to read them.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any, Literal, NamedTuple
+
+import msgspec
+from msgspec import Meta
+
+from ...protocol.causes import cause_of
+from ...protocol.errors import LocalError
+from ..limits import DIMENSION_MAX
+from .tensors import CHECKPOINT_TYPES, FLOAT8, Layout
+
+NESTED_BLOCK = 256  # With double quantization, this many scales share a scale of their own.
+_Size = Annotated[int, Meta(ge=1, le=DIMENSION_MAX)]
+_BLOCK_MAX = 4_096
+_BITSANDBYTES_BLOCKS = (64, 32, 128, 256, 512, 1_024, 2_048, _BLOCK_MAX)
+_MXFP4_BLOCK = 32
+_STATE = ".quant_state.bitsandbytes__"
+_STATE_MAX_BYTES = 1_024
+_ACTIVATION_SCALES = ("activation_scale", ".input_scale", ".k_scale", ".v_scale")  # Activations are not quantized.
+SUPPORTED_FIX = "give the unquantized model, or a copy in bitsandbytes' 4 bits, MXFP4 or FP8"
+
+
+class BadQuantization(LocalError):
+    """A checkpoint's quantization is unsupported or malformed."""
+
+
+def malformed(name: str, problem: str) -> BadQuantization:
+    """Return the error for a quantized weight that cannot be read."""
+    fix = "download or save the model again, or give the unquantized one"
+    return BadQuantization(f"the quantized weight {name[:120]!a} {problem}", field="model", fix=fix)
+
+
+class Quantization(NamedTuple):
+    """What config.json says about a quantized checkpoint."""
+
+    method: Literal["bnb-4bit", "MXFP4", "FP8"]
+    block: tuple[int, int] | None = None  # The rows and columns that share a scale in FP8.
+
+
+class Encoding(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The format of one stored weight.
+
+    Its components are the codes and the scales. bitsandbytes adds its state as JSON, and with double quantization the
+    scales' own scales and levels.
+    """
+
+    kind: Literal["nf4", "fp4", "mxfp4", "fp8"]
+    shape: Annotated[tuple[_Size, ...], Meta(min_length=2, max_length=3)]
+    """The weight's shape in the model. MXFP4 stores each matrix transposed."""
+    block: tuple[_Size, _Size]  # The rows and columns that share a scale. A 4-bit block may continue in the next row.
+    scale_dtype: Literal["float32", "bfloat16", "float16", "uint8"]
+
+    def __post_init__(self) -> None:
+        if self.is_bitsandbytes:
+            is_valid = self.block[1] in _BITSANDBYTES_BLOCKS and self.scale_dtype in ("float32", "uint8")
+        elif self.kind == "mxfp4":
+            is_valid = (self.block[1], self.scale_dtype, self.shape[-2] % _MXFP4_BLOCK) == (_MXFP4_BLOCK, "uint8", 0)
+        else:
+            is_valid = self.scale_dtype != "uint8"
+        if not is_valid:
+            raise ValueError(f"{self.kind} has no blocks of {self.block[1]} with {self.scale_dtype} scales")
+
+    @property
+    def is_bitsandbytes(self) -> bool:
+        return self.kind in ("nf4", "fp4")
+
+    @property
+    def flat_block(self) -> int:
+        """The number of consecutive values that share a scale in memory."""
+        return math.gcd(self.block[1], self.shape[-1], _BLOCK_MAX) if self.kind == "fp8" else self.block[1]
+
+    @property
+    def codes_shape(self) -> tuple[int, int]:
+        """The number of blocks in memory, and the bytes of each."""
+        return -(-math.prod(self.shape) // self.flat_block), self.flat_block // (1 if self.kind == "fp8" else 2)
+
+    @property
+    def scales_shape(self) -> tuple[int, ...]:
+        """The shape of the stored scales."""
+        if self.kind != "fp8":
+            return self.codes_shape[:1]
+        return *self.shape[:-2], -(-self.shape[-2] // self.block[0]), -(-self.shape[-1] // self.block[1])
+
+    @property
+    def memory_bytes(self) -> int:
+        blocks, block_bytes = self.codes_shape
+        return blocks * (block_bytes + (1 if self.kind == "mxfp4" else 4))
+
+    def fits(self, sizes: Sequence[int]) -> bool:
+        """Return whether `sizes` are the right numbers of bytes for the components."""
+        count = math.prod(self.shape)
+        scales = math.prod(self.scales_shape)
+        expected = [count if self.kind == "fp8" else -(-count // 2), scales * _item_bytes(self.scale_dtype)]
+        if self.is_bitsandbytes:
+            expected.append(min(sum(sizes[2:3]), _STATE_MAX_BYTES))
+            if self.scale_dtype == "uint8":
+                expected += [4 * -(-scales // NESTED_BLOCK), 4 * 256]
+        return list(sizes) == expected
+
+
+class BitsandbytesState(msgspec.Struct, frozen=True):
+    """The JSON that bitsandbytes stores beside a weight. Dequantized values are rounded to `dtype`."""
+
+    quant_type: str
+    blocksize: int
+    dtype: Literal["float32", "bfloat16", "float16"]
+    shape: tuple[_Size, _Size]
+    nested_blocksize: Literal[256] = 256
+    nested_dtype: Literal["float32"] = "float32"
+    nested_offset: Annotated[float, Meta(ge=-1e38, le=1e38)] | None = None
+
+
+def read_state(name: str, data: bytes, encoding: Encoding | None = None) -> BitsandbytesState:
+    """Parse the state of the weight `name`. Raises BadQuantization if it is invalid or contradicts `encoding`."""
+    try:
+        state = msgspec.json.decode(data, type=BitsandbytesState)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise malformed(name, f"has an invalid quant_state: {cause_of(error)}") from None
+    if encoding is None:
+        return state
+    if state.shape != encoding.shape:
+        raise malformed(name, f"has the shape {list(state.shape)}, and the model needs {list(encoding.shape)}")
+    count = math.prod(state.shape)
+    stated = state.quant_type, min(state.blocksize, count), state.nested_offset is not None
+    if stated != (encoding.kind, min(encoding.flat_block, count), encoding.scale_dtype == "uint8"):
+        raise malformed(name, "has a quant_state that does not match its tensors")
+    return state
+
+
+class _WeightScheme(msgspec.Struct, frozen=True):
+    type: str = ""
+    num_bits: int = 0
+    symmetric: bool = True
+    block_structure: tuple[_Size, _Size] | None = None
+
+
+class _Group(msgspec.Struct, frozen=True):
+    weights: _WeightScheme | None = None
+
+
+class _Settings(msgspec.Struct, frozen=True):
+    quant_method: str = "bitsandbytes"  # Its oldest checkpoints do not name it.
+    load_in_4bit: bool = False
+    weight_block_size: tuple[_Size, _Size] | None = None
+    config_groups: dict[str, _Group] = {}
+    transform_config: Any = None
+
+
+def read_quantization(config: Mapping[str, Any]) -> Quantization | None:
+    """Return the quantization in the contents of a config.json, if it has one. Raises BadQuantization."""
+    sections = (section for section in (config, config.get("text_config")) if isinstance(section, Mapping))
+    if not (fields := next(filter(None, (section.get("quantization_config") for section in sections)), None)):
+        return None
+    try:
+        settings = msgspec.convert(fields, _Settings)
+    except msgspec.ValidationError as error:
+        message = f"its quantization_config is invalid: {cause_of(error)}"
+        raise BadQuantization(message, field="model", fix=SUPPORTED_FIX) from None
+    method = settings.quant_method
+    if method == "bitsandbytes" and settings.load_in_4bit:
+        return Quantization("bnb-4bit")
+    if method == "mxfp4":
+        return Quantization("MXFP4")
+    if method == "fp8":
+        return Quantization("FP8", settings.weight_block_size)
+    schemes = [group.weights for group in settings.config_groups.values() if group.weights]
+    is_fp8 = {(scheme.type, scheme.num_bits, scheme.symmetric) for scheme in schemes} == {("float", 8, True)}
+    if method == "compressed-tensors" and is_fp8 and not settings.transform_config:
+        return Quantization("FP8", schemes[0].block_structure)
+    message = f"it is quantized in a format of {method[:40]!a} that is not supported"
+    raise BadQuantization(message, field="model", fix=SUPPORTED_FIX)
+
+
+class QuantizedEntry(NamedTuple):
+    """A weight's encoding, and the names of its components.
+
+    Headers lack the shape of a bitsandbytes weight, so it has a single row until the caller corrects that.
+    """
+
+    encoding: Encoding
+    components: tuple[str, ...]
+
+
+def group_tensors(layout: Layout, quantization: Quantization) -> tuple[list[str], dict[str, QuantizedEntry]]:
+    """Return the names of a checkpoint's plain tensors, and its quantized weights by name. Raises BadQuantization."""
+    entries = {}
+    for stored_name, (dtype, _) in layout.items():
+        name = stored_name.partition(_STATE)[0].removesuffix("_blocks")
+        try:
+            if _STATE in stored_name:
+                entry = _bitsandbytes_entry(layout, name, stored_name)
+            elif name != stored_name and dtype == "uint8":
+                entry = _mxfp4_entry(layout, name)
+            elif dtype == FLOAT8:
+                entry = _fp8_entry(layout, name, quantization.block)
+            else:
+                continue
+            if not entry.encoding.fits([_size_bytes(layout, component) for component in entry.components]):
+                raise ValueError("the sizes of its tensors do not match")
+        except KeyError as error:
+            raise malformed(name, f"lacks the tensor {error.args[0][-120:]!a}") from None
+        except (ValueError, msgspec.ValidationError) as error:
+            raise malformed(name, f"is invalid: {cause_of(error)}") from None
+        entries[name] = entry
+    used = {component for name, entry in entries.items() for component in (*entry.components, f"{name}.quant_map")}
+    plain_names = [name for name in layout if name not in used and not name.endswith(_ACTIVATION_SCALES)]
+    for name in plain_names:  # Ignoring a scale would silently give other values.
+        if name.endswith((".absmax", ".nested_absmax", "_proj_scales", "_scale_inv", ".weight_scale")):
+            raise malformed(name, "has scales, but its other tensors are missing or of an unsupported type")
+    return plain_names, entries
+
+
+def _bitsandbytes_entry(layout: Layout, name: str, state_name: str) -> QuantizedEntry:
+    count = 2 * _size_bytes(layout, name)  # The codes may be declared as any dtype.
+    scale_dtype, scales_shape = layout[f"{name}.absmax"]
+    block = next((size for size in _BITSANDBYTES_BLOCKS if (-(-count // size),) == scales_shape), 64)
+    nested = (f"{name}.nested_absmax", f"{name}.nested_quant_map") if scale_dtype == "uint8" else ()
+    if any(layout[component][0] != "float32" for component in nested):
+        raise ValueError("its nested scales are not float32")
+    encoding = _encoding(state_name.partition(_STATE)[2], (1, count), (1, block), scale_dtype)
+    return QuantizedEntry(encoding, (name, f"{name}.absmax", state_name, *nested))
+
+
+def _mxfp4_entry(layout: Layout, name: str) -> QuantizedEntry:
+    scale_dtype, scales_shape = layout[f"{name}_scales"]
+    if len(scales_shape) != 3 or layout[f"{name}_blocks"][1] != (*scales_shape, _MXFP4_BLOCK // 2):
+        raise ValueError("the shapes of its blocks and scales do not match")
+    experts, outputs, blocks = scales_shape
+    encoding = _encoding("mxfp4", (experts, blocks * _MXFP4_BLOCK, outputs), (1, _MXFP4_BLOCK), scale_dtype)
+    return QuantizedEntry(encoding, (f"{name}_blocks", f"{name}_scales"))
+
+
+def _fp8_entry(layout: Layout, name: str, block: tuple[int, int] | None) -> QuantizedEntry:
+    shape = layout[name][1]
+    scales_name = f"{name}_scale" if f"{name}_scale" in layout else f"{name}_scale_inv"  # Both are multiplied.
+    scale_dtype, scales_shape = layout[scales_name]
+    for candidate in filter(None, (block, shape[-2:], (1, *shape[-1:]))):  # A scale per block, matrix or row.
+        encoding = _encoding("fp8", shape, candidate, scale_dtype)
+        if encoding.scales_shape == (*scales_shape, *[1] * (len(shape) - len(scales_shape))):
+            return QuantizedEntry(encoding, (name, scales_name))
+    raise ValueError(f"its shape {list(shape)} does not match scales of {list(scales_shape)}")
+
+
+def _encoding(kind: str, shape: Sequence[int], block: Sequence[int], scale_dtype: str) -> Encoding:
+    """Build an encoding from untrusted values. Unlike the constructor, this checks the types of its fields."""
+    return msgspec.convert({"kind": kind, "shape": shape, "block": block, "scale_dtype": scale_dtype}, Encoding)
+
+
+def _size_bytes(layout: Layout, name: str) -> int:
+    dtype, shape = layout[name]
+    return math.prod(shape) * _item_bytes(dtype)
+
+
+def _item_bytes(dtype: str) -> int:
+    return CHECKPOINT_TYPES[dtype].itemsize
