@@ -53,7 +53,7 @@ class MappedWeights(Weights):
     ) -> None:
         self._nf4 = nf4
         self._experts_nf4 = nf4 if nf4_experts else None
-        routers = {family.router for family in FAMILIES if family.gguf == architecture.NAME}
+        routers = {family.router for family in FAMILIES if family.router}
         self._not_linear = {"embed_tokens", "embed_tokens_per_layer", "embeddings", "lm_head", "experts", *routers}
         self.updates: dict[str, Array] = {}  # are added to the tensors of these GGUF names
         self._locations: dict[str, tuple[Shard, TensorLocation]] = {}

@@ -74,7 +74,7 @@ def _check_mergeable(config: _Config) -> None:
 
 
 def _base_model(config: _Config, override: str | None, tensor_names: list[str]) -> BaseModel:
-    fix = "name the unquantized base model with `cyxnode export --base`"
+    fix = "name the base model with `cyxnode export --base`"
     name = override or config.base_model_name_or_path
     if not name:
         raise LocalError("the adapter does not name its base model", field="base", fix=fix)

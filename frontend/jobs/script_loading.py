@@ -92,8 +92,11 @@ def _as_stored(kind: Any, name: str, options: dict[str, Any], stored: Quantizati
         print_notes([f"nodes use the {stored.method} weights of {name} as they are stored"])
         if stored.method == "bnb-4bit":
             setattr(model, _QUANTIZED, True)
-            for weight in filter(quantized_source, model.parameters()):
-                weight.requires_grad_(False)
+            for layer in model.modules():
+                if any(map(quantized_source, layer.parameters(recurse=False))):
+                    layer.requires_grad_(False)
+                    if isinstance(layer, torch.nn.Linear):
+                        setattr(layer, BITSANDBYTES_CLASS, "Linear4bit")
     return model
 
 

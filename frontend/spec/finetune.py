@@ -188,7 +188,7 @@ class FinetuneSpec(JobSpec, frozen=True, kw_only=True):
         str | UnsetType,
         Setting(
             Choice("nf4"),
-            "QLoRA: nodes keep the base model's linear layers in 4 bits.",
+            "QLoRA: nodes keep the base model's linear layers and experts in 4 bits.",
             group=Heading.LORA,
             follows=_STARTING_POINT,
         ),

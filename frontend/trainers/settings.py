@@ -149,7 +149,7 @@ def _prepare_model(trainer: Any) -> tuple[str, ...]:
 
     model: nn.Module = trainer.model
     if getattr(model, "is_quantized", False):
-        fix = "load an unquantized repository; under `cyxnode submit train`, a BitsAndBytesConfig then gives NF4"
+        fix = "use cyxnode.from_hub, or run the script with `cyxnode submit train` and no options such as cache_dir"
         raise LocalError("is quantized by a library whose kernels nodes do not run", field="model", fix=fix)
     load_deferred(parameter for parameter in model.parameters() if parameter.requires_grad)
     fuse_layers(model)

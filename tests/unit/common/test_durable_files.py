@@ -46,6 +46,7 @@ EXEMPT = {
     "frontend/datasets/export:_write_npz": "its staging folder is moved durably",
     "frontend/datasets/export:_write_safetensors": "its staging folder is moved durably",
     "frontend/exporting/base_files:_save_as_safetensors": "its staging folder is moved durably",
+    "frontend/exporting/base_files:_save_dequantized": "only the running export reads these files",
     "frontend/exporting/base_files:copy_all_but_weights": "its staging folder is moved durably",
     "frontend/exporting/base_files:update_settings": "its staging folder is moved durably",
     "frontend/exporting/export:export": "its staging folder is moved durably",
