@@ -42,10 +42,10 @@ def gives_own_logits(model: nn.Module, logits_of: Callable[[Any], Tensor]) -> bo
 
 
 def can_omit_layers(model: nn.Module) -> bool:
-    """Return whether the model has equal layers, and a reduced copy does not show that repeating them is wrong."""
+    """Return whether the model has equal layers. Of a language model, a reduced copy must confirm that."""
 
     def agrees(copy: Any) -> bool:
         with repeated_layers(copy):
             return are_close(own_logits(copy), copy.expected_logits)
 
-    return has_equal_layers(model) and passes_on_reduced_copy(model, agrees) is not False
+    return has_equal_layers(model) and (language_model_in(model) is None or bool(passes_on_reduced_copy(model, agrees)))

@@ -66,3 +66,8 @@ def test_no_layer_is_omitted_if_one_in_the_middle_computes_something_else(monkey
     forward.__module__ = attend.__module__
     monkeypatch.setattr(LlamaAttention, "forward", forward)
     assert not can_omit_layers(model)
+
+
+def test_no_layer_is_omitted_without_a_copy_to_compare(monkeypatch) -> None:
+    monkeypatch.setattr("cyxnode.frontend.capture.reduced_model._WEIGHTS_MAX", 0)
+    assert not can_omit_layers(without_weights(tiny_config("llama", num_hidden_layers=8)))
