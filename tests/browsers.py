@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from commands import until
 from patience import HANG_S
 
 _CONTRASTS = """() => {
@@ -41,6 +42,13 @@ FITS_WIDTH = "() => [...document.querySelectorAll('html, main')].every((box) => 
 """Whether the page needs no horizontal scrolling. A screen scrolls inside `main`."""
 _REPORT_VIOLATIONS = """addEventListener("securitypolicyviolation",
   (event) => console.error(`${event.violatedDirective} blocked ${event.blockedURI}`))"""
+# BROWSER_DELAY_MS=1000 delays each request and response by up to that time, which shows where a test fails to wait.
+_DELAY_REQUESTS = """{
+  const pause = () => new Promise((resolve) => setTimeout(resolve, %d * Math.random()));
+  const plainFetch = fetch;
+  window.fetch = (url, options) =>
+    options?.keepalive ? plainFetch(url, options) : pause().then(() => plainFetch(url, options)).finally(pause);
+}"""
 # Chromium logs each refusal and each broken connection. The app handles both, and tests cause them on purpose.
 _HANDLED_FAILURE = re.compile(r"Failed to load resource: (net::ERR_|.* status of (4\d\d|503))")
 
@@ -66,11 +74,19 @@ def strict_page(browser: Any, **options: Any) -> Iterator[Any]:
     with browser.new_context(**defaults | options) as context:
         context.set_default_timeout(1000 * HANG_S)
         context.add_init_script(_REPORT_VIOLATIONS)
+        if delay_ms := int(os.environ.get("BROWSER_DELAY_MS", "0")):
+            context.add_init_script(_DELAY_REQUESTS % delay_ms)
         context.on("console", check_message)
         context.on("request", check_request)
         context.on("weberror", lambda error: problems.append(str(error.error)))
         yield context.new_page()
     assert not problems, problems
+
+
+def assert_readable(page: Any) -> None:
+    """Check the width and the contrast. Charts follow a new window size one frame later, so this waits for them."""
+    until(lambda: page.evaluate(FITS_WIDTH), "the page fits its window")
+    assert page.evaluate(FAINT_TEXTS) == []
 
 
 @contextmanager

@@ -2,7 +2,7 @@
 
 import pytest
 
-from browsers import FAINT_TEXTS, FITS_WIDTH
+from browsers import assert_readable
 from cyxnode.gateway.files.record_store import RecordStore
 from cyxnode.gateway.studio.chat.stored import Chat, ChatSettings, Exchange, Reply
 
@@ -37,7 +37,7 @@ def test_replies_are_markdown_without_html_images_or_unsafe_links(studio, page):
     page.get_by_text("Reasoning").click()
     page.get_by_text("Let me think.").wait_for()
     page.set_viewport_size({"width": 390, "height": 800})
-    assert page.evaluate(FITS_WIDTH) and page.evaluate(FAINT_TEXTS) == []
+    assert_readable(page)
 
     page.get_by_role("button", name="History").click()
     page.get_by_role("button", name=f"Delete the chat {MARKUP}").click()

@@ -8,7 +8,7 @@ import torch
 from playwright.sync_api import expect
 from safetensors.torch import load
 
-from browsers import FAINT_TEXTS, FITS_WIDTH
+from browsers import assert_readable
 from commands import until
 from cyxnode.frontend.graphs.operations import OPS
 from cyxnode.frontend.readers.arrays import digits
@@ -141,8 +141,7 @@ def test_a_graph_is_drawn_and_corrected_at_a_phones_width(page):
     node(page, "linear_1").click()
     page.get_by_label("in_features").fill("63")
     expect(node(page, "linear_1")).to_contain_text("in_features is 63, and the input has 64")
-    assert page.evaluate(FITS_WIDTH)
-    assert page.evaluate(FAINT_TEXTS) == []
+    assert_readable(page)
     button(page, "Follow the input").click()
     expect(page.locator(".editor-verdict")).to_have_text("650 parameters")
     page.get_by_label("Input", exact=True).select_option("input")

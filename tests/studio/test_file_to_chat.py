@@ -112,7 +112,7 @@ def test_from_a_dropped_file_to_a_chat(studio, page):
     assert ended_replies(page, 6)[:2] == [base, adapter]
 
     # Without its run, the job is like one from the command line, which only the owner's key reaches.
-    job = run()["jobs"][-1]
+    job = studio.http.get(f"/v1/jobs/{run()['jobs'][-1]}").json()["job_id"]  # Each auction gives it a further id.
     assert studio.http.delete(f"/v1/runs/{run_id}").is_success
     choices = studio.http.get("/v1/studio/chat_models").json()["groups"][0]["models"]
     assert {choice["name"] for choice in choices} >= {job, f"{job}:checkpoint-60", f"{job}:base"}

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from browsers import FAINT_TEXTS, FITS_WIDTH
+from browsers import assert_readable
 from commands import until
 from tiny_model import conversations
 
@@ -45,8 +45,7 @@ def test_errors_are_shown_at_their_lines_and_fields_and_a_reload_loses_nothing(s
     page.get_by_label("Betas").fill("0.8, 7")
     page.locator("[name=betas][aria-invalid=true]").wait_for()
     page.set_viewport_size({"width": 390, "height": 800})
-    assert page.evaluate(FITS_WIDTH)
-    assert page.evaluate(FAINT_TEXTS) == []
+    assert_readable(page)
 
     page.reload()
     page.get_by_label("Betas").fill("0.8, 0.9")

@@ -5,7 +5,7 @@ from datetime import date, timedelta
 import msgspec
 import pytest
 
-from browsers import FAINT_TEXTS, FITS_WIDTH
+from browsers import assert_readable
 from commands import ready_line, started
 from cyxnode.client.network.roster import DeviceRow
 from cyxnode.client.record.activity import JobActivity
@@ -153,8 +153,7 @@ def assert_shows(page, *phrases):
         page.emulate_media(color_scheme=scheme)
         page.wait_for_selector(f"html[data-theme={scheme}]")
         page.set_viewport_size({"width": width, "height": 800})
-        assert page.evaluate(FITS_WIDTH)
-        assert page.evaluate(FAINT_TEXTS) == []
+        assert_readable(page)
 
 
 def test_an_unused_home_shows_how_to_begin(dashboard, page):

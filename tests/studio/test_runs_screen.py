@@ -135,7 +135,8 @@ def test_a_job_of_the_command_line_is_fetched_downloaded_exported_and_continued(
     until(lambda: not list((studio.home / "requester" / "exports").iterdir()), "the export is deleted")
 
     # Following the link would replace the owner's draft, which other tests use.
-    assert page.get_by_label("Continue from step 3").get_attribute("href") == f"#/finetune?continue={job}&step=3"
+    run_id = studio.http.get(f"/v1/studio/runs/{job}").json()["id"]  # the job's id in its first auction
+    assert page.get_by_label("Continue from step 3").get_attribute("href") == f"#/finetune?continue={run_id}&step=3"
     draft = studio.http.post(f"/v1/studio/runs/{job}/draft", json={"continues": True, "step": 3}).json()
     checkpoint = downloaded(page, button(page, "Download step 3")).read_bytes()
     assert studio.http.get(f"/v1/files/{draft['settings']['adapter']}/content").content == checkpoint
