@@ -38,7 +38,7 @@ def save_tiny_model(folder: Path) -> Path:
 
 
 def write_shapes(folder: Path, config: Any) -> None:
-    """Write the configuration of a model of any size, and a sparse file of its bf16 weights."""
+    """Write the configuration of a model of any size, and a sparse file of its weights in bf16 or MXFP4."""
     import torch
     from transformers import AutoModelForCausalLM
 
@@ -47,8 +47,13 @@ def write_shapes(folder: Path, config: Any) -> None:
         model = AutoModelForCausalLM.from_config(config)
     header, size = {}, 0
     for name, weight in model.named_parameters():
-        offsets = [size, size := size + 2 * math.prod(weight.shape)]
-        header[name] = {"dtype": "BF16", "shape": list(weight.shape), "data_offsets": offsets}
+        tensors = {name: ("BF16", list(weight.shape))}
+        if weight.dim() == 3 and getattr(config, "quantization_config", None) == {"quant_method": "mxfp4"}:
+            blocks = [len(weight), weight.shape[2], weight.shape[1] // 32]
+            tensors = {f"{name}_blocks": ("U8", [*blocks, 16]), f"{name}_scales": ("U8", blocks)}
+        for key, (dtype, shape) in tensors.items():
+            offsets = [size, size := size + (2 if dtype == "BF16" else 1) * math.prod(shape)]
+            header[key] = {"dtype": dtype, "shape": shape, "data_offsets": offsets}
     text = json.dumps(header).encode()
     text = text.ljust(len(text) + -len(text) % 8)
     (folder / "model.safetensors").write_bytes(struct.pack("<Q", len(text)) + text)

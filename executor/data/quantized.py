@@ -15,16 +15,10 @@ from msgspec import Meta
 
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
-from ..limits import DIMENSION_MAX
+from ..program.encoding import BITSANDBYTES_BLOCKS, MXFP4_BLOCK, Encoding, Size
 from .tensors import CHECKPOINT_TYPES, FLOAT8, Layout
 
-NESTED_BLOCK = 256  # With double quantization, this many scales share a scale of their own.
-_Size = Annotated[int, Meta(ge=1, le=DIMENSION_MAX)]
-_BLOCK_MAX = 4_096
-_BITSANDBYTES_BLOCKS = (64, 32, 128, 256, 512, 1_024, 2_048, _BLOCK_MAX)
-_MXFP4_BLOCK = 32
 _STATE = ".quant_state.bitsandbytes__"
-_STATE_MAX_BYTES = 1_024
 _ACTIVATION_SCALES = ("activation_scale", ".input_scale", ".k_scale", ".v_scale")  # Activations are not quantized.
 SUPPORTED_FIX = "give the unquantized model, or a copy in bitsandbytes' 4 bits, MXFP4 or FP8"
 
@@ -46,74 +40,13 @@ class Quantization(NamedTuple):
     block: tuple[int, int] | None = None  # The rows and columns that share a scale in FP8.
 
 
-class Encoding(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The format of one stored weight.
-
-    Its components are the codes and the scales. bitsandbytes adds its state as JSON, and with double quantization the
-    scales' own scales and levels.
-    """
-
-    kind: Literal["nf4", "fp4", "mxfp4", "fp8"]
-    shape: Annotated[tuple[_Size, ...], Meta(min_length=2, max_length=3)]
-    """The weight's shape in the model. MXFP4 stores each matrix transposed."""
-    block: tuple[_Size, _Size]  # The rows and columns that share a scale. A 4-bit block may continue in the next row.
-    scale_dtype: Literal["float32", "bfloat16", "float16", "uint8"]
-
-    def __post_init__(self) -> None:
-        if self.is_bitsandbytes:
-            is_valid = self.block[1] in _BITSANDBYTES_BLOCKS and self.scale_dtype in ("float32", "uint8")
-        elif self.kind == "mxfp4":
-            is_valid = (self.block[1], self.scale_dtype, self.shape[-2] % _MXFP4_BLOCK) == (_MXFP4_BLOCK, "uint8", 0)
-        else:
-            is_valid = self.scale_dtype != "uint8"
-        if not is_valid:
-            raise ValueError(f"{self.kind} has no blocks of {self.block[1]} with {self.scale_dtype} scales")
-
-    @property
-    def is_bitsandbytes(self) -> bool:
-        return self.kind in ("nf4", "fp4")
-
-    @property
-    def flat_block(self) -> int:
-        """The number of consecutive values that share a scale in memory."""
-        return math.gcd(self.block[1], self.shape[-1], _BLOCK_MAX) if self.kind == "fp8" else self.block[1]
-
-    @property
-    def codes_shape(self) -> tuple[int, int]:
-        """The number of blocks in memory, and the bytes of each."""
-        return -(-math.prod(self.shape) // self.flat_block), self.flat_block // (1 if self.kind == "fp8" else 2)
-
-    @property
-    def scales_shape(self) -> tuple[int, ...]:
-        """The shape of the stored scales."""
-        if self.kind != "fp8":
-            return self.codes_shape[:1]
-        return *self.shape[:-2], -(-self.shape[-2] // self.block[0]), -(-self.shape[-1] // self.block[1])
-
-    @property
-    def memory_bytes(self) -> int:
-        blocks, block_bytes = self.codes_shape
-        return blocks * (block_bytes + (1 if self.kind == "mxfp4" else 4))
-
-    def fits(self, sizes: Sequence[int]) -> bool:
-        """Return whether `sizes` are the right numbers of bytes for the components."""
-        count = math.prod(self.shape)
-        scales = math.prod(self.scales_shape)
-        expected = [count if self.kind == "fp8" else -(-count // 2), scales * _item_bytes(self.scale_dtype)]
-        if self.is_bitsandbytes:
-            expected.append(min(sum(sizes[2:3]), _STATE_MAX_BYTES))
-            if self.scale_dtype == "uint8":
-                expected += [4 * -(-scales // NESTED_BLOCK), 4 * 256]
-        return list(sizes) == expected
-
-
 class BitsandbytesState(msgspec.Struct, frozen=True):
     """The JSON that bitsandbytes stores beside a weight. Dequantized values are rounded to `dtype`."""
 
     quant_type: str
     blocksize: int
     dtype: Literal["float32", "bfloat16", "float16"]
-    shape: tuple[_Size, _Size]
+    shape: tuple[Size, Size]
     nested_blocksize: Literal[256] = 256
     nested_dtype: Literal["float32"] = "float32"
     nested_offset: Annotated[float, Meta(ge=-1e38, le=1e38)] | None = None
@@ -140,7 +73,7 @@ class _WeightScheme(msgspec.Struct, frozen=True):
     type: str = ""
     num_bits: int = 0
     symmetric: bool = True
-    block_structure: tuple[_Size, _Size] | None = None
+    block_structure: tuple[Size, Size] | None = None
 
 
 class _Group(msgspec.Struct, frozen=True):
@@ -150,7 +83,7 @@ class _Group(msgspec.Struct, frozen=True):
 class _Settings(msgspec.Struct, frozen=True):
     quant_method: str = "bitsandbytes"  # Its oldest checkpoints do not name it.
     load_in_4bit: bool = False
-    weight_block_size: tuple[_Size, _Size] | None = None
+    weight_block_size: tuple[Size, Size] | None = None
     config_groups: dict[str, _Group] = {}
     transform_config: Any = None
 
@@ -222,7 +155,7 @@ def group_tensors(layout: Layout, quantization: Quantization) -> tuple[list[str]
 def _bitsandbytes_entry(layout: Layout, name: str, state_name: str) -> QuantizedEntry:
     count = 2 * _size_bytes(layout, name)  # The codes may be declared as any dtype.
     scale_dtype, scales_shape = layout[f"{name}.absmax"]
-    block = next((size for size in _BITSANDBYTES_BLOCKS if (-(-count // size),) == scales_shape), 64)
+    block = next((size for size in BITSANDBYTES_BLOCKS if (-(-count // size),) == scales_shape), 64)
     nested = (f"{name}.nested_absmax", f"{name}.nested_quant_map") if scale_dtype == "uint8" else ()
     if any(layout[component][0] != "float32" for component in nested):
         raise ValueError("its nested scales are not float32")
@@ -232,10 +165,10 @@ def _bitsandbytes_entry(layout: Layout, name: str, state_name: str) -> Quantized
 
 def _mxfp4_entry(layout: Layout, name: str) -> QuantizedEntry:
     scale_dtype, scales_shape = layout[f"{name}_scales"]
-    if len(scales_shape) != 3 or layout[f"{name}_blocks"][1] != (*scales_shape, _MXFP4_BLOCK // 2):
+    if len(scales_shape) != 3 or layout[f"{name}_blocks"][1] != (*scales_shape, MXFP4_BLOCK // 2):
         raise ValueError("the shapes of its blocks and scales do not match")
     experts, outputs, blocks = scales_shape
-    encoding = _encoding("mxfp4", (experts, blocks * _MXFP4_BLOCK, outputs), (1, _MXFP4_BLOCK), scale_dtype)
+    encoding = _encoding("mxfp4", (experts, blocks * MXFP4_BLOCK, outputs), (1, MXFP4_BLOCK), scale_dtype)
     return QuantizedEntry(encoding, (f"{name}_blocks", f"{name}_scales"))
 
 
@@ -257,8 +190,4 @@ def _encoding(kind: str, shape: Sequence[int], block: Sequence[int], scale_dtype
 
 def _size_bytes(layout: Layout, name: str) -> int:
     dtype, shape = layout[name]
-    return math.prod(shape) * _item_bytes(dtype)
-
-
-def _item_bytes(dtype: str) -> int:
-    return CHECKPOINT_TYPES[dtype].itemsize
+    return math.prod(shape) * CHECKPOINT_TYPES[dtype].itemsize

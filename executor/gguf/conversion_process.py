@@ -72,7 +72,7 @@ def main(folder: str) -> None:
     if job.nf4 is not None or (is_quantized and job.step == "model"):
         tempfile.tempdir = "/tmp"  # torch looks for this folder, which is not writable here
         import_module("..program.nf4", __package__)  # torch reads /proc while it is imported
-        import_module("..program.quantized_loading", __package__)
+        import_module("..data.quantized_loading", __package__)
     _confine(folder, job)
     try:
         with translate_writer_errors():

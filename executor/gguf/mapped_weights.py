@@ -125,7 +125,7 @@ class MappedWeights(Weights):
         return round_to_nf4(array, self._nf4)
 
     def _load_quantized(self, name: str) -> QuantizedWeight:
-        from ..program.quantized_loading import load_quantized
+        from ..data.quantized_loading import load_quantized
 
         encoding, component_names = self._quantized[name]
         components = [

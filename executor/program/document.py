@@ -17,7 +17,6 @@ from msgspec import UNSET, Meta, UnsetType
 
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
-from ..data.quantized import Encoding
 from ..limits import (
     DIMENSION_MAX,
     INPUTS_MAX,
@@ -30,6 +29,7 @@ from ..limits import (
     RANK_MAX,
     SHAPES_MAX,
 )
+from .encoding import Encoding
 
 Name = Annotated[str, Meta(min_length=1, max_length=NAME_MAX_CHARS)]
 Side = Annotated[int, Meta(ge=0, le=DIMENSION_MAX)]

@@ -17,14 +17,14 @@ from ...protocol.hub import HubFile, HubTensor
 from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.order import ProgramOrder
 from ..data.mapped import release_pages
-from ..data.quantized import Encoding
+from ..data.quantized_loading import load_quantized
 from ..data.tensors import BFLOAT16, TYPES, Array, BadTensors, layout_of, read_tensors
 from ..limits import NF4_BLOCK, QUANTIZED_COMPONENTS_MAX
 from ..program.dataflow import FLOAT_TYPES
 from ..program.document import ModelTensor, ProgramDocument
+from ..program.encoding import Encoding
 from ..program.nf4 import quantize
 from ..program.operations import SIZES
-from ..program.quantized_loading import load_quantized
 from ..program.stored_weights import StoredWeight, Weight, deferred_cast
 from .layout import aligned_copy
 from .quantized_sources import UPLOADED_BYTES, Parts, invalid_quantized, locate_parts

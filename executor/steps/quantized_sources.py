@@ -12,10 +12,10 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from ...protocol.errors import LocalError
-from ..data.quantized import Encoding
 from ..data.scratch import join_arrays
 from ..data.tensors import Array
 from ..program.document import ModelTensor
+from ..program.encoding import Encoding
 
 UPLOADED_BYTES = "cyxnode:quantized"
 """The name of the uploaded tensor that serves as file 0. The order's hub files are numbered from 1."""

@@ -7,7 +7,8 @@ the values at its source.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
@@ -76,6 +77,27 @@ class Placeholder(Tensor):
     def _needs_weights_error(self, action: str) -> LocalError:
         fix = "to use or change this weight here, name it in from_hub(..., load=[...]), or use from_pretrained"
         return NeedsWeights(f"{action} needs the values of {self.source}, which are on the hub", field="model", fix=fix)
+
+
+class QuantizedSource(ABC):
+    """The source of a placeholder whose values are computed from several stored tensors."""
+
+    @abstractmethod
+    def dequantize(self, read: Callable[[Any], bytes]) -> Tensor:
+        """Return the values. `read` gives the bytes of a stored tensor."""
+
+
+def read_values(source: Any, *, cached: bool = False) -> Tensor:
+    """Download the values of a placeholder's source. With `cached`, its whole files are downloaded and kept."""
+
+    def read(tensor: Any) -> bytes:
+        return bytes(tensor.read_cached() if cached else tensor.download())
+
+    if isinstance(source, QuantizedSource):
+        return source.dequantize(read)
+    dtype = getattr(torch, source.dtype)
+    data = bytearray().join(map(read, source.parts))
+    return torch.frombuffer(data, dtype=dtype).reshape(source.shape) if data else torch.empty(source.shape, dtype=dtype)
 
 
 def has_values(tensor: Tensor) -> bool:

@@ -21,9 +21,10 @@ from torch import Tensor
 from ...executor.data.quantized import read_state
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
+from ..capture.placeholders import read_values
 from ..finetuning.base_model import BaseModel, progress_if_watched
 from ..jobs.hub_index import read_folder_index
-from ..jobs.quantized_checkpoint import QuantizedTensor, grouped_index, read_values
+from ..jobs.quantized_checkpoint import QuantizedTensor, grouped_index
 
 INDEX_FILE = "model.safetensors.index.json"
 _SINGLE_FILE = "model.safetensors"

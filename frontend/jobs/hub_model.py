@@ -18,13 +18,13 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ..capture.fused_layers import fuse_layers
-from ..capture.placeholders import LINK, Placeholder, parameters_on_meta
+from ..capture.placeholders import LINK, Placeholder, parameters_on_meta, read_values
 from ..capture.pretrained import is_pretrained
 from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteFile, RemoteTensor, read_folder_index, read_index
 from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint, warn_of_unused
 from .hub_weights import FLOAT_TYPES
 from .model_notes import LOADED
-from .quantized_checkpoint import QuantizedTensor, check_states, read_values, take_quantization
+from .quantized_checkpoint import QuantizedTensor, check_states, take_quantization
 
 Module = TypeVar("Module", bound=nn.Module)
 _LOAD_LOCALLY_FIX = "load the model yourself, and call cyxnode.link_to_hub(model, repository)"
@@ -221,7 +221,7 @@ def _fill_weights(
     if checkpoint.rearranged:
         message = "is stored in a layout that only from_pretrained can convert"
         raise LocalError(message, field=f"model.{min(checkpoint.rearranged)}", fix=_LOAD_LOCALLY_FIX)
-    check_states(filter(None, (checkpoint.find(names) for _, names in parameters)))
+    check_states(checkpoint.find(names) for _, names in parameters)
     for tensor, tied_names in parameters:
         should_load = any(fnmatchcase(name, pattern) for name in tied_names for pattern in load)
         for names, remote in _sources(model, checkpoint, tied_names, compare=should_load):

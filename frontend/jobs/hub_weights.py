@@ -28,8 +28,8 @@ from ...protocol.hub import HubFile, HubTensor, StoredType
 from ...protocol.limits.data import HUB_FILES_MAX, STORED_MAX_BYTES
 from ...protocol.limits.shared import SPEC_MAX_BYTES
 from ...protocol.order import AnyOrder
-from ..capture.placeholders import LINK, Placeholder
-from .quantized_checkpoint import QuantizedTensor, read_values
+from ..capture.placeholders import LINK, Placeholder, read_values
+from .quantized_checkpoint import QuantizedTensor
 
 if TYPE_CHECKING:
     from .hub_index import RemoteFile, RemoteTensor

@@ -3,26 +3,26 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 import numpy as np
-import torch
 from torch import Tensor
 
-from ...executor.data.quantized import Encoding, Quantization, group_tensors, malformed, read_quantization, read_state
+from ...executor.data.quantized import Quantization, group_tensors, malformed, read_quantization, read_state
+from ...executor.data.quantized_loading import load_quantized
 from ...executor.data.tensors import FLOAT8
-from ...executor.program.quantized_loading import load_quantized
+from ...executor.program.encoding import Encoding
+from ..capture.placeholders import QuantizedSource
 
 if TYPE_CHECKING:
     from .hub_index import RemoteTensor
-    from .hub_names import StoredWeight
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class QuantizedTensor:
+class QuantizedTensor(QuantizedSource):
     """A quantized weight, or a stack of them. `components` has the stored tensors of each."""
 
     name: str
@@ -47,6 +47,10 @@ class QuantizedTensor:
             return self
         shape = rows, columns
         return replace(self, encoding=msgspec.structs.replace(self.encoding, shape=shape), shape=shape)
+
+    def dequantize(self, read: Callable[[RemoteTensor], bytes]) -> Tensor:
+        parts = [[np.frombuffer(read(tensor), np.uint8) for tensor in tensors] for tensors in self.components]
+        return load_quantized(self.name, self.encoding, parts, self.shape).dequantize().contiguous()
 
     def __str__(self) -> str:
         return f"{self.components[0][0].file.repository}:{self.name}"
@@ -88,23 +92,9 @@ def stack_quantized(parts: Sequence[RemoteTensor | QuantizedTensor], experts: in
     return replace(first, components=tuple(part.components[0] for part in quantized), shape=shape)
 
 
-def check_states(weights: Iterable[StoredWeight]) -> None:
+def check_states(weights: Iterable[object]) -> None:
     """Check one bitsandbytes state for each encoding, since each takes a request. Nodes check all of them."""
     samples = {weight.encoding: weight for weight in weights if isinstance(weight, QuantizedTensor)}
     for encoding, weight in samples.items():
         if encoding.is_bitsandbytes:
             read_state(weight.name, weight.components[0][2].download(), encoding)
-
-
-def read_values(source: StoredWeight, *, cached: bool = False) -> Tensor:
-    """Download a weight and dequantize it if necessary. With `cached`, its whole files are downloaded and kept."""
-
-    def read(tensor: RemoteTensor) -> bytes:
-        return tensor.read_cached() if cached else tensor.download()
-
-    if isinstance(source, QuantizedTensor):
-        parts = [[np.frombuffer(read(tensor), np.uint8) for tensor in tensors] for tensors in source.components]
-        return load_quantized(source.name, source.encoding, parts, source.shape).dequantize().contiguous()
-    dtype = getattr(torch, source.dtype)
-    data = bytearray().join(map(read, source.parts))
-    return torch.frombuffer(data, dtype=dtype).reshape(source.shape) if data else torch.empty(source.shape, dtype=dtype)

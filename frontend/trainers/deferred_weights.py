@@ -9,14 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from typing import Any, cast
+from typing import Any
 
 import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_leaves
 
-from ..capture.placeholders import LINK, NeedsWeights, Placeholder
-from ..jobs.quantized_checkpoint import QuantizedTensor, read_values
+from ..capture.placeholders import LINK, NeedsWeights, Placeholder, QuantizedSource, read_values
 
 _CASTS = frozenset({"to", "float", "bfloat16", "half", "cpu"})
 _READS_MEMORY = frozenset({"data_ptr", "untyped_storage", "storage", "numpy", "tolist", "__array__"})
@@ -86,7 +85,7 @@ def load_deferred(values: Iterable[object]) -> None:
     for weight in values:
         if isinstance(weight, DeferredWeight):
             with torch.inference_mode(False):
-                loaded = read_values(cast(Any, weight.source), cached=True).to(weight.dtype, copy=True)
+                loaded = read_values(weight.source, cached=True).to(weight.dtype, copy=True)
                 for alias in weight.aliases:
                     _become(alias, loaded)
 
@@ -98,7 +97,7 @@ def _become(weight: Any, values: Tensor) -> None:
     replacement = nn.Parameter(values, weight.requires_grad) if is_parameter else values.detach()
     source = attributes.pop("source")
     del attributes["aliases"], attributes["stored"]
-    is_linkable = isinstance(source, QuantizedTensor) or (source.parts[0] is source and not source.file.local_path)
+    is_linkable = isinstance(source, QuantizedSource) or (source.parts[0] is source and not source.file.local_path)
     if is_parameter and is_linkable:  # Nodes still get the stored bytes, unless the script changes the values.
         attributes[LINK] = source
     hooks = weight._backward_hooks

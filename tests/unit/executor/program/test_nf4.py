@@ -9,7 +9,9 @@ import pytest
 import torch
 
 import mock_cuda
+from cyxnode.executor.data.quantized_loading import load_quantized
 from cyxnode.executor.judging.perturbation import Dithered
+from cyxnode.executor.program.encoding import Encoding
 from cyxnode.executor.program.nf4 import quantize
 
 CPU = torch.device("cpu")
@@ -71,6 +73,20 @@ def test_bitsandbytes_has_the_same_bytes_and_numbers(dtype):
     packed = quantized(plain, piece=64_000)
     assert torch.equal(packed.codes.view(-1), codes.view(-1)) and torch.equal(packed.scales.view(-1), state.absmax)
     torch.testing.assert_close(packed.dequantize(), functional.dequantize_4bit(codes, state), rtol=0, atol=0)
+
+
+@pytest.mark.parametrize(
+    ("kind", "scales"), [("mxfp4", np.uint8([0, 120, 127, 130])), ("fp8", np.float32([1, 2, 0.3, 4]))]
+)
+@pytest.mark.gpu
+def test_a_stored_expert_has_the_bits_of_the_cpu(device, kind, scales):
+    encoding = Encoding(kind, (2, 32, 2) if kind == "mxfp4" else (2, 2, 16), (1, 32), scales.dtype.name)
+    parts = [[4 * np.arange(64, dtype=np.uint8), scales.view(np.uint8)]]
+    stack = load_quantized("w", encoding, parts, encoding.shape, device)
+    mock_cuda.take_counts()
+    numbers = stack.expert(1).dequantize()
+    assert not mock_cuda.take_counts().syncs
+    assert torch.equal(numbers.cpu(), load_quantized("w", encoding, parts, encoding.shape).dequantize()[1])
 
 
 def test_a_jurors_perturbation_leaves_the_weights_alone():

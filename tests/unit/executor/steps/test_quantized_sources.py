@@ -7,10 +7,11 @@ import numpy as np
 import pytest
 import torch
 
-from cyxnode.executor.data.quantized import Encoding, group_tensors, read_quantization
+from cyxnode.executor.data.quantized import group_tensors, read_quantization
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.judging.perturbation import Dithered
 from cyxnode.executor.program.document import ModelTensor, ProgramDocument
+from cyxnode.executor.program.encoding import Encoding
 from cyxnode.executor.steps.frozen import read_frozen
 from cyxnode.executor.steps.quantized_sources import upload_tables
 from cyxnode.protocol.errors import LocalError

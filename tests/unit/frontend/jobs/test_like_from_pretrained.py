@@ -10,9 +10,8 @@ import cyxnode
 from cyxnode.client.requester.result import Result
 from cyxnode.client.training.run import Run
 from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.frontend.capture.placeholders import Placeholder
+from cyxnode.frontend.capture.placeholders import Placeholder, read_values
 from cyxnode.frontend.jobs.job import prepare
-from cyxnode.frontend.jobs.quantized_checkpoint import read_values
 from cyxnode.protocol.errors import LocalError
 from data_jobs import job_from_settings
 from hub_server import COMMIT, serving, use_hub

@@ -7,11 +7,12 @@ from collections.abc import Sequence
 import numpy as np
 import torch
 
-from ..data.mapped import release_pages
-from ..data.quantized import NESTED_BLOCK, Encoding, malformed, read_state
-from ..data.tensors import TYPES, Array, as_numeric
 from ..limits import NF4_PIECE
-from .quantized_weights import QuantizedWeight
+from ..program.encoding import NESTED_BLOCK, Encoding
+from ..program.quantized_weights import QuantizedWeight
+from .mapped import release_pages
+from .quantized import malformed, read_state
+from .tensors import TYPES, Array, as_numeric
 
 _CPU = torch.device("cpu")
 _MXFP4_NAN = 0xFF
