@@ -14,10 +14,11 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from finetuning_parts import memory, tokens, trl_time
+from finetuning_parts import memory, small_cards, tokens, trl_time
 from reporting.store import store_result
 
 HERE = Path(__file__).parent
@@ -25,20 +26,24 @@ LIMITS = {
     "peak_gb_bf16": 22,
     "peak_gb_nf4": 11,
     "peak_of_announced": 1.05,
+    "llama_8b_gb": 7,
+    "qwen_30b_moe_gb": 19,
+    "gpt_oss_20b_gb": 14.5,
     "tokens_per_useful_token": 1.05,
     "time_of_trl": 1.05,
     "launches_of_plain": 0.05,
 }
+MINIMUMS = {"tokens_in_11_gb": 24_000}
 
 
-def measure_on_mock_gpu(part: str) -> dict[str, Any]:
+def measure_on_mock_gpu(part: str, *arguments: str) -> dict[str, Any]:
     """Run a part in a process with PyTorch's CUDA build and the mock GPU, and return its figures."""
     python = Path(sys.prefix, "cuda", "bin", "python")
     if not python.exists():
         sys.exit("error: there is no mock GPU (fix: make mock-cuda)")
-    environment = os.environ | {"PYTHONPATH": str(HERE)}
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(HERE), str(HERE.parent / "src")])}
     process = subprocess.run(
-        [python, "-m", f"finetuning_parts.{part}"], env=environment, stdout=subprocess.PIPE, check=True
+        [python, "-m", f"finetuning_parts.{part}", *arguments], env=environment, stdout=subprocess.PIPE, check=True
     )
     figures: dict[str, Any] = json.loads(process.stdout)
     return figures
@@ -53,6 +58,7 @@ def compare_with_trl() -> dict[str, Any]:
 
 PARTS: dict[str, Callable[[], dict[str, Any]]] = {
     "memory": lambda: measure_on_mock_gpu("memory"),
+    **{key: partial(measure_on_mock_gpu, "small_cards", key) for key in small_cards.KEYS},
     "tokens": lambda: {
         "tokens_per_useful_token": round(tokens.tokens_per_useful_token(), 3),
         "tokens_per_useful_token_batch_size_4": round(tokens.tokens_per_useful_token(4), 3),
@@ -79,7 +85,8 @@ def main() -> int:
         for key, value in figures.items():
             for name, figure in value.items() if isinstance(value, dict) else [(key, value)]:
                 print(f"{name}: {figure}" + (f" (at most {LIMITS[name]})" if name in LIMITS else ""))
-    return int(any(figures.get(key, 0) > limit for key, limit in LIMITS.items()))
+    is_too_low = any(figures.get(key, minimum) < minimum for key, minimum in MINIMUMS.items())
+    return int(is_too_low or any(figures.get(key, 0) > limit for key, limit in LIMITS.items()))
 
 
 if __name__ == "__main__":

@@ -108,7 +108,7 @@ def count_worker(checked: CheckedOrder) -> dict[str, OperationLog]:
     return logs
 
 
-def count_peft(config: Any) -> OperationLog:
+def count_peft(config: Any, *, checkpointing: bool = True) -> OperationLog:
     """Count the operations of a forward and a backward pass of PEFT's model."""
     log = OperationLog()
 
@@ -135,7 +135,8 @@ def count_peft(config: Any) -> OperationLog:
     for name, layer in model.named_modules():
         if name.endswith("base_layer"):  # PEFT's 4-bit layer clones the result too
             layer.forward = lambda x, layer=layer: QuantizedProduct.apply(x, layer.weight).clone()
-    base.gradient_checkpointing_enable({"use_reentrant": False})
+    if checkpointing:
+        base.gradient_checkpointing_enable({"use_reentrant": False})
     tokens = torch.ones(ROWS, TOKENS, dtype=torch.int64, device=GPU)
     with log:
         with torch.autocast("cuda", torch.bfloat16):

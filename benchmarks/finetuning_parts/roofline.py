@@ -7,6 +7,7 @@ bandwidth, and 3 microseconds. Caches are ignored. Our own kernels count too, an
 The peer is PEFT with gradient checkpointing, autocast and bf16 adapters. bitsandbytes is imitated by one kernel that
 reads 4.5 bits and writes 16 for each weight. Our worker recomputes only what does not fit the card. Both take four
 sequences of 512 tokens. Nearly all tokens are labelled, so skipping the others gains nothing here.
+`roofline_of_peft_without_checkpointing` lets PEFT keep all activations, whether or not they fit the card.
 
     .venv/cuda/bin/python benchmarks/finetuning_parts/roofline.py
 """
@@ -53,6 +54,8 @@ def _count() -> dict[str, float]:
         worker_s = workers[name].seconds(CARDS[name])
         peft_s = peft.seconds(CARDS[name])
         figures |= {key: worker_s / peft_s, f"roofline_{name}_s": worker_s, f"roofline_peft_{name}_s": peft_s}
+    plain_s = count_peft(config, checkpointing=False).seconds(CARDS["4090"])
+    figures["roofline_of_peft_without_checkpointing"] = figures["roofline_4090_s"] / plain_s
     return {key: round(figure, 3) for key, figure in figures.items()}
 
 

@@ -37,7 +37,9 @@ MODELS = {
 STEPS = 4
 
 
-def lora_order(config: Any, rows: int, tokens: int, precision: str, quantize: str | None) -> CheckedOrder:
+def lora_order(
+    config: Any, rows: int, tokens: int, precision: str, quantize: str | None, **adapter: Any
+) -> CheckedOrder:
     """Return an order for the default adapter, with batches of `rows` by `tokens`. All frozen weights are zero."""
     turns = [{"role": "user", "content": "Go"}, {"role": "assistant", "content": "x" * (tokens - 6)}]
     chats = [{"messages": turns}] * rows
@@ -51,7 +53,7 @@ def lora_order(config: Any, rows: int, tokens: int, precision: str, quantize: st
         use_hub(hub, patches)
         hub.digests = {"model.safetensors": "ab" * 32}
         write_shapes(save_tiny_model(Path(folder, "shapes/model")), config)
-        prepared_job = prepare(lora_job("shapes/model", chats, FinetuneSpec(quantize=quantize), training)[0])
+        prepared_job = prepare(lora_job("shapes/model", chats, FinetuneSpec(quantize=quantize, **adapter), training)[0])
     (file,) = prepared_job.order.hub_files
     zeros = mmap.mmap(-1, file.size, mmap.MAP_PRIVATE, mmap.PROT_READ)  # Pages that are never written take no RAM.
     return check_order(prepared_job.order, {**prepared_job.blobs, file.cid: memoryview(zeros)})

@@ -27,6 +27,19 @@ JOB_TIME = Figure(
 STEP_TIME = Figure(
     "CPU time of one training step of SmolLM2-135M, against TRL", "end_to_end", "step_of_trl", TIMES, at_most=0.65
 )
+
+
+def _offloading_rows(unverified: Figure) -> list[Figure]:
+    """Return a figure of `small_cards.py`, the same with a jury, and the RAM of both."""
+    key = unverified.path
+    return [
+        unverified,
+        Figure("Its RAM", "finetuning", f"{key}_details/ram_gb", GB),
+        Figure("The same with a jury", "finetuning", f"{key}_with_jury", unverified.template),
+        Figure("Its RAM with a jury", "finetuning", f"{key}_with_jury_details/ram_gb", GB),
+    ]
+
+
 QLORA_VRAM = Figure(
     "VRAM for a QLoRA of Llama 3.1 8B on 2 × 2,048 tokens, verification included (mock GPU)",
     "finetuning",
@@ -101,6 +114,24 @@ TABLES = {
             at_most=0.6,
         ),
         Figure("The same **estimate** for an RTX 3060", "end_to_end", "roofline_of_peft_3060", TIMES),
+        Figure(
+            "The **estimate** for an RTX 4090, against PEFT without checkpointing",
+            "end_to_end",
+            "roofline_of_peft_without_checkpointing",
+            TIMES,
+        ),
+    ],
+    "offloading": [
+        *_offloading_rows(Figure("VRAM for Llama 3.1 8B on 2,048 tokens", "finetuning", "llama_8b_gb", GB, at_most=7)),
+        *_offloading_rows(
+            Figure("Tokens of Llama 3.1 8B in 11 GB", "finetuning", "tokens_in_11_gb", "{:,}", at_least=24_000)
+        ),
+        *_offloading_rows(
+            Figure("VRAM for Qwen3-30B-A3B on 2,048 tokens", "finetuning", "qwen_30b_moe_gb", GB, at_most=19)
+        ),
+        *_offloading_rows(
+            Figure("VRAM for gpt-oss-20b on 2,048 tokens", "finetuning", "gpt_oss_20b_gb", GB, at_most=14.5)
+        ),
     ],
     "vram": [
         QLORA_VRAM,

@@ -65,7 +65,7 @@ class Activations:
     """The activation memory of one graph, as arrays of bytes per node. The model's tensors are not included.
 
     `stored` names the frozen tensors that are converted for each use. With `perturbed`, every operator also gets
-    copies of its operands, as in a juror's runs.
+    copies of its operands, as in a juror's runs. `on_gpu` leaves out what only a CPU allocates.
     """
 
     def __init__(
@@ -76,9 +76,10 @@ class Activations:
         *,
         training: bool,
         perturbed: bool = False,
+        on_gpu: bool = False,
     ) -> None:
         self.length = len(graph.nodes)
-        walk = _ActivationWalk(document, graph, stored, training=training, perturbed=perturbed)
+        walk = _ActivationWalk(document, graph, stored, training=training, perturbed=perturbed, on_gpu=on_gpu)
         table = np.array(walk.values(), np.int64).reshape(-1, len(_Value._fields))
         self.sizes, self.born, self.last_use, saved_at, has_gradient = table.T
         self.saved = self._sum(self.sizes, saved_at, np.full_like(saved_at, self.length))
@@ -109,12 +110,20 @@ class _ActivationWalk:
     """Walks through a graph's nodes and records their allocations."""
 
     def __init__(
-        self, document: ProgramDocument, graph: Graph, stored: Collection[str], *, training: bool, perturbed: bool
+        self,
+        document: ProgramDocument,
+        graph: Graph,
+        stored: Collection[str],
+        *,
+        training: bool,
+        perturbed: bool,
+        on_gpu: bool,
     ) -> None:
         self._flow = flow = Dataflow(document.tensors, graph)
         self._end = len(graph.nodes)
         self._perturbed = perturbed
         self._casts = deferred_casts(document, graph, flow)
+        self._on_gpu = on_gpu
         self._conversion_bytes: dict[int, int] = {}
         """The memory needed to convert each value that is upcast or dequantized on use."""
         quantized = document.dequantized_names
@@ -211,7 +220,8 @@ class _ActivationWalk:
             scratch += (input_bytes + output_bytes) * (2 if family == "convolution" else 1)
         if self._perturbed and (node.operation in EDGES or node.operation in (POOL, TOP_K)):
             scratch += _EDGE_TEMPORARIES * input_bytes
-        if is_product(node) and family != "attention" and "bfloat16" in (spec.dtype for spec in specs):
+        may_upcast = is_product(node) and family != "attention" and not self._on_gpu
+        if may_upcast and "bfloat16" in (spec.dtype for spec in specs):
             scratch += 2 * input_bytes + 3 * output_bytes  # a CPU may multiply float32 copies
         if node.operation in FUSED:
             scratch += FUSED[node.operation](node, self._flow.forms).scratch_bytes(perturbed=self._perturbed)
@@ -234,6 +244,7 @@ class _ActivationWalk:
             extra_bytes = max(
                 0, extra_bytes - output_bytes
             )  # without a trained weight it saves only its input, in float32 on a CPU
+            extra_bytes *= not self._on_gpu
         extra_bytes *= not _drops_nothing(node)
         for operand in self._saved_by(node, slot, input_slots):
             self._saved_at.setdefault(self._owners[operand], index)
@@ -251,6 +262,8 @@ class _ActivationWalk:
             self._unnamed.append(_Value(extra_bytes, index, index, index, False))
         inputs = [tensor_bytes(self._spec(operand)) for operand in input_slots if operand in self._differentiable]
         self.temporaries[-1] = _TEMPORARIES.get(name, 1) * max([output_bytes, *inputs])
+        if self._on_gpu and name == "mul" and all(self._spec(operand) == node.result for operand in input_slots):
+            self.temporaries[-1] = 0  # Without broadcasting, each product is the gradient itself.
 
     def _saved_by(self, node: GraphNode, slot: int, input_slots: list[int]) -> list[int]:
         name = _name(node)

@@ -27,6 +27,7 @@ from .edges import EDGES, POOL, TOP_K, Edges, top_k
 from .embedding_bag import EMBEDDING_BAG, embedding_bag
 from .fused import EXPERT_LINEAR, LINEAR_CROSS_ENTROPY
 from .gpu_gaps import may_lack_kernel, with_cpu_fallback
+from .host_activations import HostActivations
 from .interruption import INTERRUPTION, Interrupted
 from .labelled_tokens import UploadedBatch, capacity_for, target_nodes
 from .operations import operations
@@ -163,6 +164,8 @@ class GraphRunner:
                 call.function = upcast(call.function)
                 self._converts = True
         self.mutable = mutable_values(document.tensors, graph, flow)
+        self._owners = flow.owners
+        self._casts = casts
         self._inputs_of: dict[range, set[int]] = {}
         self._target_nodes = {} if device.type == "cpu" else target_nodes(document, graph, flow)
         self._batch_shapes = 1 + len(document.other_shapes or ())
@@ -193,15 +196,17 @@ class GraphRunner:
         edges: Edges | None = None,
         recomputed: Groups = (),
         tap: Tap | None = None,
+        offloads: bool = False,
     ) -> dict[str, Tensor]:
         """Run the graph and return its outputs by name.
 
         `recomputed` lists the segments to recompute in the backward pass (see `RecomputePlan`). Without `draws`,
         torch's generator is used and nothing may be recomputed. Raises LocalError if the graph's declarations prove
-        wrong.
+        wrong. With `offloads`, the inputs of those segments wait in RAM.
         """
         inputs = [*(tensors[name] for name in self._names), *(batch[name] for name in self._inputs)]
-        state = PassState(dict(enumerate(inputs)), draws, edges, tap, self.loss_capacities(batch))
+        host = HostActivations() if offloads else None
+        state = PassState(dict(enumerate(inputs)), draws, edges, tap, self.loss_capacities(batch), host)
         versions = [] if self._declarations_checked else self._versions(tensors)
         for segments in recomputed:
             run_group(self, segments, state)
@@ -263,6 +268,10 @@ class GraphRunner:
                     del values[slot]
         finally:
             torch.set_grad_enabled(caller_grad)
+
+    def is_activation(self, slot: int) -> bool:
+        """Return whether a value's memory belongs to the pass, and not to the model or the batch."""
+        return self._owners[slot] >= self._first and self._owners[slot] not in self._casts
 
     def inputs_of(self, indices: range) -> set[int]:
         """Return the earlier values that a range of nodes reads."""

@@ -5,15 +5,19 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import islice, pairwise
 
 import numpy as np
 
 from .activations import Activations
 from .document import Graph, ProgramDocument
+from .fused import LINEAR_CROSS_ENTROPY
 
 _SEGMENT_COUNTS = tuple(1.5**power for power in range(1, 16))  # approximate segment counts to try
 _PARTIAL_STEPS = 8  # the recomputed fraction of a graph grows in this many increments
+_SUBSEGMENT_SHARES = 0.8, 0.6, 0.4, 0.2  # sizes to try for the parts of a segment whose input is in RAM
+_OFFLOADED_COUNTS = tuple(1.15**power for power in range(1, 36))  # close enough for one to give a segment per layer
+_HOST_BYTE_COST = 0.5  # relative to a byte of VRAM, when the size of such segments is chosen
 
 Groups = tuple[tuple[range, ...], ...]
 
@@ -28,32 +32,51 @@ class RecomputePlan:
 
     groups: Groups
     peak_bytes: int  # peak over both passes, excluding the weights' gradients
+    host_bytes: int = 0  # If not 0, the groups' inputs wait in this much RAM instead of on the device.
 
 
 @dataclass(frozen=True, slots=True)
 class ActivationBudget:
-    """The activation memory limit for one model's training graphs. See `Activations` for `stored` and `perturbed`."""
+    """The activation memory limit for one model's training graphs. `Activations` explains the other fields."""
 
     document: ProgramDocument
     stored: Collection[str]
     limit_bytes: float
     perturbed: bool = True
+    on_gpu: bool = False
+    host_limit_bytes: float = 0  # the RAM for activations that do not fit the device
+    uploaded_head_bytes: int = 0  # an output layer that is on the device only while the loss is computed
 
     def plan(self, graph: Graph) -> RecomputePlan:
         """Return the fastest plan that fits the limit, or the one with the lowest peak if none fits."""
-        memory = Activations(self.document, graph, self.stored, training=True, perturbed=self.perturbed)
+        memory = self._activations(graph, training=True)
         candidates = []
-        for plan in recompute_plans(memory):
+        for plan in offloading_plans(memory) if self.host_limit_bytes else recompute_plans(memory):
+            if plan.host_bytes > self.host_limit_bytes:
+                continue
             if plan.peak_bytes <= self.limit_bytes:
                 return plan
             candidates.append(plan)
         return min(candidates, key=lambda plan: plan.peak_bytes)
 
+    def evaluation_plan(self, graph: Graph) -> RecomputePlan:
+        """Return the only plan for a pass without gradients."""
+        memory = self._activations(graph, training=False)
+        return RecomputePlan((), int((memory.unsaved + memory.scratch).max(initial=0)))
+
+    def _activations(self, graph: Graph, *, training: bool) -> Activations:
+        perturbed = training and self.perturbed
+        memory = Activations(
+            self.document, graph, self.stored, training=training, perturbed=perturbed, on_gpu=self.on_gpu
+        )
+        losses = [index for index, node in enumerate(graph.nodes) if node.operation == LINEAR_CROSS_ENTROPY]
+        memory.scratch[losses] += self.uploaded_head_bytes
+        return memory
+
 
 def peak_bytes(document: ProgramDocument, graph: Graph, stored: Collection[str] = ()) -> int:
     """Return the peak activation memory of a pass without gradients. See `Activations` for `stored`."""
-    memory = Activations(document, graph, stored, training=False)
-    return int((memory.unsaved + memory.scratch).max(initial=0))
+    return ActivationBudget(document, stored, 0).evaluation_plan(graph).peak_bytes
 
 
 def recompute_plans(memory: Activations) -> Iterator[RecomputePlan]:
@@ -72,6 +95,40 @@ def recompute_plans(memory: Activations) -> Iterator[RecomputePlan]:
     for divisor in (1, 2, 4):
         *groups, last = (_segments(memory, range(*ends), size / divisor) for ends in pairwise([*starts, memory.length]))
         yield _make_plan(memory, (*map(tuple, groups), *_ungrouped(last[:-1])))
+
+
+def offloading_plans(memory: Activations) -> Iterator[RecomputePlan]:
+    """Yield `recompute_plans` and plans that keep each group's inputs in RAM, from the fastest to the slowest.
+
+    Copying a layer's input both ways is taken to be faster than running the layer once more.
+    """
+    plans = recompute_plans(memory)
+    yield from islice(plans, 1 + _PARTIAL_STEPS)
+    nodes = range(int(np.flatnonzero(memory.can_cut).max(initial=0)))  # The loss then has the device to itself.
+    if total := _saved_before(memory, nodes.stop):
+        options = dict.fromkeys(_ungrouped(_segments(memory, nodes, total / count)) for count in _OFFLOADED_COUNTS)
+        single_plan = min(
+            (_make_offloading_plan(memory, groups) for groups in options),
+            key=lambda plan: plan.peak_bytes + _HOST_BYTE_COST * plan.host_bytes,
+        )
+        yield single_plan
+        segments = [segment for (segment,) in single_plan.groups]
+        size = max(_saved_before(memory, segment.stop) - _saved_before(memory, segment.start) for segment in segments)
+        for share in _SUBSEGMENT_SHARES:
+            groups = tuple(tuple(_segments(memory, segment, share * size)) for segment in segments)
+            yield _make_offloading_plan(memory, groups)
+    yield from plans
+
+
+def _make_offloading_plan(memory: Activations, groups: Groups) -> RecomputePlan:
+    peak = 0
+    for group in (*groups, (range(groups[-1][-1].stop, memory.length),)):
+        starts = [segment.start for segment in group]
+        kept_bytes = _kept_bytes(memory, starts) if len(group) > 1 else [int(memory.crossing[starts[0]])]
+        peak = max(
+            peak, *(size + _segment_peak(memory, segment) for size, segment in zip(kept_bytes, group, strict=True))
+        )
+    return RecomputePlan(groups, peak, _kept_bytes(memory, [group[0].start for group in groups])[-1])
 
 
 def _ungrouped(segments: list[range]) -> Groups:

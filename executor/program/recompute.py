@@ -19,6 +19,7 @@ from torch.autograd.graph import saved_tensors_hooks
 from ...protocol.errors import DeviceFailed
 from .draws import RandomStream
 from .edges import Edges
+from .host_activations import HostActivation, HostActivations, can_download, upload
 from .stored_weights import Packed, pack
 
 
@@ -39,6 +40,7 @@ class PassState:
     edges: Edges | None
     tap: Tap | None = None
     loss_capacities: Mapping[int, int] = field(default_factory=dict)  # by the index of the node
+    host: HostActivations | None = None  # keeps the inputs of each group in RAM
 
 
 class Interpreter(Protocol):
@@ -47,6 +49,9 @@ class Interpreter(Protocol):
     @property
     def mutable(self) -> Mapping[int, int]:
         """The slots that may be modified in place. See `dataflow.mutable_values`."""
+
+    def is_activation(self, slot: int) -> bool:
+        """Return whether a value's memory belongs to the pass, and not to the model or the batch."""
 
     def inputs_of(self, indices: range) -> Collection[int]:
         """Return the earlier values that a range of nodes reads."""
@@ -70,8 +75,12 @@ class _Snapshot:
     def __init__(self, interpreter: Interpreter, indices: range, state: PassState) -> None:
         values = {}
         copies = dict[int, Tensor]()
+        self._on_host: dict[int, HostActivation] = {}
         for slot in interpreter.inputs_of(indices):
             value = state.values[slot]
+            if state.host is not None and interpreter.is_activation(slot) and can_download(value):
+                self._on_host[slot] = state.host.download(value)
+                continue
             if isinstance(value, Tensor):
                 value = value.detach().requires_grad_(value.requires_grad)
                 if slot in interpreter.mutable:
@@ -91,6 +100,9 @@ class _Snapshot:
         if any(tensor._version != version for tensor, version in self._versions):
             raise DeviceFailed("activations cannot be recomputed: the graph overwrites one through an alias")
         self._versions = []
+        if self._on_host:
+            self._state.values |= upload(self._on_host)
+            self._on_host = {}
         return self._state
 
 

@@ -12,6 +12,7 @@ from typing import Any
 
 import torch
 from torch import Tensor
+from torch.utils._python_dispatch import _disable_current_modes
 
 from .quantized_weights import QuantizedWeight
 
@@ -20,10 +21,11 @@ _SOURCE = "_stored_weight"  # attribute of a converted copy
 
 @dataclass(frozen=True, slots=True)
 class StoredWeight:
-    """A lazy conversion of `source` to `dtype`."""
+    """A lazy conversion of `source` to `dtype`. With a `device`, it is a lazy upload of a tensor in RAM."""
 
     source: Tensor | QuantizedWeight | StoredWeight
     dtype: torch.dtype
+    device: torch.device | None = None
 
     @property
     def shape(self) -> torch.Size:
@@ -51,7 +53,7 @@ class StoredWeight:
         else:
             source = source.materialize() if isinstance(source, StoredWeight) else source
             # A juror's perturbation skips `copy_`, which is right because the conversion is equal on all machines.
-            copy = torch.empty_like(source, dtype=self.dtype).copy_(source)
+            copy = torch.empty_like(source, dtype=self.dtype, device=self.device).copy_(source)
         return mark_converted(copy.data, self)  # `data` is neither a view nor written to, as far as autograd knows
 
 
@@ -71,9 +73,19 @@ def source_of(tensor: Tensor) -> StoredWeight | None:
 
 def before_widening(weight: Weight) -> Weight:
     """Return the stored tensor if `weight` is only a lossless upcast to float32, and otherwise `weight` itself."""
-    if isinstance(weight, StoredWeight) and isinstance(weight.source, Tensor) and weight.dtype == torch.float32:
-        return weight.source
+    if isinstance(weight, StoredWeight) and weight.device is None and weight.dtype == torch.float32:
+        source = weight.source
+        if isinstance(source, Tensor) or (isinstance(source, StoredWeight) and source.device is not None):
+            return source
     return weight
+
+
+def uploaded_on_use(weight: Weight, device: torch.device) -> StoredWeight:
+    """Return a weight for `device` whose data stays in RAM, where the unquantized `weight` has it."""
+    if isinstance(weight, Tensor):
+        return StoredWeight(weight, weight.dtype, device)
+    assert isinstance(weight.source, Tensor), "quantized weights stay on the device"
+    return StoredWeight(uploaded_on_use(weight.source, device), weight.dtype)
 
 
 def deferred_cast(weight: Weight, *, dtype: torch.dtype) -> Weight:
@@ -96,6 +108,9 @@ def materialized(value: Any) -> Any:
 
 def embedding(weight: Weight, *args: Any, **kwargs: Any) -> Tensor:
     """Look up embeddings, converting only the selected rows unless the table is quantized."""
+    if isinstance(weight, StoredWeight) and isinstance(weight.source, Tensor) and weight.device is not None:
+        with _disable_current_modes():  # A juror's perturbation works on one device.
+            return embedding(weight.source, args[0].cpu(), *args[1:], **kwargs).to(weight.device)
     if isinstance(weight, StoredWeight) and not isinstance(weight.source, QuantizedWeight):
         return embedding(weight.source, *args, **kwargs).to(weight.dtype)
     rows: Tensor = torch.ops.aten.embedding.default(materialized(weight), *materialized(list(args)), **kwargs)

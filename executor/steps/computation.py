@@ -27,19 +27,21 @@ from ...protocol.tree import Part
 from ...protocol.units import Precision
 from ..data.tensors import write_tensors
 from ..device.failures import classify_error
-from ..device.notices import MemoryNeed, Notify, ignore_notice
+from ..device.notices import MemoryNeed, Notice, Notify, ignore_notice
 from ..kernels.registry import kernels_for
 from ..optimizers.registry import OPTIMIZERS
 from ..program.check import LOSS_ITEMS, METRIC_ITEMS, Program
 from ..program.draws import RandomStream
 from ..program.edges import Edges, SideRecorder, Sides
 from ..program.fused import EXPERT_LINEAR
+from ..program.peak import ActivationBudget
 from ..program.variants import Variant, variant_of
 from .batches import Batch, TrainingBatches
 from .cuda_graphs import STEPS_MIN, BatchGraphs, Result
 from .delivery import delivered_name, delivered_parts
 from .layout import Layout, array_of, is_finite
 from .model import TORCH_ERRORS, Model, State
+from .offloading import Offloading, WorkerMemory, choose_offloading
 from .optimizer import OptimizerSchedule, OptimizerStep
 from .order import CheckedOrder, activation_budget, memory_bytes
 from .packing import copies
@@ -74,8 +76,8 @@ class Computation:
     """Computes any training step of an order.
 
     One device computes all ranks in turn, unless `other_ranks` is set. Activations are recomputed as needed to stay
-    within the order's announced memory, or within `available_bytes` if that is larger. Results are bitwise identical in
-    all these cases.
+    within the order's announced memory, or within `available_bytes` if that is larger. If a GPU's `memory` is less than
+    the order usually needs, parts of the job stay in RAM. Results are bitwise identical in all these cases.
 
     `mode` decides about CUDA graphs and memory. The caller selects its kernels; see `device/plain_kernels.py`.
     """
@@ -89,6 +91,7 @@ class Computation:
         mode: ComputeMode = ComputeMode.TUNED,
         has_jury: bool = True,
         notify: Notify = ignore_notice,
+        memory: WorkerMemory | None = None,
     ) -> None:
         self.mode = mode
         self.has_jury = has_jury
@@ -100,12 +103,22 @@ class Computation:
         self.metrics = program.training.metrics
         """The names of the per-batch metrics, starting with the loss."""
         self.announced_bytes = memory_bytes(checked, SLOT_MEMORY_MIN_MB * MICRO, has_jury=has_jury)
-        notify(MemoryNeed(self.announced_bytes))
-        self._fixed = checked.frozen.on(device)
-        self._available_bytes = max(self.announced_bytes, available_bytes)
         is_plain = mode is ComputeMode.PLAIN
-        self._budget = activation_budget(checked, 0 if is_plain else self.announced_bytes, has_jury=has_jury)
-        self._own_budget = activation_budget(checked, 0 if is_plain else self._available_bytes, has_jury=has_jury)
+        self.offloading: Offloading | None = None
+        if memory is not None:
+            target_bytes = 0 if is_plain else available_bytes
+            self.offloading = choose_offloading(checked, self.announced_bytes, memory, target_bytes, has_jury=has_jury)
+        if self.offloading is not None:
+            reason = f"it needs {self.announced_bytes // MICRO} MB of VRAM otherwise"
+            notify(
+                Notice(f"the job keeps up to {self.offloading.host_bytes // MICRO} MB in RAM", reason, is_warning=False)
+            )
+            self.announced_bytes = self.offloading.device_bytes
+        notify(MemoryNeed(self.announced_bytes))
+        self._fixed = checked.frozen.on(device, self.offloading.weights if self.offloading else ())
+        self._available_bytes = max(self.announced_bytes, available_bytes)
+        self._budget = self._budget_within(0 if is_plain else self.announced_bytes)
+        self._own_budget = self._budget_within(0 if is_plain else self._available_bytes)
         self._model = Model(program, self._fixed, device, self._own_budget)
         self.batches = TrainingBatches(checked, device)
         self.layout = Layout(_meta_state(checked), device)
@@ -120,6 +133,11 @@ class Computation:
         self.other_ranks: OtherRanks | None = None
         self._graphs: BatchGraphs | None = None
 
+    def _budget_within(self, available_bytes: int) -> ActivationBudget:
+        if self.offloading is not None:
+            return self.offloading.budget(available_bytes)
+        return activation_budget(self.checked, available_bytes, has_jury=self.has_jury)
+
     @contextmanager
     def graphed(self, steps: int) -> Iterator[BatchGraphs | None]:
         """Run batches as CUDA graphs within this block, where possible.
@@ -128,7 +146,7 @@ class Computation:
         previous step's gradients.
         """
         needs_host_sync = any(node.operation == EXPERT_LINEAR for node in self.checked.program.training.graph.nodes)
-        allows_graphs = self.device.type == "cuda" and self.mode is ComputeMode.TUNED
+        allows_graphs = self.device.type == "cuda" and self.mode is ComputeMode.TUNED and self.offloading is None
         kernels = kernels_for(self.device) if allows_graphs and steps >= STEPS_MIN and not needs_host_sync else None
         graphs = None if kernels is None else BatchGraphs(self._model, kernels, self._available_bytes, self.notify)
         self._graphs = graphs

@@ -3,14 +3,14 @@
 There is a graph for each batch shape and capacity of its loss, so accumulation and ranks can combine them freely.
 Adding gradients up, clipping, the optimizer and hashing take a few launches each, and stay outside.
 
-The graphs share one memory pool. Torch cannot lend a pool's memory to other work, so all graphs are released before
-anything large runs eagerly, and captured again when they are next needed.
+The graphs share one memory pool. A new shape has its eager run in that pool too, so the graphs stay. They are released
+before an evaluation and before the largest batch so far, and captured again when they are next needed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from typing import Any
@@ -60,6 +60,15 @@ class _Shape:
     def size(self) -> tuple[int, int]:
         """A sort key that orders shapes by their memory use."""
         return sum(map(torch.numel, self.inputs.values())), self.loss_tokens
+
+
+@dataclass(frozen=True, slots=True)
+class _EagerRun:
+    """The outcome of a shape's first batch, which its graph must reproduce."""
+
+    digest: bytes
+    rng_position: int
+    duration_ms: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,6 +180,8 @@ class BatchGraphs:
         The eager run also creates the library handles, plans and cached tensors that cannot be created during a
         capture.
         """
+        if (eager_run := self._run_in_pool(state, batch, rng.fork(), share)) is not None:
+            return self._add_shape(key, state, batch, rng, share, eager_run)
         self.release()
         _empty_cache()
         replay_rng = rng.fork()
@@ -187,18 +198,56 @@ class BatchGraphs:
             self._fall_back(reason)
             self.close()
             return result
-        expected = self._digest(result)
+        eager_run = _EagerRun(self._digest(result), rng.position, eager_ms)
         del result
+        return self._add_shape(key, state, batch, replay_rng, share, eager_run)
+
+    def _run_in_pool(
+        self, state: State, batch: Mapping[str, Tensor], rng: RandomStream, share: float | None
+    ) -> _EagerRun | None:
+        """Run a batch eagerly in the free blocks of the graphs' pool. After None, the graphs must be released."""
+        if not self._graphs or len(self._shapes) == SHAPES_MAX:
+            return None
+        if sum(map(torch.numel, batch.values())) > self._shapes[self._largest_shape_key()].size[0]:
+            return None  # It would not fit into the pool's blocks.
+        pool = next(iter(self._graphs.values())).graph.pool()
+        _empty_cache()
+        addresses = _allocated_addresses(pool)
+        try:
+            with _allocating_from(pool, self._device):
+                start_event = _recorded_event()
+                result = self._model.attempt(state, batch, rng, share)
+                end_event = _recorded_event()
+        except torch.OutOfMemoryError:
+            return None
+        eager_run = _EagerRun(self._digest(result), rng.position, start_event.elapsed_time(end_event))
+        del result
+        _empty_cache()
+        if not _allocated_addresses(pool) <= addresses:
+            return None  # The run has cached a tensor in memory that a replay may overwrite.
+        fits = torch.cuda.memory_reserved(self._device) + SEGMENTS_BYTES <= self._memory_bytes
+        return eager_run if fits and eager_run.duration_ms <= BATCH_MAX_MS else None
+
+    def _add_shape(
+        self,
+        key: object,
+        state: State,
+        batch: Mapping[str, Tensor],
+        rng: RandomStream,
+        share: float | None,
+        eager_run: _EagerRun,
+    ) -> Result:
+        """Capture a shape's graph, and return the result of a replay if it equals that of the eager run."""
         _empty_cache()  # or the tensors below would keep large cached segments alive
         inputs = dict(zip(batch, copies(list(batch.values())), strict=True))
         if isinstance(batch, UploadedBatch):  # all batches of this key have the capacities of the first
             inputs = UploadedBatch(inputs, batch.host_columns)
-        self._shapes[key] = _Shape(inputs, share, eager_ms, sum(self._model.loss_capacities(batch)))
+        self._shapes[key] = _Shape(inputs, share, eager_run.duration_ms, sum(self._model.loss_capacities(batch)))
         if not self._gradients:
             self._gradients = {f"g{name[1:]}": torch.empty_like(state[name]) for name in self._weights}
             self._buffers = {f"b.{name}": torch.empty_like(state[f"b.{name}"]) for name in self._model.buffers}
-        result = self._replay(key, state, batch, replay_rng)
-        if self._digest(result) != expected or replay_rng.position != rng.position:
+        result = self._replay(key, state, batch, rng)
+        if self._digest(result) != eager_run.digest or rng.position != eager_run.rng_position:
             self.has_mismatch = True
             raise _EagerFallback(REPLAY_MISMATCH)
         return result
@@ -291,6 +340,25 @@ class BatchGraphs:
 @cache
 def _capture_stream(device: torch.device) -> torch.cuda.Stream:
     return torch.cuda.Stream(device)  # type: ignore[no-untyped-call]
+
+
+@contextmanager
+def _allocating_from(pool: Any, device: torch.device) -> Iterator[None]:
+    """Compute in a pool's memory within this block. Its blocks belong to the stream of the captures."""
+    stream = _capture_stream(device)
+    with torch.cuda.stream(stream):
+        torch._C._cuda_beginAllocateCurrentStreamToPool(device.index, pool)
+        try:
+            yield
+        finally:
+            torch._C._cuda_endAllocateToPool(device.index, pool)
+            torch._C._cuda_releasePool(device.index, pool)
+            stream.synchronize()
+
+
+def _allocated_addresses(pool: Any) -> set[int]:
+    segments = torch.cuda.memory_snapshot(pool)  # type: ignore[no-untyped-call]
+    return {block["address"] for segment in segments for block in segment["blocks"] if block["state"] != "inactive"}
 
 
 def _recorded_event() -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NoReturn
 
@@ -25,7 +25,7 @@ from ..program.document import ModelTensor, ProgramDocument
 from ..program.encoding import Encoding
 from ..program.nf4 import quantize
 from ..program.operations import SIZES
-from ..program.stored_weights import StoredWeight, Weight, deferred_cast
+from ..program.stored_weights import StoredWeight, Weight, deferred_cast, uploaded_on_use
 from .layout import aligned_copy
 from .quantized_sources import UPLOADED_BYTES, Parts, invalid_quantized, locate_parts
 
@@ -112,11 +112,17 @@ class FrozenWeights:
         """The names of the tensors that are upcast or dequantized on each use."""
         return frozenset(tensor.held.name for tensor in self.tensors if tensor.is_converted)
 
-    def on(self, device: torch.device) -> dict[str, Weight]:
-        """Load all tensors onto `device`, by name. Raises LocalError if a hub file is missing."""
+    def on(self, device: torch.device, in_ram: Collection[str] = ()) -> dict[str, Weight]:
+        """Load all tensors but those `in_ram` onto `device`, by name. Raises LocalError if a hub file is missing."""
         if self.absent:
             raise LocalError(f"{self.absent[0]} is missing", field="order", fix="fetch all files that it references")
-        return {tensor.held.name: tensor.on(device) for tensor in self.tensors}
+        weights: dict[str, Weight] = {}
+        for tensor in self.tensors:
+            name = tensor.held.name
+            weights[name] = (
+                uploaded_on_use(tensor.on(torch.device("cpu")), device) if name in in_ram else tensor.on(device)
+            )
+        return weights
 
 
 def read_frozen(

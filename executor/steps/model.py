@@ -17,7 +17,7 @@ from ..program.draws import RandomStream
 from ..program.edges import Edges
 from ..program.gpu_gaps import aligned, alignment_sensitive
 from ..program.interruption import INTERRUPTION
-from ..program.peak import ActivationBudget, Groups
+from ..program.peak import ActivationBudget, RecomputePlan
 from ..program.probed_node import middle_trained_layer
 from ..program.recompute import Tap
 from ..program.stored_weights import Weight
@@ -49,7 +49,7 @@ class Model:
         self._tensor_specs = document.tensors
         self._graphs = {checked.shapes: checked.graph for checked in program.passes}
         self._budget = budget
-        self._recomputed = dict[Shapes, Groups]()
+        self._recomputed = dict[Shapes, RecomputePlan]()
         self._training = {checked.shapes: GraphRunner(document, checked.graph, device) for checked in program.passes}
         self._inputs = [column.name for column in program.training.graph.inputs]
         self._evaluation = GraphRunner(document, program.evaluation.graph, device)
@@ -158,9 +158,10 @@ class Model:
         """Run the training graph that matches the batch's shape."""
         shapes = self._shapes(batch)
         if shapes not in self._recomputed:
-            self._recomputed[shapes] = self._budget.plan(self._graphs[shapes]).groups
+            self._recomputed[shapes] = self._budget.plan(self._graphs[shapes])
+        plan = self._recomputed[shapes]
         try:
-            return self._training[shapes].run(tensors, batch, rng, edges, self._recomputed[shapes], tap)
+            return self._training[shapes].run(tensors, batch, rng, edges, plan.groups, tap, plan.host_bytes > 0)
         except LocalError as error:
             if len(self._training) == 1:
                 raise

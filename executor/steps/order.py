@@ -27,7 +27,7 @@ from ..data.token_blob import TokenBlob
 from ..limits import BATCH_COST_SPREAD_MAX
 from ..optimizers.registry import OPTIMIZERS
 from ..program.check import Program, read_program, tensor_bytes
-from ..program.peak import ActivationBudget, peak_bytes
+from ..program.peak import ActivationBudget, RecomputePlan
 from ..program.precision import program_in
 from ..program.variants import variant_graph
 from ..program.work import NODE_MFLOP, pass_mflop
@@ -99,28 +99,33 @@ def memory_bytes(checked: CheckedOrder, at_least: int = 0, *, has_jury: bool = T
     With `has_jury`, it includes a juror's perturbed and float32 runs, which the worker also uses to check itself.
     This assumes that activations are recomputed wherever it helps. The dataset stays on disk and is not counted.
     """
+    plans = least_plans(checked, activation_budget(checked, at_least), has_jury=has_jury)
+    return max(at_least, resident_bytes(checked) + math.ceil(FRAGMENTATION * max(plan.peak_bytes for plan in plans)))
+
+
+def least_plans(checked: CheckedOrder, budget: ActivationBudget, *, has_jury: bool) -> list[RecomputePlan]:
+    """Return a plan for each graph that a worker runs. Their highest peak is within `budget` or as low as possible."""
     program = checked.program
-    budget = activation_budget(checked, at_least)
     graphs = [
         (checked_graph.graph, has_jury)
         for checked_graph in sorted(program.passes, key=lambda checked_graph: -checked_graph.activation_bytes)
     ]
     if has_jury and checked.order.precision == "bf16":  # jurors compute each step in float32 too
         graphs[:0] = [(variant_graph(program.document.tensors, graph, "float32"), False) for graph, _ in graphs]
-    peak = 0 if checked.validation is None else peak_bytes(program.document, program.evaluation.graph, budget.stored)
+    plans = [] if checked.validation is None else [budget.evaluation_plan(program.evaluation.graph)]
     for graph, perturbed in graphs:
-        graph_budget = replace(budget, limit_bytes=max(peak, budget.limit_bytes), perturbed=perturbed)
-        peak = max(peak, graph_budget.plan(graph).peak_bytes)
-    return max(at_least, _resident_bytes(checked) + math.ceil(FRAGMENTATION * peak))
+        limit_bytes = max([budget.limit_bytes, *(plan.peak_bytes for plan in plans)])
+        plans.append(replace(budget, limit_bytes=limit_bytes, perturbed=perturbed).plan(graph))
+    return plans
 
 
 def activation_budget(checked: CheckedOrder, available_bytes: int, *, has_jury: bool = True) -> ActivationBudget:
     """Return the share of `available_bytes` that remains for activations."""
-    remaining_bytes = (available_bytes - _resident_bytes(checked)) / FRAGMENTATION
+    remaining_bytes = (available_bytes - resident_bytes(checked)) / FRAGMENTATION
     return ActivationBudget(checked.program.document, checked.frozen.converted, remaining_bytes, perturbed=has_jury)
 
 
-def _resident_bytes(checked: CheckedOrder) -> int:
+def resident_bytes(checked: CheckedOrder) -> int:
     """Return the device memory needed for everything except activations."""
     program = checked.program
     states = STATES_IN_MEMORY * state_bytes(program, checked.order.optimizer)

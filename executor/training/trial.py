@@ -35,6 +35,7 @@ from ..program.work import computed_share, step_launches
 from ..steps.computation import Computation
 from ..steps.layout import bytes_of, hash_pieces
 from ..steps.model import State
+from ..steps.offloading import offloaded_bytes
 from ..steps.order import (
     checkpoint_bytes,
     judged_bytes,
@@ -209,6 +210,7 @@ def try_training(
     runs = replace(first_time, wall_s=devices * first_time.wall_s).perturbed_runs(deadline, perturbed_runs)
     objection = yield from _check_first_gradient(compute, first_gradient, runs)
     needed_bytes = memory_bytes(checked, has_jury=compute.has_jury)
+    result = replace(result, offloaded_bytes=offloaded_bytes(checked, needed_bytes, has_jury=compute.has_jury))
     return replace(result, unit_ms=max(1, round(1_000 * unit_s)), objection=objection, memory_bytes=needed_bytes)
 
 

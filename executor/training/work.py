@@ -26,6 +26,7 @@ from ..device.startup import gpu_memory
 from ..judging.juror import ClaimedSteps, Verdict, judge_units
 from ..steps import events
 from ..steps.computation import Computation
+from ..steps.offloading import WorkerMemory
 from ..steps.order import check_order
 from ..steps.replay import Replay
 from ..steps.trainer import Trainer
@@ -45,6 +46,7 @@ def load(
     fetch_chunks: FetchChunks | None = None,
     available_bytes: int = 0,
     notify: Notify = ignore_notice,
+    memory: WorkerMemory | None = None,
 ) -> Computation:
     """Validate a training order and build its `Computation`.
 
@@ -57,7 +59,13 @@ def load(
     checked = check_order(train_order, {cid: bytes_of(blob) for cid, blob in order.blobs.items()}, fetch_chunks)
     with kernels_of(order.mode):
         return Computation(
-            checked, device, available_bytes, mode=order.mode, has_jury=order.has_jury or judging, notify=notify
+            checked,
+            device,
+            available_bytes,
+            mode=order.mode,
+            has_jury=order.has_jury or judging,
+            notify=notify,
+            memory=memory,
         )
 
 
@@ -79,7 +87,7 @@ class TrainingWork:
     """The worker's session for one training order.
 
     Checkpoints take at most `scratch_bytes`, in the open file `scratch` or in a temporary one. Activations that do not
-    fit into free VRAM, or into `ram_bytes` on a CPU, are recomputed.
+    fit into free VRAM, or into `ram_bytes` on a CPU, are recomputed. A GPU that is still too small uses that RAM too.
     """
 
     def __init__(
@@ -95,8 +103,13 @@ class TrainingWork:
         self._scratch = scratch
         self._mode = order.mode
         self._has_jury = order.has_jury
-        available = VRAM_SHARE * gpu_memory(device).free_bytes if device.type == "cuda" else RAM_SHARE * ram_bytes
-        self._computation = load(order, device, available_bytes=int(available), notify=notify)
+        available = RAM_SHARE * ram_bytes
+        memory = None
+        if device.type == "cuda":
+            gpu = gpu_memory(device)
+            available = VRAM_SHARE * gpu.free_bytes
+            memory = WorkerMemory(gpu.total_bytes, gpu.free_bytes, ram_bytes)
+        self._computation = load(order, device, available_bytes=int(available), notify=notify, memory=memory)
         self._device = device
         self._trainer: Trainer | None = None
         self._claim: ClaimedSteps | None = None

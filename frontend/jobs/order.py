@@ -19,6 +19,7 @@ from ...executor.data.token_stream import TokenBatches
 from ...executor.program.check import read_program
 from ...executor.program.document import ProgramDocument
 from ...executor.steps.layout import array_of
+from ...executor.steps.offloading import offloaded_bytes
 from ...executor.steps.order import (
     CheckedOrder,
     all_steps_mflop,
@@ -191,6 +192,8 @@ def request_of(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], terms
         checkpoint_bytes=checkpoint_bytes(checked_order.program) if order.save_steps else 0,
         judged_bytes=judged_bytes(checked_order),
         unverified_memory_mb=_unverified_memory_mb(checked_order, verified_bytes, terms),
+        offloaded_mb=-(-offloaded_bytes(checked_order, verified_bytes, has_jury=True) // MICRO),
+        unverified_offloaded_mb=-(-offloaded_bytes(checked_order, verified_bytes, has_jury=False) // MICRO),
         **memory_of(verified_bytes, terms),
     )
     metrics = checked_order.program.training.metrics

@@ -70,6 +70,7 @@ class TrialResult:
     saved_bytes: int = 0  # the total size of the checkpoints that the order asks for
     computed_mflop: int = 0  # the part of `work_mflop` that takes time; 0 if it is unknown
     launches: int = 0  # the GPU kernels of one unit, which a trial launches one by one
+    offloaded_bytes: int = 0  # the peak on a GPU that keeps parts of the job in RAM; 0 if that saves nothing
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 
@@ -15,6 +16,7 @@ from ...protocol.messages.trade import Reason
 from ...protocol.units import Precision
 
 FEWER_WEIGHTS = "train fewer weights (LoRA, or a lower rank)"
+OFFLOADING_RELEASE = 0, 6
 
 
 class NoNodeFits(LocalError):
@@ -37,9 +39,17 @@ class Requirement:
     fix: Callable[[int], str]  # Returns the advice, given the largest offer.
     excess: float = 0.0  # see `NoNodeFits`; 0 if it follows from what is needed and offered
     cause_codes: tuple[str, ...] = ()
+    needed_with_offloading: int = 0  # If not 0, this suffices on a node that `can_offload`.
 
     def is_met(self, node: Capability) -> bool:
-        return self.offered(node) >= self.needed
+        is_reduced = self.needed_with_offloading and can_offload(node)
+        return self.offered(node) >= (self.needed_with_offloading if is_reduced else self.needed)
+
+
+def can_offload(node: Capability) -> bool:
+    """Return whether a node can train a job that is too large for its GPU, by keeping parts of it in RAM."""
+    release = tuple(map(int, re.findall("[0-9]+", node.version)[:2]))
+    return node.device == "cuda" and not node.judge_only and release >= OFFLOADING_RELEASE
 
 
 def requirements(
@@ -53,6 +63,7 @@ def requirements(
     state_mb: int,
     saved_mb: int = 0,
     judged: bool = True,
+    offloaded_mb: int = 0,
     frozen_mb: int = 0,
     trained_mb: int = 0,
     requested_mb: int = 0,
@@ -93,6 +104,7 @@ def requirements(
         lambda node: node.memory_mb,
         f"the job needs {memory_mb:,} MB of memory, and the largest live node offers {{:,}} MB",
         memory_fix,
+        needed_with_offloading=offloaded_mb,
     )
     if pool.large:
         min_speed = LARGE_POOL_MIN_MFLOP_PER_S // slowdown
@@ -136,9 +148,10 @@ def shortfall(needs: Collection[Requirement], nodes: Collection[Capability]) -> 
         matching = [node for node in remaining if requirement.is_met(node)]
         if not matching:
             offered = max(map(requirement.offered, remaining))
-            refusal = NoNodeFits(
-                requirement.message.format(offered), field=requirement.field, fix=requirement.fix(offered)
-            )
+            message = requirement.message.format(offered)
+            if requirement.needed_with_offloading and any(map(can_offload, remaining)):
+                message += f"; a GPU that keeps parts of it in RAM needs {requirement.needed_with_offloading:,} MB"
+            refusal = NoNodeFits(message, field=requirement.field, fix=requirement.fix(offered))
             refusal.nodes = tuple(nodes)
             refusal.offered = offered
             refusal.excess = requirement.excess or requirement.needed / max(1, offered)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import trio
+from msgspec import structs
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import job_id
@@ -99,6 +100,10 @@ class JobSeller:
         self.recorder.emit(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job, min_jury=min_jury))
         announce = quote.announce(number, job, self.purchases.chain.config.waits.judging)
         sellers = quote.request.terms.sellers
+        workers = self.providers.online(quote.request) if quote.request.offloaded_mb else {}
+        if any(map(quote.request.needs_offloading, workers.values())):
+            announce = structs.replace(announce, memory_mb=quote.request.offloaded_mb)
+            sellers = replace(sellers, only=frozenset(workers))  # Small nodes that cannot offload would bid too.
         if quote.jury is not None and not quote.jury.min_jury:
             sellers = quote.jury.restrict(sellers)
             self.recorder.stage("not verified", quote.jury.warning)

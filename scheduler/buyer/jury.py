@@ -253,7 +253,7 @@ class JuryFinder:
         """Count the live members that have the hardware for a job, and are missing from a jury that they could form."""
         if not (self.party.policy.knows_members and isinstance(request.order, ProgramOrder)):
             return 0
-        request = request.with_terms(allows_slow_worker=False)
+        request = request.with_terms(allows_slow_worker=False).with_size(offloaded_mb=0, unverified_offloaded_mb=0)
         alive = self.presence.alive().items()
         nodes = {node for node, offer in alive if all(need.is_met(offer) for need in request.requirements)}
         return len(nodes - jurors) if len(nodes) > 1 else 0

@@ -48,8 +48,8 @@ class Providers:
 
     def online(self, request: JobRequest) -> dict[NodeId, Capability]:
         """Return the live nodes that may take a job and can hold it."""
-        alive = self.presence.alive().items()
-        return {node: offer for node, offer in alive if _may_take(request, node, offer)}
+        candidates = request.candidates(self.presence.alive())
+        return {node: offer for node, offer in candidates.items() if not offer.judge_only}
 
     async def any_responds(self, request: JobRequest, declined_nodes: Container[NodeId]) -> bool:
         """Return whether a suitable node answers. One that has just lost power still looks alive."""

@@ -27,7 +27,7 @@ from ...protocol.order import (
     TrainOrder,
     continued,
 )
-from ...protocol.units import JobKind, MicroCyx
+from ...protocol.units import JobKind, MicroCyx, NodeId
 from ..contract.instalments import pool_of_order
 from ..contract.stage_facts import StageFacts
 from .capacity import Requirement, requirements
@@ -55,6 +55,8 @@ class OrderSize:
     memory_mb: int = 1_024  # The worker's memory: what the order needs, or more if the user asks for it.
     juror_memory_mb: int = 0  # What the order itself needs if `memory_mb` is higher, or else 0.
     unverified_memory_mb: int = 0  # What replaces `memory_mb` without a jury if it is lower, or else 0.
+    offloaded_mb: int = 0  # The VRAM of a worker that keeps parts of the job in RAM, or 0 if that saves nothing.
+    unverified_offloaded_mb: int = 0  # The same without a jury.
     weighed_tokens: int = 0  # The maximum billable tokens of a conversation.
 
 
@@ -162,6 +164,14 @@ class JobRequest:
         return self.size.unverified_memory_mb or self.size.memory_mb
 
     @property
+    def offloaded_mb(self) -> int:
+        """The VRAM that a worker needs if it keeps parts of the job in RAM, or 0 if that is not below `memory_mb`."""
+        has_jury = self.terms.min_jury and not self.terms.no_jury
+        order_mb = self.size.offloaded_mb if has_jury else self.size.unverified_offloaded_mb
+        needed_mb = max(order_mb, self.terms.min_memory_mb)
+        return needed_mb if order_mb and needed_mb < self.memory_mb else 0
+
+    @property
     def juror_memory_mb(self) -> int:
         return max(1, self.size.juror_memory_mb or self.size.memory_mb)
 
@@ -212,6 +222,7 @@ class JobRequest:
             state_mb=in_mb(self.size.state_bytes),
             saved_mb=in_mb(self.saved_bytes),
             judged=bool(self.terms.min_jury),
+            offloaded_mb=self.offloaded_mb,
             frozen_mb=in_mb(self.hub_bytes + len(self.blobs.get(self.order.fixed or "", b""))),
             trained_mb=self.trained_memory_mb,
             requested_mb=self.terms.min_memory_mb,
@@ -233,6 +244,16 @@ class JobRequest:
                 self.pool in model.pools for model in offer.models
             )
         return is_capable and self.is_placed(offer)
+
+    def needs_offloading(self, offer: Capability) -> bool:
+        """Return whether a node that `fits` would have to keep parts of the job in RAM."""
+        return bool(self.offloaded_mb) and offer.memory_mb < self.memory_mb
+
+    def candidates(self, offers: Mapping[NodeId, Capability]) -> dict[NodeId, Capability]:
+        """Return the allowed nodes that fit. GPUs that would offload count only if no GPU holds the whole job."""
+        fitting = {node: offer for node, offer in offers.items() if self.terms.sellers.admit(node) and self.fits(offer)}
+        large = {node: offer for node, offer in fitting.items() if not self.needs_offloading(offer)}
+        return large if any(offer.device == "cuda" and not offer.judge_only for offer in large.values()) else fitting
 
     def price_at(self, offer: Capability) -> int:
         """Return the price that a suitable node would bid, in micro-CYX."""

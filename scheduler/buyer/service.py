@@ -304,9 +304,7 @@ class BuyerService:
             for node in request.terms.sellers.only.intersection(alive):
                 if (private_offer := self.private_offers.get((node, request.order.model))) is not None:
                     alive[node] = structs.replace(alive[node], models=(private_offer,))
-        return {
-            node: offer for node, offer in alive.items() if request.terms.sellers.admit(node) and request.fits(offer)
-        }
+        return request.candidates(alive)
 
     def quoted(self, job: JobRequest | Quote, but: Container[NodeId] = ()) -> Quote:
         """Return a quote based on the prices of the live nodes, excluding those in `but`.

@@ -252,8 +252,9 @@ def objection(announce: Announce, trial: TrialResult) -> str:
     if trial.tokens > announce.tokens:
         return f"it may take {trial.tokens} tokens, but {announce.tokens} were announced"
     numerator, denominator = UNDERSTATED
-    if trial.memory_bytes * denominator > max(1, announce.memory_mb) * MB * numerator:
-        return f"it needs {trial.memory_bytes // MB} MB of memory, but {announce.memory_mb} were announced"
+    least_bytes = trial.offloaded_bytes or trial.memory_bytes
+    if least_bytes * denominator > max(1, announce.memory_mb) * MB * numerator:
+        return f"it needs {least_bytes // MB} MB of memory, but {announce.memory_mb} were announced"
     if trial.work_mflop * denominator > announce.work_mflop * numerator + denominator:
         return f"it needs {trial.work_mflop} MFLOP, but {announce.work_mflop} were announced"
     return ""

@@ -151,6 +151,27 @@ def after_each_batch(monkeypatch, action):
     monkeypatch.setattr(Model, "attempt", attempt)
 
 
+@pytest.mark.parametrize(("caches_a_tensor", "captures"), [(False, 3), (True, 6)])
+def test_a_smaller_shape_keeps_the_graphs_unless_they_could_overwrite_what_it_caches(
+    device, monkeypatch, caches_a_tensor, captures
+):
+    def cache_tensor(outputs):
+        if caches_a_tensor and not torch.cuda.is_current_stream_capturing():
+            cached.append(torch.ones(1, device=device))
+
+    cached = []
+    compute = Computation(three_shapes(), device)
+    steps = {next(iter(compute.batches.get(step).values())).numel(): step for step in range(compute.order.steps)}
+    after_each_batch(monkeypatch, cache_tensor)
+    with compute.graphed(8) as graphs:
+        for size in sorted(steps, reverse=True) * 2:
+            compute.attempt(compute.first, steps[size])
+        assert (graphs.captures, graphs.fallback_reason) == (captures, "")
+    assert all(tensor.item() == 1 for tensor in cached)
+    cached.clear()
+    torch.cuda.empty_cache()
+
+
 def wait_for_the_device(outputs):
     float(outputs["loss"].detach())
 

@@ -79,7 +79,8 @@ def test_recomputation_does_not_change_it():
     compute = Computation(judged_order("gpt", steps=16), CPU)
     expected = compute.probes(compute.first, 0, KEYS)
     compute._model = compute._model.within(replace(compute._budget, limit_bytes=0))
-    assert compute.probes(compute.first, 0, KEYS) == expected and all(compute._model._recomputed.values())
+    assert compute.probes(compute.first, 0, KEYS) == expected
+    assert all(plan.groups for plan in compute._model._recomputed.values())
 
 
 def test_signs_are_fixed_and_numbers_that_prove_nothing_give_no_probe(monkeypatch):

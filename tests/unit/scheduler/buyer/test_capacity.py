@@ -9,6 +9,7 @@ from msgspec.structs import replace as altered
 from cyxnode.client.record.duration import duration_range_s
 from cyxnode.protocol.contract.instructions import CheckIn, Stake
 from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.capacity import gpu_precision, shortfall
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.simulation.workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_request
@@ -99,3 +100,34 @@ def test_the_duration_covers_trial_claims_and_the_jurors_download():
     job = wish(360).with_size(work_mflop=360 * 10 * 500_000, judged_bytes=1_000 * 10**6)  # an hour, in two claims
     assert duration_range_s(job.with_terms(min_jury=0), gpu_offer(), 1) == pytest.approx((3_630, 3_630), abs=5)
     assert duration_range_s(job, gpu_offer(), 4) == pytest.approx((4_160 + 10, 4_160 + 80), abs=5)
+
+
+def offloadable():
+    return wish().with_size(memory_mb=9_400, offloaded_mb=7_400, unverified_offloaded_mb=6_600)
+
+
+def test_a_small_gpu_is_a_candidate_if_it_can_offload_and_no_gpu_is_large_enough():
+    small = gpu_offer(memory_mb=7_500, version="0.6.0")
+    offers = {"small": small, "old": altered(small, version="0.5.0"), "cpu": altered(small, device="cpu")}
+    job = offloadable()
+    assert job.candidates(offers).keys() == {"small"}
+    assert job.candidates(offers | {"large": gpu_offer()}).keys() == {"large"}
+    assert not job.with_terms(min_memory_mb=8_000).candidates(offers)
+    smaller = altered(small, memory_mb=7_000)
+    assert job.with_terms(min_jury=0).fits(smaller)
+    assert "in RAM needs 7,400 MB" in shortfall(job.requirements, [smaller]).message
+
+
+async def test_a_small_gpu_wins_a_job_that_fits_it_with_offloading(autojump_clock):
+    async with open_world(PLAN) as world:
+        await add_nodes(world, 3, replace(MACHINE, rate=3 * MACHINE.rate))
+        await add_nodes(world, 1, replace(MACHINE, memory_mb=7_500, rate=1))  # It bids, but cannot offload.
+        await add_nodes(world, 1, replace(MACHINE, memory_mb=7_500, gpu=True))
+        gpu = world.peers[-1]
+        buyer = world.new_peer("buyer", micro_cyx=BALANCE)
+        await world.open_requester(buyer, lambda news: None)
+        await trio.sleep(3)
+        outcome = await buyer.service.submit(offloadable())
+        assert [(contract.status, contract.worker) for contract in outcome.money.contracts] == [
+            ("paid", base58(gpu.node_id))
+        ]
