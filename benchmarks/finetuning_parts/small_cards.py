@@ -3,7 +3,7 @@
 Each job has one example per step, and runs on a mock GPU (`make mock-cuda`) that has just the least memory free with
 which a node bids. A worker loads it, runs its trial, trains two steps and evaluates. The figure is the peak that
 PyTorch's allocator reserves, without CUDA's context. If memory runs out, the GPU grows in steps of 2.5 %. With a jury,
-the worker also checks a step as a juror would. `ram_gb` is the RAM that the worker requires for the job, and
+the trial includes float32 and perturbed runs. `ram_gb` is the RAM that the worker requires for the job, and
 `ram_peak_gb` the measured growth of its resident memory, which omits the weights that it reads from mapped files.
 
 `tokens_in_11_gb` is the first length of a descending list that a node accepts and runs in 11 GB. Its trial leaves out
@@ -61,18 +61,19 @@ def _work(checked: CheckedOrder, card_bytes: int, has_jury: bool) -> int:
     from cyxnode.executor.steps.offloading import WorkerMemory
     from cyxnode.executor.steps.trainer import Trainer
     from cyxnode.executor.training.work import VRAM_SHARE
-    from vram_peaks import GPU, sampling_juror, trial
+    from vram_peaks import GPU, trial
 
     memory = WorkerMemory(card_bytes, card_bytes, sys.maxsize)
-    notices: list[Any] = []
     compute = Computation(
-        checked, GPU, int(VRAM_SHARE * card_bytes), has_jury=has_jury, memory=memory, notify=notices.append
+        checked,
+        GPU,
+        int(VRAM_SHARE * card_bytes),
+        has_jury=has_jury,
+        memory=memory,
+        notify=lambda notice: print(notice, file=sys.stderr),
     )
     trial(compute)
     deque(Trainer(compute, bytes_max=0, has_jury=has_jury).train(STEPS), maxlen=0)
-    if has_jury:
-        sampling_juror(compute.on_one_device())
-    print(*notices, sep="\n", file=sys.stderr)
     return compute.offloading.host_bytes if compute.offloading else 0
 
 

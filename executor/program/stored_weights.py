@@ -50,10 +50,13 @@ class StoredWeight:
         source = self.source
         if isinstance(source, QuantizedWeight):
             copy = source.dequantize()
+        elif isinstance(source, Tensor) and self.device is not None:
+            with _disable_current_modes():  # A juror's perturbation would copy the whole table on the CPU.
+                copy = source.to(self.device, copy=True)
         else:
             source = source.materialize() if isinstance(source, StoredWeight) else source
             # A juror's perturbation skips `copy_`, which is right because the conversion is equal on all machines.
-            copy = torch.empty_like(source, dtype=self.dtype, device=self.device).copy_(source)
+            copy = torch.empty_like(source, dtype=self.dtype).copy_(source)
         return mark_converted(copy.data, self)  # `data` is neither a view nor written to, as far as autograd knows
 
 

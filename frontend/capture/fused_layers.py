@@ -1,10 +1,12 @@
 """Replaces the layers of a Transformers model that cannot be captured: experts, linear attention and LongRoPE.
 
+Attention with sinks is replaced too, because it would hold all scores in memory.
 The model computes the same function afterwards, and keeps the names of its weights.
 """
 
 from __future__ import annotations
 
+import sys
 from copy import copy
 from types import MethodType
 from typing import Any
@@ -16,6 +18,7 @@ from torch.nn import functional
 from ...executor.program.operators import fused_expert_linear, fused_gated_delta_rule
 
 _DELTA_NETS = ("Qwen3_5GatedDeltaNet", "Qwen3_5MoeGatedDeltaNet")
+_SINK_WIDTH = 8  # Fused attention kernels need a head width that is a multiple of this.
 
 
 def fuse_layers(model: nn.Module) -> None:
@@ -25,6 +28,8 @@ def fuse_layers(model: nn.Module) -> None:
             module.forward = MethodType(_experts, module)
         elif type(module).__name__ in _DELTA_NETS:
             module.forward = MethodType(_delta_net, module)
+        elif type(module).__name__ == "GptOssAttention":
+            module.forward = MethodType(_sink_attention, module)
         elif getattr(module, "rope_type", None) == "longrope" and "inv_freq" in module._buffers:
             module.forward = MethodType(_long_rope, module)
 
@@ -45,6 +50,42 @@ def _long_rope(self: Any, *args: Any, **kwargs: Any) -> Any:
     scratch = copy(self)
     scratch._buffers = self._buffers | {"inv_freq": self.inv_freq.clone()}
     return type(self).forward(scratch, *args, **kwargs)
+
+
+def _sink_attention(
+    self: Any, hidden_states: Tensor, position_embeddings: Any, attention_mask: Any, **kwargs: Any
+) -> Any:
+    """Run attention with sinks as `scaled_dot_product_attention`, which nodes compute without holding all scores.
+
+    The sink becomes one more key, with a value of zero. Its score comes from an extra dimension of the queries.
+    """
+    cache = kwargs.get("cache", kwargs.get("past_key_values"))
+    is_generating = cache is not None and not self.training and not torch.is_grad_enabled()
+    is_additive = (
+        isinstance(attention_mask, Tensor) and attention_mask.dim() == 4 and attention_mask.is_floating_point()
+    )
+    if is_generating or not is_additive:
+        return type(self).forward(self, hidden_states, position_embeddings, attention_mask, **kwargs)
+    rows, tokens, _ = hidden_states.shape
+    query, key, value = (
+        projection(hidden_states).view(rows, tokens, -1, self.head_dim).transpose(1, 2)
+        for projection in (self.q_proj, self.k_proj, self.v_proj)
+    )
+    query, key = sys.modules[type(self).__module__].apply_rotary_pos_emb(query, key, *position_embeddings)
+    if cache is not None:
+        key, value = cache.update(key, value, self.layer_idx)
+
+    sinks = (self.sinks / (self.scaling * _SINK_WIDTH)).to(query.dtype)
+    query = torch.cat([query, sinks.view(1, -1, 1, 1).expand(rows, -1, tokens, _SINK_WIDTH)], -1)
+    sink_key = functional.pad(key.new_ones(rows, key.shape[1], 1, _SINK_WIDTH), (self.head_dim, 0))
+    key = torch.cat([functional.pad(key, (0, _SINK_WIDTH)), sink_key], 2)
+    value = functional.pad(value, (0, _SINK_WIDTH, 0, 1))
+    mask = functional.pad(attention_mask, (0, 1)).to(query.dtype)
+    dropout = self.attention_dropout if self.training else 0.0
+    output = functional.scaled_dot_product_attention(
+        query, key, value, mask, dropout, scale=self.scaling, enable_gqa=True
+    )
+    return self.o_proj(output[..., : self.head_dim].transpose(1, 2).reshape(rows, tokens, -1)), None
 
 
 def _experts(self: Any, hidden_states: Tensor, top_k_index: Tensor, top_k_weights: Tensor) -> Tensor:
