@@ -11,7 +11,12 @@ from typing import Literal
 class Notice:
     """A line for the node's log."""
 
-    event: Literal["CUDA graphs are off", "an evaluation was skipped", "the plain mode was not compared"]
+    event: Literal[
+        "CUDA graphs are off",
+        "an evaluation was skipped",
+        "the plain mode was not compared",
+        "parts of the job stay in RAM",
+    ]
     cause: str
     is_warning: bool = True
 

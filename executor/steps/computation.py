@@ -109,10 +109,9 @@ class Computation:
             target_bytes = 0 if is_plain else available_bytes
             self.offloading = choose_offloading(checked, self.announced_bytes, memory, target_bytes, has_jury=has_jury)
         if self.offloading is not None:
-            reason = f"it needs {self.announced_bytes // MICRO} MB of VRAM otherwise"
-            notify(
-                Notice(f"the job keeps up to {self.offloading.host_bytes // MICRO} MB in RAM", reason, is_warning=False)
-            )
+            ram_mb = self.offloading.host_bytes // MICRO
+            reason = f"{self.announced_bytes // MICRO} MB of VRAM are not free, so it takes up to {ram_mb} MB of RAM"
+            notify(Notice("parts of the job stay in RAM", reason, is_warning=False))
             self.announced_bytes = self.offloading.device_bytes
         notify(MemoryNeed(self.announced_bytes))
         self._fixed = checked.frozen.on(device, self.offloading.weights if self.offloading else ())
