@@ -1,7 +1,7 @@
 """Measures what a fine-tuning job costs from the command to the adapter, compared with TRL and PEFT.
 
 Each module of `finetuning_parts/` that is named in PARTS states its method. The parts download SmolLM2-135M-Instruct,
-and `roofline` needs `make mock-cuda`. Together they take about half an hour.
+and `roofline` needs `make mock-cuda`. Together they take about 40 minutes.
 
     .venv/bin/python benchmarks/end_to_end.py [--json] [--only PART ...]
 """
@@ -17,8 +17,10 @@ from pathlib import Path
 
 from reporting.store import store_result
 
-PARTS = ("whole_job", "real_steps", "claim_cost", "large_data", "roofline")
+PARTS = ("wall_clock", "whole_job", "real_steps", "claim_cost", "large_data", "roofline")
 LIMITS = {
+    "wall_of_trl": 1.05,
+    "unverified_wall_of_trl": 0.8,
     "job_of_trl": 2.5,
     "unverified_job_of_trl": 1.5,
     "step_of_trl": 0.65,

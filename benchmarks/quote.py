@@ -22,6 +22,7 @@ from reporting.store import ROOT, store_result
 
 CYXNODE = Path(sys.executable).with_name("cyxnode")
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+DATA = ROOT / "examples" / "chats.jsonl"
 FACTOR_MAX = 1.5
 
 
@@ -36,9 +37,9 @@ def new_network() -> Iterator[Path]:
             yield Path(home, "local-studio")
 
 
-def finetune(home: Path, *options: str) -> dict[str, Any]:
+def finetune(home: Path, *options: str, data: Path = DATA) -> dict[str, Any]:
     """Run the README's command, and return its JSON output."""
-    arguments = [MODEL, str(ROOT / "examples" / "chats.jsonl"), "--home", str(home), "--json", *options]
+    arguments = [MODEL, str(data), "--home", str(home), "--json", *options]
     output: dict[str, Any] = json.loads(subprocess.check_output([CYXNODE, "finetune", *arguments]))
     return output
 

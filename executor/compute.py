@@ -42,8 +42,8 @@ class NodeCompute:
     def offers(self) -> tuple[ModelOffer, ...]:
         return self._models.offers() if self._models is not None else ()
 
-    def prepare(self) -> None:
-        self._slots.prepare()
+    def prepare(self, within_s: float = 0.0) -> None:
+        self._slots.prepare(within_s)
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
         self._slots.discard_checkpoints(is_obsolete)

@@ -25,8 +25,8 @@ class SlotRunner(Protocol):
     def description(self) -> dict[str, str]:
         """The device, memory and sandbox of this slot, for status output."""
 
-    def prepare(self) -> None:
-        """Warm up in the background, because a job is expected soon."""
+    def prepare(self, within_s: float = 0.0) -> None:
+        """Warm up in the background, because a job is expected soon or within `within_s`."""
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
         """Delete the stored checkpoints of the jobs for which `is_obsolete` returns True."""
@@ -85,9 +85,9 @@ class SlotSet:
         first = next(iter(self.runners.values()), None)
         return {"device": "none", "memory_mb": "0", "sandbox": "none"} if first is None else first.description
 
-    def prepare(self) -> None:
+    def prepare(self, within_s: float = 0.0) -> None:
         for runner in self.runners.values():
-            runner.prepare()
+            runner.prepare(within_s)
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
         for runner in self.runners.values():

@@ -133,7 +133,7 @@ class PredictCompute:
     def offers(self) -> tuple[ModelOffer, ...]:
         return ()
 
-    def prepare(self) -> None:
+    def prepare(self, within_s: float = 0.0) -> None:
         """All is here."""
 
     def discard_checkpoints(self, is_obsolete) -> None:

@@ -96,7 +96,7 @@ class ModelCompute:
     starts_s: float = 0.0
     is_prepared: bool = False
 
-    def prepare(self) -> None:
+    def prepare(self, within_s: float = 0.0) -> None:
         self.is_prepared = True
 
     @asynccontextmanager

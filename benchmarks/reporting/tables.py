@@ -17,13 +17,14 @@ ACTIVE_SHARES = "lowest share of active entries, at 1 and 10 times the rate"
 CAUGHT_ON_SLICES = derived.count_of("found_sliced", "of")
 CAUGHT_ON_STATES = derived.count_of("found_whole", "of")
 
-JOB_TIME = Figure(
-    "CPU time of a verified three-step fine-tuning of SmolLM2-135M, from command to adapter, against TRL",
+WALL_TIME = Figure(
+    "Wall-clock time of the README's fine-tuning, verified, from command to adapter, against TRL",
     "end_to_end",
-    "job_of_trl",
+    "wall_of_trl",
     TIMES,
-    at_most=2.5,
+    at_most=1.05,
 )
+UNVERIFIED_WALL_TIME = Figure("The same job without a jury", "end_to_end", "unverified_wall_of_trl", TIMES, at_most=0.8)
 STEP_TIME = Figure(
     "CPU time of one training step of SmolLM2-135M, against TRL", "end_to_end", "step_of_trl", TIMES, at_most=0.65
 )
@@ -78,7 +79,8 @@ RATE_LIMITED_OVERHEAD = Figure(
 
 TABLES = {
     "headline": [
-        JOB_TIME,
+        WALL_TIME,
+        UNVERIFIED_WALL_TIME,
         STEP_TIME,
         Figure(
             "Training time against plain PyTorch, the worst of CNN, ResNet-18 and GPT",
@@ -95,7 +97,15 @@ TABLES = {
         RATE_LIMITED_OVERHEAD,
     ],
     "finetuning time": [
-        JOB_TIME,
+        WALL_TIME,
+        UNVERIFIED_WALL_TIME,
+        Figure(
+            "CPU time of a verified three-step fine-tuning of SmolLM2-135M, from command to adapter, against TRL",
+            "end_to_end",
+            "job_of_trl",
+            TIMES,
+            at_most=2.5,
+        ),
         Figure(
             "The same job with one provider, and so without verification",
             "end_to_end",

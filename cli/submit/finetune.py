@@ -12,7 +12,7 @@ from ...common.garbage import collecting_rarely
 from ...frontend.spec import FinetuneSpec
 from ...scheduler.buyer.terms import terms_of
 from ..options.spec import spec_options
-from .startup import importing, show_phases
+from .startup import importing, show_phases, without_bitsandbytes
 from .train import TrainOptions, submit_training, training_options
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def submit_finetuning(
     check_finetuning(spec)
     check_validation(spec)
     show_phases()
-    with collecting_rarely():
+    with collecting_rarely(), without_bitsandbytes():
         from ...client.requester.adapter import AdapterPlan, prepare_adapter_folder
 
         folder = "" if options.output is None or options.is_offline else str(prepare_adapter_folder(options.output))

@@ -1,6 +1,6 @@
-"""Shows the phases of a command that prepares a job, and keeps the garbage collector from slowing them down.
+"""Shows the phases of a command that prepares a job, and keeps imports and garbage collection short.
 
-The collector is tuned only in the command's own process, which is one that has not imported torch yet.
+Both are tuned only in the command's own process, which is one that has not imported torch yet.
 """
 
 from __future__ import annotations
@@ -34,3 +34,16 @@ def importing(libraries: str) -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+@contextmanager
+def without_bitsandbytes() -> Iterator[None]:
+    """Hide bitsandbytes from PEFT, which would import it and PyTorch's compiler only to look for its layers."""
+    if "torch" in sys.modules:
+        yield
+        return
+    sys.modules["bitsandbytes"] = None  # type: ignore[assignment]
+    try:
+        yield
+    finally:
+        del sys.modules["bitsandbytes"]

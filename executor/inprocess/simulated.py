@@ -346,7 +346,7 @@ class SimulatedCompute:
         """Return no offers, since a simulated machine serves no language models."""
         return ()
 
-    def prepare(self) -> None:
+    def prepare(self, within_s: float = 0.0) -> None:
         """Do nothing, since there is no process to warm up."""
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:

@@ -25,8 +25,9 @@ class RemoteSlot:
         self.description = description
         self.slot = _on_host(replace(reported, failure=reported.failure or outage), link.host)
 
-    def prepare(self) -> None:
-        self.link.prepare()
+    def prepare(self, within_s: float = 0.0) -> None:
+        if not within_s:  # An agent stays ready only for its usual idle time.
+            self.link.prepare()
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
         self.link.discard_checkpoints(is_obsolete)

@@ -11,6 +11,7 @@ from torch import Tensor
 from torch.autograd.graph import GradientEdge, get_gradient_edge
 
 from ...protocol.errors import LocalError, OrderAtFault
+from ..program.backward import backward
 from ..program.calls import GraphRunner
 from ..program.check import LOSS_ITEMS, Program
 from ..program.draws import RandomStream
@@ -94,7 +95,7 @@ class Model:
             self._seeds[share] = torch.full(loss.shape, share, dtype=loss.dtype, device=loss.device)
         seed = outputs[LOSS_ITEMS].detach() if share is None else self._seeds[share]
         with torch.enable_grad(), INTERRUPTION.watching_backward(loss.grad_fn):
-            raw_gradients = torch.autograd.grad(loss, leaves, seed, allow_unused=True, materialize_grads=True)
+            raw_gradients = backward(loss, leaves, seed)
         gradients = {name: gradient.contiguous() for name, gradient in zip(self.names, raw_gradients, strict=True)}
         if loss.is_cuda:  # the order of a norm's sum depends on the alignment, and a CUDA graph's outputs are aligned
             gradients = aligned(gradients, self.names)

@@ -32,17 +32,21 @@ from .step_journal import StepDigest
 _CACHE_MAX_ENTRIES = 64
 _CACHE_MAX_BYTES = 512 * 1024**2
 _KEPT_GRADIENTS_BYTES = 64 * 1024**2
+_SHORT_CLAIM_UNITS = 32 * STEPS_CHECKED  # Replaying the drawn steps would add over 3 % to such a claim.
 
 
-def gradients_to_keep(computation: Computation) -> int:
+def gradients_to_keep(computation: Computation, units: int, spare_bytes: int) -> int:
     """Return how many of an instalment's last gradients to keep in memory instead of replaying them.
 
-    Every jury requests the last one, and the jury of a very short claim requests all. A GPU keeps none, because it
-    would have to wait for the copy.
+    A short instalment keeps all if they fit into `spare_bytes`. Any other keeps a few, since every claim needs the last
+    one. A GPU keeps none, because it would have to wait for the copy.
     """
     if computation.device.type != "cpu":
         return 0
-    return min(STEPS_CHECKED, _KEPT_GRADIENTS_BYTES // max(1, computation.layout.part_bytes(Part.WEIGHTS)))
+    size = max(1, computation.layout.part_bytes(Part.WEIGHTS))
+    if computation.has_jury and units <= _SHORT_CLAIM_UNITS and units * size <= min(spare_bytes, _CACHE_MAX_BYTES):
+        return units
+    return min(STEPS_CHECKED, _KEPT_GRADIENTS_BYTES // size)
 
 
 def gradient_bytes(attempt: StepGradient) -> memoryview:

@@ -56,11 +56,19 @@ class Trainer:
 
     A named file outlives the process. In that case the step journal is written to it too, and training resumes from the
     latest checkpoint in it. Without `has_jury`, few checkpoints are written, so revealing an early state is slow.
+    Gradients that jurors may request are kept in `spare_ram_bytes`; see `gradients_to_keep`.
     """
 
     def __init__(
-        self, computation: Computation, *, bytes_max: int, file: int | None = None, has_jury: bool = True
+        self,
+        computation: Computation,
+        *,
+        bytes_max: int,
+        file: int | None = None,
+        has_jury: bool = True,
+        spare_ram_bytes: int = 0,
     ) -> None:
+        self._spare_ram_bytes = spare_ram_bytes
         self._checkpoints_type = Checkpoints if has_jury else RestartCheckpoints
         self._computation = computation
         self._order = computation.order
@@ -128,7 +136,7 @@ class Trainer:
             yield StartEvaluated((yield from self._evaluate(step, state)))
         refusal: OrderAtFault | None = None
         kept_gradients: dict[int, memoryview] = {}
-        keep_after = end - gradients_to_keep(compute)
+        keep_after = end - gradients_to_keep(compute, end - step, self._spare_ram_bytes)
         with (
             open_recorder(compute, checkpoints, self._reference(log)) as recorder,
             compute.batches.prefetching(),

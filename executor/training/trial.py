@@ -52,6 +52,7 @@ from .plain_comparison import compare_with_plain, has_plainer_kernels
 TIMED_RUNS = 2  # after the warm-up; one if a unit is long or takes over TIMING_SHARE of the remaining time
 LONG_UNIT_S = 0.4  # from this duration on, one run times a unit well enough
 WARM_UP_NEGLIGIBLE_S = 5.0  # from this duration on, the first run on a CPU times a unit well enough
+WARM_UP_TOLERABLE_S = 1.5  # from this duration on, it does so for a forecast
 TIMING_SHARE = 0.2
 CONTRACT_START_S = 4.0  # time reserved before the deadline for starting the contract on the chain
 PERTURBED_COST = 3.0  # cost of a perturbed gradient, relative to a plain step
@@ -85,12 +86,18 @@ class UnitTime:
 
 
 def time_unit(
-    unit: Callable[[], object], device: torch.device, deadline: float, *, has_jury: bool = True
+    unit: Callable[[], object],
+    device: torch.device,
+    deadline: float,
+    *,
+    has_jury: bool = True,
+    limits_speed: bool = True,
 ) -> Generator[None, None, UnitTime]:
     """Run `unit` once to warm up, then time it.
 
     `unit` must return a digest of its result, which also synchronizes with the device. With `has_jury`, two different
-    digests raise DeviceFailed. Without it, a CPU runs a slow unit only once.
+    digests raise DeviceFailed. Without it, a CPU runs a slow unit only once. The timing may be rougher without
+    `limits_speed`, since no job is then declined for it.
     """
     clock = clock_of(device)
     device_s = math.inf
@@ -98,7 +105,8 @@ def time_unit(
     start_s = clock()
     wall_start_s = time.monotonic()
     expected = unit()
-    if not has_jury and device == CPU and clock() - start_s > WARM_UP_NEGLIGIBLE_S:
+    slow_s = WARM_UP_NEGLIGIBLE_S if limits_speed else WARM_UP_TOLERABLE_S
+    if not has_jury and device == CPU and clock() - start_s > slow_s:
         return UnitTime(clock() - start_s, time.monotonic() - wall_start_s)
     for _ in range(TIMED_RUNS):
         yield
@@ -141,7 +149,12 @@ def fault_on_cpu(unit: Callable[[], object], unit_mflop: float, deadline: float)
 
 
 def try_training(
-    compute: Computation, device: torch.device, deadline: float, perturbed_runs: int = REPETITIONS
+    compute: Computation,
+    device: torch.device,
+    deadline: float,
+    perturbed_runs: int = REPETITIONS,
+    *,
+    limits_speed: bool = True,
 ) -> Generator[None, None, TrialResult]:
     """Run the trial of a training order. Raises DeviceFailed if this machine cannot do the job.
 
@@ -167,7 +180,9 @@ def try_training(
         return _leaf_of(compute, first_gradient, order.first_step, order.reference_entries or 0)
 
     try:
-        first_time = yield from time_unit(first_step, device, deadline, has_jury=compute.has_jury)
+        first_time = yield from time_unit(
+            first_step, device, deadline, has_jury=compute.has_jury, limits_speed=limits_speed
+        )
         first_gradient.update({name: value.cpu() for name, value in first_gradient.items()})  # VRAM is scarce
         unit_s = first_time.device_s
         if checked.program.other_shapes:  # steps differ: time an expensive one, which also needs more memory

@@ -36,6 +36,7 @@ from .trial import try_training
 # The fraction of free memory that a worker plans to use. The rest allows for other programs and fragmentation.
 VRAM_SHARE = 0.85
 RAM_SHARE = 0.7
+GRADIENTS_SHARE = 0.1  # The fraction of the RAM beyond a job's need that may hold gradients for its jurors.
 
 
 def load(
@@ -112,6 +113,8 @@ class TrainingWork:
         self._computation = load(order, device, available_bytes=int(available), notify=notify, memory=memory)
         self._device = device
         self._trainer: Trainer | None = None
+        self._spare_ram_bytes = int(GRADIENTS_SHARE * max(0, ram_bytes - self._computation.announced_bytes))
+        self._limits_speed = order.limits_speed
         self._claim: ClaimedSteps | None = None
 
     @property
@@ -122,7 +125,8 @@ class TrainingWork:
         self, deadline: float = math.inf, perturbed_runs: int = PERTURBED_RUNS_MAX
     ) -> Generator[None, None, TrialResult]:
         """Run the order's trial. See `trial.py`."""
-        return in_mode(try_training(self._computation, self._device, deadline, perturbed_runs), self._mode)
+        trial = try_training(self._computation, self._device, deadline, perturbed_runs, limits_speed=self._limits_speed)
+        return in_mode(trial, self._mode)
 
     def work(self, units: int = 0) -> Generator[BatchDone | None, None, WorkDone]:
         """Train for `units` steps, or all if 0. Training ends early if a step fails or `stop` is called."""
@@ -183,7 +187,11 @@ class TrainingWork:
     def _train(self, units: int, *, repeating: bool) -> Generator[BatchDone | None, None, WorkDone]:
         order = self._computation.order
         trainer = self._trainer = Trainer(
-            self._computation, bytes_max=self._scratch_bytes, file=self._scratch, has_jury=self._has_jury
+            self._computation,
+            bytes_max=self._scratch_bytes,
+            file=self._scratch,
+            has_jury=self._has_jury,
+            spare_ram_bytes=self._spare_ram_bytes,
         )
         progress = TrainingProgress(self._computation, trainer)
         training = trainer.train(units or None, repeating=repeating)

@@ -256,7 +256,13 @@ class WorkerService(Service):
                 self._scratch = command.scratch_bytes, self._files.pop() if command.scratch_bytes else None
                 blobs = zip(sizes.items(), self._files, strict=True)
                 mapped_blobs = {cid: map_file(file, size) for (cid, size), file in blobs}
-                self._order = Order(encoded, mapped_blobs, has_jury=command.has_jury, mode=command.mode)
+                self._order = Order(
+                    encoded,
+                    mapped_blobs,
+                    has_jury=command.has_jury,
+                    mode=command.mode,
+                    limits_speed=command.limits_speed,
+                )
                 self._defects = command.defects
                 self._data_is_partial = in_part
                 return Alive()

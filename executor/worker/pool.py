@@ -48,6 +48,7 @@ class Pool:
         self._prepare_lock = trio.Lock()
         self._retired: list[WorkerPipe] = []
         self._sessions = 0
+        self._expected_until_s = trio.current_time()
         self._keeps_warm = True
         self._killed: WorkerPipe | None = None
         self._preparation = trio.CancelScope()
@@ -56,9 +57,9 @@ class Pool:
         """The error of the last start, if it failed. Starts are retried while the pool is held."""
         self._adopt(first, ready)
 
-    def prepare(self) -> None:
-        """Prepare a worker in the background, and reset the idle timer."""
-        self._last_used_s = trio.current_time()
+    def prepare(self, within_s: float = 0.0) -> None:
+        """Prepare a worker in the background, and restart the idle timer after `within_s`."""
+        self._expected_until_s = max(self._expected_until_s, trio.current_time() + within_s)
         if not self._prepare_lock.locked() or self._preparation.cancel_called:
             self._nursery.start_soon(self._prepare)
 
@@ -201,7 +202,8 @@ class Pool:
         while self._warm is pipe:
             if self._holders or self._sessions:
                 self._last_used_s = trio.current_time()
-            if trio.current_time() >= self._last_used_s + WARM_IDLE_MAX_S:
+            idle_until_s = max(self._last_used_s, self._expected_until_s) + WARM_IDLE_MAX_S
+            if trio.current_time() >= idle_until_s:
                 worker = self._next
                 self._warm = None
                 self._next = None
@@ -209,7 +211,7 @@ class Pool:
                     await worker.close()
                 await pipe.close()
             else:
-                await trio.sleep_until(self._last_used_s + WARM_IDLE_MAX_S)
+                await trio.sleep_until(idle_until_s)
 
 
 async def fork(parent: WorkerPipe) -> WorkerPipe:

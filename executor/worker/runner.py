@@ -123,9 +123,9 @@ class ProcessRunner:
         """
         return dict(self._description)
 
-    def prepare(self) -> None:
-        """Prepare a worker in the background."""
-        self._pool.prepare()
+    def prepare(self, within_s: float = 0.0) -> None:
+        """Prepare a worker in the background. See `Pool.prepare`."""
+        self._pool.prepare(within_s)
 
     async def hold(self) -> None:
         """Wait for a warm worker, and keep one ready until the matching `release`.
@@ -265,6 +265,7 @@ class ProcessRunner:
                 has_jury=order.has_jury,
                 mode=order.mode,
                 defects=defects,
+                limits_speed=order.limits_speed,
             )
             for runner in group:
                 stack.enter_context(runner.capacity.leased_to(pipe, len(group)))

@@ -78,6 +78,7 @@ class LoadOrder:
     has_jury: bool = True
     mode: ComputeMode = ComputeMode.TUNED
     defects: tuple[Defect, ...] = ()  # the start-up tests that the worker's GPU has failed
+    limits_speed: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -220,8 +220,8 @@ class Compute(Protocol):
     def offers(self) -> tuple[ModelOffer, ...]:
         """Return the language models currently served, as `Models.offers` does."""
 
-    def prepare(self) -> None:
-        """Start warming up in the background for work that is expected soon."""
+    def prepare(self, within_s: float = 0.0) -> None:
+        """Start warming up in the background for work that is expected soon, and stay ready for `within_s` more."""
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
         """Delete the checkpoints of all jobs for which `is_obsolete` returns True."""

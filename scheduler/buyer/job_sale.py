@@ -116,6 +116,7 @@ class JobSeller:
             self.sales, announce, encoded, self.recorder.emit, sellers, upload.add, may_queue, is_patient, backlogs_ms
         )
         self._sale.model_nodes = quote.model_nodes
+        self._sale.judge_only_nodes = self.providers.judge_only_nodes()
         self._sale.on_download = self._show_download
         until_ms = self.recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         for cid in quote.request.blobs:

@@ -148,6 +148,10 @@ class Providers:
                 nursery.start_soon(ask, node, offer)
         return min((wait_ms // 1_000 for wait_ms in waits_ms if wait_ms is not None), default=None)
 
+    def judge_only_nodes(self) -> frozenset[NodeId]:
+        """Return the live nodes that verify, but never bid."""
+        return frozenset(node for node, offer in self.presence.alive().items() if offer.judge_only)
+
     async def backlogs_ms(self) -> dict[NodeId, int]:
         """Return how long this buyer's open contracts keep each live node busy."""
         ledger = self.party.ledger

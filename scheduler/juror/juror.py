@@ -68,7 +68,7 @@ class Juror:
         wire.transport.serve_stream(SUMMONS, self._handle_summons)
         wire.transport.serve_stream(SUMMONS_AFTER_ACCEPTANCE, self._handle_summons)
         serve_states(wire, SHOW_AGAIN, self._state_lookup_for)
-        Prefetcher(self.records).start()
+        Prefetcher(self.records, self.compute).start()
 
     def active_verifications(self) -> list[Verification]:
         """Return the open verifications, except those that wait for the owner or for other programs."""

@@ -2,6 +2,8 @@
 
 No deposit backs such a download yet. So only a member may request it, for its own open contract. One runs at a time,
 a finished one is not repeated, and a hub download gives its disk space to any job that needs it.
+
+PyTorch then stays loaded while the worker repeats its request, so that no claim waits for the import.
 """
 
 from __future__ import annotations
@@ -15,11 +17,12 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.contract.draw import JURORS_MAX, capable_jurors
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import LocalError, Refusal, RemoteError
-from ...protocol.limits.data import HEADROOM_DIVISOR, HUB_BYTES_PER_MEMORY_BYTE
+from ...protocol.limits.data import HEADROOM_DIVISOR, HUB_BYTES_PER_MEMORY_BYTE, PREFETCH_INTERVAL_S
 from ...protocol.limits.deal import CONTRACT_READ_S, CONTRACTS_KNOWN_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.deal import PrefetchRequest
 from ...protocol.order import decode_order
+from ...protocol.ports.compute import Compute
 from ...protocol.ports.hub import HubFailed, HubUnavailable
 from ...protocol.units import JobId, base58
 from ..contract.records import ContractStore
@@ -35,6 +38,7 @@ class Prefetcher:
     """Handles workers' requests to download frozen weights in advance."""
 
     records: ContractStore
+    compute: Compute
     _is_busy: bool = False
     _finished_jobs: BoundedDict[JobId, None] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
 
@@ -47,6 +51,7 @@ class Prefetcher:
         if chain.party.wire.members.home_of(signed.sender) is None:
             raise Refusal("only a member may ask a juror to download in advance", peer=signed.sender)
         if job in self._finished_jobs:
+            self.compute.prepare(PREFETCH_INTERVAL_S)
             return
         contract = await chain.recent(job)
         if contract is None or contract.closed or contract.worker != signed.sender or not contract.terms.min_jury:
@@ -63,6 +68,7 @@ class Prefetcher:
                     await self._download(contract, nursery.cancel_scope)
                     self._finished_jobs[contract.job] = None
                     log.info("weights downloaded for a later verification", job=base58(contract.job))
+                    self.compute.prepare(PREFETCH_INTERVAL_S)
                 nursery.cancel_scope.cancel()
         except (HubUnavailable, NotFetched, LocalError) as error:  # The worker's next request resumes it.
             log.info("weights not downloaded in advance", job=base58(contract.job), cause=str(error))

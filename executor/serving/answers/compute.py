@@ -46,7 +46,7 @@ class AnswerCompute:
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
         """Do nothing, because a job's responses are stored only with its claim."""
 
-    def prepare(self) -> None:
+    def prepare(self, within_s: float = 0.0) -> None:
         """Do nothing, because the registry already keeps its models loaded."""
 
     def interrupt(self) -> None:

@@ -134,6 +134,7 @@ class Auction:
     is_patient: bool = False  # Whether to wait longer for nodes that are busy and cannot queue the job.
     model_nodes: frozenset[NodeId] = frozenset()
     """The nodes that serve a conversation's model. A person is waiting, so it ends once they are all busy for long."""
+    judge_only_nodes: frozenset[NodeId] = frozenset()  # They never respond, so the bidding does not wait for them.
     queue_bids: dict[bytes, QueueBid] = field(default_factory=dict)  # The latest direct bid of each node.
     ignored_bids: dict[NodeId, Signed[Bid]] = field(default_factory=dict)  # The bids of ignored nodes.
     announced: int = 0
@@ -385,9 +386,8 @@ class Auction:
     def _check_and_award(self, now_ms: int) -> None:
         self._effects += map(ReadPurse, self.bidders.to_read(now_ms))
         if self.gather_until_ms is not None:
-            all_responded = self.invited and all(
-                node in self.bidders.bids or node in self.reasons for node in self.invited
-            )
+            awaited = self.invited - self.judge_only_nodes
+            all_responded = awaited and all(node in self.bidders.bids or node in self.reasons for node in awaited)
             if self.bidders.best_must_wait and not all_responded:  # A free node may have missed the announce.
                 self.gather_until_ms = self._first_bid_ms + WAITING_WINDOW_MS
                 self._announce_if_due(now_ms)

@@ -143,6 +143,7 @@ class Sale:
     backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `BidBook`
     on_download: Callable[[QueueEntry], None] = lambda entry: None  # Called with the hub download that is furthest.
     model_nodes: frozenset[NodeId] = frozenset()  # see `Auction`
+    judge_only_nodes: frozenset[NodeId] = frozenset()  # see `Auction`
     admitted: set[NodeId] = field(default_factory=set)  # Winners that may fetch the order and its data.
     started: dict[NodeId, str] = field(default_factory=dict)  # The start transaction that each winner reported.
     start_reported: trio.Event = field(default_factory=trio.Event)
@@ -187,6 +188,7 @@ class Sale:
             bid_book, slot, self._now_ms(), invited=invited_nodes - {self.party.me}, is_patient=self.is_patient
         )
         auction.model_nodes = self.model_nodes
+        auction.judge_only_nodes = self.judge_only_nodes
         self.sales.sales[self.job] = self
         try:
             async with self.sales.market.subscribe(pool, self.on_response), plain_nursery() as nursery:

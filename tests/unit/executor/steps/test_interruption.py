@@ -8,14 +8,13 @@ import torch
 from cyxnode.executor.program import interruption
 from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.interruption import INTERRUPTION
+from cyxnode.executor.steps import model
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.trainer import Trainer
 from training_orders import CPU, result_of, small_order
 
 
-@pytest.mark.parametrize(
-    ("owner", "name"), [(GraphRunner, "run"), (torch.autograd, "grad")], ids=["forward", "backward"]
-)
+@pytest.mark.parametrize(("owner", "name"), [(GraphRunner, "run"), (model, "backward")], ids=["forward", "backward"])
 def test_a_dropped_step_leaves_the_claim_of_the_steps_before_it(monkeypatch, owner, name):
     def trainer():
         return Trainer(Computation(checked, CPU), bytes_max=1 << 24)

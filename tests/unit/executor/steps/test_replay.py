@@ -4,12 +4,13 @@ import pytest
 
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.trainer import Trainer
+from cyxnode.executor.training.work import TrainingWork
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.evidence import slices
 from cyxnode.protocol.evidence.slices import encode_slices
 from cyxnode.protocol.tree import HASHED, STATE, Part
 from judged_orders import judged_order
-from training_orders import CPU, result_of, small_order
+from training_orders import CPU, posted, result_of, small_order
 
 
 def trained(slots):
@@ -39,6 +40,16 @@ def test_the_last_gradient_and_empty_activation_masks_need_no_step(monkeypatch):
     result_of(trainer.show(256, HASHED)).check(trainer.replay.root, 257, 256)
     compute.with_masks(result_of(trainer.show(256, (Part.SIDES,))).parts[Part.SIDES])
     assert trainer.replay.replayed == 0
+
+
+@pytest.mark.parametrize(("ram_bytes", "replayed"), [(8 << 30, 0), (1 << 20, 1)])
+def test_a_short_claim_replays_no_gradient_if_there_is_spare_ram(ram_bytes, replayed):
+    work = TrainingWork(posted(), CPU, 1 << 24, ram_bytes=ram_bytes)
+    done = result_of(work.work(8))
+    result_of(work.show(1, Part.WEIGHTS))
+    work._replay.replayed = 0
+    result_of(work.show(1, Part.GRADIENT)).check(done.root, 9, 1)
+    assert work._replay.replayed == replayed
 
 
 def test_a_state_that_comes_out_differently_is_not_shown(monkeypatch):

@@ -137,6 +137,15 @@ def test_without_a_jury_a_slow_step_is_computed_once(monkeypatch):
     assert (result_of(work.attempt()).unit_ms, unit.runs) == (13_000, 1)
 
 
+@pytest.mark.parametrize(("has_jury", "limits_speed", "runs"), [(False, False, 1), (False, True, 2), (True, False, 2)])
+def test_a_step_is_repeated_only_for_a_jury_or_a_speed_limit(monkeypatch, has_jury, limits_speed, runs):
+    work = TrainingWork(replace(posted(), has_jury=has_jury, limits_speed=limits_speed), CPU)
+    unit = Unit(monkeypatch, [2.0] * 20, bytes(20))
+    gradient = trial.Computation.gradient
+    monkeypatch.setattr(trial.Computation, "gradient", lambda *args: unit() or gradient(*args))
+    assert (result_of(work.attempt(perturbed_runs=0)).unit_ms, unit.runs) == (2_000, runs)
+
+
 def test_expensive_steps_may_come_anywhere_but_all_at_the_start():
     costs = np.array([10.0] * 50 + [1.0] * 950)
     assert "first 50 steps cost 6.9 times the mean" in trial.why_front_loaded(costs)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import Refusal
+from cyxnode.protocol.limits.data import PREFETCH_INTERVAL_S
 from cyxnode.protocol.messages.deal import PrefetchRequest
 from cyxnode.protocol.order import decode_order, encode_order
 from cyxnode.protocol.ports.compute import Order
@@ -77,6 +78,14 @@ async def test_a_claim_outlasts_a_slow_download_and_the_jurors_restart(autojump_
         contract = await deal.closed(HOUR)
         assert (contract.claims, contract.paid_units) == (1, UNITS)
         assert hub.sent_chunks == 8
+
+
+async def test_a_certain_juror_loads_pytorch_before_the_claim(autojump_clock):
+    async with training() as (deal, _, _):
+        durations_s = []
+        deal.world["juror0"].node.compute.prepare = durations_s.append
+        await trio.sleep(UNITS / 2)
+        assert durations_s == [PREFETCH_INTERVAL_S]
 
 
 async def test_a_contract_keeps_its_weights_over_a_restart_until_it_closes(autojump_clock):

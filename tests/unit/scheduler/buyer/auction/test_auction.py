@@ -117,6 +117,15 @@ def test_nobody_is_waited_for_when_all_have_answered() -> None:
     assert play.awarded() == [2] and play.now_ms == 0
 
 
+def test_a_node_that_only_judges_is_not_waited_for() -> None:
+    play = Play(asked=(1, 2, 3))
+    play.state.judge_only_nodes = frozenset({node(3)})
+    play.bid(bid(1, 30))
+    assert play.awarded() == []
+    play.bid(bid(2, 20))
+    assert play.awarded() == [2] and play.now_ms == 0
+
+
 def contract(play: Play, number: int) -> Contract:
     terms = next(one.terms for one in play.effects if isinstance(one, PublishAward) and one.worker == node(number))
     return Contract(job=JobId(JOB), requester=ME, worker=node(number), terms=terms, started_slot=0)
