@@ -11,11 +11,14 @@ import resource
 import site
 import socket
 import sys
+import time
 import traceback
 import warnings
 from pathlib import Path
 
 from . import HERE, VARIABLE, reset, settings
+
+_START_TIMEOUT_S = 900  # What a GPU does in seconds takes the mock minutes on a busy machine.
 
 
 def activate(outer_prefix: str, outer_packages: str) -> None:
@@ -62,7 +65,23 @@ def _measure_small_layers(throughput) -> None:
         throughput.measure = patch.object(throughput, "GPU_SHAPE", throughput.CPU_SHAPE)(throughput.measure)
 
 
-def _skip_start_up_tests(qualification) -> None:
+def _time_steps_in_cpu_time(trial) -> None:
+    """The mock computes on the CPU. By the wall clock, a rising load would make a trial too slow for its bid."""
+    clock_of = trial.clock_of
+    trial.clock_of = lambda device: time.process_time if device.type == "cuda" else clock_of(device)
+
+
+def _wait_longer_for_trials(limits) -> None:
+    limits.TRIAL_STARTS_MS = 1_000 * _START_TIMEOUT_S
+
+
+def _wait_longer_for_nodes(processes) -> None:
+    processes.READY_TIMEOUT_S = _START_TIMEOUT_S
+
+
+def _adapt_start_up_tests(qualification) -> None:
+    qualification.TIMEOUTS_S = dict.fromkeys(qualification.TIMEOUTS_S, _START_TIMEOUT_S)
+
     async def pass_all(task, value_type, capacity, cpu_settings, names):
         return dict.fromkeys(names, 1_000 if task == "throughput" else "")
 
@@ -104,7 +123,10 @@ _HOOKS = {
     "cyxnode.executor.worker.sandbox": _pass_settings_on,
     "cyxnode.executor.kernels.selftest": _skip_test_of_numbers,
     "cyxnode.node.hardware.throughput": _measure_small_layers,
-    "cyxnode.node.qualification": _skip_start_up_tests,
+    "cyxnode.node.qualification": _adapt_start_up_tests,
+    "cyxnode.executor.training.trial": _time_steps_in_cpu_time,
+    "cyxnode.protocol.limits.trade": _wait_longer_for_trials,
+    "cyxnode.client.local.processes": _wait_longer_for_nodes,
 }
 """All that the mock changes in other modules. It imports none of them: a node's own process must stay without torch."""
 
