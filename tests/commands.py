@@ -174,7 +174,8 @@ def job_file(folder: Path, **changes: str) -> Path:
 
 def events(log: Path, event: str) -> list[dict[str, Any]]:
     """Records of one kind in a JSON log."""
-    records = (json.loads(line) for line in log.read_text(errors="replace").splitlines() if line.startswith("{"))
+    *lines, _unfinished_line = log.read_text(errors="replace").split("\n")
+    records = (json.loads(line) for line in lines if line.startswith("{"))
     return [record for record in records if record.get("event") == event]
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,6 +13,7 @@ from pathlib import Path
 from commands import until
 from installed_programs import installed_program
 from patience import HANG_S
+from spare_ports import spare_port
 
 
 @dataclass(frozen=True)
@@ -34,15 +34,9 @@ class Kubo:
         return "ipfs://" + self.run("add", "--quieter", "--recursive", *options, path).decode().strip()
 
 
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
 @contextmanager
 def running_kubo(repository: Path) -> Iterator[Kubo]:
-    port = _free_port()
+    port = spare_port()
     kubo = Kubo(installed_program("ipfs"), repository, f"http://127.0.0.1:{port}")
     kubo.run("init", "--empty-repo", "--profile=test")
     config = json.loads((repository / "config").read_text())

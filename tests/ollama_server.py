@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,6 +13,7 @@ import httpx
 from commands import until
 from installed_programs import installed_program
 from patience import HANG_S
+from spare_ports import spare_port
 
 
 def environment(home: Path, url: str) -> dict[str, str]:
@@ -38,8 +38,7 @@ def is_up(url: str) -> bool:
 def ollama_server(home: Path, **variables: str) -> Iterator[str]:
     """The URL of a server that has no models yet."""
     program = installed_program("ollama")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        url = f"http://127.0.0.1:{free.getsockname()[1]}"
+    url = f"http://127.0.0.1:{spare_port()}"
     with (
         (home / "log").open("w") as log,
         subprocess.Popen([program, "serve"], env=environment(home, url) | variables, stdout=log, stderr=log) as server,

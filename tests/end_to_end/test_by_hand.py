@@ -36,6 +36,7 @@ from commands import (
 )
 from cyxnode.dashboard.running import node_url
 from cyxnode.executor.data.tensors import write_tensors
+from gates import Gate, Gates
 from installed_programs import installed_program
 from other_platforms import LIKE_WINDOWS, install_without_torch, running_as
 from patience import HANG_S
@@ -55,6 +56,7 @@ class Network:
     home: Path
     rpc: str
     nodes: dict[str, subprocess.Popen[bytes]]
+    gates: Gates
 
     def log(self, name: str) -> Path:
         return self.home / f"{name}.log"
@@ -103,10 +105,12 @@ def running(home: Path, *chain_options: str) -> Iterator[Network]:
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0")
         ready_line(start("bootstrap", "bootstrap", "run", *common))
         options = (*common, *SIMULATED, "--display-name", MARKUP)
-        nodes = {name: start(name, "run", *options, "--name", name) for name in "abcde"[:NODES]}
+        gates = Gates(home)
+        with gates.installed():
+            nodes = {name: start(name, "run", *options, "--name", name) for name in "abcde"[:NODES]}
         for process in nodes.values():
             assert ready_line(process)["node"]
-        yield Network(home, rpc, nodes)
+        yield Network(home, rpc, nodes, gates)
         for process in nodes.values():
             process.terminate()
         for process in nodes.values():
@@ -115,12 +119,21 @@ def running(home: Path, *chain_options: str) -> Iterator[Network]:
 
 def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: Path) -> None:
     assert network.run("chain", "airdrop", "--name", "alice", "--cyx", "50").returncode == 0
-    order = str(job_file(tmp_path, epochs="36"))
+    order = str(job_file(tmp_path, epochs="2"))
     arguments = ("submit", "train", order, "--name", "alice", "--rpc", network.rpc, "--wait", "--json")
-    with started(network.home, *arguments, log=tmp_path / "submit.log") as submit:
+    gates, log = network.gates, tmp_path / "submit.log"
+    with gates.closed(Gate.CLAIM), gates.closed(Gate.VERDICT), started(network.home, *arguments, log=log) as submit:
         _, job = until(network.working, "somebody works")[-1]
         why = json.loads(network.look("explain", job[:12], "--name", "alice").stdout)
-        watched = network.run("job", "watch", job, "--json")
+        with started(network.home, "job", "watch", job, "--rpc", network.rpc, "--json") as watcher:
+            lines = [json.loads(watcher.stdout.readline())]
+            while not (any("state" in line for line in lines) and any(line.get("progress_ppm") for line in lines)):
+                lines.append(json.loads(watcher.stdout.readline()))
+            until(lambda: "  started  " in log.read_text(), "the buyer sees the contract")
+            gates.open(Gate.CLAIM)
+            until(lambda: "  jury selected  " in log.read_text(), "the buyer sees the open claim")
+            gates.open(Gate.VERDICT)
+            lines += map(json.loads, watcher.communicate(timeout=HANG_S)[0].splitlines())
         out, _ = submit.communicate(timeout=HANG_S)
     end = json.loads(out)
     assert (submit.returncode, end["status"], end["job_id"]) == (0, "settled", job), end
@@ -129,8 +142,7 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
     assert compared.returncode == 0, compared.stderr
     assert "chain: these 3 jurors were selected and paid" in compared.stdout
 
-    lines = [json.loads(line) for line in watched.stdout.splitlines()]
-    assert watched.returncode == 0 and {line["job"] for line in lines} == {job}
+    assert watcher.returncode == 0 and {line["job"] for line in lines} == {job}
     states = [line["state"] for line in lines if "state" in line]
     assert states[0] == "working" and states[-1] == "ended"
     assert any(line.get("progress_ppm", 0) > 0 for line in lines)
@@ -168,8 +180,9 @@ def test_a_cancelled_job_costs_what_was_done(network: Network, tmp_path: Path) -
 
 def test_what_a_killed_submit_has_missed_is_fetched_later(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "carol", "--cyx", "50")
-    seen, order = len(network.working()), str(job_file(tmp_path, epochs="20"))
-    with started(network.home, "submit", "train", order, "--name", "carol", "--rpc", network.rpc) as submit:
+    seen, order = len(network.working()), str(job_file(tmp_path, epochs="2"))
+    arguments = ("submit", "train", order, "--name", "carol", "--rpc", network.rpc)
+    with network.gates.closed(Gate.CLAIM), started(network.home, *arguments) as submit:
         _, job = until(lambda: network.working()[seen:], "somebody works")[-1]
         submit.kill()
     left = json.loads(network.look("explain", job, "--name", "carol", "--rpc", network.rpc).stdout)
@@ -371,9 +384,10 @@ def test_another_worker_takes_the_place_of_a_killed_one(quick_network: Network, 
         "--replace-after",
         "30",
     )
-    with started(network.home, *arguments, log=log) as submit:
+    with network.gates.closed(Gate.CLAIM), started(network.home, *arguments, log=log) as submit:
         first, _ = until(lambda: network.working()[seen:], "somebody works")[-1]
         network.nodes[first].kill()
+        network.gates.open(Gate.CLAIM)
         out, _ = submit.communicate(timeout=2 * HANG_S)
     end: dict[str, Any] = json.loads(out)
     assert (submit.returncode, end["status"]) == (0, "settled"), end

@@ -17,17 +17,19 @@ from pathlib import Path
 import psutil
 import pytest
 
-from commands import EXAMPLES, LOGGED, descendants, events, ready_line, started, until
+from commands import EXAMPLES, LOGGED, descendants, events, eventually, ready_line, started, until
 from cyxnode.protocol.evidence.verification import VERIFIED
+from gates import Gate, Gates
 from hub_server import serving
 from patience import HANG_S
 from small_model import REPOSITORY
+from spare_ports import spare_port
 from tiny_model import save_tiny_model
 
 pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
 pytestmark = pytest.mark.long
 
-CREATE = ("network", "create", "--host", "127.0.0.1", "--listen", "127.0.0.1", "--peer-port", "0", "--rpc-port", "0")
+CREATE = ("network", "create", "--host", "127.0.0.1", "--listen", "127.0.0.1")
 UP = ("--skip-checks", "--no-mdns", "--listen", "127.0.0.1:0", "--device", "cpu")
 UNSHARE = ("unshare", "--user", "--map-root-user", "--mount")
 DISK_BYTES = 16 * 10**9  # Only the files take memory.
@@ -68,7 +70,9 @@ class Worker:
         self.ignored_job = ""
         script = f'mount -t tmpfs -o size={DISK_BYTES},mode=700 none "$0" && exec "$@"'
         prefix = (*UNSHARE, "sh", "-c", script, str(self.home))
-        self.process = homes.start("worker", "up", invite, *UP, "--json", prefix=prefix)
+        self.gates = Gates(homes.folder)
+        with self.gates.installed():
+            self.process = homes.start("worker", "up", invite, *UP, "--json", prefix=prefix)
 
     def events(self, name):
         assert self.process.poll() is None, self.log.read_text()[-3_000:]
@@ -133,10 +137,13 @@ def check_commands_without_the_chain(homes, job_id, computed_steps):
         queue = homes.ask("queue", code=4)  # The exit code says that the chain is off.
         return [job["job_id"] for provider in queue["providers"] for job in provider["jobs"]]
 
+    def check_job_list():
+        lines = homes.output_of(homes.start("buyer", "job", "list", "--json")).splitlines()
+        [job] = (job for job in map(json.loads, lines) if job["job_id"] == job_id)
+        assert job["activity"]["state"] != "unknown" and job["activity"]["progress"] > 0
+
     assert until(queued_jobs, "the worker answers in time") == [job_id]
-    lines = homes.output_of(homes.start("buyer", "job", "list", "--json")).splitlines()
-    [job] = (job for job in map(json.loads, lines) if job["job_id"] == job_id)
-    assert job["activity"]["state"] != "unknown" and job["activity"]["progress"] > 0
+    eventually(check_job_list)
     checkpoint = homes.ask("job", "checkpoint", job_id, "--output", homes.folder / "early")
     assert checkpoint["units"] >= computed_steps and checkpoint["unverified"]
     assert (homes.folder / "early" / "adapter_model.safetensors").exists()
@@ -144,7 +151,7 @@ def check_commands_without_the_chain(homes, job_id, computed_steps):
 
 def run_scenario(homes, training, *, full_disk_s, answer, is_paid_first):
     """With `is_paid_first`, an instalment is paid before the founder leaves, which takes a job of four."""
-    founder = homes.start("founder", *CREATE, "--json")
+    founder = homes.start("founder", *CREATE, "--peer-port", spare_port(), "--rpc-port", spare_port(), "--json")
     invite = ready_line(founder)["invite"]
     worker = Worker(homes, invite)
     juror = homes.start("juror", "up", invite, *UP, "--json")
@@ -158,6 +165,7 @@ def run_scenario(homes, training, *, full_disk_s, answer, is_paid_first):
 
     disturbed = homes.folder / "disturbed"
     options = ("--instalment", instalment, "--min-jurors", "1", "--output", disturbed, "--detach", "--json")
+    homes.stack.enter_context(worker.gates.closed(Gate.BACKLOG))  # However slow the juror is, instalments are left.
     submission = homes.start("buyer", *finetune, *options)
 
     until(lambda: worker.events("first progress") or submission.poll(), "the first step")
@@ -169,6 +177,7 @@ def run_scenario(homes, training, *, full_disk_s, answer, is_paid_first):
         worker.until(lambda: any(event["stage"] == "claim paid" for event in worker.events("contract")), "a payment")
 
     worker.until(lambda: worker.fill_disk() and "disk space" in str(worker.events("contract")), "a wait for the disk")
+    worker.gates.open(Gate.BACKLOG)
     full_until_s = time.monotonic() + full_disk_s
     job_id = json.loads(homes.output_of(submission))["job_id"]
     until(lambda: "disk" in homes.ask("job", "explain", job_id)["activity"]["reason"], "the buyer learns the cause")

@@ -17,7 +17,7 @@ import psutil
 import pytest
 
 from browsers import CONTRAST, FITS_WIDTH, open_browser
-from commands import descendants, in_process, job_file, left_over, ready_line, started, until
+from commands import in_process, job_file, left_over, ready_line, started, until
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from patience import HANG_S
@@ -330,5 +330,6 @@ def _process_of(node: str, gateway: dict[str, Any]) -> psutil.Process:
     """A node of the network, which the log names with its id."""
     lines = [line.split() for line in gateway["log"].read_text().splitlines()]
     name = next(words[2] for words in lines if node in words)
-    alive = [one for one in descendants(gateway["process"]) if one.status() != psutil.STATUS_ZOMBIE]
+    children = psutil.Process(gateway["process"].pid).children()  # Their own children come and go.
+    alive = [one for one in children if one.status() != psutil.STATUS_ZOMBIE]
     return next(one for one in alive if "run" in one.cmdline() and name in one.cmdline())

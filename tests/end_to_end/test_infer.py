@@ -48,7 +48,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
     home = tmp_path_factory.mktemp("infer")
     log = home / "demo.log"
     with started(home, "demo", "--nodes", "2", "--infer", "--keep", "--json", "--prompt", PROMPT, log=log) as demo:
-        until(lambda: "The network runs until" in log.read_text() or demo.poll() is not None, "the demo's answer")
+        until(lambda: "CYXNODE_RPC=" in log.read_text() or demo.poll() is not None, "the demo's answer")
         assert demo.poll() is None and demo.stdout is not None, log.read_text()
         yield Network(demo, log, json.loads(demo.stdout.readline()))
         demo.send_signal(signal.SIGINT)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import os
+import re
 import signal
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,6 +16,7 @@ from commands import LOGGED, environment, events, in_process, job_file, processe
 from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.executor.data.tensors import read_tensors
+from gates import Gate, Gates
 from patience import HANG_S
 
 pytestmark = pytest.mark.long
@@ -36,12 +38,14 @@ def network(tmp_path_factory):
         def node(name):
             return start(name, "run", *common, "--name", name, "--judges-least", "3", "--no-models", "--faucet")
 
-        nodes = {name: node(name) for name in "abcd"}
+        gates = Gates(home)
+        with gates.installed():
+            nodes = {name: node(name) for name in "abcd"}
         for process in nodes.values():
             ready_line(process)
         buyer = ("--name", "requester", "--rpc", rpc)
         assert in_process(home, "chain", "airdrop", "--cyx", "500", *buyer).returncode == 0
-        yield SimpleNamespace(home=home, rpc=rpc, nodes=nodes, node=node, buyer=buyer)
+        yield SimpleNamespace(home=home, rpc=rpc, nodes=nodes, node=node, buyer=buyer, gates=gates)
 
 
 def logged(network, event):
@@ -115,20 +119,21 @@ def test_a_job_of_instalments_without_its_buyer_and_with_a_killed_worker_gives_t
     order = job_file(tmp_path, epochs=str(epochs), budget="10")
     order.write_text(f"import torch\ntorch.manual_seed(0)\n{order.read_text()}")
 
-    job = run(network, "submit", "train", str(order), "--instalment", "1s", "--detach")["job_id"]
-    assert_trains_on_while_jurors_are_frozen(network, job)
-    worker = until(lambda: paid_claims(network, job), "the first instalment is paid")[0]
-    os.killpg(network.nodes[worker].pid, signal.SIGKILL)
-    network.nodes[worker].wait()
+    with network.gates.closed(Gate.BACKLOG):  # Some steps must be left for the restarted worker.
+        job = run(network, "submit", "train", str(order), "--instalment", "1s", "--detach")["job_id"]
+        assert_trains_on_while_jurors_are_frozen(network, job)
+        worker = until(lambda: paid_claims(network, job), "the first instalment is paid")[0]
+        os.killpg(network.nodes[worker].pid, signal.SIGKILL)
+        network.nodes[worker].wait()
 
     saved = run(network, "job", "checkpoint", job, "--output", str(tmp_path / "early.safetensors"))  # from a juror
     assert 0 < saved["units"] < saved["units_total"] == epochs * STEPS_PER_EPOCH
     assert saved["checkpoint_uri"].startswith("ipfs://")
 
     network.nodes[worker] = network.node(worker)  # on another port, and with a new log
-    while run(network, "job", "explain", job)["activity"]["state"] != "ready":
-        so_far = len(logged(network, "contract"))
-        until(lambda so_far=so_far: len(logged(network, "contract")) > so_far, "the job goes on")
+    assert run(network, "job", "explain", job)["job_id"] == job
+    until(lambda: reached(network, job, "paid"), "the job ends without its buyer")
+    until(lambda: run(network, "job", "explain", job)["activity"]["state"] == "ready", "the buyer learns of the end")
     assert events(network.home / f"{worker}.log", "first progress")[0]["step"] > saved["units"]
 
     end = run(network, "job", "result", job)
@@ -147,7 +152,7 @@ def test_a_job_of_instalments_without_its_buyer_and_with_a_killed_worker_gives_t
     with started(network.home, "submit", "train", str(order), *network.buyer, "--json", log=log) as submit:
         until(lambda: "  started " in log.read_text(), "a worker is bound")
         submit.send_signal(signal.SIGSTOP)
-        job = json.loads(in_process(network.home, "job", "list", "--json").stdout.splitlines()[0])["job_id"]
+        job = re.search(r"job id +(\w+)", log.read_text())[1]  # The stopped buyer may hold its journal's lock.
         until(lambda: paid_claims(network, job), "the claim is paid")
         submit.send_signal(signal.SIGCONT)
         undisturbed = json.loads(submit.communicate(timeout=HANG_S)[0])

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import patience
-from commands import LOGGED, cyxnode, eventually, ready_line, started
+from commands import LOGGED, cyxnode, eventually, in_process, ready_line, started
 from cyxnode.client.network.membership import joined_invite
 from cyxnode.client.profile import load_key
 from cyxnode.p2p.transport import Libp2pTransport
@@ -79,7 +79,9 @@ def test_a_removed_home_is_cut_off_and_told_while_others_stay(tmp_path):
         assert "removed" in (tmp_path / "former.log").read_text().splitlines()[-1]
 
         def check_members():
-            members = json.loads(run("attic", "network", "status", "--json"))["members"]
+            status = in_process(tmp_path / "attic", "network", "status", "--json")
+            assert status.returncode == 0, status.stderr
+            members = json.loads(status.stdout)["members"]
             assert [(member["node"], member["state"]) for member in members] == [(provider["node"], "online")]
 
         eventually(check_members)

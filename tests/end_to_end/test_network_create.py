@@ -22,8 +22,14 @@ from cyxnode.ledger.runtime.addresses import TOKEN_PROGRAM
 from cyxnode.protocol.units import base58
 from invite_world import rpc_call, served
 from patience import HANG_S
+from spare_ports import spare_port
 
 LOOPBACK = ("--host", "127.0.0.1", "--peer-port", "0")
+
+
+def restartable_loopback():
+    """Return options like LOOPBACK, with a port that stays free while the network is stopped."""
+    return "--host", "127.0.0.1", "--peer-port", str(spare_port())
 
 
 def succeeds(home, *arguments):
@@ -51,7 +57,7 @@ def test_a_private_network_from_creation_to_a_revoked_invite(tmp_path):
     operator, buyer, old = tmp_path / "operator", tmp_path / "buyer", tmp_path / "old.invite"
     operator.mkdir()
     create = ("network", "create", "--name", "Our lab", "--faucet-per-key", "500", "--json")
-    with started(operator, *create, *LOOPBACK, "--rpc-port", "0") as network:
+    with started(operator, *create, *restartable_loopback(), "--rpc-port", str(spare_port())) as network:
         first = ready_line(network)
         path = Path(first["invite"])
         old.write_bytes(path.read_bytes())
@@ -208,7 +214,7 @@ def test_on_a_public_endpoint_it_names_the_cost_and_resumes_with_one_mint(tmp_pa
     operator.mkdir()
     behavior = parse_behavior("public,rate-limit=400")
     with served(partial(serve_chain, "127.0.0.1", 0, None, bare=True, behavior=behavior)) as url:
-        create, address = ("network", "create", "--rpc", url, *LOOPBACK), base58(make_key(payer).node_id)
+        create, address = ("network", "create", "--rpc", url, *restartable_loopback()), base58(make_key(payer).node_id)
         assert "run the same command again, or add --payer" in fails(operator, *create)
         create = (*create, "--payer", str(payer))
         assert f"send that to {address}" in fails(operator, *create)

@@ -9,6 +9,7 @@ import pytest
 
 from commands import processes, ready_line
 from patience import HANG_S
+from spare_ports import spare_port
 
 pytestmark = pytest.mark.long
 
@@ -16,8 +17,8 @@ pytestmark = pytest.mark.long
 def test_nodes_say_that_their_chain_is_gone(tmp_path: Path) -> None:
     home = tmp_path / "home"
     with processes(home) as start:
-        chain = ("chain", "run", "--in-memory", "--port")
-        first = start("chain", *chain, "0")
+        chain = ("chain", "run", "--in-memory", "--port", str(spare_port()))
+        first = start("chain", *chain)
         rpc = ready_line(first)["url"]
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0")
         lamp = start("lamp", "bootstrap", "run", *common)
@@ -26,7 +27,7 @@ def test_nodes_say_that_their_chain_is_gone(tmp_path: Path) -> None:
         ready_line(node)
         first.send_signal(signal.SIGTERM)
         first.wait(timeout=HANG_S)
-        ready_line(start("again", *chain, rpc.rsplit(":", 1)[1]))
+        ready_line(start("again", *chain))
         for process, name in ((lamp, "lamp"), (node, "node")):
             assert process.wait(timeout=HANG_S) == 2
             assert (home / f"{name}.log").read_text().splitlines()[-1].startswith("error: chain: the chain was reset")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
@@ -23,9 +25,12 @@ def test_the_later_of_two_nodes_with_one_key_stops(tmp_path: Path) -> None:
         first = start("first", *node, "--name", "first")
         ready_line(first)
         ready_line(start("other", *node, "--name", "other"))
-        shutil.copytree(home, copied, ignore=shutil.ignore_patterns("LOCK"))
-        later = start("later", *node, "--name", "first", "--home", str(copied))
-        ready_line(later)
+        first.send_signal(signal.SIGSTOP)  # or a temporary file could vanish during the copy
+        os.waitpid(first.pid, os.WUNTRACED)
+        shutil.copytree(home / "first", copied / "first", ignore=shutil.ignore_patterns("LOCK"))
+        first.send_signal(signal.SIGCONT)
+        shutil.copy(home / "bootstrap.addresses", copied)
+        later = start("later", *node, "--name", "first", "--home", str(copied))  # It may stop before it is ready.
         assert later.wait(timeout=HANG_S) == 2
         assert "running with this key" in (home / "later.log").read_text()
         assert first.poll() is None

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from commands import LOGGED, assert_one_line, events, in_process, job_file, processes, ready_line, started, until
+from gates import Gate, Gates
 from patience import HANG_S
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two CPU cores")]
@@ -25,7 +26,9 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
         owned = (*run, "--slots", "2", "--threads", "1", "--rate", "0.05", "--max-memory", "5G", "--max-disk", "2G")
         node = start("node", *owned)
         # A worker stops only once its pay covers the jurors' fees, which takes long at a low rate.
-        other = start("other", *run, "--name", "other", "--rate", "0.5")
+        other_gates = Gates(tmp_path)
+        with other_gates.installed():
+            other = start("other", *run, "--name", "other", "--rate", "0.5")
         ready, spare = ready_line(node), ready_line(other)
         assert [slot["name"] for slot in ready["slots"]] == ["cpu0", "cpu1"]
         assert in_process(home, "chain", "airdrop", "--cyx", "500", *buyer).returncode == 0
@@ -36,14 +39,17 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
 
         def detached(epochs):
             order = str(job_file(tmp_path, epochs=str(epochs), budget="100"))
-            return json.loads(in_process(home, "submit", "train", order, *buyer, "--detach", "--json").stdout)["job_id"]
+            submission = in_process(home, "submit", "train", order, *buyer, "--detach", "--json")
+            assert submission.returncode == 0, (submission.stderr, logged("no bid"))
+            return json.loads(submission.stdout)["job_id"]
 
         def receipt(output):
             return json.loads(Path(json.loads(output)["receipt"]).read_text())
 
-        jobs = [detached(1_000), detached(1_000)]
-        assert len(logged("started")) == 2, logged("no bid")
+        with other_gates.closed(Gate.BID):
+            jobs = [detached(1_000), detached(1_000)]
         until(lambda: {one["job"] for one in logged("first progress")} == {*jobs}, "both train")
+        assert len(logged("started")) == 2
         assert "worked" not in {one["stage"] for one in logged("contract")}
         for job in jobs:
             in_process(home, "job", "cancel", job, *buyer)
@@ -51,12 +57,16 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
             paid = receipt(in_process(home, "job", "result", job, *buyer, "--json").stdout)
             assert paid["worker"] == ready["node"] and paid["paid"]["worker"] > 0
 
-        order = str(job_file(tmp_path, epochs="50", budget="100"))
-        with started(home, "submit", "train", order, *buyer, "--json", log=tmp_path / "submit.log") as submit:
-            until(lambda: len(logged("first progress")) == 3, "the third job trains")
+        order = str(job_file(tmp_path, epochs="20", budget="100"))
+        log = tmp_path / "submit.log"
+        with other_gates.closed(Gate.BID), started(home, "submit", "train", order, *buyer, "--json", log=log) as submit:
+            # A job moves only if its worker knows that the buyer is online.
+            until(lambda: "  training  " in log.read_text(), "the buyer has a report of the third job")
+            assert len(logged("first progress")) == 3
+            other_gates.open(Gate.BID)
             assert in_process(home, "pause").returncode == 0
             whole = receipt(submit.communicate(timeout=2 * HANG_S)[0])
-        assert whole["total"]["units"] == {"paid": 50 * 44, "all": 50 * 44} and whole["worker"] == spare["node"]
+        assert whole["total"]["units"] == {"paid": 20 * 44, "all": 20 * 44} and whole["worker"] == spare["node"]
         # Whether its few steps are claimed depends on the machine's speed: they may not pay the jurors.
         assert any("owner paused it" in one["detail"] for one in logged("contract"))
 

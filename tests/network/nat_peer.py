@@ -17,7 +17,7 @@ with warnings.catch_warnings():
     from cyxnode.node.reachability import forward_port
     from cyxnode.p2p import upnp
     from cyxnode.p2p.host.links import is_relayed, links
-    from cyxnode.p2p.reach import dialling
+    from cyxnode.p2p.reach import dial_back, dialling
     from cyxnode.p2p.transport import Libp2pTransport
 
 from cyxnode.protocol.envelope.identity import KeyPair
@@ -67,6 +67,11 @@ class Peer:
     async def wait_for_ever(self) -> bool:
         """Give no address up: whoever waits for one that is silent hangs."""
         dialling.dial_timeout_s = lambda _address, _networks: 10 * HANG_S
+        return True
+
+    async def prolong_dial_backs(self) -> bool:
+        """Let no dial-back time out, so that a node behind a NAT gets no verdict."""
+        dial_back.DIAL_BACK_TIMEOUT_S = 10 * HANG_S
         return True
 
     async def ask(self, number: int, size: int = 2) -> bool:

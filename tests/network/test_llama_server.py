@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import socket
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -26,6 +25,7 @@ from cyxnode.protocol.inference import InferTask
 from inference_models import Heard, answers, ask
 from patience import HANG_S
 from small_model import EMBEDDER, small_gguf
+from spare_ports import spare_port
 
 pytestmark = pytest.mark.slow
 SERVED = ServerSource()
@@ -40,11 +40,6 @@ parameters.cpuparams.n_threads = parameters.cpuparams_batch.n_threads = 1
 server = xllamacpp.Server(parameters)
 sys.stdin.read()
 """
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])
 
 
 @contextmanager
@@ -71,7 +66,7 @@ async def answers_at(url: str) -> None:
 
 @pytest.mark.long
 async def test_a_server_that_speaks_openais_api_is_served() -> None:
-    port = free_port()
+    port = spare_port()
     url = f"http://127.0.0.1:{port}/v1"
     with running([sys.executable, "-c", LLAMA, str(small_gguf()), str(port)]):
         await answers_at(f"http://127.0.0.1:{port}/health")
@@ -96,7 +91,7 @@ async def test_a_server_that_speaks_openais_api_is_served() -> None:
 
 
 async def test_a_server_that_makes_vectors_is_served_and_they_are_those_of_the_file() -> None:
-    port, file = free_port(), small_gguf("F16", EMBEDDER)
+    port, file = spare_port(), small_gguf("F16", EMBEDDER)
     with running([sys.executable, "-c", LLAMA, str(file), str(port), "embedding"]):
         await answers_at(f"http://127.0.0.1:{port}/health")
         draft = await try_draft(await draft_server("mine", f"http://127.0.0.1:{port}/v1", 4), SERVED, print)

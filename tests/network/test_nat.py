@@ -64,6 +64,8 @@ async def test_a_node_behind_a_nat_is_reached_through_a_relay_and_then_directly(
 
 async def test_a_node_behind_a_nat_has_places_at_relays_before_anybody_has_failed_to_call_it(world: NatWorld) -> None:
     async with peers(world, **RELAYS, home=AT_HOME) as found:
+        for peer in found.values():
+            await peer("prolong_dial_backs")
         await join(found, "home")
         await found["home"].until("relays", 2)
         assert await found["home"]("verdict") == "unknown", "it waited for its router to swallow a call"

@@ -13,6 +13,7 @@ from websockets.trio.client import connect
 
 from cyxnode.ledger.endpoint.behavior import parse_behavior
 from cyxnode.ledger.local_chain import serve_chain
+from patience import HANG_S
 
 
 def request(method, *params):
@@ -22,7 +23,7 @@ def request(method, *params):
 async def test_http_carries_the_rate_limit_and_a_restart_closes_websockets(nursery):
     behavior = parse_behavior("commitment,rate-limit=5,slot-ms=20")
     url = await nursery.start(partial(serve_chain, "127.0.0.1", 0, None, bare=True, behavior=behavior))
-    with trio.fail_after(60):
+    with trio.fail_after(HANG_S):
         async with (
             httpx2.AsyncClient(trust_env=False) as http,
             connect(url.replace("http", "ws"), proxy=None) as socket,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import gc
 import json
 import os
 import re
@@ -93,6 +94,7 @@ async def test_many_sessions_leave_nothing_behind() -> None:
             used = warm_parent().memory_info()
             return used.rss - used.shared
 
+        gc.collect()  # The garbage of earlier tests may hold descriptors.
         still = len(descendants())
         before = await state()
         memory = anonymous_bytes()

@@ -14,6 +14,7 @@ from starlette.types import Receive, Scope, Send
 
 from cyxnode.gateway.server import serve_app
 from cyxnode.protocol.errors import LocalError
+from patience import HANG_S
 
 
 async def _answer(_: Request) -> PlainTextResponse:
@@ -29,7 +30,7 @@ async def test_who_hangs_up_after_an_answer_leaves_nothing_behind(nursery: trio.
         heard += await client.receive_some()
     await trio.sleep(0.02)  # the server waits for another request
     await client.aclose()
-    with trio.fail_after(20):
+    with trio.fail_after(HANG_S):
         while trio.lowlevel.current_statistics().tasks_living > tasks:  # noqa: ASYNC110 -- they are the library's
             await trio.sleep(0.01)
     nursery.cancel_scope.cancel()
@@ -54,7 +55,7 @@ async def test_a_connection_is_closed_with_its_answer_where_the_client_wants_tha
     url = await nursery.start(serve_app, Starlette(routes=[Mount("/", _Listening())]), "127.0.0.1", 0)
     async with await trio.open_tcp_stream("127.0.0.1", int(url.rpartition(":")[2])) as client:
         await client.send_all(b"GET / HTTP/1.1\r\nhost: here\r\nconnection: close\r\n\r\n")
-        with trio.fail_after(20):
+        with trio.fail_after(HANG_S):
             assert b"".join([part async for part in client]).endswith(b"well")
     nursery.cancel_scope.cancel()
 

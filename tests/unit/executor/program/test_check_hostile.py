@@ -11,6 +11,7 @@ import pytest
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.operations import operations
 from cyxnode.protocol.errors import LocalError
+from patience import HANG_S
 from small_programs import graph, line_document, node, packed, value
 
 CAPPED = """
@@ -38,7 +39,7 @@ def test_a_graph_of_empty_lists_is_refused_within_a_gigabyte(item):
     document = line_document()
     document["training"] = graph([node("cat.default", ["HERE"])], 1, x=["float32", [4]])
     command = [sys.executable, "-c", CAPPED, json.dumps(document), item]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=HANG_S, check=False)
     largest, fitting = done.stdout.splitlines()
     assert "more lists and values" in largest
     assert "cannot take" in fitting

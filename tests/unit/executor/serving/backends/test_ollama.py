@@ -16,6 +16,7 @@ from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError, PeerU
 from cyxnode.protocol.inference import TokensGenerated, Turn
 from inference_models import Heard, answers, ask, judged
 from ollama_script import DIGEST, END, MANIFEST, MODEL, Send, Server, part, says_good_day
+from patience import HANG_S
 from tool_tasks import image_task
 
 
@@ -204,7 +205,7 @@ async def test_cancelling_closes_the_connection() -> None:
             async with backend.inference_session(MODEL, ask("Hello")) as session:
                 await session.generate(emit)
         assert (scope.cancelled_caught, count) == (True, 3)
-        with trio.fail_after(5):
+        with trio.fail_after(HANG_S):
             await server.broken_off.wait()
 
 
