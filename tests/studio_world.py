@@ -12,6 +12,7 @@ import httpx
 from commands import left_over, ready_line, started, until
 from hub_server import serving
 from patience import HANG_S
+from spare_ports import spare_port
 from tiny_model import save_tiny_model
 
 
@@ -29,7 +30,7 @@ class Studio:
 
     def __enter__(self) -> Studio:
         self.user_home.mkdir(exist_ok=True)
-        self.start("--port", "0")
+        self.start("--port", str(spare_port()))
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -152,7 +152,7 @@ def test_a_job_of_instalments_without_its_buyer_and_with_a_killed_worker_gives_t
     with started(network.home, "submit", "train", str(order), *network.buyer, "--json", log=log) as submit:
         until(lambda: "  started " in log.read_text(), "a worker is bound")
         submit.send_signal(signal.SIGSTOP)
-        job = re.search(r"job id +(\w+)", log.read_text())[1]  # The stopped buyer may hold its journal's lock.
+        job = re.findall(r"job id +(\w+)", log.read_text())[-1]  # The stopped buyer may hold its journal's lock.
         until(lambda: paid_claims(network, job), "the claim is paid")
         submit.send_signal(signal.SIGCONT)
         undisturbed = json.loads(submit.communicate(timeout=HANG_S)[0])
