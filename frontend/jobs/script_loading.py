@@ -47,7 +47,7 @@ def load_for_nodes(
     result = None
     if stored is not None:
         result = _as_stored(kind, os.fspath(name), options, stored)
-        if stored.method != "MXFP4":  # MXFP4 covers only experts, so NF4 still applies to the linear layers.
+        if result is None or stored.method != "MXFP4":  # MXFP4 covers only experts, and leaves the rest to NF4.
             quantization = None
     elif quantization is not None and not args and isinstance(name, str) and not os.path.exists(name):
         with suppress(LocalError, TransientError, OSError):  # `load` reads more formats, or reports the error.
