@@ -57,6 +57,7 @@ def _status_bytes(name: str) -> int:
 
 def _work(checked: CheckedOrder, card_bytes: int, has_jury: bool) -> int:
     """Do a worker's part on a GPU with `card_bytes` free, and return the RAM that it requires."""
+    from cyxnode.executor.device.startup import keep_large_blocks_whole
     from cyxnode.executor.steps.computation import Computation
     from cyxnode.executor.steps.offloading import WorkerMemory
     from cyxnode.executor.steps.trainer import Trainer
@@ -72,6 +73,7 @@ def _work(checked: CheckedOrder, card_bytes: int, has_jury: bool) -> int:
         memory=memory,
         notify=lambda notice: print(notice, file=sys.stderr),
     )
+    keep_large_blocks_whole()
     trial(compute)
     deque(Trainer(compute, bytes_max=0, has_jury=has_jury).train(STEPS), maxlen=0)
     return compute.offloading.host_bytes if compute.offloading else 0

@@ -102,3 +102,11 @@ def gpu_memory(device: torch.device) -> GpuMemory:
 def peak_vram_bytes(device: torch.device) -> int:
     """Return the peak VRAM that this process has reserved, or 0 on a CPU."""
     return torch.cuda.max_memory_reserved(device) if device.type == "cuda" else 0
+
+
+def keep_large_blocks_whole() -> None:
+    """Stop this process's CUDA allocator from splitting large blocks, for a job that fills the GPU.
+
+    A small tensor could otherwise settle in the block of an uploaded output layer, leaving no room for the next upload.
+    """
+    torch._C._accelerator_setAllocatorSettings("max_split_size_mb:256")

@@ -22,7 +22,7 @@ from ..data.mapped import bytes_of
 from ..device.notices import Notify, ignore_notice
 from ..device.other_kernels import on_other_kernels
 from ..device.plain_kernels import in_mode, kernels_of
-from ..device.startup import gpu_memory
+from ..device.startup import gpu_memory, keep_large_blocks_whole
 from ..judging.juror import ClaimedSteps, Verdict, judge_units
 from ..steps import events
 from ..steps.computation import Computation
@@ -111,6 +111,8 @@ class TrainingWork:
             available = VRAM_SHARE * gpu.free_bytes
             memory = WorkerMemory(gpu.total_bytes, gpu.free_bytes, ram_bytes)
         self._computation = load(order, device, available_bytes=int(available), notify=notify, memory=memory)
+        if self._computation.offloading is not None:
+            keep_large_blocks_whole()
         self._device = device
         self._trainer: Trainer | None = None
         self._spare_ram_bytes = int(GRADIENTS_SHARE * max(0, ram_bytes - self._computation.announced_bytes))
