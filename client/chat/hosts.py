@@ -22,6 +22,7 @@ from ...protocol.messages.presence import ModelOffer
 from ...protocol.units import NodeId, base58
 from ...scheduler.buyer.auction.busy import NodesBusy, busy_error
 from ...scheduler.buyer.auction.sellers import Sellers
+from ...scheduler.buyer.capacity import runs_0_6
 from ...scheduler.buyer.named_nodes import absence_error, find_named_nodes
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.wire.protocols import HOSTING
@@ -201,9 +202,13 @@ class Hosts:
         if not providers:
             raise TransientError(f"no provider is online to serve {plain(model.name)}")
         candidates = {node: offer for node, offer in providers.items() if not offer.version.startswith("0.4.")}
+        fix = "ask a node's owner to upgrade cyxnode"
         if not candidates:
-            fix = "ask a node's owner to upgrade cyxnode"
             raise LocalError("nodes of release 0.4 serve only the models that their owners add", field="model", fix=fix)
+        if model.source.adapter is not None and model.source.adapter.nf4_experts:
+            candidates = {node: offer for node, offer in candidates.items() if runs_0_6(offer)}
+            if not candidates:
+                raise LocalError("its NF4 experts need a node of release 0.6.0", field="model", fix=fix)
         if not self.service.party.policy.downloads_on_request:
             await self.service.funds.open_escrow()
         return candidates

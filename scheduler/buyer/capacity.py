@@ -16,7 +16,6 @@ from ...protocol.messages.trade import Reason
 from ...protocol.units import Precision
 
 FEWER_WEIGHTS = "train fewer weights (LoRA, or a lower rank)"
-OFFLOADING_RELEASE = 0, 6
 
 
 class NoNodeFits(LocalError):
@@ -46,10 +45,14 @@ class Requirement:
         return self.offered(node) >= (self.needed_with_offloading if is_reduced else self.needed)
 
 
+def runs_0_6(node: Capability) -> bool:
+    """Return whether a node runs release 0.6.0 or a later one."""
+    return tuple(map(int, re.findall("[0-9]+", node.version)[:2])) >= (0, 6)
+
+
 def can_offload(node: Capability) -> bool:
     """Return whether a node can train a job that is too large for its GPU, by keeping parts of it in RAM."""
-    release = tuple(map(int, re.findall("[0-9]+", node.version)[:2]))
-    return node.device == "cuda" and not node.judge_only and release >= OFFLOADING_RELEASE
+    return node.device == "cuda" and not node.judge_only and runs_0_6(node)
 
 
 def requirements(
@@ -64,6 +67,7 @@ def requirements(
     saved_mb: int = 0,
     judged: bool = True,
     offloaded_mb: int = 0,
+    needs_0_6: bool = False,
     frozen_mb: int = 0,
     trained_mb: int = 0,
     requested_mb: int = 0,
@@ -95,6 +99,9 @@ def requirements(
             return smaller_result
         return f"use {'a smaller model' if frozen_mb >= offered_mb else 'less data'}, or free a provider's disk"
 
+    if needs_0_6:
+        message = "quantized repositories and NF4 experts need release 0.6.0, which no live node runs"
+        yield Requirement("model", 1, runs_0_6, message, lambda _: "update the nodes, or train without quantization")
     if pool.precision != "float32":
         message = f"no live node supports {pool.precision}"
         yield Requirement("precision", 1, throughput, message, lambda _: 'use precision="float32"')

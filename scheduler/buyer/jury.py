@@ -22,6 +22,7 @@ from ..peers.service import PresenceService
 from ..wire.party import Party
 from ..wire.supervision import plain_nursery
 from .auction.sellers import Sellers
+from .capacity import runs_0_6
 from .named_nodes import IDS_SHOWN_MAX
 from .queues import slot_count
 from .request import JobRequest
@@ -119,6 +120,8 @@ def choose_jury(
 
 
 def _can_read(offer: Capability, request: JobRequest) -> bool:
+    if request.size.needs_0_6:
+        return runs_0_6(offer)
     return is_readable_by_0_4(request.order) or not offer.version.startswith("0.4.")
 
 
@@ -247,7 +250,8 @@ class JuryFinder:
             node for node, offer in self.presence.alive().items() if node in jurors and not _can_read(offer, request)
         ]
         names = ", ".join(sorted({members.home_of(node) or base58(node)[:8] for node in nodes})[:IDS_SHOWN_MAX])
-        return names and f"the node of {names} runs release 0.4.0, and cannot verify this job until it is updated"
+        release = "0.5.0 or earlier" if request.size.needs_0_6 else "0.4.0"
+        return names and f"the node of {names} runs release {release}, and cannot verify this job until it is updated"
 
     def _count_occupied(self, request: JobRequest, jurors: Set[NodeId]) -> int:
         """Count the live members that have the hardware for a job, and are missing from a jury that they could form."""

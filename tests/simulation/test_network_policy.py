@@ -30,19 +30,21 @@ async def reopen(group):
     await until(lambda: not any(peer.node.party.policy.is_group for peer in group.world.peers))
 
 
-async def test_a_juror_of_0_4_is_named_before_a_job_that_it_cannot_read(autojump_clock, monkeypatch):
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+async def test_an_old_juror_is_named_before_a_job_that_it_cannot_read(autojump_clock, monkeypatch, release):
     def with_old_juror(source, *arguments):
         offer = capability(source, *arguments)
-        return structs.replace(offer, version="0.4.0") if offer.rate_micro_per_s == WEAK_MACHINE.rate else offer
+        return structs.replace(offer, version=release) if offer.rate_micro_per_s == WEAK_MACHINE.rate else offer
 
     capability = OfferSource.capability
     monkeypatch.setattr(OfferSource, "capability", with_old_juror)
     finetuning = replace(wish(), order=structs.replace(wish().order, data_format="token_stream"))
+    finetuning = finetuning.with_size(needs_0_6=release == "0.5.0")
     async with open_group(MACHINE, WEAK_MACHINE) as (group, _, juror), group.command() as (service, _):
         assert (await service.priced(wish())).jury.min_jury == 1
         jury = (await service.priced(finetuning)).jury
-        assert not jury.min_jury and f"{juror.name} runs release 0.4.0" in jury.warning
-        with pytest.raises(LocalError, match=r"runs release 0\.4\.0"):
+        assert not jury.min_jury and f"{juror.name} runs release {release}" in jury.warning
+        with pytest.raises(LocalError, match=f"runs release {release}"):
             await service.priced(finetuning.with_terms(min_jurors=1))
 
 

@@ -102,6 +102,12 @@ def test_the_duration_covers_trial_claims_and_the_jurors_download():
     assert duration_range_s(job, gpu_offer(), 4) == pytest.approx((4_160 + 10, 4_160 + 80), abs=5)
 
 
+def test_a_quantized_model_is_refused_until_a_node_is_updated():
+    job = wish().with_size(needs_0_6=True)
+    assert "need release 0.6.0" in shortfall(job.requirements, [gpu_offer(version="0.5.0")]).message
+    assert job.fits(gpu_offer(version="0.6.0")) and job.fits(gpu_offer(version="0.10.0"))
+
+
 def offloadable():
     return wish().with_size(memory_mb=9_400, offloaded_mb=7_400, unverified_offloaded_mb=6_600)
 
