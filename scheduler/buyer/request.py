@@ -81,7 +81,7 @@ class JobRequest:
     def with_terms(self, **changes: Any) -> JobRequest:
         return replace(self, terms=replace(self.terms, **changes))
 
-    def with_size(self, **changes: int) -> JobRequest:
+    def with_size(self, **changes: Any) -> JobRequest:
         return replace(self, size=replace(self.size, **changes))
 
     def flat(self) -> dict[str, Any]:
