@@ -73,7 +73,8 @@ def dry_run_job(request: JobRequest, *, as_json: bool, pack: Path | None = None,
             f"no {unit} was tried here: {from_hub if order.hub_files else 'it would take too long'}"
         )
     else:
-        outcome = f"it works: {request.units} {units} take {request.units * unit_ms / 1000:.1f} s on this machine"
+        subject = f"1 {unit} takes" if request.units == 1 else f"{request.units} {units} take"
+        outcome = f"it works: {subject} {request.units * unit_ms / 1000:.1f} s on this machine"
     if order.ranks > 1:
         outcome += "" if unit_ms is None else ", which computes the ranks one after another"
         outcome += f"\nit needs one node with {order.ranks} free GPUs or CPU slots of {request.memory_mb} MB each"
@@ -134,5 +135,7 @@ def _run_trial(request: JobRequest) -> TrialResult:
             result: TrialResult = stop.value
             break
     if result.objection:
-        raise LocalError(result.objection, field="job", fix="check the first batch and the training settings")
+        is_bf16 = getattr(request.order, "precision", "") == "bf16"
+        fix = "add --precision float32, or " * is_bf16 + "check the first batch and the training settings"
+        raise LocalError(result.objection, field="job", fix=fix)
     return result

@@ -38,8 +38,8 @@ from .untouched import preserve_state
 from .zero_gradients import find_zero_gradients
 
 SHAPES_ONLY_WARNING = (
-    "the model was captured from its shapes: no real step was run on this machine. The first real step is the "
-    "worker's trial run, before any payment"
+    "the model was captured from its shapes: no real step was run to check the capture. The worker runs a trial "
+    "before any payment"
 )
 Attach = Callable[[Mapping[str, Tensor]], Mapping[str, Tensor]]
 """A callback that receives the fixed tensors by name, and returns extra tensors to store in the training state."""

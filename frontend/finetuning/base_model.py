@@ -313,4 +313,7 @@ def _errors_explained(name: str) -> Iterator[None]:
         if "trust_remote_code" in str(error):
             fix = "use a model that transformers itself implements, or load it yourself and call cyxnode.train"
             raise LocalError("needs code from its repository, which is never run", field="model", fix=fix) from None
+        if "ignore_mismatched_sizes" in str(error):
+            fix = "restore its original config.json, with the quantization_config if it is quantized"
+            raise LocalError("has weights of other shapes than config.json says", field="model", fix=fix) from None
         raise LocalError(f"cannot be loaded: {cause_of(error)}", field="model", fix=_MODEL_FIX) from None

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import inspect
+import linecache
 import re
 import sys
+import traceback
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+import torch
+
+from ...common.screen import print_notes
 from ...protocol.errors import LocalError
 from ..capture.places import is_user_file
 from ..datasets.notes import warn
@@ -30,8 +35,7 @@ def run_file(path: Path, arguments: Sequence[str], load: Callable[..., Any]) -> 
     except OSError as error:
         raise LocalError(f"cannot be read: {error.strerror}", field=str(path), fix="check its permissions") from error
     names_trainer = b"Trainer" in source and _TRAINER_LIBRARY.search(source) is not None
-    script = Script(path, "job", arguments, load if names_trainer and b".train(" in source else None)
-    script.start()
+    script = _start(path, "job", arguments, load if names_trainer and b".train(" in source else None)
     if script.trainer is not None or b"__main__" not in source or _SUBMITS_JOBS.search(source):
         return script
     names = {name.lower() for name in script.variables}
@@ -39,9 +43,33 @@ def run_file(path: Path, arguments: Sequence[str], load: Callable[..., Any]) -> 
         if names_trainer:
             warn(str(path), ["defines model and data, so its Trainer is not used; to use it, rename data"])
     elif names_trainer or ("model" not in names and _imports_trainer(script)):
-        script = Script(path, "__main__", arguments, load)
+        script = _start(path, "__main__", arguments, load)
+    return script
+
+
+def _start(path: Path, name: str, arguments: Sequence[str], load: Callable[..., Any] | None) -> Script:
+    """Start a script. If it refuses to run without a GPU, start it again and let it find one.
+
+    A script that has a fallback for the CPU keeps using it, as it did with earlier releases.
+    """
+    script = Script(path, name, arguments, load)
+    try:
+        script.start()
+    except LocalError as error:
+        if load is None or torch.cuda.is_available() or not _demands_gpu(error.__cause__):
+            raise
+        print_notes(["the script has stopped without a GPU, so it runs again with torch.cuda.is_available() true"])
+        script = Script(path, name, arguments, load, reports_gpu=True)
         script.start()
     return script
+
+
+def _demands_gpu(error: BaseException | None) -> bool:
+    """Return whether the user's own code has given up, in a file that looks for a GPU."""
+    if not isinstance(error, AssertionError | RuntimeError | OSError | ValueError | SystemExit):
+        return False
+    filename = traceback.extract_tb(error.__traceback__)[-1].filename
+    return is_user_file(filename) and "cuda.is_available" in "".join(linecache.getlines(filename))
 
 
 def _imports_trainer(script: Script) -> bool:

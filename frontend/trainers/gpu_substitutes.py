@@ -2,16 +2,49 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from functools import wraps
+from types import SimpleNamespace
 from typing import Any
 
 import torch
 from torch.overrides import TorchFunctionMode
 
 from ...common.screen import print_notes
+from ..capture.places import is_user_file
 
 BITSANDBYTES_CLASS = "_cyxnode_bitsandbytes_class"  # The attribute that names the class a layer would have on a GPU.
-BF16_CAPABILITY = (8, 0)  # Scripts choose bf16 from this compute capability on, and nodes train in bf16.
+# Scripts choose bf16 from compute capability 8 on. The real memory is checked when the job is priced.
+_GPU = SimpleNamespace(name="cyxnode", major=8, minor=0, total_memory=24 * 2**30)
+_DEVICE_ANSWERS = {
+    "current_device": 0,
+    "get_device_capability": (_GPU.major, _GPU.minor),
+    "get_device_name": _GPU.name,
+    "get_device_properties": _GPU,
+    "mem_get_info": (_GPU.total_memory, _GPU.total_memory),
+    "reset_peak_memory_stats": None,
+    "set_device": None,
+    "synchronize": None,
+}
+_PRESENCE_ANSWERS = {"is_available": True, "is_bf16_supported": True, "device_count": 1}
+
+
+def cuda_substitutes(*, reports_gpu: bool) -> Iterator[tuple[str, Callable[..., Any]]]:
+    """Yield replacements for the functions of `torch.cuda` that fail without a GPU, by name.
+
+    With `reports_gpu`, those that look for a GPU find one. Libraries always get the real answers.
+    """
+    for name, answer in (_DEVICE_ANSWERS | _PRESENCE_ANSWERS if reports_gpu else _DEVICE_ANSWERS).items():
+        yield name, _answering_user_code(getattr(torch.cuda, name), answer)
+
+
+def _answering_user_code(function: Callable[..., Any], answer: object) -> Callable[..., Any]:
+    @wraps(function)
+    def substitute(*args: Any, **kwargs: Any) -> Any:
+        return answer if is_user_file(sys._getframe(1).f_code.co_filename) else function(*args, **kwargs)
+
+    return substitute
 
 
 class CpuForCuda(TorchFunctionMode):

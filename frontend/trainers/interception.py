@@ -14,17 +14,21 @@ from typing import Any
 import torch
 
 from .deferred_weights import has_deferred_weights
-from .gpu_substitutes import BF16_CAPABILITY, CpuForCuda, matching_marked_layers
+from .gpu_substitutes import CpuForCuda, cuda_substitutes, matching_marked_layers
 
 
 @contextmanager
 def intercepting(
-    train: Callable[..., Any], trainers: Sequence[Any] = (), load: Callable[..., Any] | None = None
+    train: Callable[..., Any],
+    trainers: Sequence[Any] = (),
+    load: Callable[..., Any] | None = None,
+    *,
+    reports_gpu: bool = False,
 ) -> Iterator[None]:
     """Call `train(trainer, ...)` in place of the method, for `Trainer`, for `trainers` and for new Trainers.
 
     If `load` is given, a model's `from_pretrained` calls it, with the real function before its own arguments, and the
-    CPU stands in for a missing GPU.
+    CPU stands in for a missing GPU. See `cuda_substitutes` for `reports_gpu`.
     """
     with ExitStack() as stack:
 
@@ -64,8 +68,8 @@ def intercepting(
 
         if load is not None and not torch.cuda.is_available():
             stack.enter_context(CpuForCuda())
-            patch(torch.cuda, "current_device", lambda: 0)
-            patch(torch.cuda, "get_device_capability", lambda device=None: BF16_CAPABILITY)
+            for name, substitute in cuda_substitutes(reports_gpu=reports_gpu):
+                patch(torch.cuda, name, substitute)
         patches = {
             "bitsandbytes.nn": patch_quantized_layers,
             "transformers.modeling_utils": patch_models,

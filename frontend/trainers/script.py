@@ -28,10 +28,19 @@ _paused = set[greenlet]()  # Collecting a suspended greenlet would unwind it.
 class Script:
     """One run of a Python file, under the module name `name` and with the command line `arguments`."""
 
-    def __init__(self, path: Path, name: str, arguments: Sequence[str], load: Callable[..., Any] | None) -> None:
+    def __init__(
+        self,
+        path: Path,
+        name: str,
+        arguments: Sequence[str],
+        load: Callable[..., Any] | None,
+        *,
+        reports_gpu: bool = False,
+    ) -> None:
         self.path = path
         self._arguments = arguments
         self._load = load  # The replacement for `from_pretrained`, as `intercepting` takes it.
+        self._reports_gpu = reports_gpu
         self.variables: dict[str, Any] = {}
         """The file's global variables, once it has ended."""
         self.trainer: Any = None
@@ -57,7 +66,7 @@ class Script:
     def _switch(self, *values: Any) -> None:
         trainers = [] if self.trainer is None else [self.trainer]
         try:
-            with self._environment(), intercepting(self._pause, trainers, self._load):
+            with self._environment(), intercepting(self._pause, trainers, self._load, reports_gpu=self._reports_gpu):
                 self._greenlet.switch(*values)
         except LocalError:
             raise

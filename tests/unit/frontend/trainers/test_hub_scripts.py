@@ -92,6 +92,8 @@ def test_a_qlora_script_downloads_its_weights_only_to_merge_them(hub, tmp_path, 
 
 GPU_HABITS = """
 import bitsandbytes as bnb
+if not torch.cuda.is_available():
+    raise SystemExit("QLoRA needs a GPU")
 assert torch.cuda.get_device_capability(torch.cuda.current_device())[0] >= 8
 model = model.to("cuda").cuda()
 assert (torch.ones(2, device="cuda:0") + torch.ones(2).to(0)).tolist() == [2, 2]
@@ -122,6 +124,11 @@ model.model.layers[0].mlp.up_proj.weight.data *= 2"""
     frozen = {name.replace(".base_layer", ""): weight for name, weight in checked.frozen.on(CPU).items()}
     for name, expected in values.items():
         assert torch.equal(materialized(frozen[f"base_model.model.{name}"]), expected.float()), name
+
+
+def test_a_script_with_a_fallback_for_the_cpu_sees_the_real_machine(tmp_path) -> None:
+    job, _ = read_job(write_script(tmp_path, NF4, "model.has_seen_gpu = torch.cuda.is_available()"))
+    assert job.model.has_seen_gpu == torch.cuda.is_available()
 
 
 def test_an_unquantized_model_is_uploaded_so_that_nodes_need_no_hub(tmp_path) -> None:
