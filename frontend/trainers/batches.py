@@ -30,7 +30,10 @@ from ..readers.padding import fill_padding, is_label_column
 from ..vision.batches import image_grouping
 
 STEP = "trainer_step"
-"""A column whose rows hold the batch's weight (1 or 0), the step's number of batches, and its `num_items_in_batch`."""
+"""A column whose rows hold the batch's weight (1 or 0), the step's number of batches, and its `num_items_in_batch`.
+
+A row holds them twice, because a juror's half batch replaces the second half of a single row with its first half.
+"""
 _FLASH_ATTENTION_INPUTS = ("cu_seq_lens_q", "cu_seq_lens_k", "max_length_q", "max_length_k")
 """Inputs that describe packed rows to FlashAttention. Other kinds of attention read `position_ids` instead."""
 _CPU = torch.device("cpu")
@@ -151,7 +154,7 @@ class _Recorder:
         columns = batch_columns(self._tensors_of(batch))
         arrays = dict(sorted(columns.items(), key=lambda column: self._position_of(column[0])))
         if step_values is not None:
-            arrays[STEP] = np.tile(np.array(step_values, np.float32), (columns.rows, 1))
+            arrays[STEP] = np.tile(np.array(step_values, np.float32), (columns.rows, 2))
         columns = replace(columns, arrays=arrays)
         shape = tuple(array.shape for array in arrays.values())
         rows = []

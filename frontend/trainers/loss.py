@@ -156,9 +156,11 @@ def _step(
     weight = torch.ones(())
     batches: Tensor | int = 1
     if STEP in batch:
-        weight, batches, step_items = batch[STEP][0].unbind()
+        weight, batches, step_items = batch[STEP][0, :3].unbind()
         if items is not None:  # A validation batch belongs to no step, and counts its own items.
             items = torch.where(step_items > 0, step_items, items)
+    if isinstance(items, Tensor):  # A juror's half batch may have no label, and must not give 0 / 0.
+        items = items.clamp(min=1)
     with (
         _loop_state(trainer, batches),
         _loop_state(original, batches),
