@@ -46,7 +46,9 @@ def _order(key: str, tokens: int) -> CheckedOrder:
     configs = {
         "llama_8b_gb": MODELS["Llama 3.1 8B"],
         "qwen_30b_moe_gb": Qwen3MoeConfig(num_hidden_layers=48, head_dim=128, norm_topk_prob=True),
-        "gpt_oss_20b_gb": GptOssConfig(num_hidden_layers=24, num_local_experts=32),
+        "gpt_oss_20b_gb": GptOssConfig(
+            num_hidden_layers=24, num_local_experts=32, quantization_config={"quant_method": "mxfp4"}
+        ),
     }
     return lora_order(configs[key], 1, tokens, "bf16", "nf4", rank=16)
 
