@@ -7,6 +7,7 @@ from transformers import Trainer, TrainingArguments
 from cyxnode.executor.judging.rule import can_be_judged
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
+from cyxnode.protocol.errors import LocalError
 from trainer_jobs import ARGUMENTS, language_model, prepare_trainer
 from training_orders import result_of
 
@@ -27,8 +28,6 @@ def test_an_example_whose_first_half_has_no_label_can_be_verified(tmp_path):
     assert result_of(can_be_judged(compute, 0, compute.first, 0))
 
 
-def test_halving_keeps_the_weights_of_accumulated_batches(tmp_path):
-    compute = computation_of(tmp_path, TOKENS, accumulation=2)
-    torch.testing.assert_close(
-        compute.variant("half batch").gradient(compute.first, 0), compute.gradient(compute.first, 0)
-    )
+def test_equal_halves_are_recognized_with_gradient_accumulation_too(tmp_path):
+    with pytest.raises(LocalError, match="could not tell half of a batch"):
+        computation_of(tmp_path, TOKENS, accumulation=2)
