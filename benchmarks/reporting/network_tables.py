@@ -1,0 +1,197 @@
+"""The published figures of networks, auctions and shared PCs."""
+
+from __future__ import annotations
+
+from . import derived
+from .formats import PERCENT, SECONDS
+from .markdown import Figure
+
+OVERHEAD = Figure(
+    "Median overhead of a small job with imitated Solana confirmation delays",
+    "public_endpoint_endpoint-commitment",
+    "overhead_alone_ms/median",
+    SECONDS,
+    derive=derived.seconds,
+)
+RATE_LIMITED_OVERHEAD = Figure(
+    "Median overhead when five nodes and four buyers share the rate limit of an imitated public endpoint",
+    "public_endpoint",
+    "overhead_together_ms/median",
+    SECONDS,
+    derive=derived.seconds,
+)
+
+
+TABLES = {
+    "peers": [
+        Figure("A blob at 50 ms and 400 Mbit/s, as a share of plain TCP", "network", "blob_of_tcp", at_least=0.8),
+        Figure(
+            "Simulated gossip bytes among 16 nodes, as a share of the real TCP payload",
+            "network",
+            "simulated_of_real_bytes",
+            at_least=0.7,
+            at_most=1.4,
+        ),
+        Figure("As a share of the real bytes with TCP and IP headers", "network", "simulated_of_real_ip_bytes"),
+        Figure(
+            "One auction among 300 simulated nodes, per node", "network", "job_kb_per_node", "{:.1f} kB", at_most=40
+        ),
+        Figure(
+            "Share of 200 jobs that settle among 1,000 simulated nodes, with churn",
+            "network",
+            "settled_of_1000_peers",
+            at_least=1,
+        ),
+        Figure("CPU time of that simulation", "network", "cpu_s_of_1000_peers", "{:,.0f} s"),
+        Figure("An idle provider's traffic per day", "network", "idle_mb_per_day", "{:.0f} MB", at_most=40),
+        Figure("Its disk writes per day", "network", "idle_written_mb_per_day", "{:.0f} MB", at_most=10),
+        Figure("Its share of one CPU core", "network", "idle_cpu_percent", "{:.2f}%", at_most=0.4),
+    ],
+    "endpoint": [
+        OVERHEAD,
+        RATE_LIMITED_OVERHEAD,
+        Figure(
+            "Longest overhead under that rate limit",
+            "public_endpoint",
+            "overhead_together_ms/max",
+            SECONDS,
+            derive=derived.seconds,
+        ),
+        Figure(
+            "Jobs that are not paid exactly once", "public_endpoint", "", derive=derived.wrongly_paid_jobs, at_most=0
+        ),
+        Figure("HTTP 429 responses", "public_endpoint", "http_429", "{}", at_most=0),
+    ],
+    "group": [
+        Figure(
+            "Commands from installation to weights, for two homes behind NAT",
+            "groups",
+            "commands/commands",
+            "{}",
+            derive=len,
+            at_most=4,
+        ),
+        Figure(
+            "Time from the founder's change of address to a settled job",
+            "groups",
+            "move/settled_s",
+            SECONDS,
+            at_most=120,
+        ),
+        Figure("Added time after one of four providers is switched off", "groups", "off/longer_s", SECONDS, at_most=60),
+    ],
+    "verified": [
+        Figure(
+            "Jobs of half-faking workers that are delivered as verified",
+            "private_networks",
+            "redraws",
+            derive=derived.count_of("false_verified", "jobs"),
+        ),
+        Figure("Their share; two draws allow 12.1 % on average", "private_networks", "redraws/share", PERCENT),
+        Figure(
+            "Chance of at least that many at a rate of 12.1 %",
+            "private_networks",
+            "redraws/p_value",
+            PERCENT,
+            at_least=0.01,
+        ),
+        Figure("Most draws for one job", "private_networks", "redraws/most_draws", "{}", at_most=2),
+    ],
+    "private network": [
+        Figure(
+            "Runs that violate an invariant",
+            "private_networks",
+            "hostile",
+            derive=derived.runs_with_violations,
+            at_most=0,
+        ),
+        Figure(
+            "Honest buyers' jobs that are completed",
+            "private_networks",
+            "hostile",
+            derive=derived.count_of("completed", "jobs"),
+        ),
+        Figure(
+            "Completed as verified", "private_networks", "hostile", derive=derived.count_of("verified", "completed")
+        ),
+        Figure(
+            "Completed with `job accept`",
+            "private_networks",
+            "hostile",
+            derive=derived.count_of("accepted", "completed"),
+        ),
+        Figure(
+            "False weights called verified, by a lucky draw or hostile jurors",
+            "private_networks",
+            "hostile/false_verified",
+            "{}",
+        ),
+        Figure("False weights called not verified", "private_networks", "hostile/false_unverified", "{}"),
+        Figure("Incomplete jobs without a known cause", "private_networks", "hostile/unexplained", "{}", at_most=0),
+        Figure(
+            "Runs with machine faults that violate an invariant",
+            "private_networks",
+            "faulty",
+            derive=derived.runs_with_violations,
+            at_most=0,
+        ),
+    ],
+    "sharing": [
+        Figure(
+            "Jobs that fit and end with no second command",
+            "shared_pcs",
+            "jobs",
+            derive=derived.count_of("ended", "fit"),
+        ),
+        Figure("Time that a free GPU idles with a ready job", "shared_pcs", "idle_share", PERCENT, at_most=0.05),
+        Figure("The same, counting the loading of models", "shared_pcs", "idle_or_loading_share", PERCENT),
+        Figure("Most jobs of one home ahead of a job", "shared_pcs", "most_jobs_of_one_home_ahead", "{}", at_most=1),
+        Figure("Longest use of a GPU during a game", "shared_pcs", "longest_use_in_a_game_s", "{} s"),
+    ],
+    "faulty sharing": [
+        Figure("Jobs that fit and start", "shared_pcs_faults", "jobs", derive=derived.count_of("started", "fit")),
+        Figure(
+            "Started jobs that end with no second command",
+            "shared_pcs_faults",
+            "jobs",
+            derive=derived.count_of("ended", "started"),
+        ),
+        Figure(
+            "Time that a running node's free GPU idles with a ready job",
+            "shared_pcs_faults",
+            "idle_share",
+            PERCENT,
+            at_most=0.05,
+        ),
+        Figure("The same, counting the loading of models", "shared_pcs_faults", "idle_or_loading_share", PERCENT),
+        Figure(
+            "The same, counting instead a node that waits for the chain to start",
+            "shared_pcs_faults",
+            "idle_or_not_started_share",
+            PERCENT,
+        ),
+    ],
+    "simulation": [
+        Figure(
+            "Hostile runs that violate an invariant",
+            "promises",
+            "hostile",
+            derive=derived.runs_with_violations,
+            at_most=0,
+        ),
+        Figure("Workers' cheats that gain on average", "promises", "cheats", derive=derived.gaining_cheats, at_most=0),
+        Figure(
+            "Cheats whose gain or loss is within two standard errors of zero",
+            "promises",
+            "cheats",
+            derive=derived.uncertain_cheats,
+        ),
+        Figure(
+            "Pay that honest workers lose when a tenth of the jurors is absent",
+            "promises",
+            "absent/lost_share",
+            PERCENT,
+            at_most=0.005,
+        ),
+    ],
+}

@@ -1,0 +1,178 @@
+"""The published figures of training speed and memory."""
+
+from __future__ import annotations
+
+from . import derived
+from .formats import GB, POINTS, TIMES
+from .markdown import Figure
+
+WALL_TIME = Figure(
+    "Wall-clock time of the README's fine-tuning, verified, from command to adapter, against TRL",
+    "end_to_end",
+    "wall_of_trl",
+    TIMES,
+    at_most=1.05,
+)
+UNVERIFIED_WALL_TIME = Figure("The same job without a jury", "end_to_end", "unverified_wall_of_trl", TIMES, at_most=0.8)
+STEP_TIME = Figure(
+    "CPU time of one training step of SmolLM2-135M, against TRL", "end_to_end", "step_of_trl", TIMES, at_most=0.65
+)
+
+
+def _offloading_rows(unverified: Figure) -> list[Figure]:
+    """Return a figure of `small_cards.py`, the same with a jury, and the RAM of both."""
+    key = unverified.path
+    return [
+        unverified,
+        Figure("Its RAM", "finetuning", f"{key}_details/ram_gb", GB),
+        Figure("The same with a jury", "finetuning", f"{key}_with_jury", unverified.template),
+        Figure("Its RAM with a jury", "finetuning", f"{key}_with_jury_details/ram_gb", GB),
+    ]
+
+
+QLORA_VRAM = Figure(
+    "VRAM for a QLoRA of Llama 3.1 8B on 2 × 2,048 tokens, verification included (mock GPU)",
+    "finetuning",
+    "peak_gb_nf4",
+    GB,
+    at_most=11,
+)
+
+TABLES = {
+    "finetuning time": [
+        WALL_TIME,
+        UNVERIFIED_WALL_TIME,
+        Figure(
+            "CPU time of a verified three-step fine-tuning of SmolLM2-135M, from command to adapter, against TRL",
+            "end_to_end",
+            "job_of_trl",
+            TIMES,
+            at_most=2.5,
+        ),
+        Figure(
+            "The same job with one provider, and so without verification",
+            "end_to_end",
+            "unverified_job_of_trl",
+            TIMES,
+            at_most=1.5,
+        ),
+        STEP_TIME,
+        Figure("Factor between the quoted and the real duration of the README's job", "quote", "factor", at_most=1.5),
+        Figure("The worker's CPU time for one claim", "end_to_end", "claim_in_steps", "{:.1f} steps", at_most=10),
+        Figure(
+            "**Estimated** time of an 8B QLoRA pass on an RTX 4090, against PEFT",
+            "end_to_end",
+            "roofline_of_peft",
+            TIMES,
+            at_most=0.6,
+        ),
+        Figure("The same **estimate** for an RTX 3060", "end_to_end", "roofline_of_peft_3060", TIMES),
+        Figure(
+            "The **estimate** for an RTX 4090, against PEFT without checkpointing",
+            "end_to_end",
+            "roofline_of_peft_without_checkpointing",
+            TIMES,
+        ),
+    ],
+    "offloading": [
+        *_offloading_rows(Figure("VRAM for Llama 3.1 8B on 2,048 tokens", "finetuning", "llama_8b_gb", GB, at_most=7)),
+        *_offloading_rows(
+            Figure("Tokens of Llama 3.1 8B in 11 GB", "finetuning", "tokens_in_11_gb", "{:,}", at_least=24_000)
+        ),
+        *_offloading_rows(
+            Figure("VRAM for Qwen3-30B-A3B on 2,048 tokens", "finetuning", "qwen_30b_moe_gb", GB, at_most=19)
+        ),
+        *_offloading_rows(
+            Figure("VRAM for gpt-oss-20b on 2,048 tokens", "finetuning", "gpt_oss_20b_gb", GB, at_most=14.5)
+        ),
+    ],
+    "vram": [
+        QLORA_VRAM,
+        Figure("The same job with bf16 weights", "finetuning", "peak_gb_bf16", GB, at_most=22),
+        Figure(
+            "Peak against announced memory, the worst of six jobs",
+            "finetuning",
+            "peak_of_announced",
+            TIMES,
+            at_most=1.05,
+        ),
+    ],
+    "data": [
+        Figure("Upload, against the size of the file", "end_to_end", "upload_of_file", TIMES, at_most=1.5),
+        Figure("Temporary files, against the size of the file", "end_to_end", "disk_of_file", TIMES, at_most=3),
+        Figure("The buyer's peak memory", "end_to_end", "buyer_peak_gb", "{:.2f} GB", at_most=1),
+        Figure(
+            "Tokens per useful token, with packing", "finetuning", "tokens_per_useful_token", "{:.3f}", at_most=1.05
+        ),
+        Figure(
+            "Tokens per useful token, with `batch_size=4`",
+            "finetuning",
+            "tokens_per_useful_token_batch_size_4",
+            "{:.3f}",
+        ),
+    ],
+    "training": [
+        Figure("CNN", "training", "cnn float32/ratio", TIMES, at_most=1.05),
+        Figure("ResNet-18", "training", "resnet18 float32/ratio", TIMES, at_most=1.05),
+        Figure("GPT", "training", "gpt float32/ratio", TIMES, at_most=1.05),
+        Figure("CNN with batches of 4", "training", "cnn_batch4 float32/ratio", TIMES),
+    ],
+    "accelerator": [
+        Figure(
+            "Host synchronizations per step",
+            "accelerator",
+            "",
+            "{:.2f}",
+            derive=derived.largest("syncs_per_step"),
+            at_most=0.1,
+        ),
+        Figure(
+            "Bytes copied to the host per step",
+            "accelerator",
+            "",
+            "{:,.0f} B",
+            derive=derived.largest("bytes_to_host_per_step"),
+            at_most=1_000,
+        ),
+        Figure(
+            "Kernel launches, against a plain loop",
+            "accelerator",
+            "",
+            TIMES,
+            derive=derived.largest("launch_ratio"),
+            at_most=1.15,
+        ),
+        Figure(
+            "Kernel launches of a SmolLM2-135M LoRA step, against PEFT",
+            "finetuning",
+            "launches_of_plain",
+            "{:.3f} times",
+            at_most=0.05,
+        ),
+    ],
+    "distributed": [
+        Figure(
+            "Accuracy lost with `nodes=4`: `digits.py`",
+            "diloco",
+            "digits",
+            POINTS,
+            derive=derived.accuracy_loss,
+            at_most=1,
+        ),
+        Figure(
+            "Accuracy lost with `nodes=4`: the README's MLP, which has not converged",
+            "diloco",
+            "mlp",
+            POINTS,
+            derive=derived.accuracy_loss,
+            at_most=1,
+        ),
+        Figure(
+            "Throughput of two ranks against DDP: a short ResNet-18 job",
+            "ranks_short",
+            "resnet18/ratio",
+            TIMES,
+            at_least=0.9,
+        ),
+    ],
+}

@@ -1,0 +1,174 @@
+"""The published figures of the cost and the tolerances of verification."""
+
+from __future__ import annotations
+
+from . import derived
+from .formats import PERCENT, TIMES
+from .markdown import Figure
+
+ACTIVE_SHARES = "lowest share of active entries, at 1 and 10 times the rate"
+CAUGHT_ON_SLICES = derived.count_of("found_sliced", "of")
+CAUGHT_ON_STATES = derived.count_of("found_whole", "of")
+
+JURORS_SHARE = Figure(
+    "Jurors' share of the price of a 30-minute 8B LoRA job (simulated)",
+    "fees",
+    "lora-8b/jurors_share",
+    PERCENT,
+    at_most=0.06,
+)
+VERIFICATION_SHARE = Figure(
+    "Whole cost of verifying that job, with the worker's own checks",
+    "fees",
+    "lora-8b/verification_share",
+    PERCENT,
+    at_most=0.06,
+)
+
+TABLES = {
+    "verification cost": [
+        JURORS_SHARE,
+        VERIFICATION_SHARE,
+        Figure("Whole cost of verifying a 1B LoRA job", "fees", "lora-1b/verification_share", PERCENT, at_most=0.06),
+        Figure("Whole cost of verifying a GPT-2 job", "fees", "gpt2/verification_share", PERCENT, at_most=0.06),
+        Figure("Whole cost of verifying a ResNet-50 job", "fees", "resnet50/verification_share", PERCENT, at_most=0.06),
+        Figure("A juror's download with AdamW", "slices", "download/adamw", "{:.2f} states", at_most=3),
+        Figure("A juror's download with SGD", "slices", "download/sgd", "{:.2f} states", at_most=3),
+        Figure(
+            "Solana fees of a job with one instalment", "program", "whole_job_lamports", "{:,} lamports", at_most=50_000
+        ),
+    ],
+    "full precision": [
+        Figure(
+            "Honest steps that do not pass",
+            "step_limits_unseen",
+            "honest",
+            derive=derived.steps_with("slashed", "grey", "not judged"),
+            at_most=0,
+        ),
+        Figure(
+            "Steps that pass with work left out, or in TF32, fp8 or int8",
+            "step_limits_unseen",
+            "cheats",
+            derive=derived.steps_with("passed"),
+            at_most=0,
+        ),
+        Figure(
+            "Largest error of an honest step, against its limit",
+            "step_limits_unseen",
+            "honest",
+            TIMES,
+            derive=derived.largest("largest share of the limit"),
+            at_most=1,
+        ),
+        Figure(
+            "Smallest error of a cheated step, against its limit",
+            "step_limits_unseen",
+            "cheats",
+            TIMES,
+            derive=derived.smallest("least share of the limit"),
+            at_least=1,
+        ),
+        Figure(
+            "Largest error of an honest optimizer update",
+            "step_limits_unseen",
+            "largest error of an update, in roundings",
+            "{:.1f} roundings",
+            at_most=8,
+        ),
+        Figure(
+            "Fewest active gradient entries, as a share of the first step's",
+            "step_limits_unseen",
+            ACTIVE_SHARES,
+            PERCENT,
+            derive=derived.lowest_active_share,
+            at_least=0.125,
+        ),
+        Figure(
+            "The same share in the calibration jobs",
+            "step_limits_calibration",
+            ACTIVE_SHARES,
+            PERCENT,
+            derive=derived.lowest_active_share,
+            at_least=0.125,
+        ),
+        Figure("Share of a ResNet-50's gradient that rounding decides", "edges", "ResNet-50/decided", "{:.2%}"),
+        Figure(
+            "The same share with the worker's activation masks", "edges", "ResNet-50/settled", "{:.2%}", at_most=0.02
+        ),
+    ],
+    "half precision": [
+        Figure(
+            "Honest steps that are rejected",
+            "precision_unseen",
+            "steps/honest by family",
+            derive=derived.steps_with("slashed"),
+            at_most=0,
+        ),
+        Figure(
+            "Honest steps that are inconclusive",
+            "precision_unseen",
+            "steps/honest by family",
+            derive=derived.steps_with("grey", "not judged"),
+            at_most=0,
+        ),
+        Figure(
+            "Steps that pass with work left out",
+            "precision_unseen",
+            "steps/cheats",
+            derive=derived.passed_with_skipped_work,
+            at_most=0,
+        ),
+        Figure(
+            "Steps that pass in fp8", "precision_unseen", "steps/cheats/fp8", derive=derived.passed_steps, at_most=0
+        ),
+        Figure(
+            "Steps that pass in int8", "precision_unseen", "steps/cheats/int8", derive=derived.passed_steps, at_most=0
+        ),
+        Figure(
+            "Prediction batches that pass in int8",
+            "precision_unseen",
+            "batches/cheats/int8",
+            derive=derived.passed_steps,
+            at_most=0,
+        ),
+    ],
+    "backdoor": [
+        Figure(
+            "Caught on slices: 4 weights changed in one step",
+            "slices",
+            "backdoor/4 weights, in one step",
+            derive=CAUGHT_ON_SLICES,
+        ),
+        Figure(
+            "Caught on slices: 4 weights changed in every step",
+            "slices",
+            "backdoor/4 weights, in every step",
+            derive=CAUGHT_ON_SLICES,
+        ),
+        Figure(
+            "Caught on slices: 32 weights changed in every step",
+            "slices",
+            "backdoor/32 weights, in every step",
+            derive=CAUGHT_ON_SLICES,
+        ),
+        Figure(
+            "Caught on slices: 256 weights changed in every step",
+            "slices",
+            "backdoor/256 weights, in every step",
+            derive=CAUGHT_ON_SLICES,
+        ),
+        Figure(
+            "Caught on whole states: 4 weights changed in one step",
+            "slices",
+            "backdoor/4 weights, in one step",
+            derive=CAUGHT_ON_STATES,
+        ),
+        Figure(
+            "Caught on whole states: 4 weights changed in every step",
+            "slices",
+            "backdoor/4 weights, in every step",
+            derive=CAUGHT_ON_STATES,
+        ),
+    ],
+}
