@@ -83,7 +83,7 @@ TABLES = {
             Figure("VRAM for Qwen3-30B-A3B on 2,048 tokens", "finetuning", "qwen_30b_moe_gb", GB, at_most=19)
         ),
         *_offloading_rows(
-            Figure("VRAM for gpt-oss-20b on 2,048 tokens", "finetuning", "gpt_oss_20b_gb", GB, at_most=14.5)
+            Figure("VRAM for gpt-oss-20b in MXFP4 on 2,048 tokens", "finetuning", "gpt_oss_20b_gb", GB, at_most=14.5)
         ),
     ],
     "vram": [
