@@ -90,10 +90,13 @@ def test_a_qlora_script_downloads_its_weights_only_to_merge_them(hub, tmp_path, 
     assert any(not torch.equal(weight, expected[name]) for name, weight in base.state_dict().items())
 
 
-GPU_HABITS = """
-import bitsandbytes as bnb
+GPU_CHECK = """
+import torch
 if not torch.cuda.is_available():
     raise SystemExit("QLoRA needs a GPU")
+"""
+GPU_HABITS = """
+import bitsandbytes as bnb
 assert torch.cuda.get_device_capability(torch.cuda.current_device())[0] >= 8
 model = model.to("cuda").cuda()
 assert (torch.ones(2, device="cuda:0") + torch.ones(2).to(0)).tolist() == [2, 2]
@@ -103,7 +106,9 @@ parts["peft_config"] = LoraConfig(r=2, task_type="CAUSAL_LM", target_modules=lay
 
 
 def test_a_script_may_use_cuda_and_find_its_targets_by_the_class_of_bitsandbytes(hub, tmp_path, capsys) -> None:
-    job, _ = read_job(write_script(tmp_path, NF4, GPU_HABITS))
+    script = write_script(tmp_path, NF4, GPU_HABITS)
+    script.write_text(GPU_CHECK + script.read_text())
+    job, _ = read_job(script)
     assert sum(".lora_A." in name for name, _ in job.model.named_parameters()) == 7
     assert capsys.readouterr().err.count("no CUDA device") == (not torch.cuda.is_available())
     assert torch.cuda.is_available() or hub.sent_bytes < 2_000
