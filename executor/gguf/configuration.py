@@ -17,7 +17,7 @@ from . import families, hybrids
 from .architecture import Architecture
 from .encoder import EncoderShape, read_encoder
 from .errors import NeedsGgufFile
-from .folder import read_json
+from .folder import POOLING_FOLDER, read_json
 
 _CLASSES: tuple[type[Architecture], ...] = (
     Architecture, families.Gemma2, families.Gemma3, families.Gemma4, families.GptOss, families.Granite,
@@ -47,6 +47,9 @@ def read_architecture(folder: Path) -> Architecture | EncoderShape:
     config = read_json(folder, "config.json", dict[str, Any])
     if name in _ENCODERS:
         return read_encoder(folder)
+    if (folder / POOLING_FOLDER / "config.json").exists():
+        problem = f"it is an embedding model, and only those of the families {' and '.join(_ENCODERS)} are converted"
+        raise NeedsGgufFile(problem, field="from", fix="use a GGUF file")
     stored_quantization(folder)
     family = find_family(name)
     if name != family.model_type and isinstance(config.get("text_config"), dict):

@@ -28,8 +28,9 @@ from ..limits import WORKER_EXIT_TIMEOUT_S, WORKER_FILE_BYTES_MAX, WORKER_HEARTB
 from ..worker.process import StartedProcess
 from ..worker.sandbox import Sandbox, SandboxChoice, choose_sandbox, worker_command
 from .errors import NeedsGgufFile
+from .location import K_QUANTS
 
-SERVED_QUANTISATIONS = ("Q8_0", "Q5_1", "Q5_0", "Q4_1", "Q4_0")  # from the most accurate to the smallest
+SERVED_QUANTISATIONS = ("Q8_0", *K_QUANTS)  # from the most accurate to the smallest
 
 
 class ConversionJob(msgspec.Struct, frozen=True):

@@ -24,8 +24,10 @@ from .configuration import read_architecture, stored_quantization
 from .conversion import SERVED_QUANTISATIONS, ConversionJob, ConversionReport
 from .encoder import EncoderShape
 from .errors import NeedsGgufFile
+from .location import K_QUANTS
 from .lora import LoraWeights
 from .mapped_weights import MappedWeights, Shard
+from .quantising import load_encoder
 from .writing import gguf_header, tensor_bytes, translate_writer_errors, write_tensors
 
 
@@ -73,6 +75,8 @@ def main(folder: str) -> None:
         tempfile.tempdir = "/tmp"  # torch looks for this folder, which is not writable here
         import_module("..program.nf4", __package__)  # torch reads /proc while it is imported
         import_module("..data.quantized_loading", __package__)
+    if job.step == "model" and job.quantisation in K_QUANTS:
+        load_encoder()
     _confine(folder, job)
     try:
         with translate_writer_errors():

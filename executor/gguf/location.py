@@ -10,7 +10,8 @@ from ...common.hints import extra_command
 from ...protocol.errors import LocalError
 from .shards import shard_names
 
-QUANTISATIONS = ("Q8_0", "Q5_1", "Q5_0", "Q4_1", "Q4_0", "BF16", "F16", "F32")
+K_QUANTS = ("Q6_K", "Q5_K_M", "Q4_K_M")
+QUANTISATIONS = ("Q8_0", *K_QUANTS, "Q5_1", "Q5_0", "Q4_1", "Q4_0", "BF16", "F16", "F32")
 """The supported weight formats. The first is the default; smaller ones are faster and less accurate."""
 FILES = "gguf"  # folder of --home for converted models, which all nodes of the home share
 _REPOSITORY = re.compile(r"([\w-][\w.-]*/[\w-][\w.-]*)(?:/([\w./-]+\.gguf))?", re.ASCII)

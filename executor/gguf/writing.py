@@ -18,7 +18,6 @@ from typing import BinaryIO
 
 import numpy as np
 from gguf import (
-    GGML_QUANT_SIZES,
     GGML_QUANT_VERSION,
     GGUF_DEFAULT_ALIGNMENT,
     GGMLQuantizationType,
@@ -26,24 +25,23 @@ from gguf import (
     LlamaFileType,
     WriterState,
     quant_shape_to_byte_shape,
-    quants,
 )
 
 from ...common.files import move_durably
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from .configuration import read_architecture
-from .encoder import POSITIONS, TYPES, EncoderShape, write_pooling
+from .encoder import EncoderShape, write_pooling
 from .folder import CONFIG_FILES as CONFIG_FILES
 from .folder import CONVERTER_VERSION
 from .mapped_weights import folder_weights
+from .quantising import encode, tensor_types
 from .vocabulary import ChatTokens, check_vocabulary, write_vocabulary
-from .weights import NOT_LINEAR, WEIGHTS, Weights
+from .weights import WEIGHTS, Weights
 from .word_pieces import write_word_pieces
 
 _WRITER_ERRORS = (AttributeError, ArithmeticError, LookupError, TypeError, ValueError, struct.error)
 """The exceptions that the `gguf` package raises for numbers and templates that it cannot write."""
-_UNQUANTISED = (POSITIONS, TYPES, "ffn_gate_inp.weight", "ffn_gate_inp_shexp.weight", *NOT_LINEAR)
 
 
 def convert_cached(folder: Path, name: str, cache_folder: Path, quantisation: str) -> Path:
@@ -126,9 +124,8 @@ def gguf_header(
             )
         writer.add_file_type(LlamaFileType["ALL_F32" if quantisation == "F32" else f"MOSTLY_{quantisation}"])
         writer.add_quantization_version(GGML_QUANT_VERSION)
-        for name, shape in weights.shapes.items():
-            tensor_type = _tensor_type(weights, name, quantisation)
-            size = quant_shape_to_byte_shape(shape, tensor_type)
+        for name, tensor_type in _tensor_types(weights, quantisation).items():
+            size = quant_shape_to_byte_shape(weights.shapes[name], tensor_type)
             writer.add_tensor_info(name, size, np.dtype(np.uint8), math.prod(size), raw_dtype=tensor_type)
         return encode_header(writer)
 
@@ -149,11 +146,10 @@ def write_tensors(output: BinaryIO, weights: Weights, quantisation: str) -> dict
     offsets = {}
     offset = 0
     with translate_writer_errors():
-        for name in weights.shapes:
+        for name, tensor_type in _tensor_types(weights, quantisation).items():
             offsets[name] = offset
-            tensor_type = _tensor_type(weights, name, quantisation)
             for rows in weights.read_in_parts(name):
-                offset += output.write(quants.quantize(rows, tensor_type).data)
+                offset += output.write(encode(rows, tensor_type).data)
             offset += output.write(padding(offset))
     return offsets
 
@@ -161,9 +157,8 @@ def write_tensors(output: BinaryIO, weights: Weights, quantisation: str) -> dict
 def tensor_bytes(weights: Weights, quantisation: str) -> int:
     """Return the number of bytes that `write_tensors` writes."""
     total = 0
-    for name, shape in weights.shapes.items():
-        tensor_type = _tensor_type(weights, name, quantisation)
-        total += math.prod(quant_shape_to_byte_shape(shape, tensor_type))
+    for name, tensor_type in _tensor_types(weights, quantisation).items():
+        total += math.prod(quant_shape_to_byte_shape(weights.shapes[name], tensor_type))
         total += len(padding(total))
     return total
 
@@ -183,17 +178,6 @@ def translate_writer_errors() -> Iterator[None]:
         raise LocalError(message, field="from", fix="download or save all its files again") from None
 
 
-def _tensor_type(weights: Weights, name: str, quantisation: str) -> GGMLQuantizationType:
-    target_type = GGMLQuantizationType["F32" if weights.is_exact(name) else quantisation]
-    return stored_type(name, weights.shapes[name], target_type)
-
-
-def stored_type(name: str, shape: tuple[int, ...], target_type: GGMLQuantizationType) -> GGMLQuantizationType:
-    """Return the type in which a tensor is stored.
-
-    Norms, biases and similar tensors are small but sensitive, so they stay float32. Rows that do not divide into whole
-    quantisation blocks are stored as float16.
-    """
-    if len(shape) == 1 or name.endswith(_UNQUANTISED):
-        return GGMLQuantizationType.F32
-    return GGMLQuantizationType.F16 if shape[-1] % GGML_QUANT_SIZES[target_type][0] else target_type
+def _tensor_types(weights: Weights, quantisation: str) -> dict[str, GGMLQuantizationType]:
+    exact_types = dict.fromkeys(filter(weights.is_exact, weights.shapes), GGMLQuantizationType.F32)
+    return tensor_types(weights.shapes, quantisation) | exact_types

@@ -8,26 +8,29 @@ from pathlib import Path
 
 import numpy as np
 import torch
-from gguf import GGML_QUANT_SIZES, GGMLQuantizationType, quant_shape_to_byte_shape, quants
+from gguf import GGMLQuantizationType, quant_shape_to_byte_shape, quants
 from torch import Tensor
 
 from ...executor.gguf.architecture import Array
 from ...executor.gguf.configuration import read_architecture
+from ...executor.gguf.quantising import encode, tensor_types
 from ...executor.gguf.vocabulary import ChatTokens
 from ...executor.gguf.weights import StoredTensor, Weights
-from ...executor.gguf.writing import stored_type, write_gguf
+from ...executor.gguf.writing import write_gguf
 from ...protocol.errors import LocalError
 from .merging import MergedModel
 from .rounding import FloatFormat, NumberFormat, UpdateMeasurement, values_to_write
 
 _FLOAT_TYPES = {"F32": torch.float32, "F16": torch.float16, "BF16": torch.bfloat16}
+_TYPES_WITH_OFFSET = ("Q4_1", "Q5_1", "Q4_K", "Q5_K")
+_K_QUANT_STEPS = {"Q4_K": 15, "Q5_K": 31, "Q6_K": 64}  # across the range of a block
 
 
 def write_merged_gguf(
     model: MergedModel, folder: Path, target: Path, chat: ChatTokens, quantisation: str
 ) -> UpdateMeasurement:
     """Write `model` with the configuration and tokenizer in `folder`, and measure the update in the written file."""
-    weights = _MergedWeights(model, folder, GGMLQuantizationType[quantisation])
+    weights = _MergedWeights(model, folder, quantisation)
     with np.errstate(over="ignore", invalid="ignore"):  # `measure` refuses a file with an overflow.
         offsets = write_gguf(folder, target, quantisation, chat, weights)
         return weights.measure(target, offsets)
@@ -35,24 +38,27 @@ def write_merged_gguf(
 
 @dataclass(frozen=True, slots=True)
 class _BlockFormat:
-    """A quantisation whose blocks begin with their step size as float16."""
+    """A quantisation that stores blocks of numbers, each with its own step size."""
 
     tensor_type: GGMLQuantizationType
 
     def nearest(self, values: Tensor) -> Tensor:
-        return torch.from_numpy(quants.dequantize(quants.quantize(values.numpy(), self.tensor_type), self.tensor_type))
+        return torch.from_numpy(quants.dequantize(encode(values.numpy(), self.tensor_type), self.tensor_type))
 
     def dithered(self, values: Tensor, uniform: Tensor) -> Tensor:
-        block_size, block_bytes = GGML_QUANT_SIZES[self.tensor_type]
-        encoded = quants.quantize(values.numpy(), self.tensor_type).reshape(-1, block_bytes)
-        steps = torch.from_numpy(encoded[:, :2].copy().view(np.float16)).float()
-        blocks = values.view(-1, block_size)
+        name = self.tensor_type.name
+        blocks = values.view(-1, 16 if name == "Q6_K" else 32)
         # A block's extremes determine its step size, so they must neither move nor be overtaken.
-        if self.tensor_type.name.endswith("_1"):
+        if name in _TYPES_WITH_OFFSET:
             low, high = blocks.aminmax(dim=1, keepdim=True)
         else:
             high = blocks.abs().amax(dim=1, keepdim=True)
             low = -high
+        if name in _K_QUANT_STEPS:  # Its encoder searches for a step size near this one.
+            steps = (high - low) / _K_QUANT_STEPS[name]
+        else:  # A block begins with its step size.
+            encoded = encode(values.numpy(), self.tensor_type).reshape(len(blocks), -1)
+            steps = torch.from_numpy(encoded[:, :2].copy().view(np.float16)).float()
         dithered = blocks + steps * (uniform.view_as(blocks) - 0.5)
         is_inside = (low < torch.minimum(blocks, dithered)) & (torch.maximum(blocks, dithered) < high)
         return torch.where(is_inside, dithered, blocks).view(-1)
@@ -61,15 +67,15 @@ class _BlockFormat:
 class _MergedWeights(Weights):
     """The tensors of a merged model, prepared so that quantising them keeps the update."""
 
-    def __init__(self, model: MergedModel, folder: Path, target_type: GGMLQuantizationType) -> None:
+    def __init__(self, model: MergedModel, folder: Path, quantisation: str) -> None:
         architecture = read_architecture(folder)
         before = {name: change.before for name, change in model.changes.items()}
         after = {name: change.after for name, change in model.changes.items()}
         super().__init__(_stored(model.base.tensors | after), architecture)
         self._before = Weights(_stored(model.base.tensors | before), architecture)
         self._changed_types = {
-            name: stored_type(name, shape, target_type)
-            for name, shape in self.shapes.items()
+            name: tensor_type
+            for name, tensor_type in tensor_types(self.shapes, quantisation).items()
             if model.changes.keys() & self.stored_names(name)
         }
 

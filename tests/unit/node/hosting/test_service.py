@@ -90,7 +90,7 @@ async def test_a_conversion_fits_the_memory_is_shared_and_outlasts_a_restart_wit
     model = replace(BARE, revision=COMMIT)
     async with market(hub, tmp_path, memory=400_000) as here:
         offers = [(await here.prepare(await here.buyer(name), model)).offer for name in ("a", "b")]
-        assert offers[0].model == offers[1].model and offers[0].quantisation == "Q5_1"
+        assert offers[0].model == offers[1].model and offers[0].quantisation == "Q4_K_M"
     (conversion,) = here.files_with(b"token_embd.weight")
     inode = conversion.stat().st_ino
     hub.status = 500
@@ -104,7 +104,7 @@ async def test_a_conversion_fits_the_memory_is_shared_and_outlasts_a_restart_wit
 @pytest.mark.parametrize(
     ("settings", "weights", "problem"),
     [
-        ({"memory": 200_000}, None, "even in Q4_0"),
+        ({"memory": 200_000}, None, "even in Q4_K_M"),
         ({"disk": 800_000}, None, "--max-disk"),
         ({}, b"\x80\x04not tensors", "not a safetensors file"),
         ({"mode": "none"}, None, "--on-demand all"),
