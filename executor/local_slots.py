@@ -15,7 +15,7 @@ from ..protocol.errors import LocalError
 from ..protocol.limits.shared import MICRO
 from ..protocol.slots import SLOT_MEMORY_MIN_MB, DeviceSlot
 from .device.cores import CoreGroups, default_threads, split_cores
-from .device.determinism import CpuSettings, DeviceChoice, Instructions
+from .device.determinism import CpuSettings, DeviceChoice, InstructionsChoice, choose_instructions
 from .slot_set import SlotSet
 from .worker.budget import HostBudget
 from .worker.capacity import default_memory_bytes
@@ -37,7 +37,7 @@ class SlotPlan:
     device: DeviceChoice = "auto"
     cpu_slots: int | None = None
     threads: int | None = None  # per job; by default all physical cores of a CPU slot
-    instructions: Instructions = "avx2"
+    instructions: InstructionsChoice = "auto"
     sandbox: SandboxChoice = "auto"
     memory_bytes: int | None = None  # RAM for all jobs together; by default half of the machine's
     scratch: Path | None = None  # folder for checkpoints
@@ -59,7 +59,7 @@ async def open_local_slots(plan: SlotPlan) -> AsyncIterator[tuple[SlotSet, list[
     cores = None if plan.cpu_slots is None else _core_groups(plan, plan.cpu_slots)
     budget = HostBudget(plan.memory_bytes or default_memory_bytes(), 1, plan.scratch, plan.scratch_bytes)
     sandbox = await trio.to_thread.run_sync(choose_sandbox, plan.sandbox)
-    arithmetic = CpuSettings(plan.instructions, plan.threads or 1)
+    arithmetic = CpuSettings(choose_instructions(plan.instructions), plan.threads or 1)
     cpu_settings = WorkerSettings(sandbox, budget.memory_bytes, "cpu", arithmetic, scratch=plan.scratch)
     runners = list[ProcessRunner]()
     unusable = list[DeviceSlot]()

@@ -35,7 +35,7 @@ from .reachability import parse_public_address
 from .uplink import checked_uplink
 
 if TYPE_CHECKING:
-    from ..executor.device.determinism import DeviceChoice, Instructions
+    from ..executor.device.determinism import DeviceChoice, InstructionsChoice
     from ..executor.worker.sandbox import SandboxChoice
 
 
@@ -178,10 +178,10 @@ class ProviderConfig(PeerConfig):
         parse=lambda name: ComputeMode[name.upper().replace("-", "_")],
         group=Heading.HARDWARE,
     )
-    instructions: Instructions = setting(
-        "avx2",
-        "CPU instruction set for training jobs.",
-        type=click.Choice(["default", "avx2", "avx512"]),
+    instructions: InstructionsChoice = setting(
+        "auto",
+        "CPU instruction set for training jobs. `auto` is the fastest that the CPU has, and avx2 on Ray.",
+        type=click.Choice(["auto", "default", "avx2", "avx512"]),
         group=Heading.HARDWARE,
     )
     slots: int | None = setting(

@@ -17,7 +17,7 @@ from ..client.seeds import seeds
 from ..common.options import filled_from
 from ..dashboard.node import NodeObserver
 from ..executor.compute import NodeCompute
-from ..executor.device.determinism import CpuSettings
+from ..executor.device.determinism import CpuSettings, choose_instructions
 from ..executor.device.sensors import Sensors
 from ..executor.inprocess.simulated import SimulatedCompute
 from ..executor.local_slots import SlotPlan, open_local_slots
@@ -179,7 +179,7 @@ def _settings(config: ProviderConfig, peers: tuple[str, ...]) -> NodeSettings:
 
 
 def cpu_settings_of(config: ProviderConfig) -> CpuSettings:
-    return CpuSettings(config.instructions, config.threads or 1)
+    return CpuSettings(choose_instructions(config.instructions), config.threads or 1)
 
 
 @asynccontextmanager

@@ -24,7 +24,7 @@ import msgspec
 import trio
 
 from .. import __version__
-from ..executor.device.determinism import CpuSettings
+from ..executor.device.determinism import CpuSettings, choose_instructions
 from ..executor.local_slots import SlotPlan, open_local_slots
 from ..executor.ray_cluster.agent import MachineAgent
 from ..executor.ray_cluster.blob_cache import BlobCache
@@ -81,7 +81,7 @@ async def _serve(control: socket.socket, plan: SlotPlan, home: Path, folder: Pat
         nursery.cancel_scope.cancel()
 
     scratch = folder / "scratch"
-    cpu_settings = CpuSettings(plan.instructions, plan.threads or 1)
+    cpu_settings = CpuSettings(choose_instructions(plan.instructions), plan.threads or 1)
     async with plain_nursery() as nursery:
         nursery.start_soon(end_with_actor)
         async with open_local_slots(replace(plan, scratch=scratch)) as (slots, runners):

@@ -37,7 +37,7 @@ class DeviceSlot:
     reserved_ram_mb: int = 0  # reserved by open sessions
     reserved_vram_mb: int = 0
     failure: str = ""  # why it takes no jobs; empty while it works
-    also_computes: frozenset[bytes] = frozenset()  # fingerprints that it reproduces with another number of threads
+    also_computes: frozenset[bytes] = frozenset()  # fingerprints that it reproduces with other CPU settings
     runs_ranks: bool = True  # whether it can compute a job together with other slots
     capacity_mb: int = 0  # the device memory that a job could have if nothing else ran; 0 if it is unknown
     ram_capacity_mb: int = 0  # the RAM that a job could have then; 0 if it is unknown

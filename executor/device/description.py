@@ -9,7 +9,7 @@ from pathlib import Path
 
 import torch
 
-from .determinism import BIT_VARIABLES
+from .determinism import BIT_VARIABLES, INSTRUCTIONS, CpuSettings, Instructions
 from .gpus import driver_version
 
 CPU = torch.device("cpu")
@@ -19,7 +19,7 @@ def describe(device: torch.device) -> dict[str, str]:
     """Return the description of `device` from which its hardware fingerprint is computed."""
     description = {
         "torch": str(torch.__version__),
-        "torch_build": sha256(torch.__config__.show().encode()).hexdigest()[:16],
+        "torch_build": _build_digest(torch.__config__.show()),
         "machine": platform.machine(),
         "threads": str(torch.get_num_threads()),
         "flags": "deterministic,float32=highest",
@@ -28,6 +28,27 @@ def describe(device: torch.device) -> dict[str, str]:
     description |= {name.lower(): os.environ.get(name, "") for name in BIT_VARIABLES}
     description |= _describe_cuda(device) if device.type == "cuda" else _describe_cpu()
     return description
+
+
+def describe_instruction_sets(description: dict[str, str]) -> dict[Instructions, dict[str, str]]:
+    """Return what `description` would be in a process with each instruction set that is no newer than this one's."""
+    build = torch.__config__.show()
+    capability = torch.backends.cpu.get_cpu_capability()
+    descriptions = {}
+    for name in INSTRUCTIONS:
+        environment = CpuSettings(name).environment
+        changes = {variable.lower(): environment[variable] for variable in BIT_VARIABLES}
+        if capability.lower() in INSTRUCTIONS and platform.machine() == "x86_64":
+            changes["torch_build"] = _build_digest(build.replace(f"usage: {capability}", f"usage: {name.upper()}"))
+            changes["cpu_isa"] = name.upper()
+        descriptions[name] = {key: changes.get(key, value) for key, value in description.items()}
+        if name == description["aten_cpu_capability"]:
+            break
+    return descriptions
+
+
+def _build_digest(build: str) -> str:
+    return sha256(build.encode()).hexdigest()[:16]
 
 
 def _describe_cpu() -> dict[str, str]:

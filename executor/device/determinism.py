@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import platform
 from collections.abc import MutableMapping
-from dataclasses import dataclass, replace
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
@@ -21,12 +22,18 @@ if TYPE_CHECKING:
 
 DeviceChoice = Literal["auto", "cpu", "cuda"]
 Instructions = Literal["default", "avx2", "avx512"]
+InstructionsChoice = Literal["auto", Instructions]
 INSTRUCTIONS: dict[Instructions, tuple[str, str]] = {
     "default": ("SSE41", "COMPATIBLE"),
     "avx2": ("AVX2", "AVX2,STRICT"),
     "avx512": ("AVX512_CORE", "AVX512,STRICT"),
 }
 """Each instruction set's name in oneDNN and in MKL. `default` runs on every x86-64 CPU."""
+_CPU_FLAGS: dict[Instructions, set[str]] = {
+    "default": set(),
+    "avx2": {"avx2"},
+    "avx512": {"avx512f", "avx512bw", "avx512dq", "avx512vl"},
+}
 
 ENVIRONMENT = {
     "OMP_NUM_THREADS": "1",
@@ -49,11 +56,31 @@ ENVIRONMENT = {
 BIT_VARIABLES = ("ATEN_CPU_CAPABILITY", "ONEDNN_MAX_CPU_ISA", "MKL_CBWR", "CUBLAS_WORKSPACE_CONFIG")
 
 
+@cache
+def _cpu_flags() -> set[str] | None:
+    """Return the features of an x86-64 CPU under Linux, or None where they are unknown."""
+    if (platform.system(), platform.machine()) == ("Linux", "x86_64"):
+        with suppress(OSError), Path("/proc/cpuinfo").open() as lines:
+            return next((set(line.split()) for line in lines if line.startswith("flags")), None)
+    return None
+
+
+def supported_instructions() -> list[Instructions]:
+    """Return the instruction sets that this CPU runs, slowest first."""
+    flags = _cpu_flags() or _CPU_FLAGS["avx2"]
+    return [name for name, needed_flags in _CPU_FLAGS.items() if needed_flags <= flags]
+
+
+def choose_instructions(choice: InstructionsChoice = "auto") -> Instructions:
+    """Resolve `auto` to this CPU's fastest instruction set. AVX-512 can multiply twice as fast as AVX2."""
+    return supported_instructions()[-1] if choice == "auto" else choice
+
+
 @dataclass(frozen=True, slots=True)
 class CpuSettings:
     """The operator's CPU settings. Extra threads start only in workers, because the fork server must have none."""
 
-    instructions: Instructions = "avx2"
+    instructions: Instructions = field(default_factory=choose_instructions)
     threads: int = 1
 
     @property
@@ -70,10 +97,7 @@ class CpuSettings:
 
     def check(self) -> None:
         """Raise LocalError if this CPU lacks the instruction set, which would crash the worker."""
-        if (platform.system(), platform.machine()) != ("Linux", "x86_64") or self.instructions == "default":
-            return
-        flag = {"avx2": "avx2", "avx512": "avx512f"}[self.instructions]
-        if f" {flag} " not in Path("/proc/cpuinfo").read_text().replace("\n", " "):
+        if _cpu_flags() is not None and self.instructions not in supported_instructions():
             raise LocalError(
                 f"this CPU does not support the {self.instructions} instruction set",
                 field="instructions",
@@ -81,7 +105,7 @@ class CpuSettings:
             )
 
 
-DEFAULT_CPU_SETTINGS = CpuSettings()  # supported by x86 machines of the last ten years
+DEFAULT_CPU_SETTINGS = CpuSettings()
 
 
 def configure_environment(

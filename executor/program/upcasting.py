@@ -6,6 +6,7 @@ of `stored_weights`, autograd keeps the bf16 originals and not the float32 copie
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from functools import cache
 from typing import Any
@@ -26,6 +27,9 @@ def has_fast_bf16(device: torch.device) -> bool:
     """Return whether PyTorch has optimized bf16 products for this device and the pinned instruction set."""
     if device.type != "cpu":
         return True
+    lacks_instructions = torch.cpu._is_avx512_supported() and not torch.cpu._is_avx512_bf16_supported()
+    if lacks_instructions or os.environ.get("ONEDNN_MAX_CPU_ISA") == "AVX512_CORE":
+        return False  # oneDNN would emulate bf16, at a third of the speed of float32.
     return bool(torch.backends.mkldnn.is_available() and torch.ops.mkldnn._is_mkldnn_bf16_supported())  # type: ignore[no-untyped-call]
 
 

@@ -187,6 +187,7 @@ class WorkerService(Service):
         exit_on_stdin_close(False)
         limit_memory(self._memory_bytes + self._pool_threads * THREAD_STACK_BYTES, gpu=self._gpu)
         self._ready = Ready(hardware, str(self._device), "no", "yes" if self._uses_landlock else "no", forks=False)
+        self._ready = replace(self._ready, instruction_sets=description.describe_instruction_sets(hardware))
         if self._gpu:
             if NO_OWN_KERNELS in options:
                 registry.disable_kernels("they crashed an earlier worker")

@@ -15,6 +15,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.precision import PRECISIONS
 from ...protocol.slots import DeviceSlot
 from ..device.class_digest import class_digest
+from ..device.determinism import CpuSettings
 from ..device.gpus import free_vram_bytes, gpu_utilization
 from ..device.memory import host_memory
 from ..limits import SLOT_THREADS_MAX
@@ -73,10 +74,13 @@ class SlotCapacity:
         self._cores = cores
         self._fingerprint = class_digest(ready.description)
         self._threads = int(ready.description.get("threads", 1))
-        counts = range(1, SLOT_THREADS_MAX + 1)
-        self.threads_of = {class_digest(ready.description | {"threads": str(count)}): count for count in counts}
-        """Maps each fingerprint that this hardware can reproduce to its thread count."""
-        self._also_computes = frozenset(self.threads_of)
+        self.settings_of = {
+            class_digest(description | {"threads": str(count)}): CpuSettings(instructions, count)
+            for instructions, description in ready.instruction_sets.items()
+            for count in range(1, SLOT_THREADS_MAX + 1)
+        }
+        """Maps each fingerprint that this hardware can reproduce to its instruction set and thread count."""
+        self._also_computes = frozenset(self.settings_of)
         self._sessions = list[_Session]()
         self._reading: tuple[float, int, int | None] | None = None
         self._suspended = False

@@ -232,7 +232,7 @@ class ProcessRunner:
                 await runner.capacity.models.make_room_for_job()
         folder = self._settings.scratch
         contract_fingerprint = order.placement.fingerprint
-        fingerprint = contract_fingerprint if contract_fingerprint in self.capacity.threads_of else self._fingerprint
+        fingerprint = contract_fingerprint if contract_fingerprint in self.capacity.settings_of else self._fingerprint
         checkpoints = (
             KeptCheckpoints(folder, fingerprint).for_mode(order.mode) if folder is not None and order.job else None
         )
@@ -279,10 +279,10 @@ class ProcessRunner:
     def _worker_for(
         self, group: Sequence[ProcessRunner], fingerprint: bytes
     ) -> AbstractAsyncContextManager[WorkerPipe]:
-        """Use a warm worker, or start one if the job needs several slots or its contract's original thread count."""
+        """Use a warm worker, or start one if the job needs several slots or its contract's original CPU settings."""
         if fingerprint == self._fingerprint and len(group) == 1:
             return self._pool.worker()
-        arithmetic = replace(self._settings.arithmetic, threads=self.capacity.threads_of[fingerprint])
+        arithmetic = self.capacity.settings_of.get(fingerprint, self._settings.arithmetic)
         if len(group) > 1:
             return rank_worker([replace(runner._settings, arithmetic=arithmetic) for runner in group])
         return single_worker(replace(self._settings, arithmetic=arithmetic))

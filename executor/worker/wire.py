@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, Any
 
 import msgspec
@@ -23,6 +23,7 @@ from ...protocol.limits.verification import PERTURBED_RUNS_MAX, PIECE_BYTES
 from ...protocol.ports.compute import BatchDone, ComputeMode, Finding, TrialResult, WorkDone
 from ...protocol.tree import ShownState
 from ...protocol.units import Buffer
+from ..device.determinism import Instructions
 from ..device.failures import UnexplainedFailure
 from ..device.memory import GpuMemory
 from ..device.notices import MemoryNeed, Notice
@@ -56,6 +57,7 @@ class Ready:
     forks: bool  # True for a fork server, which takes no commands
     gpu: GpuMemory | None = None
     kernel_fallback: str = ""  # why hashing and random numbers run on the host despite a GPU
+    instruction_sets: dict[Instructions, dict[str, str]] = field(default_factory=dict)  # its description with each
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ import pytest
 import trio
 
 from cyxnode.executor.device import gpus
+from cyxnode.executor.device.determinism import supported_instructions
 from cyxnode.executor.local_slots import SlotPlan, open_local_slots
 from cyxnode.executor.worker import launch, pool, sandbox
 from cyxnode.executor.worker.budget import HostBudget
@@ -87,9 +88,10 @@ async def test_slots_that_could_take_no_job_are_refused(plan, said):
 
 @pytest.mark.gpu
 @two_cores
-async def test_a_replay_has_the_threads_of_its_contract_after_a_restart_with_other_slots(tmp_path, monkeypatch):
+async def test_a_replay_has_the_cpu_settings_of_its_contract_after_a_restart_with_other_slots(tmp_path, monkeypatch):
     order, started, start = replace(posted(epochs=1), job=b"job"), [], launch.start_worker
-    async with open_local_slots(SlotPlan("cpu", threads=2, scratch=tmp_path)) as (slots, _), slots.work(order) as work:
+    first_plan = SlotPlan("cpu", threads=2, instructions=supported_instructions()[-2], scratch=tmp_path)
+    async with open_local_slots(first_plan) as (slots, _), slots.work(order) as work:
         done, fingerprint = await work.work(ignore), slots.slots[0].fingerprint
     kept = list(tmp_path.iterdir())
     monkeypatch.setattr(launch, "start_worker", lambda path: started.append(path) or start(path))
@@ -99,6 +101,7 @@ async def test_a_replay_has_the_threads_of_its_contract_after_a_restart_with_oth
             async with slots.work(on(order, slots.slots[0].name, fingerprint=fingerprint)) as work:
                 assert (await work.repeat(done.units)).root == done.root
         assert (started[-1].device, started[-1].arithmetic.threads, list(tmp_path.iterdir())) == ("cpu", 2, kept)
+        assert started[-1].arithmetic.instructions == first_plan.instructions
 
 
 @pytest.mark.gpu
