@@ -13,6 +13,7 @@ This file uses the standard library only, so that it runs by itself before anyth
 from __future__ import annotations
 
 import argparse
+import ctypes
 import os
 import re
 import shlex
@@ -41,6 +42,12 @@ LLAMA_GPU_LIBRARIES = {
     "rocm-6.4.1": rb"libamdhip64[\w-]*\.so\.6",
     "rocm-7.2.4": rb"libamdhip64[\w-]*\.so\.7",
     "vulkan": rb"libvulkan[\w-]*\.so",
+}
+# The CUDA builds link these without bundling them. Each library comes after those that it needs.
+CUDA_LIBRARIES = ("cudart", "cublasLt", "cublas", "nccl")
+CUDA_PACKAGES = {
+    "cu128": ("nvidia-cuda-runtime-cu12==12.8.*", "nvidia-cublas-cu12==12.8.*"),
+    "cu132": ("nvidia-cuda-runtime==13.*", "nvidia-cublas==13.*"),
 }
 ELF_DYNAMIC_SECTION = 6
 INDEX_TIMEOUT_S = 10
@@ -246,11 +253,12 @@ def install_torch(choice: str, version: str, index: str, *, exact: bool) -> None
 # llama.cpp
 
 
-def choose_llama_build(gpus: NvidiaGpus | None) -> tuple[str, str]:
+def choose_llama_build(gpus: NvidiaGpus | None, torch_build: str | None = None) -> tuple[str, str]:
     """Return the build of xllamacpp that suits these GPUs, and the reason for the choice.
 
     A build has machine code for some GPUs, which runs on every driver of its major CUDA version. For other GPUs it has
-    PTX, which needs a driver at least as new as the build: 570 for CUDA 12.8.
+    PTX, which needs a driver at least as new as the build: 570 for CUDA 12.8, and 595 for 13.2. If both builds run, the
+    one with PyTorch's major CUDA version is chosen, because it can use PyTorch's libraries.
     """
     if gpus is None:
         return "cpu", "no NVIDIA driver was found"
@@ -258,7 +266,9 @@ def choose_llama_build(gpus: NvidiaGpus | None) -> tuple[str, str]:
     capabilities = set(gpus.capabilities)
     if min(capabilities, default=5) < 5:
         return "cpu", f"llama.cpp does not support GPUs of compute capability {min(capabilities)}"
-    if gpus.driver >= 580 and capabilities and capabilities <= {7.5, 8.6, 8.9, 12.0, 12.1}:
+    cuda_13_driver = 580 if capabilities <= {7.5, 8.6, 8.9, 12.0, 12.1} else 595
+    runs_cuda_13 = gpus.driver >= cuda_13_driver and min(capabilities, default=0) >= 7.5
+    if runs_cuda_13 and not (torch_build or "").startswith("cu12"):
         return "cu132", driver
     if gpus.driver >= 570 or (gpus.driver >= 525 and capabilities and capabilities <= {8.6, 8.9}):
         return "cu128", driver
@@ -295,10 +305,30 @@ def installed_llama_build() -> str | None:
     return next((build for build, pattern in LLAMA_GPU_LIBRARIES.items() if re.search(pattern, strings)), "cpu")
 
 
+def load_cuda_libraries() -> None:
+    """Load the CUDA libraries that xllamacpp links from NVIDIA's Python packages, where the linker does not look.
+
+    Call this before xllamacpp is loaded. Raises OSError if a library is damaged.
+    """
+    package = util.find_spec("xllamacpp")
+    if package is None or package.origin is None:
+        return
+    strings = b"".join(map(_dynamic_strings, Path(package.origin).parent.glob("*.so"))).decode(errors="replace")
+    for library in CUDA_LIBRARIES:
+        if name := re.search(rf"lib{library}\.so\.\d+", strings):
+            paths = [path for folder in sys.path if folder for path in Path(folder).glob(f"nvidia/*/lib/{name[0]}")]
+            if paths:
+                ctypes.CDLL(str(paths[0]))
+
+
 def llama_import_error() -> str:
     """Import xllamacpp in another process. Return why that fails, or an empty string if it works."""
-    program = "try: import xllamacpp\nexcept ImportError as error: print(error, end='')"
-    output = _output([sys.executable, "-P", "-c", program])
+    program = (
+        "import runpy, sys\n"
+        "try: runpy.run_path(sys.argv[1])['load_cuda_libraries'](); import xllamacpp\n"
+        "except (ImportError, OSError) as error: print(error, end='')"
+    )
+    output = _output([sys.executable, "-P", "-c", program, __file__])
     return "it crashes or hangs when it is imported" if output is None else output
 
 
@@ -322,6 +352,12 @@ def _install_llama_build(build: str, version: str, index: str, *, quiet: bool = 
     return _pip_install(*arguments, quiet=quiet) and installed_llama_build() == build
 
 
+def _has_cuda_packages(build: str) -> bool:
+    """Return whether the libraries of a CUDA build are installed, as they are with a PyTorch of the same CUDA major."""
+    installed = {package_name(package.metadata["Name"] or "") for package in metadata.distributions()}
+    return installed >= set(map(package_name, CUDA_PACKAGES[build]))
+
+
 def install_llama(choice: str, version: str, index: str) -> None:
     """Install xllamacpp, the package of llama.cpp.
 
@@ -334,11 +370,15 @@ def install_llama(choice: str, version: str, index: str) -> None:
     elif previous_build in LLAMA_GPU_LIBRARIES:
         build, reason = str(previous_build), "it is installed"
     else:
-        build, reason = choose_llama_build(find_nvidia_gpus())
+        build, reason = choose_llama_build(find_nvidia_gpus(), installed_torch_build())
     print(f"llama.cpp: the {build} build ({reason}).", flush=True)
     has_fallback = choice == "auto" and build != "cpu"
     if _install_llama_build(build, version, index, quiet=has_fallback):
-        if not (import_error := llama_import_error()):
+        import_error = llama_import_error()
+        if build in CUDA_PACKAGES and import_error and not _has_cuda_packages(build):
+            _pip_install("--no-deps", "--only-binary", ":all:", *CUDA_PACKAGES[build])
+            import_error = llama_import_error()
+        if not import_error:
             return
         problem = f"the {build} build of llama.cpp does not load here: {import_error}"
         fix = llama_library_fix(import_error)
@@ -388,9 +428,10 @@ def complete_environment(options: argparse.Namespace) -> None:
         dependencies = [text for text in dependencies if package_name(text) != "torch"]
     else:
         install_torch(options.torch, pins["torch"], options.torch_index.rstrip("/"), exact=options.exact)
-    if wants_llama(options):
-        install_llama(options.llama, pins["xllamacpp"], options.llama_index.rstrip("/"))
+    llama_version = pins["xllamacpp"] if wants_llama(options) else ""
+    if llama_version:
         dependencies += requirements("cyxnode", "llama")
+        dependencies = [text for text in dependencies if package_name(text) != "xllamacpp"]
     if not options.exact:
         for installed in metadata.distributions():
             pins.pop(package_name(installed.metadata["Name"] or ""), None)
@@ -407,6 +448,8 @@ def complete_environment(options: argparse.Namespace) -> None:
         rest += [text for text in requirements("libp2p") if package_name(text) not in SKIPPED_REQUIREMENTS]
         if not _pip_install(*common, *rest):
             raise InstallError("pip could not install the dependencies", fix="see its message above")
+    if llama_version:  # This comes last, because a CUDA build loads only with PyTorch's dependencies.
+        install_llama(options.llama, llama_version, options.llama_index.rstrip("/"))
 
 
 def prepare_page() -> None:

@@ -16,7 +16,13 @@ from ...executor.local_slots import SlotPlan
 from ...executor.serving.backends.llama import LlamaInference
 from ...executor.serving.backends.llama_cpp.options import ANY_GPU, GpuDevice
 from ...executor.serving.backends.placement import ModelPlacement
-from ...install import choose_llama_build, find_nvidia_gpus, installed_llama_build, llama_library_fix
+from ...install import (
+    choose_llama_build,
+    find_nvidia_gpus,
+    installed_llama_build,
+    installed_torch_build,
+    llama_library_fix,
+)
 from ...protocol.errors import ExecutionFailed, LocalError
 
 DRM_FOLDER = Path("/sys/class/drm")
@@ -86,7 +92,7 @@ async def find_model_device(plan: SlotPlan) -> ModelDevice:
 def _gpu_build_fix() -> str:
     """Return how to install llama.cpp for this machine's GPU, or an empty string if it has none."""
     if gpus := find_nvidia_gpus():
-        build, reason = choose_llama_build(gpus)
+        build, reason = choose_llama_build(gpus, installed_torch_build())
         return f"{reason}: {extra_command('llama')}" if build == "cpu" else installer_command("--llama", build)
     for path in DRM_FOLDER.glob("card*/device/mem_info_vram_total"):  # AMD's driver provides this file
         with suppress(OSError, ValueError):

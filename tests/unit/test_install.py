@@ -122,6 +122,7 @@ def test_pip_installs_the_chosen_build_and_an_index_without_it_leaves_the_old_on
         (None, "cpu"),
         (NvidiaGpus(580, (7.5, 12.0)), "cu132"),
         (NvidiaGpus(580, (8.0,)), "cu128"),  # this driver cannot compile the PTX of CUDA 13.2
+        (NvidiaGpus(595, (8.0,)), "cu132"),
         (NvidiaGpus(580, (8.6, 6.1)), "cu128"),
         (NvidiaGpus(591), "cu128"),
         (NvidiaGpus(570, (12.0,)), "cu128"),
@@ -132,7 +133,8 @@ def test_pip_installs_the_chosen_build_and_an_index_without_it_leaves_the_old_on
     ],
 )
 def test_the_build_of_llama_cpp_suits_driver_and_gpus(gpus, build):
-    assert install.choose_llama_build(gpus)[0] == build
+    assert install.choose_llama_build(gpus, "cu130")[0] == build
+    assert install.choose_llama_build(gpus, "cu126")[0] == build.replace("cu132", "cu128")
 
 
 @pytest.mark.parametrize(
@@ -159,7 +161,7 @@ def write_llama_wheel(index, library, *, version="1.0", import_error=""):
     folder = index / "xllamacpp"
     folder.mkdir(parents=True, exist_ok=True)
     link = ["cc", "-shared", "-nostdlib", "-Wl,--no-as-needed"]
-    subprocess.run([*link, "-x", "c", os.devnull, "-o", library], cwd=folder, check=True)
+    subprocess.run([*link, f"-Wl,-soname,{library}", "-x", "c", os.devnull, "-o", library], cwd=folder, check=True)
     subprocess.run([*link, library, "-o", "extension"], cwd=folder, check=True)
     path = folder / f"xllamacpp-{version}-py3-none-any.whl"
     info = f"xllamacpp-{version}.dist-info"
@@ -172,6 +174,21 @@ def write_llama_wheel(index, library, *, version="1.0", import_error=""):
     with (folder / "index.html").open("a") as page:
         page.write(f'<!DOCTYPE html><a href="{path.name}#sha256={hashlib.sha256(path.read_bytes()).hexdigest()}">w</a>')
     return path
+
+
+@pytest.mark.long
+def test_a_cuda_build_of_llama_cpp_loads_with_the_libraries_of_pytorch(tmp_path, monkeypatch):
+    library = "libcublas.so.99"  # no installed toolkit has this version
+    wheel = write_llama_wheel(tmp_path / "index", library)
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(tmp_path)
+    (tmp_path / "xllamacpp/__init__.py").write_text("import ctypes; ctypes.CDLL(__path__[0] + '/xllamacpp.abi3.so')")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    assert library in install.llama_import_error()
+    os.renames(wheel.with_name(library), tmp_path / "nvidia/cu99/lib" / library)
+    assert install.llama_import_error() == ""
+    script = "from cyxnode.executor.serving.backends.llama_cpp.startup import import_library; import_library()"
+    subprocess.run([sys.executable, "-c", script], check=True, timeout=HANG_S)
 
 
 @pytest.mark.slow

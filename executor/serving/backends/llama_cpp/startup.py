@@ -8,7 +8,7 @@ import re
 import secrets
 from typing import Any
 
-from .....install import llama_library_fix
+from .....install import llama_library_fix, load_cuda_libraries
 from .....protocol.causes import shortened
 from .....protocol.errors import ExecutionFailed
 from ....limits import WORKER_FILE_BYTES_MAX
@@ -29,8 +29,9 @@ _GPU_BUFFER = re.compile(r"\b(?:CUDA|Vulkan|ROCm)\d+ +[\w ]+ buffer size = +([\d
 def import_library() -> Any:
     """Import `xllamacpp`, with the extra back end that GGML_BACKEND_PATH names. Raises ExecutionFailed."""
     try:
+        load_cuda_libraries()
         import xllamacpp
-    except ImportError as error:
+    except (ImportError, OSError) as error:
         fix = llama_library_fix(str(error)) or "run cyxnode doctor"
         raise ExecutionFailed(f"llama.cpp does not start: {error}", fix=fix) from None
     if backend_path := os.environ.get("GGML_BACKEND_PATH"):
