@@ -7,6 +7,7 @@ converts that into a price. The duration assumes the slowest node that serves th
 from __future__ import annotations
 
 import os
+import re
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -98,6 +99,10 @@ class ModelProviders:
     def max_concurrency(self) -> int:
         """The number of conversations that all nodes together can serve concurrently."""
         return sum(offer.at_once for offer in self.nodes.values())
+
+    def quantisation_on(self, worker: NodeId) -> str:
+        """Return the quantisation that a worker has announced, with only the characters that such a name has."""
+        return re.sub(r"[^A-Za-z0-9_.-]", "", self.nodes.get(worker, self.offer).quantisation)
 
     def verifiers_of(self, worker: NodeId) -> frozenset[NodeId]:
         """Return the other nodes that can verify a worker's responses, because they run the same engine."""

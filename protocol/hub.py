@@ -22,6 +22,8 @@ from .units import Bytes32
 _SEGMENT = r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}"  # never ".", "..", or anything that a URL would interpret
 REPOSITORY_PATTERN = rf"^{_SEGMENT}(/{_SEGMENT})?\Z"
 PATH_PATTERN = rf"^({_SEGMENT}/){{0,4}}{_SEGMENT}\.safetensors\Z"
+GGUF_PATH_PATTERN = rf"^({_SEGMENT}/){{0,4}}{_SEGMENT}\.gguf\Z"
+GGUF_TAG_PATTERN = rf"^({_SEGMENT}/){{0,4}}{_SEGMENT}\Z"
 StoredType = Literal["float32", "bfloat16", "float16"]
 _RAW_CID = b"\x01\x55\x12\x20"  # version 1, raw bytes, a SHA-256 of 32 bytes
 GATED = "bgated"  # the prefix of a gated file's name; no real CID begins with it

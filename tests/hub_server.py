@@ -77,7 +77,10 @@ class _Handler(BaseHTTPRequestHandler):
         self._send(path)
 
     def _list(self, repository: str, *, as_tree: bool) -> None:
-        files = {path.name: path.read_bytes() for path in (self.server.folder / repository).iterdir()}
+        folder = self.server.folder / repository
+        if not folder.is_dir():
+            return self._headers(404, 0, {"X-Error-Code": "RepoNotFound"})
+        files = {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
         tree = [
             {"type": "file", "path": name, "size": len(data), "oid": hashlib.sha256(data).hexdigest()}
             for name, data in files.items()

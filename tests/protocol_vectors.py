@@ -20,6 +20,7 @@ ADDITIONS_PATH = TESTS / "vectors" / "additions.json"
 ADDED_FIELDS = {
     ("ApprovedClaim", "acceptance"),
     ("ShowRequest", "offset"),
+    ("HubModel", "gguf"),
     ("LoraAdapter", "nf4_experts"),
     *(("InferTask", name) for name in ("tools", "tool_choice", "single_call", "date")),
     *(("Turn", name) for name in ("reasoning", "calls", "call_id", "name", "images")),

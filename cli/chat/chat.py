@@ -166,6 +166,8 @@ class _Chat:
         task = self.options.task(self.pending_prompt or "?", tuple(history.turns), self.images)
         async with connector.connect(remaining_budget, task) as (providers, conversation):
             self.conversations.append(conversation)
+            quantisation = providers.quantisation_on(conversation.contract.worker)
+            click.echo(f"quantisation {quantisation}, context of {providers.context:,} tokens", err=True)
             history.context = providers.context
             history.image_tokens = providers.offer.image_tokens or 0
             self.is_connected = True

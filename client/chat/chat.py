@@ -37,6 +37,7 @@ class ChatResponse:
     generated_tokens: int
     cost_micro_cyx: int
     node: str
+    quantisation: str = ""
 
     def __str__(self) -> str:
         return self.text
@@ -73,7 +74,8 @@ def chat(
     """Ask a model on the network, and return its `ChatResponse`. Jurors do not verify it.
 
     `model` is an adapter's folder, a fine-tuning's id or run name, a served model, or on a members' network OWNER/NAME
-    on Hugging Face. Add ":checkpoint-STEP" or ":base" to a folder or a job for its checkpoint or its base model.
+    or hf.co/OWNER/NAME:TAG on Hugging Face. Add ":checkpoint-STEP" or ":base" to a folder or a job for its checkpoint
+    or its base model.
     `messages` is a prompt, or a list of dicts with "role" and "content" that ends with the user's. `images` are files
     for that last message. `thinking` switches a reasoning model's reasoning on or off.
 
@@ -140,4 +142,5 @@ async def _respond(
         generated_tokens=response.generated_tokens,
         cost_micro_cyx=earned(conversation.contract.terms, conversation.usage.units),
         node=base58(conversation.contract.worker),
+        quantisation=providers.quantisation_on(conversation.contract.worker),
     )

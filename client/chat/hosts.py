@@ -205,10 +205,11 @@ class Hosts:
         fix = "ask a node's owner to upgrade cyxnode"
         if not candidates:
             raise LocalError("nodes of release 0.4 serve only the models that their owners add", field="model", fix=fix)
-        if model.source.adapter is not None and model.source.adapter.nf4_experts:
+        if model.source.gguf or (model.source.adapter is not None and model.source.adapter.nf4_experts):
             candidates = {node: offer for node, offer in candidates.items() if runs_0_6(offer)}
             if not candidates:
-                raise LocalError("its NF4 experts need a node of release 0.6.0", field="model", fix=fix)
+                need = "a published GGUF needs" if model.source.gguf else "its NF4 experts need"
+                raise LocalError(f"{need} a node of release 0.6.0", field="model", fix=fix)
         if not self.service.party.policy.downloads_on_request:
             await self.service.funds.open_escrow()
         return candidates

@@ -10,7 +10,9 @@ import trio
 
 from ...common.screen import print_notes
 from ...common.text import plain
+from ...executor.gguf.published import parse_published
 from ...frontend.finetuning.settings import CONFIG
+from ...protocol.errors import LocalError
 from ...protocol.hub import REPOSITORY_PATTERN
 from ...protocol.messages.hosting import HubModel
 from ...scheduler.buyer.auction.sellers import Sellers
@@ -42,9 +44,16 @@ def read_folder(text: str) -> HostedModel:
     return name.select(read_adapter(_folder_of(name), text))
 
 
-def hub_model(text: str) -> HostedModel | None:
-    """Return the hub model that a text of the form OWNER/NAME stands for, or None for any other text."""
-    return HostedModel(text, HubModel(repository=text)) if "/" in text and re.match(REPOSITORY_PATTERN, text) else None
+def hub_model(text: str, *, has_members: bool) -> HostedModel | None:
+    """Return the hub model that OWNER/NAME or hf.co/OWNER/NAME:TAG stands for, or None. Raises LocalError."""
+    if (published := parse_published(text)) is None:
+        is_repository = has_members and "/" in text and re.match(REPOSITORY_PATTERN, text)
+        return HostedModel(text, HubModel(repository=text)) if is_repository else None
+    if not has_members:
+        problem = f"no node serves {text}, and nodes download a published GGUF only on a members' network"
+        raise LocalError(problem, field="model", fix=f"have a provider run: cyxnode models add NAME --from {text}")
+    repository, tag = published
+    return HostedModel(text, HubModel(repository=repository, gguf=tag.upper()))
 
 
 async def resolve_model(
@@ -81,7 +90,7 @@ async def _unserved_model(session: JobSession, name: AdapterName) -> HostedModel
         return await job_adapter(session, job_log, name)
     if await trio.to_thread.run_sync(os.path.exists, name.source):
         return _with_job(session, await trio.to_thread.run_sync(read_folder, name.text))
-    return hub_model(name.text) if session.service.party.policy.downloads_on_request else None
+    return hub_model(name.text, has_members=session.service.party.policy.downloads_on_request)
 
 
 def _is_adapter(name: AdapterName) -> bool:

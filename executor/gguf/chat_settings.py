@@ -21,12 +21,14 @@ class _GenerationConfig(msgspec.Struct, frozen=True):
     eos_token_id: int | list[int] | None = None
 
 
-def chat_settings(folder: Path, vocabulary_size: int, adapter: LoraAdapter | None) -> ChatSettings:
+def chat_settings(
+    folder: Path, vocabulary_size: int, adapter: LoraAdapter | None, *, needs_template: bool = True
+) -> ChatSettings:
     """Return the settings for the model in `folder`. Raises LocalError for an unknown token or a missing template."""
     texts = read_token_texts(folder, vocabulary_size)
     special = SpecialVocab(folder, n_vocab=vocabulary_size)
     template = (adapter.chat_template if adapter else "") or _default_template(special)
-    if not template:
+    if needs_template and not template:
         fix = "use an instruction-tuned model (Instruct, Chat), or put a chat_template.jinja into the adapter's folder"
         raise LocalError("it has no chat template", field="from", fix=fix)
     stop_tokens = [token_id for token_id in _configured_stops(folder) if token_id in texts][:STOP_TOKENS_MAX]

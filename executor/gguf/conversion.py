@@ -48,6 +48,7 @@ class ConversionJob(msgspec.Struct, frozen=True):
     nf4: Precision | None = None
     omits_bos: bool = False  # see `ChatSettings`
     nf4_experts: bool = False
+    needs_template: bool = True  # False while an adapter that may bring a chat template is still being trained
 
 
 class ChatSettings(msgspec.Struct, frozen=True):

@@ -55,7 +55,11 @@ def convert(job: ConversionJob, folder: Path, inputs: Sequence[memoryview], outp
     sizes = tuple(len(header) + tensor_bytes(weights, quantisation) for quantisation in SERVED_QUANTISATIONS)
     if isinstance(architecture, EncoderShape):
         return ConversionReport(sizes)
-    return ConversionReport(sizes, chat_settings(folder, architecture.vocab_size, job.adapter), bool(weights.updates))
+    return ConversionReport(
+        sizes,
+        chat_settings(folder, architecture.vocab_size, job.adapter, needs_template=job.needs_template),
+        bool(weights.updates),
+    )
 
 
 def main(folder: str) -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 
-from huggingface_hub import snapshot_download
+from huggingface_hub import HfApi, snapshot_download
 from huggingface_hub.errors import (
     DryRunError,
     GatedRepoError,
@@ -34,7 +34,7 @@ def fetch_repository(repository: str, patterns: list[str], on_progress: Callable
     LocalError, or TransientError if the files are neither cached nor reachable.
     """
     route_hugging_face()
-    try:
+    with _translate_hub_errors(repository):
         download_bytes = _download_size(repository, patterns)
         if download_bytes > MODEL_FILE_MAX_BYTES:
             raise LocalError(f"{repository} has {download_bytes} bytes", field="from", fix="use a smaller model")
@@ -44,6 +44,19 @@ def fetch_repository(repository: str, patterns: list[str], on_progress: Callable
             )
         with nullcontext() if sys.stderr.isatty() else disable_progress_bars():
             return Path(snapshot_download(repository, allow_patterns=patterns))
+
+
+def list_files(repository: str) -> list[str]:
+    """Return the paths of a repository's files. Raises LocalError or TransientError."""
+    route_hugging_face()
+    with _translate_hub_errors(repository):
+        return list(HfApi().list_repo_files(repository))
+
+
+@contextmanager
+def _translate_hub_errors(repository: str) -> Iterator[None]:
+    try:
+        yield
     except GatedRepoError:
         fix = f"accept its terms on https://huggingface.co/{repository}, then: hf auth login"
         raise LocalError(f"{repository} is a gated repository", field="from", fix=fix) from None

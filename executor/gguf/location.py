@@ -8,6 +8,7 @@ from pathlib import Path
 
 from ...common.hints import extra_command
 from ...protocol.errors import LocalError
+from .published import parse_published, select_files
 from .shards import shard_names
 
 K_QUANTS = ("Q6_K", "Q5_K_M", "Q4_K_M")
@@ -33,19 +34,20 @@ def gguf_file(
 ) -> Path:
     """Return the GGUF file for `source`, downloading and converting it if necessary.
 
-    `source` is a local file, a local `transformers` folder, or OWNER/NAME or OWNER/NAME/FILE.gguf on Hugging Face.
+    `source` is a local file, a local `transformers` folder, OWNER/NAME, OWNER/NAME/FILE.gguf or hf.co/OWNER/NAME:TAG.
     Converted files go to `cache_folder`, and slow steps are announced to `on_progress`. Raises LocalError, or
     TransientError if huggingface.co does not answer.
     """
     local_path = Path(source).expanduser()
     if local_path.is_file():
         return local_path
-    match = _REPOSITORY.fullmatch(source)
+    published = None if local_path.is_dir() else parse_published(source, "from")
+    match = _REPOSITORY.fullmatch(published[0] if published else source)
     if not local_path.is_dir() and match is None:
         fix = "give a GGUF file, a folder, or a Hugging Face repository as OWNER/NAME"
         raise LocalError(f"{source[:200]} does not exist", field="from", fix=fix)
     try:
-        from .fetching import fetch_repository
+        from .fetching import fetch_repository, list_files
         from .weights import WEIGHTS
         from .writing import CONFIG_FILES, check_convertible, convert_cached
     except ImportError as error:
@@ -54,6 +56,8 @@ def gguf_file(
         return convert_cached(local_path, local_path.resolve().name, cache_folder, quantisation)
     assert match is not None
     repository, file = match.groups()
+    if published is not None:
+        file = select_files(repository, list_files(repository), published[1])[0]
     if file is None:
         # a model that cannot be served is refused before its weights are downloaded
         check_convertible(fetch_repository(repository, CONFIG_FILES, on_progress))

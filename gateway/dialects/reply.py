@@ -260,6 +260,7 @@ def billing_metadata(*responses: CompletedResponse) -> dict[str, str]:
         "worker": ", ".join(dict.fromkeys(base58(response.worker) for response in responses)),
         "cost": format_cyx(MicroCyx(cost)),
         "receipt": ", ".join(response.receipt for response in responses),
+        "quantisation": ", ".join(dict.fromkeys(response.quantisation for response in responses)),
         **usd,
     }
 

@@ -125,14 +125,14 @@ class Market:
 
     async def _find_on_hub(self, name: str) -> ModelProviders | None:
         name, sellers = self._split_node(name)
-        if (model := hub_model(name)) is None or not self.service.party.policy.downloads_on_request:
-            return None
-        providers = self._hosted(model, sellers)
-        if not providers.nodes:
-            try:
+        try:
+            if (model := hub_model(name, has_members=self.service.party.policy.downloads_on_request)) is None:
+                return None
+            providers = self._hosted(model, sellers)
+            if not providers.nodes:
                 await self.hosts.check(model, providers.sellers)
-            except LocalError as error:
-                raise Refused(404, error.message, field="model", fix=error.fix) from None
+        except LocalError as error:
+            raise Refused(404, error.message, field="model", fix=error.fix) from None
         return providers
 
     def _hosted(self, model: HostedModel, sellers: Sellers) -> ModelProviders:

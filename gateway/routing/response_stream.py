@@ -60,6 +60,7 @@ class CompletedResponse:
     usd_per_cyx: float = 0.0  # the configured exchange rate, or 0
     logprobs: tuple[TokenLogprobs, ...] = ()  # includes tokens that were removed from the text
     receipt: str = ""  # the receipt's id
+    quantisation: str = ""  # of the model that answered
     signed: bytes = b""  # the worker's Answered, in its envelope
     first_text_ns: int = 0  # time.monotonic_ns() when the first text reached a `ReplyApp`, or 0
     reasoning: str = ""

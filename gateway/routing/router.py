@@ -164,7 +164,8 @@ class Router:
                         task,
                         answer,
                     )
-                return _build_response(connection, answer, stream, self.market.usd_per_cyx)
+                response = _build_response(connection, answer, stream, self.market.usd_per_cyx)
+                return replace(response, quantisation=providers.quantisation_on(connection.worker))
         workers_text = "1 worker has" if len(failed_workers) == 1 else f"{len(failed_workers)} workers have"
         raise TransientError(f"{workers_text} failed in {attempts} attempts; the last error: {cause}")
 

@@ -6,8 +6,8 @@ blobs of the node's store, so they share its quota and its eviction with the wei
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -20,9 +20,10 @@ from ...executor.limits import GGUF_HEADER_MAX_BYTES
 from ...executor.serving.models.hosted import HostedFiles, ModelSize, fit_model
 from ...executor.serving.models.registry import ModelRegistry
 from ...executor.worker.sandbox import SandboxChoice
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError, TransientError
-from ...protocol.limits.hosting import BASE_DOWNLOADS_MAX, HOSTING_POLL_S
+from ...protocol.limits.hosting import BASE_DOWNLOADS_MAX, HOSTED_MAX, HOSTING_POLL_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S, QUEUED_UPLOAD_MIN_BYTES_PER_S
 from ...protocol.messages.hosting import HostState, HostStatus, HubModel, LoraAdapter, adapter_job
@@ -48,6 +49,8 @@ class Resources:
     conversion_lock: trio.Lock = field(default_factory=trio.Lock)  # one base model at a time
     check_lock: trio.Lock = field(default_factory=trio.Lock)  # one tokenizer or adapter at a time
     downloads: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(BASE_DOWNLOADS_MAX))
+    verified_bases: BoundedDict[str, BlobFile] = field(default_factory=lambda: BoundedDict(HOSTED_MAX))
+    """The conversions that this process has hashed, by CID. Hashing one takes longer than loading it."""
 
     def missing_bytes(self, model: HubModel, repository: Repository) -> int:
         """Return how much of a base model would have to be downloaded."""
@@ -113,12 +116,9 @@ class Preparation:
                     self._upload_paths = [await self._receive(adapter)]
                 self._enter("checking")
                 async with self.resources.check_lock:
-                    header_path = await self._make_plan(folder)
+                    header_path = await self._make_plan(folder, ConversionJob("plan", self._shards, adapter))
                     adapter_file = await self._convert_adapter(folder, adapter) if adapter else None
-                size = await fit_model(self.resources.registry, header_path, self._plan, len(adapter_file or ()))
-                name = conversion_name(self.model, self.repository, size.quantisation, self._plan.chat.omits_bos)
-                self._base_name = cache_name(name, self.key) if self._plan.merges_adapter else name
-                base = await self._cached_base() or await self._make_base(folder, size)
+                base, size = await self._fitted_base(folder, header_path, len(adapter_file or ()))
             finally:
                 if adapter is not None:
                     self.allowance.spend(self._upload.blobs.stored_bytes(adapter.weights))
@@ -181,9 +181,8 @@ class Preparation:
         upload.blobs.expire(adapter.weights, 0)  # Only the pin keeps it, so it does not survive a crash.
         return _file_of(await upload.blobs.lend(adapter.weights)).path
 
-    async def _make_plan(self, folder: Path) -> Path:
+    async def _make_plan(self, folder: Path, job: ConversionJob) -> Path:
         """Check the model and the adapter, and return a file with the model's GGUF header."""
-        job = ConversionJob("plan", self._shards, self.model.adapter)
         conversion = Conversion(self.resources.sandbox, folder, job, self._upload_paths)
         header_path = folder / "header.gguf"
         header_path.write_bytes(b"".join([piece async for piece in conversion.output(GGUF_HEADER_MAX_BYTES)]))
@@ -198,6 +197,13 @@ class Preparation:
         self.pin()
         return _file_of(await self.resources.data.store.lend(self._adapter_cid))
 
+    async def _fitted_base(self, folder: Path, header_path: Path, adapter_bytes: int) -> tuple[BlobFile, ModelSize]:
+        """Return the base model in the quantisation that fits the device, converting it unless it is cached."""
+        size = await fit_model(self.resources.registry, header_path, self._plan, adapter_bytes)
+        name = conversion_name(self.model, self.repository, size.quantisation, self._plan.chat.omits_bos)
+        self._base_name = cache_name(name, self.key) if self._plan.merges_adapter else name
+        return await self._cached_base() or await self._make_base(folder, size), size
+
     async def _cached_base(self) -> BlobFile | None:
         data = self.resources.data
         self._base_cid = data.store.resolve(self._base_name)
@@ -207,11 +213,22 @@ class Preparation:
         if not self._plan.merges_adapter:
             mark_used(data, self._base_cid)
         self._enter("loading")
-        blob = await data.store.lend(self._base_cid)
-        return None if blob is None else _file_of(blob)
+        verified_bases = self.resources.verified_bases
+        if (base := verified_bases.get(self._base_cid)) is None or not base.path.exists():
+            if (blob := await data.store.lend(self._base_cid)) is None:
+                return None
+            base = verified_bases[self._base_cid] = _file_of(blob)
+        return base
 
     async def _make_base(self, folder: Path, size: ModelSize) -> BlobFile:
-        """Download and convert the base model. A job that needs the disk space of the weights interrupts this."""
+        async with self._downloaded_weights(size.file_bytes):
+            self._enter("waiting")
+            async with self.resources.conversion_lock:
+                return await self._cached_base() or await self._convert_base(folder, size)
+
+    @asynccontextmanager
+    async def _downloaded_weights(self, conversion_bytes: int) -> AsyncIterator[None]:
+        """Download the repository's weights, and hold them. A job that needs their disk space interrupts the block."""
         resources = self.resources
         weights = resources.data.weights
         self._enter("waiting")
@@ -219,37 +236,41 @@ class Preparation:
             try:
                 if weights.missing_bytes(self.repository.files):
                     async with resources.downloads:
-                        await self._download(size, preemption)
+                        await self._download(conversion_bytes, preemption)
                 else:
-                    await self._download(size, preemption)
-                self._enter("waiting")
-                async with resources.conversion_lock:
-                    return await self._cached_base() or await self._convert_base(folder, size)
+                    await self._download(conversion_bytes, preemption)
+                yield
+                return
             finally:
                 weights.release(self.key)
         raise TransientError("a job needs the disk space of the base model: retry when it has ended")
 
-    async def _download(self, size: ModelSize, preemption: trio.CancelScope) -> None:
+    async def _download(self, conversion_bytes: int, preemption: trio.CancelScope) -> None:
         data = self.resources.data
         check_allowance(self.allowance)
         data.weights.reserve(self.key, self.repository.files, preemption=preemption)
-        if not data.weights.reservations[self.key].granted.is_set() or data.store.room() < size.file_bytes:
-            needed_mb = -(-(self.repository.weight_bytes + size.file_bytes) // MICRO)
+        if not data.weights.reservations[self.key].granted.is_set() or data.store.room() < conversion_bytes:
+            needed_mb = -(-(self.repository.weight_bytes + conversion_bytes) // MICRO)
+            need = "and its conversion need" if conversion_bytes else "needs"
             raise LocalError(
-                f"{self.repository.name} and its conversion need {needed_mb} MB of disk, which the node lacks",
+                f"{self.repository.name} {need} {needed_mb} MB of disk, which the node lacks",
                 fix="choose a smaller model, or ask the node's owner to free space or raise --max-disk",
             )
         self._enter("downloading", self.repository.weight_bytes)
         token = on_received.set(self.allowance.spend)
         try:
-            await data.weights.fetch(self.key, self.repository.files, size.file_bytes)
+            await data.weights.fetch(self.key, self.repository.files, conversion_bytes)
         finally:
             on_received.reset(token)
 
-    async def _convert_base(self, folder: Path, size: ModelSize) -> BlobFile:
+    async def _lend_weights(self) -> list[BlobFile]:
         data = self.resources.data
+        return [_file_of(await data.hub.lend(file, data.store, data.wire.clock, ())) for file in self.repository.files]
+
+    async def _convert_base(self, folder: Path, size: ModelSize) -> BlobFile:
+        self._before_write(size.file_bytes)
         self._enter("converting", size.file_bytes)
-        blobs = [await data.hub.lend(file, data.store, data.wire.clock, ()) for file in self.repository.files]
+        blobs = await self._lend_weights()
         adapter = self.model.adapter
         is_private = self._plan.merges_adapter  # A shared file is made without any of the buyer's bytes.
         job = ConversionJob(
@@ -261,7 +282,7 @@ class Preparation:
             nf4_experts=bool(adapter and adapter.nf4_experts),
             omits_bos=self._plan.chat.omits_bos,
         )
-        paths = [_file_of(blob).path for blob in blobs] + (self._upload_paths if is_private else [])
+        paths = [blob.path for blob in blobs] + (self._upload_paths if is_private else [])
         conversion = Conversion(self.resources.sandbox, folder, job, paths)
         await self._store(self._base_name, conversion, size.file_bytes)
         return _file_of(await self._cached_base())
@@ -274,10 +295,14 @@ class Preparation:
     async def _metered(self, conversion: Conversion, max_bytes: int) -> AsyncGenerator[bytes, None]:
         async with aclosing(conversion.output(max_bytes)) as pieces:
             async for piece in pieces:
+                self._before_write(self._total_bytes - self._done_bytes)
                 self._done_bytes = min(self._total_bytes, self._done_bytes + len(piece))
                 self.allowance.spend(len(piece))
                 yield piece
                 await self._wait_while_paused()
+
+    def _before_write(self, remaining_bytes: int) -> None:
+        """Raise to abandon a conversion. One that a buyer has requested always continues, and may evict the cache."""
 
     async def _wait_while_paused(self) -> None:
         """Stop reading during the owner's pause, so that the full pipe suspends the converter."""

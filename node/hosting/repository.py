@@ -10,13 +10,14 @@ import re
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import msgspec
 import trio
 from msgspec import UNSET
 
 from ...executor.gguf.folder import CONFIG_FILES, GENERATION_CONFIG
+from ...executor.gguf.published import select_files
 from ...executor.limits import WEIGHTS_HEADER_MAX_BYTES
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import LocalError
@@ -34,8 +35,9 @@ if TYPE_CHECKING:
 T = TypeVar("T", bound=msgspec.Struct)
 _WEIGHTS = "model.safetensors"
 _CONFIG_MAX_BYTES = 1024**2
+_LISTING_MAX_BYTES = 1024**2
 _BRANCHES_MAX = 256
-_UNQUANTISED_FIX = "name the original repository, with safetensors weights"
+_UNQUANTISED_FIX = "name the original repository, with safetensors weights, or GGUF files as hf.co/OWNER/REPO:TAG"
 
 
 class Repository(msgspec.Struct, frozen=True):
@@ -46,7 +48,7 @@ class Repository(msgspec.Struct, frozen=True):
     commit: str
     gated: bool
     config: bytes
-    shards: tuple[tuple[str, bytes, int], ...]  # the path, SHA-256 and size of each safetensors file
+    shards: tuple[tuple[str, bytes, int], ...]  # the path, SHA-256 and size of each safetensors or GGUF file
 
     @property
     def files(self) -> tuple[HubFile, ...]:
@@ -80,6 +82,15 @@ class _ShardIndex(msgspec.Struct, frozen=True):
     weight_map: dict[str, str]
 
 
+class _ListedFile(msgspec.Struct, frozen=True):
+    rfilename: str
+
+
+class _Listing(msgspec.Struct, frozen=True):
+    sha: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{40}\Z")]
+    siblings: list[_ListedFile]
+
+
 def cache_name(*inputs: object) -> str:
     """Return the store's name for what is derived from `inputs`. It is no CID, so no peer can ask for it."""
     return "derived-" + sha256(msgspec.msgpack.encode(inputs)).hexdigest()
@@ -110,12 +121,12 @@ class Repositories:
         commit = model.revision
         if (resolution := self._branches.get(branch)) and trio.current_time() < resolution[0] + limits.BRANCH_FRESH_S:
             commit = resolution[1]
-        if repository := await self._cached(self._name_of(model.repository, commit), Repository):
+        if repository := await self._cached(self._name_of(model, commit), Repository):
             return repository
         before_lookup()
         repository = await self._look_up(model)
         self._branches[branch] = trio.current_time(), repository.commit
-        await self._cache(self._name_of(repository.name, repository.commit), repository)
+        await self._cache(self._name_of(model, repository.commit), repository)
         return repository
 
     async def metadata(self, repository: Repository) -> Metadata:
@@ -133,18 +144,21 @@ class Repositories:
         await self._cache(name, metadata)
         return metadata
 
-    def _name_of(self, repository: str, commit: str) -> str:
+    def _name_of(self, model: HubModel, commit: str) -> str:
         """The name covers the owner's settings, so that the cache serves nothing that they no longer allow."""
-        return cache_name("repository", [(hub.url, hub.has_token) for hub in self.hubs], repository, commit)
+        name = f"{model.repository}:{model.gguf}" if model.gguf else model.repository
+        return cache_name("repository", [(hub.url, hub.has_token) for hub in self.hubs], name, commit)
 
     async def _look_up(self, model: HubModel) -> Repository:
         problem = f"the node's hub has no public model {model.repository} at revision {model.revision}"
-        failure: Exception = LocalError(problem, fix=f"check the spelling, and {_UNQUANTISED_FIX}")
+        alternatives = "" if model.gguf else f", and {_UNQUANTISED_FIX}"
+        failure: Exception = LocalError(problem, fix=f"check the spelling{alternatives}")
         async with self._lookups, hub_client() as client:
             for hub in self.hubs:
                 with trio.move_on_after(limits.LOOKUP_TIMEOUT_S / len(self.hubs)) as timeout:
                     try:
-                        if repository := await _Reader(hub, client, model.repository, model.revision).repository():
+                        reader = _Reader(hub, client, model.repository, model.revision)
+                        if repository := await (reader.published(model.gguf) if model.gguf else reader.repository()):
                             return repository
                     except HubGated:
                         fix = "its owner needs access to the model, and `cyxnode up --gated-models`"
@@ -181,19 +195,44 @@ class _Reader:
     remaining_bytes: int = limits.METADATA_MAX_BYTES
 
     async def repository(self) -> Repository | None:
-        try:
-            config = await self._read("config.json", 0)
-        except HubGated:
-            self.gated = True
-            config = await self._read("config.json", 0)
+        config = await self._probe("config.json")
         if config is None:
             return None
         if not re.fullmatch(r"[0-9a-f]{40}", config.commit):
             raise HubFailed(f"{self.hub.url} names no commit for {self.name}")
         self.revision = config.commit
         config_text = await self.text("config.json", _CONFIG_MAX_BYTES)
+        return await self._describe(config_text, await self._shard_paths())
+
+    async def published(self, tag: str) -> Repository | None:
+        """Return the repository with the GGUF files that a tag means."""
+        location = f"api/models/{self.name}/revision/{self.revision}"
+        if (response := await self.hub.read_start(self.client, location, _LISTING_MAX_BYTES, gated=False)) is None:
+            return None
+        try:
+            listing = msgspec.json.decode(response.data, type=_Listing)
+        except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+            raise HubFailed(f"{self.hub.url} sends no readable list of the files of {self.name}") from None
+        self.revision = listing.sha
+        paths = select_files(self.name, (file.rfilename for file in listing.siblings), tag)
+        await self._probe(paths[0])
+        config_text = await self.text("config.json", _CONFIG_MAX_BYTES) if self.gated else b""
+        if self.gated and not config_text:
+            problem = f"{self.name} is gated, and has no config.json by which a buyer could prove its access"
+            raise LocalError(problem, fix="choose another repository, or ask the node's owner to add the model")
+        return await self._describe(config_text, paths)
+
+    async def _probe(self, path: str) -> FileStart | None:
+        """Return a file's metadata, and find out whether the repository is gated."""
+        try:
+            return await self._read(path, 0)
+        except HubGated:
+            self.gated = True
+            return await self._read(path, 0)
+
+    async def _describe(self, config_text: bytes, paths: Sequence[str]) -> Repository:
         shards = []
-        for path in await self._shard_paths():
+        for path in paths:
             shard = await self._read(path, 0)
             if shard is None or not shard.sha256 or not 0 < shard.size <= STORED_MAX_BYTES:
                 raise LocalError(f"{self.name} has no {path} with a SHA-256 and a size", fix=_UNQUANTISED_FIX)

@@ -39,7 +39,9 @@ from ...scheduler.wire.supervision import plain_nursery, supervised
 from ...scheduler.worker.allowance import DailyAllowance
 from ..config import OnDemand
 from ..hub import HttpHub
+from .early_conversion import EarlyConverter
 from .preparation import Preparation, Resources, check_allowance
+from .published import PublishedPreparation
 from .repository import Repositories, Repository
 
 _OWNER_FIX = "ask its owner to run `cyxnode up --on-demand all`"
@@ -76,6 +78,7 @@ class HostingService:
         self._members = node.party.wire.members
         self._allowances: dict[str | None, DailyAllowance] = {}
         self.models: dict[bytes, HostedModel] = {}
+        self.early_converter = EarlyConverter(node, resources, self._awaited_bases)
 
     async def answer(self, signed: Signed[HostRequest]) -> HostStatus:
         """Report on a model, and begin to prepare it if the request says so."""
@@ -110,6 +113,10 @@ class HostingService:
 
     async def _admit(self, buyer: NodeId, model: HubModel) -> Repository:
         """Return the model's repository if the owner's settings allow the request."""
+        if model.gguf and model.adapter is not None:
+            raise LocalError("an adapter cannot run on a published GGUF", fix="name the base model of its training")
+        if model.gguf and not self._node.party.policy.downloads_on_request:
+            raise LocalError("a published GGUF can be named only on a members' network", fix="choose a served model")
         may_download = self._mode == "all" or (self._mode == "auto" and self._node.party.policy.downloads_on_request)
         if model.adapter is None and not may_download:
             raise LocalError("the node serves only the models that its owner has added", fix=_OWNER_FIX)
@@ -153,10 +160,15 @@ class HostingService:
         self._charge(buyer, limits.LOOKUP_COST_BYTES if key in self.models else limits.PREPARATION_COST_BYTES)
         if key not in self.models:
             log.info("model_requested", model=repository.name, adapter=bool(model.adapter), peer=base58(buyer))
-            preparation = Preparation(self._resources, key, buyer, model, repository, self._allowance(buyer))
+            kind = PublishedPreparation if model.gguf else Preparation
+            preparation = kind(self._resources, key, buyer, model, repository, self._allowance(buyer))
             self.models[key] = HostedModel(preparation)
             self._node.party.nursery.start_soon(supervised, JobId(key), self._run, self.models[key])
         self.models[key].buyers.add(buyer)
+
+    def _awaited_bases(self) -> list[Repository]:
+        preparations = (hosted.preparation for hosted in self.models.values() if not (hosted.entry or hosted.failure))
+        return [preparation.repository for preparation in preparations if not preparation.model.gguf]
 
     def _status(self, hosted: HostedModel) -> HostStatus:
         if hosted.failure is not None:
@@ -170,6 +182,10 @@ class HostingService:
         status = hosted.preparation.status
         if status.state != "waiting":
             return status
+        if (early_preparation := self.early_converter.preparation) and (
+            early_preparation.repository == hosted.preparation.repository
+        ):
+            return early_preparation.status
         others = [other.preparation.status for other in self.models.values() if not (other.entry or other.failure)]
         return replace(
             status,
@@ -187,6 +203,7 @@ class HostingService:
                     await self._host(hosted)
         except (CyxError, OSError) as error:
             log.info("model_not_prepared", model=preparation.repository.name, cause=str(error))
+            self._resources.verified_bases.clear()  # The cause may be a damaged file.
             hosted.failure = _failure_status(preparation.model, error)
             await trio.sleep(limits.OUTCOME_KEPT_S)
         finally:
@@ -269,6 +286,7 @@ def serve_on_demand(
         resources = Resources(node.data, Repositories(hubs, node.data), registry, sandbox, pause_reason)
         service = HostingService(node, resources, mode)
         node.party.wire.serve(HOSTING, HostRequest, service.answer)
+        node.party.nursery.start_soon(service.early_converter.run)
         return service
     node.party.wire.serve(HOSTING, HostRequest, refuse)
     return None

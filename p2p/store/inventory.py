@@ -93,7 +93,7 @@ class BlobInventory:
 
     def available_bytes(self) -> int:
         """Return the bytes that are free or can be evicted. The result is negative if space is overcommitted."""
-        return self._free_bytes() + self._evictable_bytes()
+        return self.free_bytes() + self._evictable_bytes()
 
     def room(self) -> int:
         """Remove the expired blobs, and return the largest size that a new blob may have."""
@@ -124,7 +124,7 @@ class BlobInventory:
     def _evictable_bytes(self) -> int:
         return sum(self.blobs[cid].bytes - self.blobs[cid].missing_bytes for cid in self._evictable())
 
-    def _free_bytes(self) -> int:
+    def free_bytes(self) -> int:
         """Return the free bytes under both the quota and the disk. The result is negative if space is overcommitted."""
         pinned_sizes = {self.key_of(file): file.size for file in self.pinned_files}
         reserved_total = sum(length_of(size) for key, size in pinned_sizes.items() if key not in self.blobs)
@@ -199,13 +199,13 @@ class BlobInventory:
         A blob that exceeds the whole quota together with its `written_bytes` never fits, which is a plain LocalError.
         """
         self.room()
-        free = self._free_bytes() + reserved_bytes
+        free = self.free_bytes() + reserved_bytes
         if count <= free + self._evictable_bytes():
             for cid in self._evictable():
                 if count <= free:
                     break
                 self.drop(cid)
-                free = self._free_bytes() + reserved_bytes
+                free = self.free_bytes() + reserved_bytes
         if count > free:
             free_mb = min(self.quota_bytes, self._storage.free_bytes()) / MICRO
             reserved_mb = DISK_SPARE_BYTES / MICRO

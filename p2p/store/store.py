@@ -63,6 +63,9 @@ class BlobStore:
     def room(self) -> int:
         return self._inventory.room()
 
+    def unused_bytes(self) -> int:
+        return self._inventory.free_bytes()
+
     def keep(self, cid: str, until_ms: int) -> None:
         self._inventory.keep(cid, until_ms)
 

@@ -19,3 +19,5 @@ METADATA_MAX_BYTES = 96 * 1024**2  # the configuration, tokenizer and tensor tab
 MEMBER_BYTES_PER_DAY = 200 * 10**9  # downloaded and converted for one member; all strangers share UNPAID_BYTES_PER_DAY
 LOOKUP_COST_BYTES = 20 * 10**6  # what reading a repository's metadata takes from that allowance
 PREPARATION_COST_BYTES = 250 * 10**6  # what checking and loading a model takes from it
+EARLY_CONVERSION_POLL_S = 2.0  # how often a node looks for a training whose base model it can convert
+EARLY_CONVERSION_MIN_BYTES = 100 * 10**6  # smaller weights convert in moments, so they wait for a chat

@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
 
-from ..hub import REPOSITORY_PATTERN
+from ..hub import GGUF_TAG_PATTERN, REPOSITORY_PATTERN
 from ..limits.hosting import ADAPTER_LAYERS_MAX, ADAPTER_MAX_BYTES, STOP_TOKENS_MAX, TEMPLATE_MAX_CHARS
 from ..units import Bytes32, CidText, JobId, Precision
 from .fields import Count, Message, Text, UInt53
@@ -55,6 +55,7 @@ class HubModel(Message, frozen=True, kw_only=True):
     repository: Annotated[str, Meta(pattern=REPOSITORY_PATTERN)]
     revision: Annotated[str, Meta(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}\Z")] = "main"
     adapter: LoraAdapter | None = None
+    gguf: Annotated[str, Meta(pattern=GGUF_TAG_PATTERN)] | UnsetType = UNSET  # the tag of a published GGUF model
 
 
 class HostRequest(Message, frozen=True, kw_only=True):

@@ -139,6 +139,9 @@ class Store(Blobs, Protocol):
     def room(self) -> int:
         """Return the number of bytes available for another blob."""
 
+    def unused_bytes(self) -> int:
+        """Return the number of bytes that can be stored without evicting anything."""
+
     @property
     def hub_files(self) -> HubFileCache:
         """The downloads and reservations of hub files."""

@@ -14,11 +14,12 @@ from ....protocol.limits.compute import MODEL_NAME_MAX_CHARS
 from ....protocol.limits.hosting import HOSTED_CONTEXTS
 from ....protocol.ports.machine import BlobFile
 from ...gguf.conversion import SERVED_QUANTISATIONS, ChatSettings, ConversionReport
+from ...gguf.shards import shard_names
 from ...limits import MODEL_FILE_MAX_BYTES, MODEL_TEST_TOKENS
 from ...text.model import ModelManifest
 from ..backends.placement import DEFAULT_PLACEMENT, ModelPlacement
-from .adding import checked_record
-from .gguf import read_gguf_header
+from .adding import checked_record, known_quantisation
+from .gguf import GgufHeader, read_gguf_header
 from .kinds.llama import LlamaSource
 from .record import RegisteredModel
 from .registry import ModelRegistry
@@ -109,17 +110,48 @@ async def fit_model(
     return size
 
 
+async def check_weights_fit(registry: ModelRegistry, weight_bytes: int) -> None:
+    """Raise LocalError if a published model is too large even without a context, so that it is not downloaded."""
+    fix = "choose a smaller quantisation, or a node with more memory"
+    if weight_bytes > MODEL_FILE_MAX_BYTES:
+        raise LocalError(f"it has more than {MODEL_FILE_MAX_BYTES} bytes", fix=fix)
+    try:
+        registry.loaded_models.check(await _llama(registry).estimate(GgufHeader("", 0, 0, 0), weight_bytes, 0))
+    except ExecutionFailed as error:
+        raise LocalError(error.message, fix=fix) from None
+
+
+async def fit_published(registry: ModelRegistry, paths: list[Path], quantisation: str) -> ModelSize:
+    """Return the context with which a published model's shards fit the idle device. Raises LocalError."""
+    header = await trio.to_thread.run_sync(read_gguf_header, paths[0])
+    file_bytes = sum(path.stat().st_size for path in paths)
+    for max_context in HOSTED_CONTEXTS:
+        context = min(max_context, header.context_length or max_context)
+        availability = await _llama(registry).estimate(header, file_bytes, context)
+        if registry.loaded_models.fits_device(availability):
+            break
+    try:
+        registry.loaded_models.check(availability)
+    except ExecutionFailed as error:
+        raise LocalError(error.message, fix="choose a smaller quantisation, or a node with more memory") from None
+    quantisation = known_quantisation(quantisation.removeprefix("UD-") or header.quantisation)
+    return ModelSize(quantisation, context, file_bytes, replace(availability, engine=""))
+
+
 def hosted_entry(registry: ModelRegistry, repository: str, key: bytes, files: HostedFiles) -> ServedModel:
     """Return an entry for `ModelRegistry.hosting`. Its id covers `key`, so two keys never share a process."""
     manifest = ModelManifest(
         name=repository.lstrip("_.-/")[:MODEL_NAME_MAX_CHARS],
         kind="gguf",
-        digest=sha256(key + files.base.path.name.encode()).digest(),
+        digest=sha256(key + files.base.path.resolve().name.encode()).digest(),
         tokenizer="model",
         quantisation=files.size.quantisation,
         context_length=files.size.context,
     )
-    record = checked_record(manifest, 0, path=str(files.base.path.absolute()))
+    location: dict[str, object] = {"path": str(files.base.path.absolute())}
+    if (shard_count := len(shard_names(files.base.path.name))) > 1:
+        location["shards"] = shard_count
+    record = checked_record(manifest, 0, **location)
     registered = RegisteredModel(record, files.base.path.parent)
     source = _HostedSource(_llama(registry), files)
     return ServedModel(registered, Speed(record), files.size.availability, reason="", source=source)

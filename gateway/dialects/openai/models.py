@@ -42,7 +42,7 @@ async def show_model(market: Market, request: Request) -> Response:
 def _card(providers: ModelProviders, usd_per_cyx: float) -> dict[str, object]:
     """Return a model's entry in the model list.
 
-    `context_window` and `nodes` are our own extensions. `pricing` is OpenRouter's, in US dollars per token.
+    `context_window`, `quantisation` and `nodes` are our own. `pricing` is OpenRouter's, in US dollars per token.
     """
     now = datetime.now(UTC)
     context = providers.context if providers.nodes else None
@@ -58,6 +58,7 @@ def _card(providers: ModelProviders, usd_per_cyx: float) -> dict[str, object]:
         "max_input_tokens": context,
         "max_tokens": None if providers.dimensions else context,
         "capabilities": {key: {"supported": term in capabilities(providers)} for key, term in _CAPABILITIES.items()},
+        "quantisation": providers.offer.quantisation if providers.nodes else None,
         "nodes": len(providers.nodes),
         **({"pricing": _pricing(providers, usd_per_cyx)} if usd_per_cyx and providers.nodes else {}),
     }

@@ -185,6 +185,7 @@ class Chats:
         reply.generated_tokens = response.generated_tokens
         reply.worker = base58(response.worker)
         reply.worker_name = "" if offer is None else offer.display_name
+        reply.quantisation = response.quantisation
         reply.job = base58(response.job)
         reply.receipt = response.receipt
 

@@ -53,6 +53,7 @@ class Reply(msgspec.Struct, kw_only=True):
     duration_s: float | None = None
     worker: str = ""
     worker_name: str = ""
+    quantisation: str = ""
     job: str = ""
     receipt: str = ""
 

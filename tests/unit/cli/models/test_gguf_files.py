@@ -13,6 +13,7 @@ pytest.importorskip("xllamacpp")
 
 from byte_gguf import WIDTH, byte_model, respond
 from command_line import refused
+from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.serving.models import gguf_files
 from cyxnode.executor.serving.models.kinds.llama import LlamaSource
 from cyxnode.executor.serving.models.record import find_registered, read_registry
@@ -68,6 +69,7 @@ def test_shards_from_the_hub_respond_like_the_whole_file(add, home, whole, tmp_p
         server.lists_files = True
         use_hub(server, monkeypatch)
         result = add("split", f"me/split/{shards[1].name}", "--mmproj", "me/split/mmproj.gguf")
+        assert gguf_file("hf.co/me/split", tmp_path, print).name == shards[0].name
         refused(add("other", whole, "--mmproj", "me/split/none.gguf"), "mmproj", "has no none.gguf")
     assert result.code == 0, result.err
     assert json.loads(result.out)["said"] == json.loads(add("whole", whole).out)["said"] != ""

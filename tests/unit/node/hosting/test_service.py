@@ -7,6 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from cyxnode.client.chat.adapter_folder import read_adapter
+from cyxnode.client.chat.naming import hub_model
+from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.protocol.limits import hosting as limits
 from cyxnode.protocol.messages.hosting import (
     HubModel,
@@ -14,6 +16,7 @@ from cyxnode.protocol.messages.hosting import (
 )
 from cyxnode.protocol.pool_ids import model_pool
 from gguf_families import saved_family
+from gguf_parts import split_gguf
 from hosting_market import BARE, market
 from hub_server import COMMIT, serving
 from patience import HANG_S, until
@@ -191,3 +194,34 @@ async def test_a_base_with_a_merged_layer_is_deleted_with_its_adapter(hub, tmp_p
         assert len(here.files_with(b"general.architecture")) == 2
         await here.expire()
         assert here.has_weights and not here.files_with(b"general.architecture")
+
+
+async def test_a_published_gguf_is_served_from_its_shards_and_a_false_one_is_refused(hub, tmp_path):
+    folder = hub.folder / "org/published"
+    split_gguf(gguf_file(str(hub.folder / "org/tiny"), tmp_path, print), folder / "Q8_0", 12)
+    (folder / "tiny-Q2_K.gguf").write_bytes(b"<html>")
+    hub.lists_files = True
+
+    def named(tag):
+        return hub_model(f"hf.co/org/published:{tag}", has_members=True).source
+
+    async with market(hub, tmp_path / "store") as here:
+        buyer = await here.buyer()
+        status = await here.prepare(buyer, named("q8_0"))
+        assert status.state == "ready" and status.offer.quantisation == "Q8_0", status
+        assert (await here.chat(buyer, status.offer, "Tide?")).generated_tokens
+        assert (await here.ask(buyer, named("Q6_K"))).fix == "choose one of Q2_K, Q8_0"
+        status = await here.prepare(buyer, named("Q2_K"))
+        assert status.reason.startswith("org/published/tiny-Q2_K.gguf is not a GGUF file")
+        assert (await here.ask(buyer, replace(await here.adapter(buyer), gguf="Q8_0"))).state == "refused"
+        await here.expire()
+        assert here.has_weights and here.node.data.store.room() > 10**9 - 200_000, "a job may take the space"
+    for settings, problem in [
+        ({"disk": 100_000}, "--max-disk"),
+        ({"memory": 100_000}, "smaller quantisation"),
+        ({"mode": "adapters"}, "--on-demand all"),
+        ({"mode": "all", "members": False}, "members' network"),
+    ]:
+        async with market(hub, tmp_path / "refusing", **settings) as here:
+            status = await here.prepare(await here.buyer(), named("Q8_0"))
+            assert problem in status.reason + status.fix and not here.has_weights

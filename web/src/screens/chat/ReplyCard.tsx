@@ -91,6 +91,7 @@ export function ReplyCard({ reply, exchange, choice }: ReplyProps & { choice: Ch
               <>
                 <span>{formatCount(reply.generated_tokens, "token")}</span>
                 <span>{seconds(reply.duration_s)}</span>
+                {reply.quantisation && <span title="Quantisation">{reply.quantisation}</span>}
                 <span title={`Node ${reply.worker}`}>{reply.worker_name || shortId(reply.worker)}</span>
               </>
             )}

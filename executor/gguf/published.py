@@ -1,0 +1,71 @@
+"""Reads Ollama's names for published GGUF files, hf.co/OWNER/REPO:TAG, and finds the files that a tag means."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from ...protocol.errors import LocalError
+from ...protocol.hub import GGUF_PATH_PATTERN, GGUF_TAG_PATTERN, REPOSITORY_PATTERN
+from ..limits import GGUF_SHARDS_MAX
+from .shards import shard_names
+
+DEFAULT_TAG = "latest"
+_PREFERRED_TAGS = ("Q4_K_M", "Q4_K_S", "Q5_K_M", "Q4_0", "Q6_K", "Q8_0")
+_NAME = re.compile(r"(?:hf|huggingface)\.co/([^:]*)(?::(.*))?", re.IGNORECASE | re.DOTALL)
+_ENDING = re.compile(r"(-\d{5}-of-\d{5})?\.gguf$", re.IGNORECASE)
+_QUANTISATION = re.compile(r"(?<![A-Z0-9])(?:UD-)?(?:[IT]?Q\d|B?FP?(?:16|32)|MXFP4)(?:_[A-Z0-9]{1,3})*(?![A-Z0-9])")
+_NOT_A_MODEL = re.compile(r"mmproj|(^|/)mtp-|(^|/)imatrix[^/-]*$|\.imatrix\.gguf$", re.IGNORECASE)
+
+
+def parse_published(text: str, field: str = "model") -> tuple[str, str] | None:
+    """Return the repository and the tag, or None for another kind of name. Raises LocalError for a malformed one."""
+    if (match := _NAME.fullmatch(text)) is None:
+        return None
+    repository = match[1]
+    tag = match[2] or DEFAULT_TAG
+    if "/" not in repository or not re.match(REPOSITORY_PATTERN, repository) or not re.match(GGUF_TAG_PATTERN, tag):
+        fix = "write hf.co/OWNER/REPO:TAG, where the tag is a quantisation such as Q4_K_M, or a file name"
+        raise LocalError(f"{text[:96]!a} is not the name of a published GGUF", field=field, fix=fix)
+    return repository, tag
+
+
+def quantisation_in(path: str) -> str:
+    """Return the quantisation that a file's name or folder states, or an empty string."""
+    matches = _QUANTISATION.findall(path.upper())
+    return matches[-1] if matches else ""
+
+
+def select_files(repository: str, paths: Iterable[str], tag: str) -> tuple[str, ...]:
+    """Return the file that a tag means among a repository's paths, or all its shards in order. Raises LocalError."""
+    files = {path for path in paths if re.match(GGUF_PATH_PATTERN, path) and not _NOT_A_MODEL.search(path)}
+    if not files:
+        fix = f"choose a repository with GGUF files, or write {repository} to convert its safetensors"
+        raise LocalError(f"{repository} has no GGUF model", field="from", fix=fix)
+    models = {_stem(path): path for path in sorted(files)}
+    tags = {stem: quantisation_in(path) or path for stem, path in models.items()}
+    if tag.lower() == DEFAULT_TAG:
+        fallback = min(tags.values(), key=lambda name: ("Q" not in name, "4" not in name, name))
+        tag = next((name for name in _PREFERRED_TAGS if name in tags.values()), fallback)
+    wanted = _stem(tag)
+    matches = (
+        [stem for stem in models if stem == wanted]
+        or [stem for stem in models if wanted in (tags[stem], stem.rpartition("/")[2])]
+        or [stem for stem in models if tags[stem] == f"UD-{wanted}"]
+    )
+    if not matches:
+        fix = f"choose one of {', '.join(sorted(set(tags.values())))}"
+        raise LocalError(f"{repository} has no tag {tag}", field="from", fix=fix)
+    if len(matches) > 1:
+        fix = f"give a file name as the tag: {', '.join(models[stem] for stem in matches)}"
+        raise LocalError(f"{repository} has {len(matches)} models with the tag {tag}", field="from", fix=fix)
+    shards = shard_names(models[matches[0]])
+    if len(shards) > GGUF_SHARDS_MAX:
+        raise LocalError(f"{shards[0]} has more than {GGUF_SHARDS_MAX} shards", field="from", fix="choose another tag")
+    if missing_shards := set(shards) - files:
+        raise LocalError(f"{repository} lacks {min(missing_shards)}", field="from", fix="choose another tag")
+    return shards
+
+
+def _stem(path: str) -> str:
+    return _ENDING.sub("", path).upper()
