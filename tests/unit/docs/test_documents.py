@@ -89,13 +89,16 @@ def test_relative_links_lead_somewhere(path: Path) -> None:
             assert anchor in headings, f"{target}: no such heading"
 
 
+@pytest.fixture(scope="module")
+def module_paths() -> list[str]:
+    modules = [*ROOT.glob("*.py"), *(module for name in FOLDERS.split("|") for module in (ROOT / name).rglob("*.py"))]
+    return [f"/{module.relative_to(ROOT)}" for module in modules]
+
+
 @pytest.mark.parametrize("path", DOCUMENTS, ids=_names(DOCUMENTS))
-def test_modules_that_are_called_by_their_last_names_exist(path: Path) -> None:
-    """As `gossip/rates.py`, wherever that is."""
-    files = [f"/{one.relative_to(ROOT)}" for folder in FOLDERS.split("|") for one in (ROOT / folder).rglob("*.py")]
-    files += [f"/{one.name}" for one in ROOT.glob("*.py")]
+def test_modules_that_a_page_names_by_a_partial_path_exist(path: Path, module_paths: list[str]) -> None:
     for name in re.findall(r"`([\w/]+\.py)`", path.read_text()):
-        assert any(one.endswith(f"/{name}") for one in files), f"{name} does not exist"
+        assert any(module.endswith(f"/{name}") for module in module_paths), f"{name} does not exist"
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=_names(DOCUMENTS))
