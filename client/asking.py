@@ -50,7 +50,7 @@ NAMES_SHOWN_MAX = 8
 ID_DIGITS_MIN = 8
 CONVERSATION_S = 600.0
 """The generation time that a conversation without a budget reserves. Unused time is not paid."""
-CONVERSATION_UNITS_MIN = 256  # A worker declines a conversation that is smaller than its own trial.
+CONVERSATION_UNITS_MIN = 256  # Release 0.5.0 declines a conversation that is smaller than its own trial.
 FIRST_TOKEN_S = 1.0  # allowance for the time to first token on a busy node
 Offers = Mapping[NodeId, Capability]  # what each live node offers
 
@@ -313,7 +313,7 @@ def _unverified_request(providers: ModelProviders, task: InferTask, terms: JobTe
     order = ConversationOrder(model=providers.model, secret=os.urandom(32))
     units = max(CONVERSATION_UNITS_MIN, max_billable_tokens(task))
     units_per_s = GENERATED_TOKEN_UNITS * median_low(map(tokens_per_s, providers.nodes.values()))
-    # A worker declines if its trial is much slower than this time implies. Only tokens are paid, so the margin is free.
+    # Release 0.5.0 declines if its trial is much slower than this implies. Only tokens are paid, so the margin is free.
     work = round((CONVERSATION_S + units / units_per_s) * REFERENCE_MFLOP_PER_S)
     size = OrderSize(work_mflop=work, state_bytes=0, memory_mb=1, weighed_tokens=units)
     task = structs.replace(task, salt=os.urandom(16).hex())  # The keys of one gateway must not share a prefix cache.

@@ -97,7 +97,6 @@ MODEL_CANCEL_TIMEOUT_S = 300.0  # a model process that takes longer to end a can
 IMAGE_PIXELS_MAX = 128_000_000  # of all images in one request to a GGUF model
 MODEL_RESUMES_MAX = 2  # crashes of a model process that one response may outlast
 MODEL_FAILURES_MAX = 3  # consecutive failed sessions after which a model is no longer offered
-MODEL_SPEED_SESSIONS = 8  # window of the moving average of tokens per second
 SERVER_CONCURRENCY_DEFAULT = 8  # default number of concurrent conversations on a model server
 MODEL_CONTEXT_DEFAULT = 4_096  # default cap on the context length of a GGUF or Ollama model
 MODEL_TEST_TOKENS = 16  # length of the test generation before a model is registered

@@ -196,13 +196,14 @@ class Node:
         capability = self.presence.alive().get(node)
         return capability is not None and capability.version.startswith("0.4.")
 
-    async def _run_contract(self, contract: Contract, order: Order, session: SessionHandle) -> None:
+    async def _run_contract(self, contract: Contract, order: Order, session: SessionHandle | None) -> None:
         """Carry out a contract that this node has started on the chain."""
         self.party.counts["jobs_started"] += 1
         decoded = decode_order(order.encoded)
         ignore_list = self.bidder.ignored["converse"]
         began_ms = self.bidder.now_ms()
         if not isinstance(decoded, ConversationOrder):
+            assert session is not None
             return await self.worker.fulfil(contract, order, session)
         assert self.conversations is not None, "a conversation was sold without models"
         if await self.conversations.serve(contract, decoded, self.bidder):

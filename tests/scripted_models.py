@@ -44,10 +44,6 @@ class ScriptedModels(SimulatedModels):
 
     @asynccontextmanager
     async def session(self, model: bytes, task: InferTask) -> AsyncIterator[Any]:
-        if task.prompts == ("Hello",):  # the node measures its speed before it starts a contract
-            async with super().session(model, task) as trial:
-                yield trial
-            return
         self.tasks.append(task)
         yield SimpleNamespace(generate=partial(self._generate, task))
 

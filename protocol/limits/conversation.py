@@ -40,7 +40,6 @@ RESPONSE_GRACE_S = 120.0  # how long a job whose turn has come waits for the res
 STATED_WAIT_MIN_MS = 30_000  # a busy node states no shorter wait, so that the buyer waits for its bid
 ANSWER_SILENT_S = 150.0  # a buyer abandons a worker that sends nothing for this long
 assert ANSWER_SILENT_S > MODEL_SERVER_BUSY_S + MODEL_SERVER_SILENCE_S, "a worker that waits would be given up"
-MODEL_TRIAL_LOAD_S = 2.0  # a conversation whose model takes longer to load starts without a trial
 MODEL_LOAD_WAIT_S = 280.0  # how long a prompt waits for its model to load; loading continues afterwards
 FIRST_TOKEN_S = 290.0  # time allowed without progress before the first token
 assert FIRST_TOKEN_S > MODEL_LOAD_WAIT_S, "the buyer would not be told that the model is still loading"

@@ -85,13 +85,13 @@ class AwardHandler:
     """Listens to market topics, and takes each award for this node through its trial to a contract.
 
     `engage` is called to carry out each started contract. It may close the trial's session, which otherwise stays open
-    until it returns.
+    until it returns. A conversation has no trial, because it is paid by the token at any speed.
     """
 
     bidder: Bidder
     market: MarketTopics
     data: DataService
-    engage: Callable[[Contract, Order, SessionHandle], Awaitable[None]]
+    engage: Callable[[Contract, Order, SessionHandle | None], Awaitable[None]]
     enqueue: Callable[[AwardAudit], Awaitable[None]] | None = None
     open_jobs: Container[JobId] = ()  # Their awards may be repeated after a restart.
     downloads: UnpaidDownloads = field(default_factory=UnpaidDownloads)
@@ -198,7 +198,7 @@ class AwardHandler:
         except LocalError as error:
             raise Unfit(Reason.ORDER, str(error), blamed=True) from None
         except (ExecutionFailed, TransientError) as error:  # For example, this machine ran out of memory.
-            # A conversation's trial uses our own model and prompt, so the buyer cannot be at fault.
+            # A conversation has had no prompt yet, so its buyer cannot be at fault.
             is_our_fault = award.announce.kind == "converse" or isinstance(error, DeviceFailed | TransientError)
             raise Unfit(Reason.DRAINING if is_our_fault else Reason.ORDER, str(error)) from None
 
@@ -317,7 +317,11 @@ class AwardHandler:
 
     async def _run_trial_and_contract(self, award: AwardAudit, order: Order, nursery: trio.Nursery) -> None:
         """Run the trial and, if it passes, start the contract and carry it out."""
-        handle = await run_trial(self.bidder, award, order, nursery)
+        handle = None
+        if award.announce.kind != "converse":
+            handle = await run_trial(self.bidder, award, order, nursery)
+        elif award.announce.pool not in self.bidder.pools:
+            raise Unfit(Reason.DRAINING, "this node no longer serves the model")
         if pause_reason := self.bidder.offer(award.announce.pool, self.bidder.group_of(award.job)).away:
             raise Unfit(Reason.DRAINING, pause_reason)
         await trio.lowlevel.checkpoint_if_cancelled()

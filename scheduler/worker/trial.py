@@ -46,9 +46,6 @@ async def run_trial(
     timeout_s = max(attempt_ms(award.announce, bid_without_wait) / 1_000, UNSOLD_AFTER_S) * 2**timeouts
     with trio.CancelScope(deadline=trio.current_time() + timeout_s) as trial_scope:
         handle = await open_session(nursery, bidder.compute, order)
-        earlier_leases = bidder.leases.before(award.job) if lease.is_conversation else []
-        if any(earlier.model_pool == lease.model_pool for earlier in earlier_leases):
-            return handle  # The model has had its trial. Another would delay its responses and evict a cached prompt.
         runs = perturbed_runs(award.terms, bidder.config)
         attempt = await handle.session.attempt(runs if bidder.party.policy.guards_worker else min(1, runs))
         trial_scope.deadline = math.inf
@@ -63,8 +60,6 @@ async def run_trial(
         if len(group) == 1:
             work_mflop = attempt.computed_mflop or attempt.work_mflop
             bidder.throughput_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, work_mflop)
-        if lease.is_conversation and len(bidder.leases.on(group[0])) > 1:
-            return handle  # It is paid by the token, and its trial was slowed by the others on the slot.
         problem = too_slow(award.announce, award.bid, attempt, serial_slowdown(group))
         if problem and limits_speed:
             raise Unfit(Reason.SLOW, problem)

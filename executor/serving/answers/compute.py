@@ -15,13 +15,13 @@ from msgspec import structs
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.evidence.replies import check_job_size, open_replies
 from ....protocol.inference import InferTask
-from ....protocol.order import AnswerOrder, ConversationOrder, decode_order, order_hash
+from ....protocol.order import AnswerOrder, decode_order, order_hash
 from ....protocol.pool_ids import inference_pool, is_replayed
 from ....protocol.ports.compute import Finding, InferenceSession, JudgingTask, Models, Order, RevealState
 from ....protocol.units import Buffer
 from ...text.model import check_task
 from .judge import AnswerJudge
-from .work import AnswerWork, ConversationTrial
+from .work import AnswerWork
 
 _DEFAULT_DATE = "2026-01-01"  # for the chat template if an order has no date, because the nodes' clocks differ
 
@@ -57,9 +57,8 @@ class AnswerCompute:
     def work(self, order: Order) -> AbstractAsyncContextManager[AnswerWork]:
         """Open a worker's session for an order.
 
-        For a conversation, the session can only run the trial. Entering raises RemoteError if the order cannot be
-        decoded, and LocalError if it is of another kind or has invalid prompts. If the model is not served here,
-        ExecutionFailed is raised when it is first needed.
+        Entering raises RemoteError if the order cannot be decoded, and LocalError if it is of another kind or has
+        invalid prompts. If the model is not served here, ExecutionFailed is raised when it is first needed.
         """
         return self._work(order)
 
@@ -70,33 +69,18 @@ class AnswerCompute:
 
     @asynccontextmanager
     async def _work(self, order: Order) -> AsyncIterator[AnswerWork]:
-        decoded_order = decode_order(order.encoded)
-        if isinstance(decoded_order, ConversationOrder):
-            dimensions = next(
-                (offer.dimensions for offer in self._models.offers() if offer.model == decoded_order.model), 0
-            )
-            yield ConversationTrial(
-                partial(self._models.session, decoded_order.model),
-                decoded_order,
-                dimensions,
-                partial(self._is_warm, decoded_order),
-            )
-        else:
-            decoded_order = _answer_order(order)
-            work = AnswerWork(
-                partial(self._session, decoded_order),
-                decoded_order.task,
-                open_replies(order.claimed_result) if order.claimed_result else (),
-                is_batched=is_replayed(inference_pool(decoded_order.model, decoded_order.engine)),
-            )
-            self._active_work.append(work)
-            try:
-                yield work
-            finally:
-                self._active_work.remove(work)
-
-    def _is_warm(self, order: ConversationOrder) -> bool:
-        return all(offer.warm for offer in self._models.offers() if offer.model == order.model)
+        decoded_order = _answer_order(order)
+        work = AnswerWork(
+            partial(self._session, decoded_order),
+            decoded_order.task,
+            open_replies(order.claimed_result) if order.claimed_result else (),
+            is_batched=is_replayed(inference_pool(decoded_order.model, decoded_order.engine)),
+        )
+        self._active_work.append(work)
+        try:
+            yield work
+        finally:
+            self._active_work.remove(work)
 
     @asynccontextmanager
     async def _session(self, order: AnswerOrder, task: InferTask) -> AsyncIterator[InferenceSession]:

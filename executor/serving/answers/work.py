@@ -6,11 +6,9 @@ on the batch, so responses that have been claimed are never generated again.
 
 from __future__ import annotations
 
-import math
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import replace
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import trio
@@ -21,9 +19,7 @@ from ....protocol.envelope.codec import encode
 from ....protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
 from ....protocol.evidence.replies import Replies, Reply, shown, tree_of
 from ....protocol.inference import InferTask, TokensGenerated, max_billable_tokens, merge_calls
-from ....protocol.limits.conversation import MODEL_TRIAL_LOAD_S
 from ....protocol.limits.verification import PERTURBED_RUNS_MAX
-from ....protocol.order import ConversationOrder
 from ....protocol.ports.compute import BatchDone, InferenceSession, TrialResult, WorkDone
 from ....protocol.tree import Part, ShownState, single
 from ...limits import MODEL_TEST_TOKENS
@@ -38,8 +34,6 @@ class AnswerWork:
     `open_session` opens the model for a task. `claimed_replies` are the responses of an earlier session, and
     `is_batched` says that the backend answers several prompts at once.
     """
-
-    _uses_own_prompt = False  # if True, the buyer is not at fault when the model refuses the prompt
 
     def __init__(
         self,
@@ -96,8 +90,6 @@ class AnswerWork:
                 # Once the model is open, a failure is the fault of this machine or its model server.
                 if isinstance(error, TransientError) or (opened and isinstance(error, ExecutionFailed)):
                     raise
-                if opened and self._uses_own_prompt:
-                    raise ExecutionFailed(str(error)) from None
                 return TrialResult(0, 0, 0, str(error))
         token_s = (last_s - first_s) / max(1, tokens - 1)
         response_s = first_s + token_s * (self._task.num_predict - 1)
@@ -182,54 +174,6 @@ class AnswerWork:
         ended = "" if len(replies) == len(self._task.prompts) else end_reason
         result = encode(Replies(replies=self._replies))
         return WorkDone(len(replies), tree_of(replies).root, b"", result, fault=False, ended=ended)
-
-
-class ConversationTrial(AnswerWork):
-    """The trial before a worker commits to a conversation: the model must load and be as fast as the bid says.
-
-    The conversation's real prompts arrive later and do not pass through this class.
-    """
-
-    _uses_own_prompt = True
-
-    def __init__(
-        self,
-        open_session: OpenSession,
-        order: ConversationOrder,
-        dimensions: int,
-        is_warm: Callable[[], bool] = lambda: True,
-    ) -> None:
-        """Build the trial's task. An embedding model (`dimensions` > 0) reads words instead of generating them."""
-        tokens = MODEL_TEST_TOKENS
-        if dimensions:
-            task = InferTask(prompts=(" ".join(["Hello"] * tokens),), dimensions=dimensions, cut=True)
-        else:
-            task = InferTask(prompts=("Hello",), num_predict=tokens)
-        super().__init__(self._open_in_time, task)
-        self._open_session = open_session
-        self._is_warm = is_warm
-        self._load_timeout = trio.CancelScope()
-        self._units = order.units_of(tokens, 0) if dimensions else order.units_of(0, tokens)
-
-    async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
-        """Generate a few tokens, and estimate the time per unit from them.
-
-        The trial is skipped for a model that is still loading. The buyer would give up on the contract meanwhile,
-        whereas its first prompt can wait for minutes.
-        """
-        with trio.move_on_after(MODEL_TRIAL_LOAD_S) as self._load_timeout:
-            return await self._run_trial()
-        return await self._run_trial() if self._is_warm() else TrialResult(0, 0, 0, "")
-
-    async def _run_trial(self) -> TrialResult:
-        trial = await super().attempt()
-        return replace(trial, unit_ms=trial.unit_ms // self._units, state_bytes=0)
-
-    @asynccontextmanager
-    async def _open_in_time(self, task: InferTask) -> AsyncIterator[InferenceSession]:
-        async with self._open_session(task) as session:
-            self._load_timeout.deadline = math.inf
-            yield session
 
 
 def _join_pieces(pieces: list[TokensGenerated]) -> Reply:

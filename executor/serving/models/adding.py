@@ -87,6 +87,5 @@ async def try_draft(
 
 def _with_throughput(record: ModelRecord, answer: Generated) -> ModelRecord:
     speed = Speed(record)
-    # A fast response's duration may have been rounded to 0 ms.
-    speed.add(answer.generated_tokens or answer.prompt_tokens, max(1, answer.compute_ms))
+    speed.measure(answer)
     return msgspec.structs.replace(record, tokens_per_s_micro=speed.tokens_per_s_micro)

@@ -7,6 +7,7 @@ from hashlib import sha256
 from pathlib import Path
 
 import trio
+from msgspec import structs
 
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import InferTask, TokensGenerated
@@ -163,11 +164,15 @@ async def warm_up(registry: ModelRegistry, entry: ServedModel) -> None:
     if entry.availability is None or loaded_models.is_paused or not loaded_models.fits(entry):
         return
     dimensions = entry.availability.dimensions
-    task = InferTask(
-        prompts=("1, 2, 3, 4, 5,",), plain=not dimensions, num_predict=MODEL_TEST_TOKENS, dimensions=dimensions
-    )
-    async with loaded_models.use(entry), registry.session(entry.registered.id, task) as session:
-        await session.generate(_discard)
+    task = InferTask(prompts=("1, 2, 3, 4, 5,",), plain=not dimensions, dimensions=dimensions)
+    is_measured = bool(entry.speed.tokens_per_s_micro)
+    async with loaded_models.use(entry):
+        for tokens in (2, MODEL_TEST_TOKENS):  # The first response also pages in the weights and compiles kernels.
+            async with registry.session(entry.registered.id, structs.replace(task, num_predict=tokens)) as session:
+                (response,) = await session.generate(_discard)
+            if is_measured:
+                return
+    entry.speed.measure(response)
 
 
 async def _discard(event: TokensGenerated) -> None:

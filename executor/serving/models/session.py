@@ -8,31 +8,29 @@ from ....protocol.errors import CyxError, ExecutionFailed, TransientError
 from ....protocol.inference import Generated, InferenceCheck, TokensGenerated
 from ....protocol.limits.shared import MICRO
 from ....protocol.ports.compute import InferenceSession
-from ...limits import MODEL_SPEED_SESSIONS
 from .record import ModelRecord
+
+_INPUT_PER_OUTPUT_MAX = 8  # With a longer prompt, a response would measure the reading rather than the writing.
 
 
 class Speed:
-    """An exponential moving average of tokens per second, with a weight of 1 / MODEL_SPEED_SESSIONS per session."""
+    """A model's tokens per second. They set its default price, so they are measured only once."""
 
     def __init__(self, record: ModelRecord) -> None:
         """Start from the throughput that was measured when the model was added."""
         self.tokens_per_s_micro = record.tokens_per_s_micro
 
-    def add(self, tokens: int, compute_ms: int) -> None:
-        """Update the average with one session's tokens and compute time."""
-        if tokens <= 0 or compute_ms <= 0:
-            return
-        latest = 1000 * MICRO * tokens // compute_ms
-        average = self.tokens_per_s_micro
-        self.tokens_per_s_micro = average + (latest - average) // MODEL_SPEED_SESSIONS if average else latest
+    def measure(self, response: Generated) -> None:
+        """Take the throughput of one response, whose duration may have been rounded to 0 ms."""
+        tokens = response.prompt_tokens if response.vector else response.generated_tokens
+        self.tokens_per_s_micro = 1000 * MICRO * tokens // max(1, response.compute_ms)
 
 
 class MeasuredSession:
-    """Delegates to `session`, updates `speed`, and calls `on_failure` when this machine or its server fails.
+    """Delegates to `session`, and calls `on_failure` when this machine or its server fails.
 
-    Once the speed is known, a response that `is_crowded` at its start or its end is not measured, because batching
-    would raise the price.
+    If the model has had no test, its first suitable response sets `speed`. One that has a long prompt, or that
+    `is_crowded` at its start or its end, would raise the price.
     """
 
     def __init__(
@@ -48,16 +46,17 @@ class MeasuredSession:
         self._on_failure = on_failure
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
-        """Respond to every prompt, and record their combined throughput."""
+        """Respond to every prompt."""
         was_crowded = self._is_crowded()
         try:
             answers = await self._session.generate(emit)
         except (ExecutionFailed, TransientError) as error:
             self._on_failure(error)
             raise
-        tokens = sum(answer.prompt_tokens if answer.vector else answer.generated_tokens for answer in answers)
-        if not self._speed.tokens_per_s_micro or not (was_crowded or self._is_crowded()):
-            self._speed.add(tokens, sum(answer.compute_ms for answer in answers))
+        if not (self._speed.tokens_per_s_micro or was_crowded or self._is_crowded()):
+            response = answers[0]
+            if response.vector or response.prompt_tokens <= _INPUT_PER_OUTPUT_MAX * response.generated_tokens:
+                self._speed.measure(response)
         return answers
 
     async def check(self, generated: Generated) -> InferenceCheck:

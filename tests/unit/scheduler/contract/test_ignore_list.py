@@ -6,15 +6,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
-import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.protocol.errors import CyxError, ExecutionFailed, TransientError
 from cyxnode.protocol.limits.trade import EMPTY_AWARDS_MAX, IGNORED_MAX
 from cyxnode.protocol.order import ConversationOrder, encode_order, order_hash
 from cyxnode.protocol.pool_ids import model_pool
-from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.buyer.auction.auction import Sold
 from cyxnode.scheduler.buyer.auction.sale import Sales
@@ -62,28 +59,16 @@ async def test_who_is_ignored_no_longer_gets_what_is_still_for_sale(autojump_clo
         assert isinstance(await sale(buyer, announce())[0].run(), Sold)
 
 
-@pytest.mark.parametrize("why", [ExecutionFailed("the server broke off"), TransientError("no server answers")])
-async def test_who_wants_to_talk_is_not_ignored_when_our_own_model_fails(
-    why: CyxError, autojump_clock: MockClock
-) -> None:
+async def test_a_buyer_is_not_ignored_when_our_model_has_gone_since_we_bid(autojump_clock, monkeypatch) -> None:
     async with talking() as (seller, buyer):
-        seller.compute.fails = why
-        for number in range(1, EMPTY_AWARDS_MAX + 1):
-            assert await declined(buyer, number) == [f"it declined: {why}"]
-        assert not seller.bidder.ignored["converse"].nodes(seller.bidder.now_ms())
 
-
-async def test_nor_when_our_model_has_gone_since_we_bid(autojump_clock: MockClock) -> None:
-    async with talking() as (seller, buyer), trio.open_nursery() as nursery:
-
-        async def withdraw() -> None:
-            while not seller.compute.opened:  # noqa: ASYNC110 -- time is virtual
-                await trio.sleep(0.1)
+        def withdraw_after_download(*_) -> None:
             seller.compute.pools = ()
 
-        seller.compute.attempt = TrialResult(900, 0, 0, "the model is not served just now")
-        nursery.start_soon(withdraw)
-        assert await declined(buyer, 1)
+        monkeypatch.setattr("cyxnode.scheduler.worker.awards.check_not_evicted", withdraw_after_download)
+        for number in range(1, EMPTY_AWARDS_MAX + 1):
+            seller.compute.pools = (POOL,)
+            assert await declined(buyer, number) == ["it declined: this node no longer serves the model"]
         assert not seller.bidder.ignored["converse"].nodes(seller.bidder.now_ms())
 
 

@@ -13,7 +13,6 @@ import trio
 
 from cyxnode.client.asking import find_model, inference_request
 from cyxnode.executor.compute import NodeCompute
-from cyxnode.executor.serving.answers.work import ConversationTrial
 from cyxnode.executor.serving.models.served import ServedModel
 from cyxnode.executor.slot_set import SlotSet
 from cyxnode.node.desktop import Devices
@@ -22,7 +21,6 @@ from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.legacy.hints import split_wait
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S, RESPONSE_GRACE_S
 from cyxnode.protocol.pool_ids import model_pool
-from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.scheduler.buyer.terms import terms_of
 from cyxnode.scheduler.node import open_node
 from cyxnode.simulation.world import world
@@ -86,26 +84,17 @@ def change_offers(monkeypatch, changes):
     monkeypatch.setattr(ServedModel, "offer", lambda model: msgspec.structs.replace(offer(model), **changes()))
 
 
-@pytest.mark.parametrize(("second_model", "has_trial"), [("small", False), ("large", True)])
-async def test_a_chat_starts_on_a_slot_that_another_chat_slows_down(
-    tmp_path, autojump_clock, monkeypatch, second_model, has_trial
-):
-    trials = []
-
-    async def slow_trial(trial, perturbed_runs):
-        trials.append(trial)
-        return TrialResult(10**9, 0, 0, "")
-
+@pytest.mark.parametrize("second_model", ["small", "large"])
+async def test_chats_start_on_a_node_that_has_become_slow(tmp_path, autojump_clock, monkeypatch, second_model):
+    monkeypatch.setattr(BACKEND, "_pace", 20.0)
     async with gaming_pc(tmp_path) as (machine, card, ada, bob), chat(bob, card, "small"):
         change_offers(monkeypatch, lambda: {"at_once": 8})
-        monkeypatch.setattr(ConversationTrial, "attempt", slow_trial)
         async with chat(ada, card, second_model) as second:
             assert len(machine.node.bidder.active_leases) == 2
             assert (await second.ask(QUESTION)).text
-    assert bool(trials) == has_trial
 
 
-async def test_a_bid_holds_while_the_price_follows_the_throughput(tmp_path, autojump_clock, monkeypatch):
+async def test_a_bid_holds_while_the_price_changes(tmp_path, autojump_clock, monkeypatch):
     async with gaming_pc(tmp_path) as (_, card, ada, _):
         prices = itertools.count(1_000)
         change_offers(monkeypatch, lambda: {"price": next(prices)})

@@ -6,7 +6,6 @@ import struct
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -15,7 +14,7 @@ import trio
 
 from answer_models import TorchModels, answer_order
 from cyxnode.executor.serving.answers.compute import AnswerCompute
-from cyxnode.executor.serving.answers.work import AnswerWork, ConversationTrial
+from cyxnode.executor.serving.answers.work import AnswerWork
 from cyxnode.executor.text.model import ModelFiles, model_id
 from cyxnode.protocol.envelope.codec import encode
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, RemoteError
@@ -209,16 +208,11 @@ async def test_prompts_that_do_not_fit_are_seen_before_anything_binds() -> None:
         assert "task.prompts[1]" in (await session.attempt()).objection
 
 
-async def test_a_conversation_is_tried_before_anything_binds(models: Models) -> None:
+async def test_a_conversation_has_no_claim_to_verify(models: Models) -> None:
     def order(model: bytes) -> Order:
         return Order(encode_order(ConversationOrder(model=model, secret=bytes(32))), {})
 
     compute = AnswerCompute(models)
-    async with compute.work(order(our_id())) as session:
-        tried = await session.attempt()
-        assert not tried.objection and tried.unit_ms < 1_000
-    async with compute.work(order(bytes(32))) as session:
-        assert "not served here" in (await session.attempt()).objection
     task = task_of(our_order(), await worked(models))
     with pytest.raises(LocalError):
         await compute.judge(order(our_id()), task, b"", nothing_shown)
@@ -256,40 +250,6 @@ async def test_a_model_that_dies_is_no_fault_of_the_order(monkeypatch: pytest.Mo
 
     models = SimulatedModels([(our_model().manifest, 4)])
     monkeypatch.setattr(models, "session", session)
-    talk = Order(encode_order(ConversationOrder(model=our_id(), secret=bytes(32))), {})
-    for order in (talk, our_order()):
-        async with AnswerCompute(models).work(order) as work:
-            with pytest.raises(ExecutionFailed, match="in the middle"):
-                await work.attempt()
-
-
-class Refusing:
-    """As a model server that has no model loaded."""
-
-    async def generate(self, _emit: object) -> None:
-        raise LocalError("the model server refuses it: no models loaded", field="task.prompts[0]")
-
-
-async def test_what_our_server_refuses_is_no_fault_of_who_wants_to_talk() -> None:
-    def opened(_: InferTask) -> Any:
-        return nullcontext(Refusing())
-
-    with pytest.raises(ExecutionFailed, match="no models loaded"):
-        await ConversationTrial(opened, ConversationOrder(model=our_id(), secret=bytes(32)), 0).attempt()
-
-
-async def test_the_trial_of_a_conversation_reads_its_response_to_the_end():
-    """A model server sends its final line after the last token."""
-    finished_tasks = []
-
-    def open_session(task):
-        async def generate(emit):
-            for position in range(task.num_predict):
-                await emit(TokensGenerated(0, position, (), "word", False))
-            await trio.lowlevel.checkpoint()
-            finished_tasks.append(task)
-
-        return nullcontext(SimpleNamespace(generate=generate))
-
-    await ConversationTrial(open_session, ConversationOrder(model=our_id(), secret=bytes(32)), 0).attempt()
-    assert finished_tasks
+    async with AnswerCompute(models).work(our_order()) as work:
+        with pytest.raises(ExecutionFailed, match="in the middle"):
+            await work.attempt()

@@ -38,27 +38,27 @@ async def test_a_registry_that_works_ahead_loads_what_fits_beside_the_rest(
         assert source.loads == ["a", "b", "c"], "each is loaded ahead once"
 
 
-async def test_speed_is_measured_and_moves(tmp_path: Path, autojump_clock: MockClock) -> None:
-    ids = register_models(tmp_path, "a")
+async def test_an_untested_model_is_measured_by_a_short_prompt_alone(tmp_path, autojump_clock):
+    model = register_models(tmp_path, "a")["a"]
     async with open_registry([tmp_path], {"gguf": CountingSource(a=5)}, budget=10) as registry:
-        async with registry.session(ids["a"], ask("Hello")) as session:
+        async with registry.session(model, ask("Good or bad? " * 3, num_predict=1)) as session:
+            await session.generate(Heard())
+        async with registry.session(model, ask("Hello")) as session:
+            async with registry.session(model, ask("Hi")):
+                await session.generate(Heard())
+            assert not registry.offers()[0].tokens_per_s_micro
             (claim,) = await session.generate(Heard())
             assert (await session.check(claim)).ok
         assert [(offer.warm, offer.tokens_per_s_micro) for offer in registry.offers()] == [(True, 1_000_000)]
-        registry.served[0].speed.add(90, 10_000)
-        assert registry.offers()[0].tokens_per_s_micro == 2_000_000
 
 
-async def test_a_response_in_a_batch_does_not_raise_the_price(tmp_path, autojump_clock):
+async def test_a_slow_response_does_not_move_the_price(tmp_path, autojump_clock):
     model = write_record(tmp_path, gguf_record("a", price=0, tokens_per_s_micro=4_000_000)).id
     async with open_registry([tmp_path], {"gguf": CountingSource(a=5)}, budget=10) as registry:
         price = registry.offers()[0].price
         async with registry.session(model, ask("Hello")) as session:
-            async with registry.session(model, ask("Hi")):
-                await session.generate(Heard())
-            assert registry.offers()[0].price == price
             await session.generate(Heard())
-        assert registry.offers()[0].price > price
+        assert registry.offers()[0].price == price
 
 
 async def test_what_is_gone_has_no_offer_until_it_is_back(tmp_path: Path, autojump_clock: MockClock) -> None:
