@@ -13,7 +13,7 @@ import numpy as np
 from gguf import GGUFWriter, TokenType
 
 from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
-from cyxnode.executor.serving.backends.llama_cpp.options import LoadOptions, files_digest
+from cyxnode.executor.serving.backends.llama_cpp.options import BASE_VARIANT, LoadOptions, Variant, files_digest
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
 
@@ -88,7 +88,11 @@ async def serving(files: ModelFiles, **options: Any) -> AsyncIterator[LlamaModel
 
 
 async def respond(
-    model: LlamaModel, task: InferTask, script: str = "", chunks: list[TokensGenerated] | None = None
+    model: LlamaModel,
+    task: InferTask,
+    script: str = "",
+    chunks: list[TokensGenerated] | None = None,
+    variant: Variant = BASE_VARIANT,
 ) -> Generated:
     """Return the response to a task. It begins with `script`, as far as the grammar allows, as if it were resumed."""
 
@@ -96,7 +100,7 @@ async def respond(
         if chunks is not None:
             chunks.append(chunk)
 
-    async with model.session(task) as session:
+    async with model.session(task, variant) as session:
         session._request = replace(session._request, sent_tokens=tokens_of(script))
         (response,) = await session.generate(emit)
     return response

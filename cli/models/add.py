@@ -135,6 +135,7 @@ class AddOptions:
 @bundled("options", AddOptions)
 def add(options: AddOptions) -> None:
     """Add a language model to the local registry as MODEL. Running nodes offer it within seconds."""
+    from ...executor.serving.models.gguf import read_gguf_header
     from ...executor.serving.models.record import check_record, write_record
     from .text import model_json, price_text, registry_folder, speed_text
 
@@ -165,6 +166,10 @@ def add(options: AddOptions) -> None:
     manifest = draft.record.manifest
     click.echo(f"added {options.model}, with the model id {registered.id.hex()}")
     click.echo(f"  {manifest.kind}, {manifest.quantisation}, context {manifest.context_length}")
+    if options.context is None and draft.record.path:
+        trained_context = read_gguf_header(Path(draft.record.path)).context_length
+        if trained_context > manifest.context_length:
+            click.echo(f"  the model allows up to --context {trained_context}; its jurors need the same context")
     click.echo(f"  {price_text(draft.record)}")
     if draft.record.at_once > 1:
         click.echo(f"  {draft.record.at_once} concurrent conversations, each with its own contract (--max-concurrency)")

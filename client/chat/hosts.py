@@ -276,6 +276,8 @@ class Hosts:
                     activity += f": {plain(status.reason)}" if status.reason else ""
                     on_progress(LoadProgress(activity, status.done_bytes, status.total_bytes))
                 await trio.sleep(HOSTING_POLL_S)
+            if status.reason:
+                on_progress(LoadProgress(f"{node_name} will respond slowly: {plain(status.reason)}", 0, 0))
             return status.offer
         raise TransientError(f"{node_name} has stalled while it prepared {plain(model.name)}")
 

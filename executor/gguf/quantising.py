@@ -15,6 +15,7 @@ from gguf import GGML_QUANT_SIZES, GGMLQuantizationType, quant_shape_to_byte_sha
 from numpy.typing import NDArray
 
 from ...common.hints import extra_command
+from ...install import load_cuda_libraries
 from ...protocol.errors import LocalError
 from .architecture import Array
 from .encoder import POSITIONS, TYPES
@@ -93,8 +94,9 @@ def encode(rows: Array, tensor_type: GGMLQuantizationType) -> NDArray[np.generic
 def load_encoder() -> Callable[..., int]:
     """Return llama.cpp's `ggml_quantize_chunk`. Raises LocalError if the library does not load."""
     try:
+        load_cuda_libraries()
         import xllamacpp
-    except ImportError as error:
+    except (ImportError, OSError) as error:
         raise LocalError(f"K-quants need llama.cpp: {error}", field="quantize", fix=extra_command("llama")) from None
     encoder = ctypes.CDLL(xllamacpp.xllamacpp.__file__).ggml_quantize_chunk
     encoder.argtypes = [ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, *[ctypes.c_int64] * 3, ctypes.c_void_p]

@@ -18,9 +18,10 @@ import trio
 from msgspec.structs import replace
 
 from ...executor.gguf.errors import NeedsGgufFile
-from ...executor.serving.models.hosted import hosted_entry, warm_up
+from ...executor.serving.models.hosted import warm_up
 from ...executor.serving.models.registry import ModelRegistry
 from ...executor.serving.models.served import ServedModel
+from ...executor.serving.models.sharing import SharedProcesses
 from ...executor.worker.sandbox import SandboxChoice
 from ...protocol.causes import shortened
 from ...protocol.envelope import codec
@@ -75,6 +76,7 @@ class HostingService:
         self._node = node
         self._resources = resources
         self._mode = mode
+        self._processes = SharedProcesses(resources.registry)
         self._members = node.party.wire.members
         self._allowances: dict[str | None, DailyAllowance] = {}
         self.models: dict[bytes, HostedModel] = {}
@@ -104,6 +106,9 @@ class HostingService:
         hosted = self.models[key]
         if request.start:
             hosted.requested_at_s = trio.current_time()
+            entry = hosted.entry
+            if hosted.is_ready and entry and not entry.users and self._processes.needs_shorter_context(entry):
+                hosted.scope.cancel()  # The buyer's next request prepares the model again.
         return self._status(hosted)
 
     def _key(self, buyer: NodeId, model: HubModel) -> bytes:
@@ -165,6 +170,7 @@ class HostingService:
             self.models[key] = HostedModel(preparation)
             self._node.party.nursery.start_soon(supervised, JobId(key), self._run, self.models[key])
         self.models[key].buyers.add(buyer)
+        self._processes.regroup()
 
     def _awaited_bases(self) -> list[Repository]:
         preparations = (hosted.preparation for hosted in self.models.values() if not (hosted.entry or hosted.failure))
@@ -176,9 +182,9 @@ class HostingService:
         if hosted.entry is not None:
             is_usable = hosted.is_ready and hosted.preparation.has_base and not hosted.scope.cancel_called
             offer = hosted.entry.offer() if is_usable else None
-            return HostStatus(
-                state="loading" if offer is None else "ready", offer=offer, reason=shortened(hosted.entry.reason)
-            )
+            if offer is None:
+                return HostStatus(state="loading", reason=shortened(hosted.entry.reason))
+            return HostStatus(state="ready", offer=offer, reason=hosted.entry.process.cpu_notice)
         status = hosted.preparation.status
         if status.state != "waiting":
             return status
@@ -216,11 +222,11 @@ class HostingService:
         with ExitStack() as stack:
             stack.callback(preparation.discard)
             files = await preparation.run()
-            entry = hosted.entry = hosted_entry(registry, preparation.repository.name, preparation.key, files)
+            hosting = self._processes.hosting(preparation.repository.name, preparation.key, files, hosted.buyers)
+            entry = hosted.entry = stack.enter_context(hosting)
             pool = model_pool(entry.registered.id)
             self._node.bidder.private_pools[pool] = hosted.buyers
             stack.callback(self._node.bidder.private_pools.pop, pool)
-            stack.enter_context(registry.hosting(entry))
             self._node.update_pools()
             if not self._resources.pause_reason():
                 await warm_up(registry, entry)
@@ -233,9 +239,9 @@ class HostingService:
             if hosted.is_ready and (entry := hosted.entry) is not None:
                 if not hosted.preparation.has_base:
                     break
-                if entry.load_failure is not None:
-                    raise ExecutionFailed(entry.reason)
-                hosted.preparation.pin(with_base=bool(entry.loaded or entry.users))
+                if entry.process.load_failure is not None:
+                    raise ExecutionFailed(entry.process.reason)
+                hosted.preparation.pin(with_base=bool(entry.process.loaded or entry.process.users))
             await trio.sleep(limits.HOSTING_POLL_S)
         hosted.scope.cancel()
 

@@ -114,7 +114,7 @@ async def test_a_gguf_file_stays_loaded_between_sessions(gguf: Path, tmp_path: P
     assert draft.record.manifest.quantisation == "Q8_0"
     registered = stored(tmp_path, draft)
     size = (await source.probe(registered)).size
-    assert size - 256 * 23_040 == (await trio.Path(gguf).stat()).st_size
+    assert 0 < size - 256 * 23_040 - (await trio.Path(gguf).stat()).st_size < 4 * 1024**2, "the compute buffer"
     async with opened(tmp_path, {"gguf": source}, size) as registry:
         task = ask("What is the capital of France?", num_predict=6)
         first = await answer(registry, task)
@@ -146,7 +146,7 @@ async def test_a_gguf_file_stays_loaded_between_sessions(gguf: Path, tmp_path: P
 
 def test_a_gguf_file_says_what_it_is(gguf: Path, tmp_path: Path) -> None:
     header = read_gguf_header(gguf)
-    assert (header.quantisation, header.context_length, header.cache_bytes_per_token) == ("Q8_0", 8_192, 23_040)
+    assert (header.quantisation, header.context_length) == ("Q8_0", 8_192)
     assert draft_gguf("a", gguf, PRICE).record.manifest.context_length == MODEL_CONTEXT_DEFAULT
     for context in (1, 8_193):
         with pytest.raises(LocalError, match="from 2 to 8192"):

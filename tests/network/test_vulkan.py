@@ -53,6 +53,29 @@ async def test_a_completion_runs_with_all_layers_on_the_gpu_in_the_sandbox(monke
         assert_gpu_process_is_confined(files.path, secret)
 
 
+@pytest.mark.long
+def test_a_model_takes_the_vram_reserved_for_it_and_gives_up_sequences_before_layers(tmp_path):
+    from model_memory import KINDS, LAYERS, allocations, announced_case
+
+    cases = {kind: announced_case(kind, tmp_path) for kind in KINDS}
+    dense = cases["dense"] | {"sequences": 8}
+    adapter = tmp_path / "adapter.gguf"
+    with adapter.open("wb") as file:
+        file.truncate(dense["limit_bytes"] // 3)
+    cases["double"] = dense | {"limit_bytes": 2 * dense["limit_bytes"]}
+    cases["small"] = dense | {"limit_bytes": 2 * dense["limit_bytes"] // 3}
+    cases["adapter"] = dense | {"adapters": [str(adapter)]}
+    results = dict(zip(cases, allocations(list(cases.values())), strict=True))
+    for kind in KINDS:
+        assert results[kind]["gpu_layers"] == LAYERS, kind
+        assert 1 <= cases[kind]["limit_bytes"] / results[kind]["vram_bytes"] <= 1.2, kind
+    assert (results["double"]["gpu_layers"], results["double"]["sequences"]) == (LAYERS, 2)
+    split = results["small"]
+    assert 0 < split["gpu_layers"] < LAYERS and split["sequences"] == 1
+    assert split["vram_bytes"] <= cases["small"]["limit_bytes"]
+    assert results["adapter"]["gpu_layers"] == split["gpu_layers"]
+
+
 async def test_the_completion_check_passes_on_the_cpu_and_fails_for_a_wrong_result(monkeypatch, tmp_path):
     files = byte_model(tmp_path)
     monkeypatch.setattr(completion, "MODEL", files.path)

@@ -12,6 +12,7 @@ import platform
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
+from hashlib import sha256
 from importlib.metadata import version
 from importlib.util import find_spec
 
@@ -31,8 +32,17 @@ from ...text.model import ModelFiles, check_manifest, check_task
 from ...worker import landlock
 from ...worker.sandbox import NO_SANDBOX, SandboxChoice, choose_sandbox
 from .llama_cpp.connection import Emit, ModelConnection, ProcessLost, start_process
-from .llama_cpp.messages import DeviceList, ModelRequest, RequestDone, StartServer
-from .llama_cpp.options import ANY_GPU, GpuDevice, LoadOptions, Placement, files_digest
+from .llama_cpp.messages import DeviceList, MemoryQuery, MemoryReport, ModelRequest, RequestDone, StartServer
+from .llama_cpp.options import (
+    ANY_GPU,
+    BASE_VARIANT,
+    GpuDevice,
+    LoadOptions,
+    MemoryNeed,
+    Placement,
+    Variant,
+    files_digest,
+)
 from .placement import ModelPlacement
 
 log = structlog.get_logger()
@@ -130,13 +140,15 @@ class LlamaModel:
     def prepare(self) -> None:
         """Do nothing, because the process is already running."""
 
-    def session(self, task: InferTask) -> AbstractAsyncContextManager[LlamaSession]:
+    def session(self, task: InferTask, variant: Variant = BASE_VARIANT) -> AbstractAsyncContextManager[LlamaSession]:
         """Open a session. Entering raises LocalError if the task or its schema is invalid."""
-        return self._session(task)
+        return self._session(task, variant)
 
     @asynccontextmanager
-    async def _session(self, task: InferTask) -> AsyncIterator[LlamaSession]:
+    async def _session(self, task: InferTask, variant: Variant) -> AsyncIterator[LlamaSession]:
         check_task(task)
+        if task.salt and variant.adapter:  # a cached prompt is valid only for the adapter that has read it
+            task = msgspec.structs.replace(task, salt=sha256(repr((variant.adapter, task.salt)).encode()).hexdigest())
         request = ModelRequest(task)
         if task.form or task.uses_tools:
             request = await trio.to_thread.run_sync(self._checked_request, task)
@@ -145,7 +157,7 @@ class LlamaModel:
         ended = trio.Event()
         self._session_ends.add(ended)
         try:
-            yield LlamaSession(self, request)
+            yield LlamaSession(self, replace(request, variant=variant))
         finally:
             self._session_ends.remove(ended)
             ended.set()
@@ -228,6 +240,18 @@ class LlamaInference:
         await pipe.close()
         return reply.devices
 
+    async def measure(
+        self, path: str, contexts: tuple[int, ...], options: LoadOptions, *, embeds: bool
+    ) -> tuple[MemoryNeed, ...]:
+        """Return a model's memory for each context. Its weights are not read. Raises ExecutionFailed."""
+        query = MemoryQuery(contexts, embeds, self.supports_gpu)
+        command = replace(self._command(path, max(contexts), 0, options), query=query)
+        pipe, report = await start_process(self._sandbox, command, MemoryReport)
+        await pipe.close()
+        if len(report.needs) != len(contexts):
+            raise ExecutionFailed("the model process did not measure each context")
+        return report.needs
+
     def inference_session(self, model: ModelFiles, task: InferTask) -> AbstractAsyncContextManager[LlamaSession]:
         """Open a session that loads the model on entry and frees it on exit."""
         return self._inference_session(model, task)
@@ -270,7 +294,9 @@ class LlamaInference:
     def _command(self, path: str, context: int, size: int, options: LoadOptions) -> StartServer:
         if not options.hardware.gpu:  # a model on the CPU keeps all layers of the sandbox
             options = replace(options, hardware=replace(options.hardware, disabled_layers=()))
-        return StartServer(path, context, size, options, private_tmp=self._sandbox == "bubblewrap")
+        return StartServer(
+            path, context, size, options, private_tmp=self._sandbox == "bubblewrap", build=self._build_info["build"]
+        )
 
 
 async def _discard(chunk: TokensGenerated) -> None:

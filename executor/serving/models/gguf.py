@@ -1,4 +1,4 @@
-"""Reads a GGUF file's quantisation, context length and KV cache size without loading the model.
+"""Reads a GGUF file's quantisation, context length and chat template without loading the model.
 
 Only the header's metadata is read. Numbers and short strings are kept, and arrays are skipped. The file is untrusted,
 so every length is checked against GGUF_HEADER_MAX_BYTES before it is read.
@@ -37,13 +37,13 @@ class GgufHeader:
 
     quantisation: str  # empty if the file type is missing or unknown
     context_length: int  # the trained context length, or 0 if it is missing
-    cache_bytes_per_token: int  # of a 16-bit KV cache, or 0 if unknown
     dimensions: int  # the embedding size, or 0 for a generative model
     shards: int = 1  # the number of files of the model; only the first has the metadata above
     shard_index: int = 0
     is_projector: bool = False  # whether the file encodes images or audio for a language model
     encodes_images: bool = False
     chat_template: str = ""
+    has_tool_template: bool = False  # whether requests with tools get another template
 
 
 class _BoundedReader:
@@ -119,23 +119,20 @@ def read_gguf_header(path: Path) -> GgufHeader:
         value = metadata.get(f"{section}.{key}", 0)
         return value if isinstance(value, int) and 0 < value < 2**32 else 0
 
-    heads = positive_int("attention.head_count")
     width = positive_int("embedding_length")
-    kv_heads = positive_int("attention.head_count_kv") or heads
-    head_size = positive_int("attention.key_length") or (width // heads if heads else 0)
     file_type = metadata.get("general.file_type")
     # Pooling type 4 marks a reranker, which returns no embeddings.
     embedding_size = (positive_int("embedding_length_out") or width) if positive_int("pooling_type") in (1, 2, 3) else 0
     return GgufHeader(
         quantisation=_FILE_TYPES.get(file_type, "") if isinstance(file_type, int) else "",
         context_length=min(positive_int("context_length"), CONTEXT_MAX),
-        cache_bytes_per_token=2 * 2 * positive_int("block_count") * kv_heads * head_size,
         dimensions=min(embedding_size, DIMENSIONS_MAX),
         shards=positive_int("count", "split") or 1,
         shard_index=positive_int("no", "split"),
         is_projector=architecture == "clip",
         encodes_images=metadata.get("clip.has_vision_encoder") is True,
         chat_template=str(metadata.get(_TEMPLATE_KEY, "")),
+        has_tool_template=f"{_TEMPLATE_KEY}.tool_use" in metadata,
     )
 
 

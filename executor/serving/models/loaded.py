@@ -22,6 +22,7 @@ from ....protocol.inference import ModelKind
 from ....protocol.limits.shared import MICRO
 from ... import limits
 from ...worker.resident_models import ModelVram
+from ..backends.llama import LlamaModel
 from ..backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from .memory import LoadedModel, check_fits_budget, choose_evictions, idle, mebibytes, vram_share
 from .served import ServedModel
@@ -65,14 +66,26 @@ class LoadedModels:
         """The size of the largest model that fits the idle GPU, or the RAM budget if there is no GPU."""
         return self._budget if self._gpu_slot is None else self._gpu_slot.idle_vram_bytes
 
-    def fits_device(self, availability: AvailableModel) -> bool:
-        """Return whether all of a model fits the idle device on which it would run."""
-        return availability.size <= (self.device_bytes if availability.uses_gpu else self._budget)
+    @property
+    def ram_budget_bytes(self) -> int:
+        return self._budget
+
+    @property
+    def has_gpu_slot(self) -> bool:
+        """Whether models share a GPU with jobs."""
+        return self._gpu_slot is not None
+
+    @property
+    def hardware(self) -> ModelPlacement:
+        return DEFAULT_PLACEMENT if self._slot is None else self._slot.placement
+
+    def capacity_bytes(self, *, uses_gpu: bool) -> int:
+        """Return the RAM and VRAM that a model could have on the idle node."""
+        return self._budget + (self.device_bytes if self.has_gpu_slot and uses_gpu else 0)
 
     def check(self, availability: AvailableModel) -> None:
         """Raise ExecutionFailed if a model would not fit even an idle node."""
-        has_vram = self._gpu_slot is not None and availability.uses_gpu
-        check_fits_budget(availability.size, self._budget + (self.device_bytes if has_vram else 0))
+        check_fits_budget(availability.size, self.capacity_bytes(uses_gpu=availability.uses_gpu))
 
     def has_capacity_for(self, availability: AvailableModel) -> bool:
         """Return whether a model can be loaded ahead of its use, without competing with a job or another model."""
@@ -86,9 +99,15 @@ class LoadedModels:
 
     def fits(self, entry: ServedModel, later_job_mb: int | None = None) -> bool:
         """Return whether a model can run at its usual speed beside the slot's current work, or beside a later job."""
+        is_in_ram = later_job_mb is None and entry in self._loaded and bool(self._ram_of(entry))
+        return entry.availability is None or self.has_room_for(entry.availability, later_job_mb, is_in_ram=is_in_ram)
+
+    def has_room_for(
+        self, availability: AvailableModel, later_job_mb: int | None = None, *, is_in_ram: bool = False
+    ) -> bool:
+        """Return whether the slot's current work, or a later job, leaves the memory for a model of this size."""
         slot = self._slot
-        availability = entry.availability
-        if slot is None or availability is None or (later_job_mb is None and not slot.is_shared):
+        if slot is None or (later_job_mb is None and not slot.is_shared):
             return True
         if vram_bytes := self._wanted_vram(availability):
             limit_bytes = slot.vram_limit_bytes(later_job_mb)
@@ -96,9 +115,11 @@ class LoadedModels:
                 return True
             if not 0 < availability.size <= limits.SMALL_MODEL_BYTES:
                 return False
-        if not availability.size or (later_job_mb is None and entry in self._loaded and self._ram_of(entry)):
-            return True
-        return availability.size <= self._ram_limit(later_job_mb)
+        return not availability.size or is_in_ram or availability.size <= self._ram_limit(later_job_mb)
+
+    def has_vram_for(self, availability: AvailableModel) -> bool:
+        """Return whether other work and other programs now leave all the VRAM that a model wants."""
+        return self._wanted_vram(availability) <= self._vram_limit()
 
     def vram(self) -> ModelVram:
         """Return the VRAM of the loaded models, including those that a local Ollama holds for this node."""
@@ -190,7 +211,25 @@ class LoadedModels:
             entry.verifiable = not isinstance(entry.loaded, SelfTested) or entry.loaded.verifiable
             if not entry.verifiable:
                 log.warning("llama.cpp failed the sampler test, so only conversations are sold", model=name)
+            entry.cpu_notice = self._cpu_notice(entry.loaded, availability, placement)
+            if entry.cpu_notice:
+                log.warning("a model does not run entirely on the GPU", model=name, cause=entry.cpu_notice)
             log.info("model_loaded", model=name, mebibytes=mebibytes(entry.size), on_gpu=mebibytes(used_bytes))
+
+    def _cpu_notice(self, loaded: ModelHandle, availability: AvailableModel, granted: ModelPlacement) -> str:
+        """Explain why llama.cpp has left layers on the CPU, unless the node is meant to compute there."""
+        expects_gpu = self.has_gpu_slot or (availability.uses_gpu and self.hardware.gpu)
+        if not expects_gpu or not isinstance(loaded, LlamaModel):
+            return ""
+        placement = loaded.placement
+        if not availability.uses_gpu:
+            cause = "the node has the CPU build of llama.cpp"
+        elif granted.gpu and not placement.finds_gpu:
+            cause = "llama.cpp finds no GPU"
+        else:
+            cause = "the GPU has too little free memory"
+        cpu_layers = placement.layers - placement.gpu_layers
+        return f"{cpu_layers} of {placement.layers} layers run on the CPU, because {cause}" if cpu_layers > 0 else ""
 
     async def reload(self, entry: ServedModel, handle: Evictable) -> None:
         """Make room for a model that its server has unloaded, and have the server load it again."""
@@ -216,7 +255,7 @@ class LoadedModels:
         return max(0, min(availability.spare_size, (free_bytes - availability.size) // 2))
 
     def _placement(self, availability: AvailableModel, vram_bytes: int, spare_bytes: int) -> ModelPlacement:
-        placement = DEFAULT_PLACEMENT if self._slot is None else self._slot.placement
+        placement = self.hardware
         if placement.gpu and self._gpu_slot is None and availability.uses_gpu and not self.is_paused:
             # Jobs cannot use this GPU, so the model counts against the RAM budget.
             vram_bytes = availability.size + spare_bytes

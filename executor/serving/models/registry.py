@@ -86,7 +86,7 @@ class ModelRegistry:
     def fits(self, pool: bytes, later_job_mb: int | None = None) -> bool:
         """Return whether the model of a pool can run beside the slot's current work, or beside a later job."""
         entries = (entry for entry in self._served.values() if (offer := entry.offer()) and pool in offer.pools)
-        return all(self._loaded_models.fits(entry, later_job_mb) for entry in entries)
+        return all(self._loaded_models.fits(entry.process, later_job_mb) for entry in entries)
 
     def unavailable_reason(self, entry: ServedModel) -> str:
         """Return why a model is not offered, or '' if it is."""
@@ -163,22 +163,20 @@ class ModelRegistry:
 
     @contextmanager
     def hosting(self, entry: ServedModel) -> Iterator[None]:
-        """Serve a model without a record while the context is open. The next refresh after that unloads it."""
+        """Serve a model without a record while the context is open."""
         self._served[entry.registered.id] = entry
         try:
             yield
         finally:
             del self._served[entry.registered.id]
-            entry.removed = True
-            entry.stale = True
 
     # Sessions
 
     def prepare(self, model: bytes) -> None:
         """Start loading a model in the background if necessary, without blocking."""
         entry = self._served.get(model)
-        if entry is not None and not entry.reason and not entry.loading.locked():
-            self._nursery.start_soon(self._warm_up, entry)
+        if entry is not None and not entry.reason and not entry.process.loading.locked():
+            self._nursery.start_soon(self._warm_up, entry.process)
 
     async def _warm_up(self, entry: ServedModel) -> None:
         try:
@@ -209,22 +207,26 @@ class ModelRegistry:
             # The reason about a server names its URL, and fixes that only the owner can apply.
             reason = "the provider's model server does not serve it" if entry.registered.record.server else entry.reason
             raise ExecutionFailed(shortened(f"{name} is currently unavailable: {reason}", 400))
-        async with self._use(entry) as loaded, AsyncExitStack() as stack:
+        process = entry.process
+        async with AsyncExitStack() as stack:
+            if process is not entry:
+                stack.enter_context(entry.in_use())
+            loaded = await stack.enter_async_context(self._use(process))
             try:
-                session = await stack.enter_async_context(loaded.session(task))
+                session = await stack.enter_async_context(entry.open_session(loaded, task))
             except (ExecutionFailed, TransientError) as error:
-                self._session_failed(entry, error)
+                self._session_failed(process, error)
                 raise
-            failures_before = entry.failures
+            failures_before = process.failures
             try:
                 yield MeasuredSession(
                     session,
                     entry.speed,
-                    lambda error: self._session_failed(entry, error),
+                    lambda error: self._session_failed(process, error),
                     lambda: entry.is_crowded(task),
                 )
             finally:
-                entry.failures = entry.failures if entry.failures > failures_before else 0
+                process.failures = process.failures if process.failures > failures_before else 0
 
     @asynccontextmanager
     async def _use(self, entry: ServedModel) -> AsyncIterator[ModelHandle]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass, field
 
 import structlog
@@ -11,6 +13,9 @@ from msgspec import UNSET
 from ....protocol.errors import CyxError
 from ....protocol.inference import InferTask
 from ....protocol.messages.presence import ModelOffer
+from ....protocol.ports.compute import InferenceSession
+from ..backends.llama import LlamaModel
+from ..backends.llama_cpp.options import BASE_VARIANT, Variant
 from .record import RegisteredModel
 from .session import Speed
 from .sources import AvailableModel, ModelHandle, ModelSource
@@ -46,7 +51,29 @@ class ServedModel:
     verifiable: bool = True  # false if the sampler failed its test at the latest load
     loading: trio.Lock = field(default_factory=trio.Lock)
     background_load: BackgroundLoad | None = None
-    source: ModelSource | None = None  # set only for a model that a buyer has requested (`hosted.py`)
+    source: ModelSource | None = None  # set only for a model that a buyer has requested (`sharing.py`)
+    shared: ServedModel | None = None  # the entry that is loaded in place of such a model
+    variant: Variant = BASE_VARIANT
+    cpu_notice: str = ""  # why the latest load left layers on the CPU, although the node has a GPU
+
+    @property
+    def process(self) -> ServedModel:
+        """The entry that holds this model's memory."""
+        return self.shared or self
+
+    @contextmanager
+    def in_use(self) -> Iterator[None]:
+        """Count a user of the model within this block."""
+        self.users += 1
+        try:
+            yield
+        finally:
+            self.users -= 1
+            self.used_s = trio.current_time()
+
+    def open_session(self, loaded: ModelHandle, task: InferTask) -> AbstractAsyncContextManager[InferenceSession]:
+        """Open a session of this model in its loaded process."""
+        return loaded.session(task, self.variant) if isinstance(loaded, LlamaModel) else loaded.session(task)
 
     @property
     def warm(self) -> bool:
@@ -64,7 +91,7 @@ class ServedModel:
     def is_crowded(self, task: InferTask) -> bool:
         """Return whether more responses run at once, those to `task` included, than the model's price assumes."""
         is_batched = self.availability is not None and self.availability.at_once > 1 and not task.dimensions
-        return self.users > self.registered.record.at_once or (is_batched and len(task.prompts) > 1)
+        return self.process.users > self.registered.record.at_once or (is_batched and len(task.prompts) > 1)
 
     def withdraw(self, reason: str) -> None:
         """Stop offering the model until a refresh finds it healthy."""
@@ -87,7 +114,7 @@ class ServedModel:
             context_length=manifest.context_length,
             price=record.price_at(self.speed.tokens_per_s_micro),
             tokens_per_s_micro=self.speed.tokens_per_s_micro,
-            warm=self.warm,
+            warm=self.process.warm,
             engine=self.availability.engine if self.verifiable else "",
             dimensions=self.availability.dimensions,
             image_tokens=self.availability.image_tokens or UNSET,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from stat import S_ISREG
 from typing import Protocol, runtime_checkable
@@ -40,6 +40,10 @@ class AvailableModel:
     thinking: bool = False  # whether it is known to reason before it responds
     at_once: int = 1  # the concurrent conversations that its back end takes, unless its record allows more
     engine: str | UnsetType = UNSET  # as in `ModelOffer`
+
+    def enlarged(self, extra_bytes: int) -> AvailableModel:
+        """Return the model with more bytes of weights, or with fewer if the number is negative."""
+        return replace(self, size=self.size + extra_bytes)
 
 
 class ModelHandle(Protocol):

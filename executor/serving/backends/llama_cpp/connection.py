@@ -23,7 +23,7 @@ from ....worker.wire import from_failure
 from .drivers import DRIVER_DEVICES, driver_paths, process_environment
 from .messages import REPORTS, CancelRequest, ModelRequest, RequestChunk, RequestDone, RunRequest, StartServer
 from .options import Placement
-from .sequences import CachedPrompt, SequencePool
+from .sequences import AdapterTurns, CachedPrompt, SequencePool
 
 T = TypeVar("T")
 Emit = Callable[[TokensGenerated], Awaitable[None]]
@@ -100,6 +100,7 @@ class ModelConnection:
         self.placement = placement
         self._pipe = pipe
         self._sequences = SequencePool(placement.sequences)
+        self._adapter_turns = AdapterTurns()
         self._request_ids = itertools.count()
         self._inboxes = dict[int, _Inbox]()
         self._send_lock = trio.Lock()
@@ -114,7 +115,8 @@ class ModelConnection:
 
     async def run(self, request: ModelRequest, emit: Emit) -> RequestDone:
         """Run a request once a sequence is free. Raises the request's own error, or ProcessLost."""
-        async with self._sequences.reserve(CachedPrompt.of(request.task, request.index)) as sequence:
+        prompt = CachedPrompt.of(request.task, request.index)
+        async with self._adapter_turns.turn(request.variant.adapter), self._sequences.reserve(prompt) as sequence:
             request_id = next(self._request_ids)
             inbox = self._inboxes[request_id] = _Inbox(request)
             try:

@@ -31,7 +31,9 @@ def driver_paths() -> list[str]:
 def process_environment(hardware: ModelPlacement) -> dict[str, str]:
     """Return the environment of a model process. On a GPU, it includes the owner's settings for the drivers."""
     if not hardware.gpu:
-        return _ENVIRONMENT | {"CUDA_VISIBLE_DEVICES": "-1", "HIP_VISIBLE_DEVICES": "-1", "GGML_DISABLE_VULKAN": "1"}
+        no_gpu = {"CUDA_VISIBLE_DEVICES": "-1", "HIP_VISIBLE_DEVICES": "-1", "GGML_DISABLE_VULKAN": "1"}
+        # A GPU build links the driver even if it does not use it.
+        return _ENVIRONMENT | no_gpu | {"LD_LIBRARY_PATH": os.environ.get("LD_LIBRARY_PATH", "")}
     settings = {name: value for name, value in os.environ.items() if name.startswith(_VARIABLE_PREFIXES)}
     selection = {} if hardware.gpu == ANY_GPU else {"CUDA_VISIBLE_DEVICES": hardware.gpu}
     return _ENVIRONMENT | {"MESA_SHADER_CACHE_DISABLE": "true"} | settings | selection

@@ -6,7 +6,6 @@ import threading
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import dataclass, field
-from functools import cached_property
 from typing import Any
 
 import msgspec
@@ -102,12 +101,13 @@ class TextEngine:
         self._context = command.context
         self._options = command.options
         self._reasoning_tags = reasoning_tags(template)
+        self._schema_compilers = dict[tuple[int, ...], SchemaCompiler]()  # by the stop tokens
         self._salts = dict[int, str]()  # by sequence: the salt of the request whose tokens it holds
         self._generation_prompts = dict[bool | msgspec.UnsetType, str]()  # by the reasoning switch
 
     def generate(self, active: ActiveRequest) -> tuple[Generated, ...]:
         """Stream and return the response to the request's prompt."""
-        draw = _DrawWithStopTokens(active.request, self._vocabulary, self._options.stop_tokens)
+        draw = _DrawWithStopTokens(active.request, self._vocabulary, active.request.variant.stop_tokens)
         return (self._complete(active, draw),)
 
     def check(self, active: ActiveRequest, claim: Generated) -> InferenceCheck:
@@ -160,7 +160,7 @@ class TextEngine:
     def _run(self, active: ActiveRequest, prompt: dict[str, Any], draw: Draw, stream: CompletionStream) -> None:
         """Send one request to the server, and pass its chunks to `stream`."""
         task = active.request.task
-        body = prompt | _STREAM_FIELDS
+        body = prompt | _STREAM_FIELDS | self._adapter_fields(active)
         # The server ignores `cache_salt`. A sequence has no owner until it is sure to have dropped its earlier tokens.
         owns_cache = bool(task.salt) and self._salts.get(active.sequence) == task.salt
         if not owns_cache:
@@ -188,21 +188,29 @@ class TextEngine:
         if errors:
             raise errors[0]
 
-    @cached_property
-    def _schema_compiler(self) -> SchemaCompiler:
-        return SchemaCompiler(self._vocabulary, self._options.stop_tokens)
+    def _adapter_fields(self, active: ActiveRequest) -> dict[str, Any]:
+        """Return the scale of every adapter. Given these, the server clears a sequence whose adapter changes."""
+        scales = [float(path == active.request.variant.adapter) for path in self._options.adapters]
+        return {"lora": [{"id": index, "scale": scale} for index, scale in enumerate(scales)]} if scales else {}
+
+    def _schema_compiler(self, active: ActiveRequest) -> SchemaCompiler:
+        stop_tokens = active.request.variant.stop_tokens
+        if stop_tokens not in self._schema_compilers:
+            self._schema_compilers[stop_tokens] = SchemaCompiler(self._vocabulary, stop_tokens)
+        return self._schema_compilers[stop_tokens]
 
     def _schema_mask(self, active: ActiveRequest, draw: Draw) -> SchemaMask:
         task = active.request.task
         tags = None if task.plain or task.begun else self._reasoning_tags
         generation_prompt = self._generation_prompt(active) if tags else ""
-        return SchemaMask(self._schema_compiler.cursor(task, tags, generation_prompt), draw.tokens)
+        return SchemaMask(self._schema_compiler(active).cursor(task, tags, generation_prompt), draw.tokens)
 
     def _generation_prompt(self, active: ActiveRequest) -> str:
         """Return the text that opens the assistant's turn. The server reveals it only after a completion."""
         probe = InferTask(prompts=("Hi",), thinking=active.request.task.thinking)
         if probe.thinking not in self._generation_prompts:
             settings = {"id_slot": active.sequence, "cache_prompt": False, "max_tokens": 1, "seed": 0, "verbose": True}
+            settings |= self._adapter_fields(active)
             # An empty response is one that every parser accepts.
             bias = {"logit_bias": [[self._vocabulary.end_token, 1e6]]}
             try:

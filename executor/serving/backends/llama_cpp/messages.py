@@ -6,23 +6,39 @@ from dataclasses import dataclass
 
 from .....protocol.inference import Generated, InferenceCheck, InferTask, Tokens, TokensGenerated
 from ....worker.wire import WorkerFailure
-from .options import GpuDevice, LoadOptions, Placement
+from .options import BASE_VARIANT, GpuDevice, LoadOptions, MemoryNeed, Placement, Variant
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryQuery:
+    """Asks for the memory that a model needs with each of `contexts`."""
+
+    contexts: tuple[int, ...]
+    embeds: bool
+    for_gpu: bool
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryReport:
+    needs: tuple[MemoryNeed, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class StartServer:
-    """The first command. The reply is a `Placement`, or a `DeviceList` if `path` is empty."""
+    """The first command. It gets a `Placement`, a `MemoryReport` for a `query`, or a `DeviceList` for no `path`."""
 
     path: str
     context: int
     size: int  # the estimated bytes of weights, buffers and all sequences
     options: LoadOptions
     private_tmp: bool
+    build: str = "cpu"
+    query: MemoryQuery | None = None
 
     @property
     def files(self) -> tuple[str, ...]:
         """The files that the process may read."""
-        return tuple(filter(None, (*self.options.model_files(self.path), self.options.adapter)))
+        return (*self.options.model_files(self.path), *self.options.adapters)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +55,7 @@ class ModelRequest:
     claim: Generated | None = None
     sent_tokens: Tokens = ()  # the start of the response, which a crashed process has already streamed
     task_with_tools: InferTask | None = None  # the original task, if `task` describes its tools in text
+    variant: Variant = BASE_VARIANT
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,4 +85,6 @@ class RequestDone:
 
 
 COMMANDS = {kind.__name__: kind for kind in (StartServer, RunRequest, CancelRequest)}
-REPORTS = {kind.__name__: kind for kind in (Placement, DeviceList, RequestChunk, RequestDone, WorkerFailure)}
+REPORTS = {
+    kind.__name__: kind for kind in (Placement, DeviceList, MemoryReport, RequestChunk, RequestDone, WorkerFailure)
+}

@@ -26,16 +26,33 @@ class LoadOptions:
     hardware: ModelPlacement = DEFAULT_PLACEMENT
     shards: tuple[str, ...] = ()  # the files of a split model, except the first
     projector: str = ""  # the GGUF file of a vision encoder
-    adapter: str = ""  # the GGUF file of a LoRA adapter, which applies to every request
+    adapters: tuple[str, ...] = ()  # the GGUF files of LoRA adapters, of which each request may choose one
     template: str = ""  # a Jinja chat template that replaces the model's own
     sequences: int = SEQUENCES_MAX  # the most requests to decode in one batch
-    sequence_bytes: int = 0  # the memory that each of them takes
-    stop_tokens: tuple[int, ...] = ()  # end a response, in addition to the model's own end tokens
     verified: bool = False  # the caller has verified the files, so their digest is not checked
 
     def model_files(self, path: str) -> tuple[str, ...]:
         """Return the files that the manifest's digest covers, given the first one."""
         return tuple(filter(None, (path, *self.shards, self.projector)))
+
+
+@dataclass(frozen=True, slots=True)
+class Variant:
+    """What distinguishes the models that share one process."""
+
+    adapter: str = ""  # one of `LoadOptions.adapters`, or empty for the base model
+    stop_tokens: tuple[int, ...] = ()  # end a response, in addition to the model's own end tokens
+
+
+BASE_VARIANT = Variant()
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryNeed:
+    """The bytes to reserve for a model with one sequence, and for each further sequence."""
+
+    size: _Count
+    sequence_bytes: _Count
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +80,7 @@ class Placement:
     verifiable: bool  # whether jurors can replay its responses
     images: bool
     tools: bool  # whether its chat template has a format for tools
+    finds_gpu: bool
 
 
 def files_digest(paths: Iterable[str | Path]) -> bytes:

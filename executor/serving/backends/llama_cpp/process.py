@@ -23,13 +23,25 @@ from ..sampler_hook import install_hook
 from .drivers import DRIVER_DEVICES, driver_paths
 from .embedding import EmbeddingEngine, embedding_size
 from .engine import ActiveRequest, TextEngine
-from .messages import COMMANDS, CancelRequest, DeviceList, RequestChunk, RequestDone, RunRequest, StartServer
+from .fitting import fit_to_vram, measure_needs
+from .messages import (
+    COMMANDS,
+    CancelRequest,
+    DeviceList,
+    MemoryReport,
+    RequestChunk,
+    RequestDone,
+    RunRequest,
+    StartServer,
+)
 from .options import SEQUENCES_MAX, GpuDevice, Placement
 from .startup import finish_log, first_error, gpu_devices, import_library, offloaded, server_parameters, start_server
 from .template import prepare_template, supports_tools
 from .vocabulary import Vocabulary
 
 _CPU_MAX_S = 2.0**31  # a model may serve for months
+_MEASURING_CPU_MAX_S = 120.0
+_MEASURING_MEMORY_MAX_BYTES = 4 * 1024**3  # a dry run does allocate the state of recurrent layers
 _WATCHDOG_INTERVAL_S = 10.0
 
 
@@ -56,10 +68,10 @@ class ModelProcess:
             self._send(to_failure(error))
             return
         self._send(report)
-        if command.path:
+        if isinstance(report, Placement):
             self._watch_cancellations()
 
-    def _start(self, command: StartServer) -> Placement | DeviceList:
+    def _start(self, command: StartServer) -> Placement | DeviceList | MemoryReport:
         hardware = command.options.hardware
         uses_gpu = bool(hardware.gpu)
         uses_seccomp = "seccomp" not in hardware.disabled_layers
@@ -68,12 +80,15 @@ class ModelProcess:
         if not command.path:
             return DeviceList(gpus)
         # llama.cpp may keep a repacked copy of the weights in addition to the file.
-        sandbox.limit_memory(2 * command.size + WORKER_MEMORY_MAX_BYTES, gpu=uses_gpu)
+        memory_bytes = _MEASURING_MEMORY_MAX_BYTES if command.query else 2 * command.size + WORKER_MEMORY_MAX_BYTES
+        sandbox.limit_memory(memory_bytes, gpu=uses_gpu)
         sandbox.allow_mapped(0)
         # Drivers and llguidance size their thread pools by the machine.
         sandbox.limit_threads(pool_threads=THREADS_PER_CORE * (hardware.threads + (os.cpu_count() or 1)))
         if uses_seccomp:
-            seccomp.confine(gpu=uses_gpu, listens=True)
+            seccomp.confine(gpu=uses_gpu, listens=command.query is None)
+        if command.query is not None:
+            return measure_needs(xllamacpp, command, command.query)
         try:
             placement = self._load(xllamacpp, command, gpus)
         except (RuntimeError, ValueError):
@@ -90,7 +105,15 @@ class ModelProcess:
         own_templates = [vocabulary.metadata(f"tokenizer.chat_template{suffix}") for suffix in ("", ".tool_use")]
         template = prepare_template(*([command.options.template] if command.options.template else own_templates))
         embeds = bool(embedding_size(vocabulary))
-        parameters = server_parameters(xllamacpp, command, gpus, template, embeds=embeds)
+        layers = vocabulary.hyperparameter("block_count") + 1  # llama.cpp counts the output layer
+        sequences = command.options.sequences
+        gpu_layers = 0
+        if gpus:
+            sequences, gpu_layers = fit_to_vram(xllamacpp, command, gpus, layers, embeds=embeds)
+        parameters = server_parameters(
+            xllamacpp, command, sequences, gpu_layers, uses_gpu=gpu_layers > 0, embeds=embeds
+        )
+        parameters.chat_template = template
         server = start_server(xllamacpp, parameters, "" if command.options.template or embeds else own_templates[0])
         if not parameters.use_jinja:
             template = ""  # The built-in formats have neither tools nor reasoning.
@@ -105,7 +128,7 @@ class ModelProcess:
             device=gpu.name if gpu else "cpu",
             backend=gpu.backend if gpu else "CPU",
             gpu_layers=gpu_layers,
-            layers=vocabulary.hyperparameter("block_count") + 1,  # llama.cpp counts the output layer
+            layers=layers,
             vram_bytes=vram_bytes,
             threads=parameters.cpuparams.n_threads,
             sequences=parameters.n_parallel,
@@ -113,6 +136,7 @@ class ModelProcess:
             verifiable=embeds or hook is not None,
             images=bool(command.options.projector),
             tools=supports_tools(template),
+            finds_gpu=bool(gpus),
         )
 
     def _read_commands(self) -> None:
@@ -189,7 +213,8 @@ def _restrict_files_and_resources(command: StartServer) -> None:
     hardware = command.options.hardware
     if "rlimits" in hardware.disabled_layers:
         sandbox.disable_limits()
-    sandbox.limit_self(memory_bytes=None, seconds=_CPU_MAX_S, niceness=0, gpu=bool(hardware.gpu))
+    cpu_s = _MEASURING_CPU_MAX_S if command.query else _CPU_MAX_S
+    sandbox.limit_self(memory_bytes=None, seconds=cpu_s, niceness=0, gpu=bool(hardware.gpu))
     if hardware.cores:
         with suppress(OSError):  # the cores may have gone offline
             os.sched_setaffinity(0, hardware.cores)

@@ -60,6 +60,32 @@ def choose_sequence(idle: Mapping[int, CachedPrompt], prompt: CachedPrompt) -> i
     return max(idle, key=lambda number: salts.count(idle[number].salt))
 
 
+class AdapterTurns:
+    """Admits requests in order of arrival, and together only if they use the same adapter.
+
+    The server cannot batch different adapters, and would let overlapping requests for one starve all others.
+    """
+
+    def __init__(self) -> None:
+        self._queue = trio.StrictFIFOLock()
+        self._adapter = ""
+        self._ends = set[trio.Event]()
+
+    @asynccontextmanager
+    async def turn(self, adapter: str) -> AsyncIterator[None]:
+        end = trio.Event()
+        async with self._queue:
+            while self._ends and adapter != self._adapter:
+                await next(iter(self._ends)).wait()
+            self._adapter = adapter
+            self._ends.add(end)
+        try:
+            yield
+        finally:
+            self._ends.remove(end)
+            end.set()
+
+
 class SequencePool:
     """Lends sequences to requests, in order of arrival."""
 

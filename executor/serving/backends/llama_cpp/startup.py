@@ -1,4 +1,4 @@
-"""Starts llama.cpp's server in this process, fitted to the hardware, and reads from its log where the model went."""
+"""Starts llama.cpp's server in this process, and reads from its log where the model went."""
 
 from __future__ import annotations
 
@@ -13,13 +13,12 @@ from .....protocol.causes import shortened
 from .....protocol.errors import ExecutionFailed
 from ....limits import WORKER_FILE_BYTES_MAX
 from .messages import StartServer
-from .options import ANY_GPU, GpuDevice
+from .options import GpuDevice
 
 _MIB = 1024**2
-_VRAM_MARGIN_BYTES = 256 * _MIB  # for the driver's allocations during a computation
 _CPU_BATCH_TOKENS = 128  # other responses pause, and a cancellation waits, for one batch of a prompt
 _GPU_BATCH_TOKENS = 512
-_CHECKPOINTS = 4  # states per sequence that a recurrent or sliding-window model can return to
+CHECKPOINTS = 4  # states per sequence that a recurrent or sliding-window model can return to
 _LOG_ERRORS = 1
 _LOG_TRACE = 4
 _TEMPLATE_FAILURE = "failed to initialize chat template"
@@ -51,41 +50,22 @@ def gpu_devices(xllamacpp: Any) -> tuple[GpuDevice, ...]:
     )
 
 
-def fit_to_vram(command: StartServer, gpus: tuple[GpuDevice, ...]) -> tuple[int, int]:
-    """Return the number of sequences, and the bytes to leave free on each GPU.
-
-    Sequences are given up first. If one is still too much, llama.cpp keeps as many layers in RAM as necessary.
-    """
-    options = command.options
-    free_bytes = sum(gpu.free_bytes for gpu in gpus)
-    usable_bytes = free_bytes - len(gpus) * _VRAM_MARGIN_BYTES
-    if options.hardware.vram_bytes or options.hardware.gpu != ANY_GPU:
-        usable_bytes = min(usable_bytes, options.hardware.vram_bytes)
-    missing_bytes = max(0, command.size - usable_bytes)
-    dropped = -(-missing_bytes // options.sequence_bytes) if options.sequence_bytes else 0
-    return max(1, options.sequences - dropped), (free_bytes - usable_bytes) // len(gpus)
-
-
 def server_parameters(
-    xllamacpp: Any, command: StartServer, gpus: tuple[GpuDevice, ...], template: str, *, embeds: bool
+    xllamacpp: Any, command: StartServer, sequences: int, gpu_layers: int, *, uses_gpu: bool, embeds: bool
 ) -> Any:
     """Return the `CommonParams` of the server."""
     options = command.options
     parameters = xllamacpp.CommonParams()
     parameters.model.path = command.path
     parameters.mmproj.path = options.projector
-    parameters.mmproj_use_gpu = bool(gpus)
-    parameters.lora_adapters = [xllamacpp.CommonAdapterLoraInfo(options.adapter, 1.0)] if options.adapter else []
-    parameters.chat_template = template
+    parameters.mmproj_use_gpu = uses_gpu
+    parameters.no_op_offload = not uses_gpu
+    parameters.lora_adapters = [xllamacpp.CommonAdapterLoraInfo(path, 0.0) for path in options.adapters]
     parameters.cpuparams.n_threads = parameters.cpuparams_batch.n_threads = options.hardware.threads
-    parameters.fit_params = bool(gpus)
-    if gpus:
-        parameters.n_parallel, margin_bytes = fit_to_vram(command, gpus)
-        parameters.fit_params_target = [margin_bytes] * len(parameters.fit_params_target)
-    else:
-        parameters.n_parallel = options.sequences
-        parameters.n_gpu_layers = 0
-    parameters.n_batch = parameters.n_ubatch = _GPU_BATCH_TOKENS if gpus or options.projector else _CPU_BATCH_TOKENS
+    parameters.fit_params = False  # it works only from llama.cpp's command line, and ignores adapters
+    parameters.n_parallel = sequences
+    parameters.n_gpu_layers = gpu_layers
+    parameters.n_batch = parameters.n_ubatch = _GPU_BATCH_TOKENS if uses_gpu or options.projector else _CPU_BATCH_TOKENS
     context = command.context
     if embeds:
         context += 1  # the server leaves room for one output token
@@ -94,7 +74,7 @@ def server_parameters(
         parameters.n_batch = parameters.n_ubatch = context  # a text is embedded in one batch
     parameters.n_ctx = context * parameters.n_parallel
     parameters.kv_unified_per_slot = context  # otherwise it is rounded up
-    parameters.n_ctx_checkpoints = _CHECKPOINTS
+    parameters.n_ctx_checkpoints = CHECKPOINTS
     parameters.cache_ram_mib = 0  # this cache would hand one buyer's tokens to another
     # The server insists on listening. Nobody knows the key, and seccomp then forbids it to accept connections.
     parameters.hostnames = [_socket_name()]

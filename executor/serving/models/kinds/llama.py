@@ -8,13 +8,13 @@ from pathlib import Path
 import trio
 
 from .....protocol.bounded_dict import BoundedDict
-from .....protocol.errors import LocalError
-from ....limits import MODEL_FILE_MAX_BYTES, REGISTERED_MODELS_MAX
+from .....protocol.errors import ExecutionFailed, LocalError
+from ....limits import MODEL_FILE_MAX_BYTES, MODEL_RETRY_S, REGISTERED_MODELS_MAX
 from ....text.engine_names import llama_engine
 from ....text.model import ModelFiles, ModelManifest
 from ....worker.sandbox import SandboxChoice
 from ...backends.llama import LlamaInference, LlamaModel
-from ...backends.llama_cpp.options import SEQUENCES_MAX, LoadOptions, files_digest
+from ...backends.llama_cpp.options import SEQUENCES_MAX, GpuDevice, LoadOptions, files_digest
 from ...backends.llama_cpp.template import reasoning_tags
 from ...backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
@@ -23,7 +23,6 @@ from ..gguf_files import check_projector, model_shards
 from ..record import RegisteredModel
 from ..sources import AvailableModel, stat_files
 
-_GPU_BUFFER_BYTES = 512 * 1024**2  # for the intermediate results of one batch
 _IMAGE_TOKENS = 1_024  # typical of a photo; the true number depends on the projector and the image
 
 
@@ -68,62 +67,79 @@ class LlamaSource:
     def __init__(self, sandbox: SandboxChoice = "auto") -> None:
         self._sandbox = sandbox
         self._backend: LlamaInference | None = None
-        self._headers = BoundedDict[str, GgufHeader](4 * REGISTERED_MODELS_MAX)
+        self._measuring = trio.Lock()
+        self._measured = BoundedDict[tuple[str, int], AvailableModel](4 * REGISTERED_MODELS_MAX)
+        self._failures = BoundedDict[tuple[str, int], tuple[float, ExecutionFailed]](4 * REGISTERED_MODELS_MAX)
 
     async def probe(self, registered: RegisteredModel) -> AvailableModel:
-        """Check that the file exists, and estimate its memory as its size plus a KV cache for the whole context."""
+        """Check that the files exist, and measure the model if they have changed."""
         path = registered.files[0]
-        sizes, stamp = stat_files(registered.files, MODEL_FILE_MAX_BYTES)
-        if stamp not in self._headers:
-            self._headers[stamp] = await trio.to_thread.run_sync(read_gguf_header, path)
-        availability = await self.estimate(self._headers[stamp], sum(sizes), registered.record.manifest.context_length)
-        return replace(availability, stamp=stamp, image_tokens=_IMAGE_TOKENS if registered.projector_path else 0)
+        _, stamp = stat_files(registered.files, MODEL_FILE_MAX_BYTES)
+        context = registered.record.manifest.context_length
+        key = (stamp, context)
+        if (failure := self._failures.get(key)) and trio.current_time() < failure[0] + MODEL_RETRY_S:
+            raise failure[1].with_traceback(None)
+        if key not in self._measured:
+            header = await trio.to_thread.run_sync(read_gguf_header, path)
+            try:
+                (self._measured[key],) = await self.measure(path, header, (context,), _file_options(registered))
+            except ExecutionFailed as error:
+                self._failures[key] = (trio.current_time(), error)
+                raise
+        return replace(self._measured[key], stamp=stamp, image_tokens=_IMAGE_TOKENS if registered.projector_path else 0)
 
-    async def estimate(self, header: GgufHeader, file_bytes: int, context: int) -> AvailableModel:
-        """Describe a text model whose files need not exist yet."""
+    async def measure(
+        self, path: Path, header: GgufHeader, contexts: tuple[int, ...], options: LoadOptions
+    ) -> list[AvailableModel]:
+        """Describe a model for each context, with the memory that llama.cpp reports. Raises ExecutionFailed."""
+        async with self._measuring:
+            backend = await self._open_backend()
+            needs = await backend.measure(str(path), contexts, options, embeds=bool(header.dimensions))
+        return [
+            AvailableModel(
+                backend.execution_class,
+                need.size,
+                stamp="",
+                dimensions=header.dimensions,
+                uses_gpu=backend.supports_gpu,
+                engine=llama_engine(),
+                thinking=reasoning_tags(header.chat_template) is not None,
+                spare_size=0 if header.dimensions else (SEQUENCES_MAX - 1) * need.sequence_bytes,
+                at_once=SEQUENCES_MAX,
+            )
+            for need in needs
+        ]
+
+    async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> LlamaModel:
+        """Load a model of the local registry."""
+        options = replace(_file_options(registered), hardware=placement)
+        return await self.load_measured(registered, await self.probe(registered), options)
+
+    async def load_measured(
+        self, registered: RegisteredModel, availability: AvailableModel, options: LoadOptions
+    ) -> LlamaModel:
+        """Load a model with as many sequences as its hardware has memory for."""
+        backend = await self._open_backend()
+        sequence_bytes = availability.spare_size // (SEQUENCES_MAX - 1)
+        spare_bytes = availability.spare_size if options.hardware.spare_bytes is None else options.hardware.spare_bytes
+        extra_sequences = min(spare_bytes, availability.spare_size) // sequence_bytes if sequence_bytes else 0
+        files = ModelFiles(registered.record.manifest, path=registered.record.path)
+        size = availability.size + extra_sequences * sequence_bytes
+        return await backend.load(files, size, replace(options, sequences=1 + extra_sequences))
+
+    async def supports_gpu(self) -> bool:
+        return (await self._open_backend()).supports_gpu
+
+    async def devices(self, hardware: ModelPlacement) -> tuple[GpuDevice, ...]:
+        """Return the GPUs that llama.cpp finds."""
+        return await (await self._open_backend()).devices(hardware)
+
+    async def _open_backend(self) -> LlamaInference:
         if self._backend is None:
             self._backend = await trio.to_thread.run_sync(LlamaInference, self._sandbox)
-        cache_bytes = header.cache_bytes_per_token * context
-        sequences = 1 if header.dimensions else SEQUENCES_MAX
-        uses_gpu = self._backend.supports_gpu
-        return AvailableModel(
-            self._backend.execution_class,
-            file_bytes + cache_bytes + (_GPU_BUFFER_BYTES if uses_gpu else 0),
-            stamp="",
-            dimensions=header.dimensions,
-            uses_gpu=uses_gpu,
-            engine=llama_engine(),
-            thinking=reasoning_tags(header.chat_template) is not None,
-            spare_size=(sequences - 1) * cache_bytes,
-            at_once=SEQUENCES_MAX,
-        )
+        return self._backend
 
-    async def load(
-        self,
-        registered: RegisteredModel,
-        placement: ModelPlacement = DEFAULT_PLACEMENT,
-        *,
-        adapter: str = "",
-        template: str = "",
-        stop_tokens: tuple[int, ...] = (),
-        verified: bool = False,
-    ) -> LlamaModel:
-        """Load the model with as many sequences as the placement has memory for. `LoadOptions` explains the rest."""
-        availability = await self.probe(registered)
-        assert self._backend is not None
-        sequence_bytes = availability.spare_size // (SEQUENCES_MAX - 1)
-        spare_bytes = availability.spare_size if placement.spare_bytes is None else placement.spare_bytes
-        extra_sequences = min(spare_bytes, availability.spare_size) // sequence_bytes if sequence_bytes else 0
-        options = LoadOptions(
-            placement,
-            shards=tuple(map(str, registered.gguf_paths[1:])),
-            projector=str(registered.projector_path or ""),
-            adapter=adapter,
-            template=template,
-            sequences=1 + extra_sequences,
-            sequence_bytes=sequence_bytes,
-            stop_tokens=stop_tokens,
-            verified=verified,
-        )
-        files = ModelFiles(registered.record.manifest, path=registered.record.path)
-        return await self._backend.load(files, availability.size + extra_sequences * sequence_bytes, options)
+
+def _file_options(registered: RegisteredModel) -> LoadOptions:
+    shards = tuple(map(str, registered.gguf_paths[1:]))
+    return LoadOptions(shards=shards, projector=str(registered.projector_path or ""))

@@ -4,11 +4,15 @@ import json
 import shutil
 
 import pytest
+import trio
 from msgspec.structs import replace
 
 from cyxnode.client.chat.adapter_folder import read_adapter
 from cyxnode.client.chat.naming import hub_model
 from cyxnode.executor.gguf.location import gguf_file
+from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
+from cyxnode.executor.serving.models.record import RegisteredModel
+from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits import hosting as limits
 from cyxnode.protocol.messages.hosting import (
     HubModel,
@@ -89,15 +93,71 @@ async def test_an_adapter_answers_as_in_peft_for_its_buyer_alone_and_is_then_del
         assert len(here.files_with(b"token_embd.weight")) == 1
 
 
+@pytest.mark.long
+async def test_a_buyers_adapters_share_a_process_with_their_base_and_answer_as_they_do_alone(hub, trained, tmp_path):
+    async def respond(offer):
+        """Return the tokens of a response, and whether its prompt was cached."""
+        chunks = []
+
+        async def emit(chunk):
+            chunks.append(chunk)
+
+        task = InferTask(prompts=("The harbour at dawn. " * 5,), num_predict=6, salt="one customer")
+        async with here.service._resources.registry.session(offer.model, task) as session:
+            (response,) = await session.generate(emit)
+        return response.tokens, chunks[0].prompt_tokens == response.prompt_tokens - 1
+
+    async def check(offer, tokens):
+        assert (await respond(offer))[0] == tokens
+
+    def processes():
+        return [hosted.entry.process.loaded for hosted in here.service.models.values()]
+
+    async with market(hub, tmp_path) as here:
+        buyer = await here.buyer()
+        model = await here.adapter(buyer, chat_template=trained[2].chat_template)
+        first = (await here.prepare(buyer, model)).offer
+        first_tokens, _ = await respond(first)
+        (process,) = processes()
+        base = (await here.prepare(buyer, BARE)).offer
+        base_tokens, is_cached = await respond(base)
+        assert processes() == [process] * 2 and not is_cached and (await respond(first))[1]
+
+        second = (
+            await here.prepare(buyer, replace(model, adapter=replace(model.adapter, alpha_micro=24 * 10**6)))
+        ).offer
+        second_tokens, _ = await respond(second)
+        assert len({first_tokens, base_tokens, second_tokens}) == 3 and len(set(processes())) == 1
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(check, first, first_tokens)
+            nursery.start_soon(check, base, base_tokens)
+
+        await here.prepare(await here.buyer("other"), BARE)
+        assert await respond(base) == (base_tokens, False)
+        assert processes()[0] is processes()[2] is not processes()[1]
+
+
+async def memory_for(folder, quantisation):
+    """Return the least --models-memory for the hub's model in a quantisation. It depends on the CPU's kernels."""
+    from cyxnode.executor.gguf.writing import write_gguf
+
+    paths = [folder / f"{name}.gguf" for name in ("Q8_0", quantisation)]
+    for path in paths:
+        write_gguf(folder / "org/tiny", path, path.stem)
+    measured = await LlamaSource().probe(RegisteredModel(draft_gguf("m", paths[0]).record, folder))
+    return measured.size - paths[0].stat().st_size + paths[1].stat().st_size
+
+
 async def test_a_conversion_fits_the_memory_is_shared_and_outlasts_a_restart_without_the_hub(hub, tmp_path):
     model = replace(BARE, revision=COMMIT)
-    async with market(hub, tmp_path, memory=400_000) as here:
+    memory = await memory_for(hub.folder, "Q4_K_M")
+    async with market(hub, tmp_path, memory=memory) as here:
         offers = [(await here.prepare(await here.buyer(name), model)).offer for name in ("a", "b")]
         assert offers[0].model == offers[1].model and offers[0].quantisation == "Q4_K_M"
     (conversion,) = here.files_with(b"token_embd.weight")
     inode = conversion.stat().st_ino
     hub.status = 500
-    async with market(hub, tmp_path, memory=400_000) as here:
+    async with market(hub, tmp_path, memory=memory) as here:
         assert (await here.prepare(await here.buyer(), model)).state == "ready"
         assert conversion.stat().st_ino == inode
         await here.expire()

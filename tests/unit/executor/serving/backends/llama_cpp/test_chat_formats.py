@@ -10,6 +10,7 @@ import pytest
 
 from byte_gguf import EOS, byte_model, respond, serving, tokens_of
 from chat_template_comparison import TOOL, compare_templates, read_template, reads
+from cyxnode.executor.serving.backends.llama_cpp.options import Variant
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Image, InferTask, Tool, Turn, merge_calls
 from inference_models import ask
@@ -48,11 +49,11 @@ async def test_the_template_for_tools_is_used_only_with_tools(tmp_path: Path) ->
 async def test_an_override_brings_its_own_template_and_stop_token(tmp_path: Path) -> None:
     template = "{% if messages[-1].content == 'bad' %}{{ raise_exception('Be nice.') }}{% endif %}"
     template += "{{ strftime_now('%A %-d %B %Y') }}: {{ messages[-1].content }}"
-    async with serving(byte_model(tmp_path, "own"), template=template, stop_tokens=tokens_of("#")) as model:
+    async with serving(byte_model(tmp_path, "own"), template=template) as model:
         with pytest.raises(LocalError, match="Be nice"):
             await respond(model, ask("bad"))
         assert await reads(model, ask("Hi", date="2024-02-03"), "Saturday 3 February 2024: Hi")
-        response = await respond(model, ask("Hi"), "ab#cd")
+        response = await respond(model, ask("Hi"), "ab#cd", variant=Variant(stop_tokens=tokens_of("#")))
         assert (response.text, response.stop_reason) == ("ab", "end")
 
 

@@ -14,16 +14,12 @@ from byte_gguf import CONTEXT_MAX, byte_model, respond, serving
 from cyxnode.executor.serving.backends.llama import LlamaModel
 from cyxnode.executor.serving.backends.llama_cpp.connection import _Inbox
 from cyxnode.executor.serving.backends.llama_cpp.images import check_images
-from cyxnode.executor.serving.backends.llama_cpp.messages import ModelRequest, RequestChunk, StartServer
-from cyxnode.executor.serving.backends.llama_cpp.options import GpuDevice, LoadOptions
-from cyxnode.executor.serving.backends.llama_cpp.startup import fit_to_vram
-from cyxnode.executor.serving.backends.placement import ModelPlacement
+from cyxnode.executor.serving.backends.llama_cpp.messages import ModelRequest, RequestChunk
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.inference import Image, InferTask, TokensGenerated, Turn
 from inference_models import Heard, ask
 from worker_processes import only_worker
 
-MIB = 1024**2
 SECRET = "My locker code is 4711. " * 20
 ENDLESS = ask("Go on.", num_predict=CONTEXT_MAX - 100)
 
@@ -110,17 +106,6 @@ async def test_a_crash_fails_the_newest_request_and_the_other_continues(tmp_path
         tokens = tuple(token for chunk in chunks for token in chunk.tokens)
         undisturbed = await respond(model, msgspec.structs.replace(task, num_predict=len(tokens)))
     assert (tokens, "".join(chunk.text for chunk in chunks)) == (undisturbed.tokens, undisturbed.text)
-
-
-@pytest.mark.parametrize(
-    ("free_mib", "limit_mib", "sequences", "margin_mib"),
-    [(12_000, 9_000, 8, 3_000), (7_300, 9_000, 4, 256), (12_000, 6_400, 2, 5_600), (12_000, 2_000, 1, 10_000)],
-)
-def test_sequences_give_way_before_layers(free_mib: int, limit_mib: int, sequences: int, margin_mib: int) -> None:
-    options = LoadOptions(ModelPlacement(gpu="0", vram_bytes=limit_mib * MIB), sequence_bytes=500 * MIB)
-    command = StartServer("model.gguf", 4_096, 9_000 * MIB, options, private_tmp=True)
-    gpu = GpuDevice("CUDA", "RTX 3060", free_mib * MIB, 12_288 * MIB)
-    assert fit_to_vram(command, (gpu,)) == (sequences, margin_mib * MIB)
 
 
 def test_images_are_measured_before_they_are_decoded() -> None:
