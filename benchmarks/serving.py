@@ -3,7 +3,7 @@
 A private network, a provider with two threads and a buyer's gateway run as real processes, with SmolLM2-135M.
 All timings are wall-clock times, so the machine should be idle.
 
-    .venv/bin/python benchmarks/serving.py [--only speed|prompts|jury] [--quick] [--json]
+    .venv/bin/python benchmarks/serving.py [--only speed|memory|prompts|jury] [--quick] [--json]
 """
 
 from __future__ import annotations
@@ -27,19 +27,23 @@ from reporting.store import store_result
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
+from serving_parts import memory
+
 import jury_measurement
 from chat_template_comparison import prompts_equal
 from commands import cyxnode, processes, ready_line, until
 from patience import HANG_S
 from small_model import small_gguf
 
-LOWER_LIMITS = {"prompts_equal": 50}
+LOWER_LIMITS = {"prompts_equal": 50, "announced_of_used_memory": 1}
 UPPER_LIMITS = {
     "decode_of_server": 1.1,
     "batched_of_single": 0.65,
     "alternating_of_prefill": 0.1,
     "honest_rejected": 0,
     "cheats_passed": 0,
+    "announced_of_used_memory": 1.2,
+    "adapter_and_base_of_one": 1.2,
 }
 MODEL = "smollm2"
 THREADS = 2
@@ -225,6 +229,7 @@ def measure_prompts(_: bool) -> dict[str, Any]:
 def main() -> int:
     """Print and store the figures. Return 1 if a target is missed."""
     parts = {"speed": measure_speed, "prompts": measure_prompts, "jury": jury_measurement.measure}
+    parts["memory"] = memory.measure
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=parts)
     parser.add_argument("--quick", action="store_true", help="take few samples, and store them in a separate file")
