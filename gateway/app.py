@@ -28,6 +28,7 @@ from .auth.keys import Key, Keys
 from .auth.orders import Orders
 from .batches.runner import BatchRunner
 from .description import DECLARATIONS
+from .dialects.notices import NOTICE_HEADERS
 from .dialects.reply import Answer
 from .errors import error_response
 from .files.files import Files
@@ -94,6 +95,7 @@ class GatewayContext:
         stream.on_text = partial(on_text, stream.on_text)
         stream.on_reasoning = partial(on_text, stream.on_reasoning)
         stream.reserve = partial(self.budgets.reserve, key)
+        stream.remaining_budget = partial(self.budgets.remaining, key)
         stream.charge = partial(charge, stream.charge)
         salted_task = structs.replace(request.task, salt=key.digest)
         response = await self.router.answer(replace(request, task=salted_task), stream, self.market_of(key))
@@ -159,7 +161,9 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
         runner.resume()
         orders.resume()
     # Pages served by this machine may read the responses. `AuthMiddleware` refuses all other origins.
-    return CORSMiddleware(auth, allow_origin_regex=LOCAL_ORIGINS, allow_methods=["*"], allow_headers=["*"])
+    return CORSMiddleware(
+        auth, allow_origin_regex=LOCAL_ORIGINS, allow_methods=["*"], allow_headers=["*"], expose_headers=NOTICE_HEADERS
+    )
 
 
 def _home_reader(session: JobSession) -> HomeReader:

@@ -40,6 +40,7 @@ InputTokenCount = Annotated[int, Meta(ge=0, le=limits.CONTEXT_MAX)]
 Vector = Annotated[bytes, Meta(max_length=4 * limits.DIMENSIONS_MAX)]
 ToolName = Annotated[str, Meta(max_length=limits.TOOL_NAME_MAX_CHARS)]
 CallId = Annotated[str, Meta(max_length=limits.TOOL_NAME_MAX_CHARS)]
+Effort = Literal["minimal", "low", "medium", "high", "xhigh", "max"]
 ImageType = Literal["image/png", "image/jpeg", "image/gif", "image/webp"]
 
 
@@ -152,6 +153,8 @@ class InferTask(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     single_call: bool | UnsetType = UNSET  # allow at most one call per response
     date: Annotated[str, Meta(max_length=10, pattern=r"^[0-9]{4}-[0-9]{2}-[0-9]{2}\Z")] | UnsetType = UNSET
     """The date that the chat template sees, as YYYY-MM-DD, so that a verifier renders the same prompt later."""
+    effort: Effort | UnsetType = UNSET  # the chat template's `reasoning_effort`
+    tokenized: bool | UnsetType = UNSET  # each prompt is a list of token ids (see `token_ids.py`)
 
     def dialogue(self, index: int) -> tuple[Turn, ...]:
         """Return the input for one prompt: the system prompt if there is one, the earlier turns, and the prompt.
@@ -238,6 +241,7 @@ class TokensGenerated:
     logprobs: tuple[TokenLogprobs, ...] = ()  # one entry for each of `tokens`, if requested
     reasoning: str = ""  # the added reasoning, without its tags
     calls: tuple[CallDelta, ...] = ()
+    cached_tokens: InputTokenCount = 0  # those of `prompt_tokens` that came from the prefix cache
 
 
 @dataclass(frozen=True, slots=True)

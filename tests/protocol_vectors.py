@@ -22,9 +22,10 @@ ADDED_FIELDS = {
     ("ShowRequest", "offset"),
     ("HubModel", "gguf"),
     ("LoraAdapter", "nf4_experts"),
-    *(("InferTask", name) for name in ("tools", "tool_choice", "single_call", "date")),
+    *(("InferTask", name) for name in ("tools", "tool_choice", "single_call", "date", "effort", "tokenized")),
     *(("Turn", name) for name in ("reasoning", "calls", "call_id", "name", "images")),
-    *(("Piece", name) for name in ("reasoning", "calls", "status")),
+    *(("Piece", name) for name in ("reasoning", "calls", "status", "input_counts")),
+    ("Prompt", "wants_counts"),
     *(("ModelOffer", name) for name in ("image_tokens", "thinking", "engine")),
 }
 """Optional fields that were added to a released protocol version. Nodes of its release are never sent them."""

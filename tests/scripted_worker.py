@@ -71,8 +71,10 @@ class Worker:
         )  # type: ignore[arg-type]
 
 
-async def ask(endpoint: Callable[..., Any], worker: Worker, body: dict[str, Any]) -> bytes:
-    """What a client gets."""
+async def ask(
+    endpoint: Callable[..., Any], worker: Worker, body: dict[str, Any], headers: dict[str, str] | None = None
+) -> bytes:
+    """Return the body that a client gets, and add the response's headers to `headers`."""
     data, sent = msgspec.json.encode(body), [b""]
 
     async def receive() -> Any:
@@ -85,6 +87,8 @@ async def ask(endpoint: Callable[..., Any], worker: Worker, body: dict[str, Any]
 
     async def send(message: Any) -> None:
         sent.append(message.get("body", b""))
+        if headers is not None:
+            headers.update((name.decode(), value.decode()) for name, value in message.get("headers", ()))
 
     scope = {"type": "http", "method": "POST", "headers": [], "path": "/"}
     market = [None] if endpoint in (ollama.chat, ollama.generate) else []

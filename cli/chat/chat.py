@@ -15,8 +15,9 @@ from msgspec import UNSET, structs
 from ...common.options import Heading, option
 from ...common.text import plain_lines
 from ...executor.text.model import check_task
-from ...protocol.errors import CyxError, LocalError, TransientError
+from ...protocol.errors import CyxError, LocalError, PromptError, TransientError
 from ...protocol.inference import Image, InferTask, Turn, max_billable_tokens
+from ...protocol.limits.compute import PREDICT_MAX
 from ...protocol.units import MicroCyx, base58, format_cyx
 from ...scheduler.buyer.auction.sellers import Sellers
 from ..options.display import current_display
@@ -26,7 +27,7 @@ from ..submit.generation import generation_options
 from ..submit.options import BuyerOptions, node_option
 from ..submit.prices import parse_budget
 from ..submit.prompts import is_model_name, make_task, parse_model
-from .history import ChatHistory
+from .history import ChatHistory, without_oldest
 from .output import ResponsePrinter
 from .terminal import END_OF_INPUT, InputLines
 
@@ -50,14 +51,14 @@ class ChatOptions(BuyerOptions):
     system: str
     temperature: str
     top_k: int
-    num_predict: int
+    num_predict: int | None
     seed: int
     image: tuple[str, ...] = ()
     think: bool | None = None
 
     def task(self, prompt: str, turns: tuple[Turn, ...] = (), images: tuple[Image, ...] = ()) -> InferTask:
         """Return the inference task for `prompt`, with the earlier `turns` and the sampling options."""
-        sampling = {"top_k": self.top_k, "num_predict": self.num_predict, "seed": self.seed}
+        sampling = {"top_k": self.top_k, "num_predict": self.num_predict or PREDICT_MAX, "seed": self.seed}
         task = make_task((prompt,), system=self.system, temperature=self.temperature, **sampling)
         task = structs.replace(task, thinking=UNSET if self.think is None else self.think)
         task = task.with_dialogue((*turns, Turn("user", prompt, images=images or UNSET)))
@@ -72,7 +73,7 @@ class ChatOptions(BuyerOptions):
     help="An adapter's folder, a fine-tuning's id or run name, a model that `cyxnode market models` lists, or on a "
     "members' network OWNER/NAME on Hugging Face. A folder or job may end in :checkpoint-STEP or :base.",
 )
-@generation_options(num_predict=256)
+@generation_options(num_predict=None)
 @option(
     "--image",
     metavar="FILE",
@@ -92,7 +93,7 @@ class ChatOptions(BuyerOptions):
     "--budget",
     default=None,
     help="Maximum price of the whole conversation, over all its workers, in CYX (default: no limit at a terminal, "
-    "and ten minutes of generation for piped prompts).",
+    "and for piped prompts ten minutes of generation, or two responses of full length).",
     group=Heading.PRICE,
 )
 @node_option
@@ -146,7 +147,7 @@ class _Chat:
             async with training_view.live_display():
                 connector = ChatConnector(service, await resolve_model(session, model, sellers), sellers)
             await nursery.start(self._handle_interrupts, service)
-            history = ChatHistory(self.options.system, 0, self.options.num_predict)
+            history = ChatHistory(self.options.system)
             click.echo(NOT_VERIFIED_NOTE, err=True)
             try:
                 while not await self._chat_with_worker(connector, history):
@@ -163,16 +164,15 @@ class _Chat:
         worker has failed or closed it. An unanswered prompt is then sent to the next worker.
         """
         remaining_budget = MicroCyx(max(1, self.budget - self._cost()) if self.budget else 0)
-        task = self.options.task(self.pending_prompt or "?", tuple(history.turns), self.images)
+        prompt = self.pending_prompt or "?"
+        task = self.options.task(prompt, history.turns_before(prompt, self.images), self.images)
         async with connector.connect(remaining_budget, task) as (providers, conversation):
             self.conversations.append(conversation)
             quantisation = providers.quantisation_on(conversation.contract.worker)
             click.echo(f"quantisation {quantisation}, context of {providers.context:,} tokens", err=True)
-            history.context = providers.context
-            history.image_tokens = providers.offer.image_tokens or 0
             self.is_connected = True
             try:
-                return await self._converse(providers, conversation, history)
+                return await self._converse(connector, providers, history)
             except TransientError as error:
                 if sum(not attempt.usage.number for attempt in self.conversations) >= FAILED_WORKERS_MAX:
                     raise
@@ -182,40 +182,62 @@ class _Chat:
             finally:
                 self.is_connected = False
 
-    async def _converse(self, providers: ModelProviders, conversation: Conversation, history: ChatHistory) -> bool:
+    async def _converse(self, connector: ChatConnector, providers: ModelProviders, history: ChatHistory) -> bool:
         """Answer prompts. Returns True when the input ends, and False if the next prompt needs a new contract."""
         while True:
-            printer = ResponsePrinter()
             is_new_prompt = self.pending_prompt is None
             try:
                 self.pending_prompt = prompt = self.pending_prompt or await self._next_prompt()
                 if prompt is None:
                     return True
                 turns = history.turns_before(prompt, self.images)
-                task = providers.fitted(self.options.task(prompt, turns, self.images))
-                if is_new_prompt and not conversation.usage.covers(task) and self._may_renew(providers, task):
+                task = await connector.fitted(providers, self.budget, self.options.task(prompt, turns, self.images))
+                if is_new_prompt and not self.conversations[-1].usage.covers(task) and self._may_renew(providers, task):
                     return False
                 self.answering = True
-                answer = await conversation.ask(
-                    task, printer.text, on_reasoning=printer.reasoning, on_status=printer.status
-                )
+                await self._respond(providers, history, prompt, turns)
             except LocalError as error:
                 if not self.lines.is_interactive:
                     raise
                 click.echo(f"error: {plain_lines(str(error))}", err=True)
-            else:
-                printer.finish(answer.outcome)
-                history.add(prompt, answer.text, self.images)
             finally:
                 self.answering = False
             if self.pending_prompt is not None:
                 self.images = ()
             self.pending_prompt = None
 
+    async def _respond(
+        self, providers: ModelProviders, history: ChatHistory, prompt: str, turns: tuple[Turn, ...]
+    ) -> None:
+        """Print the response to a prompt, with fewer `turns` after each overflow. A refused prompt is free."""
+        from ...client.chat.output_limit import within_units
+
+        conversation = self.conversations[-1]
+        printer = ResponsePrinter()
+        while True:
+            task = providers.fitted(self.options.task(prompt, turns, self.images))
+            if self.options.num_predict is None:
+                task = within_units(task, conversation.usage.units_left)
+            try:
+                answer = await conversation.ask(
+                    task, printer.text, on_reasoning=printer.reasoning, on_status=printer.status
+                )
+                break
+            except PromptError as error:
+                if not (error.is_too_long and turns):
+                    raise
+                turns = without_oldest(turns)
+        limit = "--num-predict" if self.options.num_predict else "the budget; a higher --budget allows more"
+        printer.finish("context" if answer.generated_tokens >= providers.context else answer.outcome, limit)
+        printer.dropped(history.add(turns, prompt, answer.text, self.images))
+
     def _may_renew(self, providers: ModelProviders, task: InferTask) -> bool:
         """Return whether to buy another contract for `task`. Piped prompts without a budget get only one."""
         if self.budget:
-            return providers.cost(max_billable_tokens(task)) <= self.budget - self._cost()
+            units = max_billable_tokens(task)
+            if self.options.num_predict is None:  # A shorter response will do, but the new contract must be worth it.
+                units = min(units, 2 * self.conversations[-1].usage.units_left)
+            return providers.cost(units) <= self.budget - self._cost()
         return self.lines.is_interactive or not any(conversation.usage.number for conversation in self.conversations)
 
     async def _next_prompt(self) -> str | None:

@@ -1,53 +1,43 @@
-"""Keeps the turns of a chat, and drops the oldest ones when the model's context is full."""
+"""Keeps the turns of a chat. Only the worker can count their tokens, so all are sent until it reports an overflow."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from msgspec import UNSET
 
 from ...protocol.inference import Image, Turn
-from ...protocol.limits.compute import (
-    DIALOGUE_MAX_BYTES,
-    FRAMING_TOKENS_MAX,
-    IMAGES_MAX,
-    IMAGES_MAX_BYTES,
-    TURN_TOKENS_MAX,
-    TURNS_MAX,
-)
+from ...protocol.limits.compute import DIALOGUE_MAX_BYTES, IMAGES_MAX, IMAGES_MAX_BYTES, TURNS_MAX
 
 
 @dataclass(slots=True)
 class ChatHistory:
-    """The earlier turns of a chat.
+    """The earlier prompts and responses of a chat, in alternation."""
 
-    `context` is the model's context length, and `answer` the maximum length of a response, both in tokens.
-    """
-
-    system: str
-    context: int
-    answer: int
-    image_tokens: int = 0
-    turns: list[Turn] = field(default_factory=list)
+    system: str = ""
+    turns: tuple[Turn, ...] = ()
 
     def turns_before(self, prompt: str, images: tuple[Image, ...] = ()) -> tuple[Turn, ...]:
-        """Drop the oldest turns until the rest fits into the context with `prompt`, and return the rest."""
-        # A token is at least one byte long, so counting bytes never underestimates the tokens.
-        available_bytes = min(DIALOGUE_MAX_BYTES, self.context - self.answer - FRAMING_TOKENS_MAX)
-        available_bytes -= len(self.system.encode()) + len(prompt.encode())
-        while self.turns and not self._fits(available_bytes, images):
-            del self.turns[:2]
-        return tuple(self.turns)
+        """Return the turns to send with `prompt`: all of them, unless they exceed the limits of a request."""
+        turns = self.turns
+        while turns and not _fits_request((*turns, Turn("user", self.system + prompt, images=images))):
+            turns = without_oldest(turns)
+        return turns
 
-    def add(self, prompt: str, answer: str, images: tuple[Image, ...] = ()) -> None:
-        """Append a prompt and its response."""
-        self.turns += Turn("user", prompt, images=images or UNSET), Turn("assistant", answer.strip())
+    def add(self, turns: tuple[Turn, ...], prompt: str, answer: str, images: tuple[Image, ...] = ()) -> int:
+        """Keep a prompt, the `turns` that were sent with it and its response. Return the number of dropped prompts."""
+        dropped_count = (len(self.turns) - len(turns)) // 2
+        self.turns = *turns, Turn("user", prompt, images=images or UNSET), Turn("assistant", answer.strip())
+        return dropped_count
 
-    def _fits(self, available_bytes: int, new_images: tuple[Image, ...]) -> bool:
-        images = [*new_images, *(image for turn in self.turns for image in turn.images or ())]
-        if len(images) > IMAGES_MAX or sum(len(image.data) for image in images) > IMAGES_MAX_BYTES:
-            return False
-        size = sum(len(turn.text.encode()) + TURN_TOKENS_MAX for turn in self.turns)
-        # An image's tokens are only an upper bound, which must not push the one image of a chat out of its history.
-        size += max(0, len(images) - 1) * self.image_tokens
-        return size <= available_bytes and len(self.turns) < TURNS_MAX
+
+def without_oldest(turns: tuple[Turn, ...]) -> tuple[Turn, ...]:
+    """Drop the oldest third of the exchanges. This leaves room for a response, and the prefix cache lasts a while."""
+    return turns[2 * max(1, len(turns) // 6) :]
+
+
+def _fits_request(turns: tuple[Turn, ...]) -> bool:
+    images = [image for turn in turns for image in turn.images or ()]
+    if len(images) > IMAGES_MAX or sum(len(image.data) for image in images) > IMAGES_MAX_BYTES:
+        return False
+    return len(turns) <= TURNS_MAX and sum(len(turn.text.encode()) for turn in turns) <= DIALOGUE_MAX_BYTES

@@ -35,13 +35,19 @@ class ResponsePrinter:
             self._has_output = True
             click.echo(plain_lines(text), nl=False)
 
-    def finish(self, outcome: str) -> None:
+    def finish(self, outcome: str, length_limit: str = "--num-predict") -> None:
         """End the response's line, and say so if a limit has cut it off."""
         self._end_reasoning()
         click.echo()
         if outcome in ("length", "context"):
-            limit = "--num-predict" if outcome == "length" else "the model's context"
+            limit = length_limit if outcome == "length" else "the model's context"
             click.secho(f"(cut off by {limit})", dim=True, err=True)
+
+    def dropped(self, count: int) -> None:
+        """Say how many earlier prompts the model no longer sees, if any."""
+        if count:
+            exchanges = "prompt and its response" if count == 1 else f"{count} prompts and their responses"
+            click.echo(f"(the context was full: dropped the oldest {exchanges})", err=True)
 
     def _end_reasoning(self) -> None:
         if self._is_reasoning:

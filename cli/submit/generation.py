@@ -8,7 +8,7 @@ from ...common.options import Decorator, Heading, grouped
 from ...protocol.limits.compute import PREDICT_MAX, TOP_K_MAX
 
 
-def generation_options(*, num_predict: int) -> Decorator:
+def generation_options(*, num_predict: int | None) -> Decorator:
     """Return a decorator that adds --system and the sampling options, with a default for --num-predict."""
     return grouped(
         Heading.GENERATION,
@@ -27,7 +27,7 @@ def generation_options(*, num_predict: int) -> Decorator:
             "--num-predict",
             type=click.IntRange(1, PREDICT_MAX),
             default=num_predict,
-            show_default=True,
+            show_default=True if num_predict else "the model's context",
             help="Maximum output tokens per response.",
         ),
         click.option(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import warnings
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Literal
@@ -24,6 +25,7 @@ from ..requester.session import JobSession
 from .connecting import ChatConnector
 from .images import read_image
 from .naming import is_path, read_folder, resolve_model
+from .output_limit import NO_LIMIT, within_units
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +53,7 @@ class _Message(msgspec.Struct, forbid_unknown_fields=True):
 class _Arguments(msgspec.Struct):
     model: Annotated[str, Meta(min_length=1)]
     messages: Annotated[list[_Message], Meta(min_length=1)]
-    max_tokens: Annotated[int, Meta(ge=1, le=PREDICT_MAX)]
+    max_tokens: Annotated[int, Meta(ge=1, le=PREDICT_MAX)] | None
     temperature: Annotated[float, Meta(ge=0, le=TEMPERATURE_MICRO_MAX / MICRO)]
     seed: Annotated[int, Meta(ge=0, le=2**53)]
     thinking: bool | None
@@ -62,7 +64,7 @@ def chat(
     messages: str | Sequence[Mapping[str, str]],
     *,
     images: Sequence[str | os.PathLike[str]] = (),
-    max_tokens: int = 1_024,
+    max_tokens: int | None = None,
     temperature: float = 0.0,
     seed: int = 0,
     thinking: bool | None = None,
@@ -77,7 +79,8 @@ def chat(
     or hf.co/OWNER/NAME:TAG on Hugging Face. Add ":checkpoint-STEP" or ":base" to a folder or a job for its checkpoint
     or its base model.
     `messages` is a prompt, or a list of dicts with "role" and "content" that ends with the user's. `images` are files
-    for that last message. `thinking` switches a reasoning model's reasoning on or off.
+    for that last message. `thinking` switches a reasoning model's reasoning on or off. Without `max_tokens`, the
+    response may fill the context, and a warning says if the budget or your funds have ended it earlier.
 
     `node` limits which nodes may get the adapter and the prompt, and `budget` limits the price in CYX. `on_text` is
     called from the network's thread with each piece of text. Pass an open `client` to keep the connection between
@@ -99,7 +102,11 @@ def chat(
     task = _task(arguments, [images] if isinstance(images, str | os.PathLike) else images)
     terms = terms_of({"node": node, "budget": budget})
     source = read_folder(arguments.model) if is_path(arguments.model) else arguments.model
-    return in_session(client or Client(), _respond, source, task, terms, on_text)
+    response = in_session(client or Client(), _respond, source, task, terms, on_text)
+    if max_tokens is None and response.stop_reason == "length":
+        message = f"the response was cut off after {response.generated_tokens} tokens to limit its cost"
+        warnings.warn(f"{message} (fix: give a higher budget)", stacklevel=2)
+    return response
 
 
 def _task(arguments: _Arguments, images: Sequence[str | os.PathLike[str]]) -> InferTask:
@@ -110,7 +117,7 @@ def _task(arguments: _Arguments, images: Sequence[str | os.PathLike[str]]) -> In
     turns.append(Turn("user", prompt.content, images=tuple(map(read_image, images)) or UNSET))
     task = InferTask(
         prompts=("",),
-        num_predict=arguments.max_tokens,
+        num_predict=arguments.max_tokens or NO_LIMIT,
         temperature_micro=round(arguments.temperature * MICRO),
         seed=arguments.seed,
         thinking=UNSET if arguments.thinking is None else arguments.thinking,
@@ -133,7 +140,10 @@ async def _respond(
     sellers = await session.service.resolve(terms.sellers)
     connector = ChatConnector(session.service, await resolve_model(session, source, sellers), sellers)
     async with connector.connect(terms.budget, task) as (providers, conversation):
-        response = await conversation.ask(providers.fitted(task), forward_text)
+        fitted_task = providers.fitted(task)
+        if task.num_predict == NO_LIMIT:
+            fitted_task = within_units(fitted_task, conversation.usage.units_left)
+        response = await conversation.ask(fitted_task, forward_text)
     return ChatResponse(
         text=response.text,
         reasoning=response.reasoning,

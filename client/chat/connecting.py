@@ -18,6 +18,7 @@ from ...scheduler.buyer.conversation import Conversation, ConversationEnded
 from ...scheduler.buyer.service import BuyerService
 from ..asking import HostedModel, ModelProviders, conversation_request
 from .hosts import Hosts, LoadProgress, OnProgress
+from .output_limit import NO_LIMIT, OutputLimiter
 
 
 @dataclass(slots=True)
@@ -28,6 +29,13 @@ class ChatConnector:
     model: ModelProviders | HostedModel
     sellers: Sellers = ANYBODY
     _started_at: float = field(default_factory=trio.current_time)
+    _limiter: OutputLimiter = field(default_factory=OutputLimiter)
+
+    async def fitted(self, providers: ModelProviders, budget: MicroCyx, task: InferTask) -> InferTask:
+        """Fit a task to the model, and to the buyer's funds if it has neither an output limit nor a budget."""
+        if budget or task.num_predict != NO_LIMIT:
+            return providers.fitted(task)
+        return await self._limiter.limited(self.service, providers, providers.fitted(task))
 
     def record_failure(self, worker: NodeId, error: TransientError) -> None:
         """Prefer other nodes to one that has failed. Closing an idle conversation is no failure."""
@@ -40,11 +48,11 @@ class ChatConnector:
         async with AsyncExitStack() as stack:
 
             async def buy(providers: ModelProviders) -> tuple[ModelProviders, Conversation]:
-                request = conversation_request(providers, budget, providers.fitted(task))
+                request = conversation_request(providers, budget, await self.fitted(providers, budget, task))
                 return providers, await stack.enter_async_context(self.service.converse(request))
 
             if isinstance(self.model, ModelProviders):
-                yield await buy(self.model)
+                yield await buy(replace(self.model, sellers=replace(self.model.sellers, last=self.sellers.last)))
                 return
             hosts = Hosts(self.service)
             self.model = await hosts.store(self.model)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import codecs
 
 from ...protocol.inference import InferTask
+from ...protocol.token_ids import read_token_ids
 
 END = 256
 VOCABULARY = 257
@@ -17,6 +18,8 @@ _MESSAGE_SEPARATOR = "\n\n"
 
 def encode_prompt(task: InferTask, index: int) -> tuple[int, ...]:
     """Tokenize prompt `index`: its messages separated by blank lines, followed by any response prefix."""
+    if task.tokenized:
+        return read_token_ids(task, index, VOCABULARY)
     return tuple((_MESSAGE_SEPARATOR.join(turn.text for turn in task.dialogue(index)) + task.begun).encode())
 
 

@@ -146,6 +146,8 @@ def check_task(task: InferTask) -> None:
     for field in prompts:
         if not sizes[field] and not ends_in_turns:
             raise LocalError("is empty", field=f"task.{field}", fix="write at least one character")
+    if task.tokenized and not (task.plain or task.dimensions):
+        raise LocalError("cannot be used with a chat template", field="task.tokenized", fix="send text")
     _check_tools(task)
     _check_turns(task)
     if task.date:

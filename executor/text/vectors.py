@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from ...protocol.errors import LocalError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokensGenerated
 from ...protocol.limits.shared import MICRO
+from ...protocol.token_ids import read_token_ids
 from .model import EXCESS_MAX_PPM, check_task
 
 DISTANCE_MAX = 0.01
@@ -25,6 +26,8 @@ class Embedder(Protocol):
     def context(self) -> int: ...
     @property
     def dimensions(self) -> int: ...
+    @property
+    def vocabulary_size(self) -> int: ...
     def tokens_of(self, text: str) -> tuple[int, ...]:
         """Tokenize `text`, including the special tokens that the model expects around it."""
 
@@ -49,14 +52,17 @@ class TextEmbedder:
         check_task(task)
         check_dimensions(task, engine.dimensions)
         self.engine = engine
-        self.texts = [self._tokenize(text, index, task.cut) for index, text in enumerate(task.prompts)]
+        self.texts = [self._tokenize(task, index) for index in range(len(task.prompts))]
 
-    def _tokenize(self, text: str, index: int, truncate: bool) -> tuple[tuple[int, ...], StopReason]:
-        tokens = self.engine.tokens_of(text)
+    def _tokenize(self, task: InferTask, index: int) -> tuple[tuple[int, ...], StopReason]:
+        if task.tokenized:
+            tokens = read_token_ids(task, index, self.engine.vocabulary_size)
+        else:
+            tokens = self.engine.tokens_of(task.prompts[index])
         max_tokens = self.engine.context
         if len(tokens) <= max_tokens:
             return tokens, "end"
-        if not truncate:
+        if not task.cut:
             message = f"has {len(tokens)} tokens, and the context of the model is {max_tokens}"
             raise LocalError(message, field=f"task.prompts[{index}]", fix=f"at most {max_tokens}")
         return (*tokens[: max_tokens - 1], tokens[-1]), "context"  # keep the closing special token

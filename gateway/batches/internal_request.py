@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import trio
 from starlette.types import ASGIApp
 
 from ..auth.keys import Key
+from ..dialects.notices import NOTICE_HEADERS
 
 
 async def post_internally(app: ASGIApp, key: Key, path: str, body: bytes) -> tuple[int, bytes, str]:
@@ -42,4 +44,8 @@ async def post_internally(app: ASGIApp, key: Key, path: str, body: bytes) -> tup
         "key": key,
     }
     await app(scope, receive, send)
-    return status, b"".join(parts), headers.get(b"x-cyxnode-receipt", b"").decode()
+    content = b"".join(parts)
+    notices = {name: value.decode() for name in NOTICE_HEADERS if (value := headers.get(name.encode()))}
+    if notices:  # The lines of a batch's output have no headers.
+        content = msgspec.json.encode(msgspec.json.decode(content) | {"x_cyxnode_headers": notices})
+    return status, content, headers.get(b"x-cyxnode-receipt", b"").decode()

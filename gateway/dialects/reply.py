@@ -23,8 +23,9 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.units import MicroCyx, base58, format_cyx
 from ...scheduler.wire.supervision import plain_nursery
 from ..limits import KEEP_ALIVE_INTERVAL_S
-from ..routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream, receipt_id
+from ..routing.response_stream import CompletedResponse, InferenceRequest, ResponseDetails, ResponseStream, receipt_id
 from .logprobs import LogprobAligner
+from .notices import notice_headers
 
 Answer = Callable[[InferenceRequest, ResponseStream], Awaitable[CompletedResponse]]
 """A function that runs an inference request, like `Router.answer`."""
@@ -41,7 +42,7 @@ class ResponseFormatter(Protocol):
     def format_response(self, response: CompletedResponse) -> object:
         """Return the JSON body of a non-streaming response."""
 
-    def format_start(self) -> bytes:
+    def format_start(self, details: ResponseDetails) -> bytes:
         """Encode the events that precede the first text."""
 
     def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
@@ -75,6 +76,7 @@ class _ResponseBuffer:
     response: CompletedResponse | None = None
     error: CyxError | None = None
     logprobs: list[TokenLogprobs] = field(default_factory=list)
+    details: ResponseDetails = field(default_factory=ResponseDetails)
     _first_text_ns: int = 0
     _unread: deque[tuple[_ChunkKind, str]] = field(default_factory=deque)
     _keep_alive_at: float = 0.0
@@ -167,9 +169,10 @@ class ReplyApp:
             for generation, buffer in zip(self.generations, buffers, strict=True):
                 nursery.start_soon(self._generate, generation.request, buffer)
             if self.streamed:
-                await self._stream(buffers, send)
+                await self._stream(buffers, scope, send)
             else:
                 http_response = await self._collect(buffers)
+                http_response.headers.update(notice_headers(scope, [buffer.details for buffer in buffers]))
                 await http_response(scope, receive, send)
             nursery.cancel_scope.cancel()
 
@@ -180,6 +183,7 @@ class ReplyApp:
             buffer.stop_requested,
             buffer.receipt,
             logprobs=buffer.logprobs,
+            details=buffer.details,
             on_reasoning=buffer.write_reasoning,
             on_call_progress=buffer.keep_alive,
         )
@@ -199,13 +203,15 @@ class ReplyApp:
         headers = {f"x-cyxnode-{name}": value for name, value in billing_metadata(*responses).items()}
         return json_response(self.join(bodies), headers=headers)
 
-    async def _stream(self, buffers: Sequence[_ResponseBuffer], send: Send) -> None:
+    async def _stream(self, buffers: Sequence[_ResponseBuffer], scope: Scope, send: Send) -> None:
         await buffers[0].wait()
         headers = [
             (b"content-type", self.generations[0].formatter.media_type.encode()),
             (b"cache-control", b"no-store"),
         ]
         headers.append((b"x-cyxnode-receipt", ", ".join(buffer.receipt for buffer in buffers).encode()))
+        notices = notice_headers(scope, [buffer.details for buffer in buffers])
+        headers += [(name.encode(), value.encode()) for name, value in notices.items()]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         async with plain_nursery() as nursery:
             for generation, buffer in zip(self.generations, buffers, strict=True):
@@ -215,9 +221,11 @@ class ReplyApp:
 
 async def _stream_response(formatter: ResponseFormatter, buffer: _ResponseBuffer, send: Send) -> None:
     """Stream one response to its end."""
-    data = formatter.format_start()
+    data = b""
     aligner = LogprobAligner(buffer.logprobs)
     try:
+        await buffer.wait()
+        data = formatter.format_start(buffer.details)
         while chunk := await buffer.read():
             match chunk:
                 case "text", text:

@@ -8,15 +8,18 @@ from typing import Annotated
 import msgspec
 import trio
 from msgspec import UNSET, Meta, UnsetType
+from starlette.types import Scope
 
+from ...client.chat.output_limit import NO_LIMIT
 from ...executor.text.grammar import check_schema
 from ...executor.text.model import check_task
 from ...protocol.errors import LocalError
-from ...protocol.inference import InferTask, Turn
-from ...protocol.limits.compute import PREDICT_MAX
+from ...protocol.inference import Effort, InferTask, Turn
+from ...protocol.token_ids import TOKEN_ID_MAX, write_token_ids
 from ...protocol.tool_text import call_text
-from ..limits import DEFAULT_MAX_TOKENS, STOP_WORD_MAX_CHARS, STOP_WORDS_MAX
+from ..limits import STOP_WORD_MAX_CHARS, STOP_WORDS_MAX
 from .dialogue import normalize_dialogue
+from .notices import note_ignored
 from .sampling import SamplingOptions
 from .tools import Tools
 
@@ -29,6 +32,13 @@ _REQUEST_FIELDS = {
 """Maps a task's field names to those of a request, for error messages."""
 Text = Annotated[str, Meta(extra_json_schema={"minLength": 1})]
 """A non-empty string. The limit only appears in `/openapi.json`; `validate_task` enforces it with a clearer error."""
+TokenId = Annotated[int, Meta(ge=0, le=TOKEN_ID_MAX)]
+_LIST_SCHEMAS = [{"items": {"type": kind, "minItems": 1}} for kind in ("string", "integer", "array")]
+Prompts = (
+    Text
+    | Annotated[list[Text | TokenId | list[TokenId]], Meta(extra_json_schema={"minItems": 1, "anyOf": _LIST_SCHEMAS})]
+)
+"""A text, a list of token ids, or a list of several prompts of one of these kinds."""
 
 
 def task_of(
@@ -40,6 +50,7 @@ def task_of(
     sampling: SamplingOptions,
     logprobs: int | None = None,
     thinking: bool | UnsetType = UNSET,
+    effort: Effort | UnsetType = UNSET,
 ) -> InferTask:
     """Build the task that responds to a dialogue.
 
@@ -61,6 +72,7 @@ def task_of(
         form="" if tools.required else output_schema,
         logprobs=logprobs,
         thinking=thinking,
+        effort=effort,
         tools=tools.definitions or UNSET,
         tool_choice="required" if tools.required else UNSET,
         single_call=tools.single or UNSET,
@@ -85,11 +97,20 @@ def validate_task(task: InferTask, prompt_field: str = "messages") -> InferTask:
 def output_token_limit(max_tokens: int | None) -> int:
     """Return the maximum number of output tokens for a request.
 
-    As on many servers, -1 asks for the maximum. The router lowers the limit to what the model allows.
+    As on many servers, -1 is the same as no limit. The router lowers it to what the model and the budgets allow.
     """
-    if max_tokens is None:
-        return DEFAULT_MAX_TOKENS
-    return PREDICT_MAX if max_tokens == -1 else min(max_tokens, PREDICT_MAX)
+    return NO_LIMIT if max_tokens is None or max_tokens == -1 else min(max_tokens, NO_LIMIT)
+
+
+def parse_prompts(value: Prompts, field: str) -> tuple[tuple[str, ...], bool]:
+    """Return one or several prompts as a task carries them, and whether they are token ids. Raises LocalError."""
+    items = [value] if isinstance(value, str) else value
+    texts = [item for item in items if isinstance(item, str)]
+    tokens = [item for item in items if isinstance(item, int)]
+    token_lists = [item for item in items if isinstance(item, list)]
+    if len(items) not in (len(texts), len(tokens), len(token_lists)):
+        raise LocalError("mixes texts, token ids or lists of them", field=field, fix="send only one of these")
+    return tuple(texts or map(write_token_ids, [tokens] if tokens else token_lists)), not texts
 
 
 def parse_stop_sequences(value: str | list[str] | None, field: str = "stop") -> tuple[str, ...]:
@@ -101,16 +122,20 @@ def parse_stop_sequences(value: str | list[str] | None, field: str = "stop") -> 
     return sequences
 
 
-async def parse_output_schema(output_format: object, field: str) -> str:
+async def parse_output_schema(output_format: object, field: str, scope: Scope | None = None) -> str:
     """Convert any API's structured output option to a JSON schema, or to '' for free text.
 
-    Raises LocalError if constrained decoding does not support the schema.
+    Raises LocalError if constrained decoding does not support the schema. Such a schema beside `json_object` is only
+    noted as ignored in the request's `scope`.
     """
     schema = _schema(output_format, field)
     try:
         if schema:
             await trio.to_thread.run_sync(check_schema, schema)
     except LocalError as error:
+        if scope is not None and isinstance(output_format, dict) and output_format["type"] != "json_schema":
+            note_ignored(scope, [f"{field}.schema"])
+            return _schema("json", field)
         where = error.field.removeprefix("task.form")
         raise LocalError(error.message, field=f"{field}{where}", fix=error.fix) from None
     return schema
@@ -122,6 +147,8 @@ def _schema(output_format: object, field: str) -> str:
     match output_format if isinstance(output_format, dict) else {"type": output_format}:
         case {"type": "text"}:
             return ""
+        case {"type": "json" | "json_object", "schema": dict() as schema} if schema:
+            return msgspec.json.encode(schema).decode()
         case {"type": "json" | "json_object"}:
             return '{"type": "object"}'
         case {"type": "json_schema", "json_schema": {"schema": dict() as schema}}:

@@ -5,10 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Annotated, Any
 
 import trio
-from msgspec import Meta
+from msgspec import UNSET
 from starlette.types import Receive, Scope, Send
 
 from ...client.asking import ModelProviders
@@ -19,13 +18,11 @@ from ...protocol.limits.compute import PROMPTS_MAX
 from ...scheduler.wire.supervision import plain_nursery
 from ..limits import EMBEDDING_BATCH_BYTES, TEXTS_MAX
 from ..routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from .notices import notice_headers
 from .reply import Answer, billing_metadata, json_response, watch_disconnect
+from .tasks import Prompts, parse_prompts
 
 _PROMPT_FIELD = re.compile(r"task\.prompts\[(\d+)\]")
-
-
-EmbeddingInput = str | Annotated[list[Any], Meta(extra_json_schema={"items": {"type": "string"}, "minItems": 1})]
-"""The input of an embedding request. `texts_of` refuses items that are not strings, with a helpful error."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,17 +35,15 @@ class Texts:
     texts: tuple[str, ...]
     field: str
     truncate: bool = False
+    is_tokenized: bool = False
 
 
-def texts_of(value: str | list[Any], field: str, *, truncate: bool = False) -> Texts:
-    """Validate an input of one or more texts. Raises LocalError for a wrong count or for token ids."""
-    texts = [value] if isinstance(value, str) else value
+def texts_of(value: Prompts, field: str, *, truncate: bool = False) -> Texts:
+    """Validate an input of one or more texts, or their token ids. Raises LocalError for a wrong count."""
+    texts, is_tokenized = parse_prompts(value, field)
     if not 1 <= len(texts) <= TEXTS_MAX:
         raise LocalError(f"has {len(texts)} texts", field=field, fix=f"from 1 to {TEXTS_MAX}")
-    if not all(isinstance(text, str) for text in texts):
-        fix = "send strings; with LangChain's OpenAIEmbeddings, set check_embedding_ctx_length=False"
-        raise LocalError("contains token ids, which differ between models", field=field, fix=fix)
-    return Texts(tuple(texts), field, truncate)
+    return Texts(texts, field, truncate, is_tokenized)
 
 
 def check_dimensions(model: ModelProviders, dimensions: int | None) -> None:
@@ -89,13 +84,18 @@ class EmbeddingsApp:
                 headers["x-cyxnode-truncated"] = "true"
             vectors = [vector for response in responses for vector in response.vectors]
             body = self.format_body(vectors, sum(response.prompt_tokens for response in responses))
-            await json_response(body, headers=headers)(scope, receive, send)
+            await json_response(body, headers=headers | notice_headers(scope))(scope, receive, send)
             nursery.cancel_scope.cancel()
 
     async def _embed(
         self, start: int, texts: tuple[str, ...], stop_requested: trio.Event, by_start: dict[int, CompletedResponse]
     ) -> None:
-        task = InferTask(prompts=texts, dimensions=self.model.dimensions, cut=self.inputs.truncate)
+        task = InferTask(
+            prompts=texts,
+            dimensions=self.model.dimensions,
+            cut=self.inputs.truncate,
+            tokenized=self.inputs.is_tokenized or UNSET,
+        )
         try:
             check_task(task)
             by_start[start] = await self.answer(

@@ -6,19 +6,18 @@ from dataclasses import replace
 
 import msgspec
 
-from ...client.asking import ModelProviders, conversation_request
+from ...client.asking import ModelProviders, Offers, conversation_request
+from ...client.chat.output_limit import within_units
 from ...protocol.errors import LocalError, PromptError
-from ...protocol.inference import InferTask, max_billable_tokens
-from ...protocol.limits.compute import GENERATED_TOKEN_UNITS
+from ...protocol.inference import InferTask, max_prompt_tokens
+from ...protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
 from ...protocol.units import MicroCyx
+from ...scheduler.buyer.capacity import runs_0_6
 from ..limits import (
     BUDGETED_TOKENS_MIN,
-    DEFAULT_MAX_TOKENS,
-    DEFAULT_REASONING_MAX_TOKENS,
     PROMPT_BYTES_PER_TOKEN_MAX,
     PROMPT_UNCHECKED_BYTES,
 )
-from .response_stream import InferenceRequest
 from .token_estimator import prompt_bytes
 
 
@@ -45,27 +44,28 @@ def capable_providers(providers: ModelProviders, task: InferTask) -> ModelProvid
     return replace(providers, nodes=nodes, sellers=replace(providers.sellers, only=frozenset(nodes)))
 
 
-def fit_task(request: InferenceRequest, providers: ModelProviders, budget: MicroCyx) -> InferTask:
-    """Return the request's task with an output limit that fits the model's context and the budget of a contract.
+def token_id_providers(providers: ModelProviders, offers: Offers) -> ModelProviders:
+    """Leave out the nodes whose release cannot read token ids, unless no others serve the model."""
+    nodes = {node: offer for node, offer in providers.nodes.items() if node in offers and runs_0_6(offers[node])}
+    if len(nodes) in (0, len(providers.nodes)):
+        return providers
+    return replace(providers, nodes=nodes, sellers=replace(providers.sellers, only=frozenset(nodes)))
+
+
+def fit_task(task: InferTask, providers: ModelProviders, budget: MicroCyx, *, has_own_limit: bool) -> InferTask:
+    """Return the task with an output limit that fits the budget of a contract.
 
     Raises LocalError for a prompt far beyond the context, which would need a large contract only to be refused.
     """
-    task = request.task
     size = prompt_bytes(task)
     if not task.cut and size > max(PROMPT_UNCHECKED_BYTES, PROMPT_BYTES_PER_TOKEN_MAX * providers.context):
         message = f"has {size} bytes, and the context of the model is {providers.context} tokens"
         raise PromptError(
             message, field="prompt", fix="shorten it, or choose a model with a longer context", is_too_long=True
         )
-    limit = task.num_predict
-    if (
-        request.default_limit
-        and task.thinking is not False
-        and (task.thinking or "thinking" in capabilities(providers))
-    ):
-        limit = DEFAULT_REASONING_MAX_TOKENS
-    task = msgspec.structs.replace(task, num_predict=min(limit, providers.context))
-    spare_units = conversation_request(providers, budget, task).size.weighed_tokens - max_billable_tokens(task)
-    affordable_tokens = task.num_predict + spare_units // GENERATED_TOKEN_UNITS
-    lowest_limit = DEFAULT_MAX_TOKENS if request.default_limit else BUDGETED_TOKENS_MIN
-    return msgspec.structs.replace(task, num_predict=min(task.num_predict, max(lowest_limit, affordable_tokens)))
+    units = conversation_request(providers, budget, task).size.weighed_tokens
+    if has_own_limit:
+        limit = max(BUDGETED_TOKENS_MIN, within_units(task, units).num_predict)
+    else:  # If a response could use up the contract, every request would need a new one.
+        limit = max(1, -(-(units - max_prompt_tokens(task) * PROMPT_TOKEN_UNITS) // (2 * GENERATED_TOKEN_UNITS)))
+    return msgspec.structs.replace(task, num_predict=min(task.num_predict, limit))

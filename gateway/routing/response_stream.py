@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import secrets
 from collections.abc import Callable
@@ -30,7 +31,17 @@ class InferenceRequest:
     model: str
     task: InferTask
     stop: tuple[str, ...] = ()
-    default_limit: bool = False  # whether the client set no limit on output tokens
+
+
+@dataclass(slots=True)
+class ResponseDetails:
+    """What is known about a response from its first token on."""
+
+    fingerprint: str | None = None  # identifies the model's file and the engine that runs it
+    prompt_tokens: int = 0  # 0 if the worker counts them only at the end
+    cached_tokens: int = 0
+    budget_max_tokens: int = 0  # the output limit, if a budget has lowered it
+    is_effort_ignored: bool = False  # the model or its node does not take the reasoning effort
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +76,7 @@ class CompletedResponse:
     first_text_ns: int = 0  # time.monotonic_ns() when the first text reached a `ReplyApp`, or 0
     reasoning: str = ""
     reasoning_tokens: int = 0  # part of `generated_tokens`; an estimate if the worker reports no token ids
+    details: ResponseDetails = field(default_factory=ResponseDetails)
 
 
 def receipt_id() -> str:
@@ -93,6 +105,8 @@ class ResponseStream:
     reserve: Callable[[int], AbstractAsyncContextManager[None]] = lambda most: nullcontext()
     """Reserves a maximum cost in micro-CYX before anything is bought. Entering it may wait or raise Refused."""
     charge: Callable[[MicroCyx], None] = lambda cost: None  # called with the cost of each contributing worker
+    remaining_budget: Callable[[], float] = lambda: math.inf  # of the request's key, in micro-CYX
+    details: ResponseDetails = field(default_factory=ResponseDetails)
     on_reasoning: Callable[[str], None] = lambda text: None
     on_call_progress: Callable[[], None] = lambda: None
     on_load_progress: OnProgress = lambda progress: None  # called while a node prepares a hosted model
@@ -121,6 +135,7 @@ class ResponseStream:
                 begun=task.begun + self.received_text,
                 num_predict=max(1, task.num_predict - self.tokens),
                 thinking=False if self.reasoning else task.thinking,
+                effort=msgspec.UNSET if self.reasoning else task.effort,
             )
         else:
             self.tokens = 0

@@ -10,14 +10,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from hashlib import sha256
 from typing import Literal, TypeVar
 
 import structlog
 import trio
+from msgspec import UNSET, structs
 
 from ...client.asking import ModelProviders, conversation_request, tokens_per_s, with_date
+from ...client.chat.output_limit import NO_LIMIT, OutputLimiter
 from ...protocol.contract.money import earned
-from ...protocol.errors import CyxError, ExecutionFailed, LocalError, RemoteError, TransientError
+from ...protocol.errors import CyxError, ExecutionFailed, LocalError, PromptError, RemoteError, TransientError
 from ...protocol.inference import InferTask, max_billable_tokens
 from ...protocol.limits.trade import IGNORED_S
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
@@ -45,7 +48,7 @@ from ..refusals import Refused
 from .connections import ConnectionPool, WorkerConnection
 from .latency import Latency, measure_latency
 from .market import Market
-from .model_limits import capable_providers, fit_task
+from .model_limits import capable_providers, fit_task, token_id_providers
 from .pools import ModelConnections
 from .response_stream import CompletedResponse, InferenceRequest, ResponseStream
 
@@ -66,6 +69,7 @@ class Router:
     budget: MicroCyx = MicroCyx(0)  # noqa: RUF009 - an int
     charge: Callable[[MicroCyx], None] = lambda cost: None  # called with the cost of each spot check
     _pools: dict[bytes, ModelConnections] = field(default_factory=dict)  # by model
+    _limiter: OutputLimiter = field(default_factory=OutputLimiter)
 
     async def answer(
         self, request: InferenceRequest, stream: ResponseStream, market: Market | None = None
@@ -90,12 +94,32 @@ class Router:
     async def _answer_from(
         self, request: InferenceRequest, stream: ResponseStream, sellers: Sellers, providers: ModelProviders
     ) -> CompletedResponse:
-        request = replace(request, task=providers.fitted(request.task))
         providers = capable_providers(providers, request.task)
-        full_task = fit_task(request, providers, self.budget)
+        if request.task.tokenized:
+            providers = token_id_providers(providers, self.service.presence.alive())
+        task = await self._affordable_task(request.task, providers, stream)
         # Reserve the budget first, so that a request does not hold a connection while it waits for funds.
-        async with stream.reserve(providers.cost(max_billable_tokens(full_task))):
-            return await self._answer_with_failover(providers, full_task, stream, sellers)
+        async with stream.reserve(providers.cost(max_billable_tokens(task))):
+            try:
+                return await self._answer_with_failover(providers, task, stream, sellers)
+            except LocalError as error:
+                is_too_long = isinstance(error, PromptError) and error.is_too_long
+                if not task.effort or error.field != "prompt" or is_too_long or stream.tokens:
+                    raise
+            # Many templates and servers know only some levels of effort, or none. Their refusal was free.
+            stream.details.is_effort_ignored = True
+            return await self._answer_with_failover(providers, structs.replace(task, effort=UNSET), stream, sellers)
+
+    async def _affordable_task(self, task: InferTask, providers: ModelProviders, stream: ResponseStream) -> InferTask:
+        """Fit a task to the context and the budgets, and note in `stream` if a budget has lowered its output limit."""
+        has_own_limit = task.num_predict != NO_LIMIT
+        task = providers.fitted(task)
+        requested_tokens = task.num_predict
+        if not has_own_limit:
+            task = await self._limiter.limited(self.service, providers, task, stream.remaining_budget())
+        task = fit_task(task, providers, self.budget, has_own_limit=has_own_limit)
+        stream.details.budget_max_tokens = task.num_predict if task.num_predict < requested_tokens else 0
+        return task
 
     async def _answer_with_failover(
         self, providers: ModelProviders, full_task: InferTask, stream: ResponseStream, sellers: Sellers
@@ -110,8 +134,12 @@ class Router:
             if stream.stop_requested.is_set():
                 self._release(providers, connection)
                 raise TransientError("the client cancelled the request")
-            if connection.worker in providers.nodes and providers.nodes[connection.worker].engine:
-                task = with_date(task)
+            if offer := providers.nodes.get(connection.worker):
+                task = with_date(task) if offer.engine else task
+                stream.details.fingerprint = f"fp_{sha256(offer.model + offer.backend).hexdigest()[:10]}"
+            if task.effort and not connection.conversation.runs_0_6:
+                task = structs.replace(task, effort=UNSET)
+                stream.details.is_effort_ignored = True
             fresh = connection.was_reserved and not connection.conversation.usage.number
             tokens_before = stream.tokens
             connection.charge = stream.charge
@@ -332,6 +360,7 @@ async def _run_on_worker(
             stream.tokens = (
                 tokens_before + connection.conversation.tokens if connection.conversation.tokens else stream.tokens + 1
             )
+            stream.details.prompt_tokens, stream.details.cached_tokens = connection.conversation.input_counts
             take(output)
 
         def on_status(_: str) -> None:
@@ -350,6 +379,8 @@ async def _run_on_worker(
                 on_status=on_status,
             )
             nursery.cancel_scope.cancel()
+        stream.details.prompt_tokens = answer.prompt_tokens
+        stream.details.cached_tokens = min(connection.conversation.input_counts[1], answer.prompt_tokens)
         return answer, measure_latency(
             started_at, next(iter(first_token_at), None), trio.current_time(), answer.generated_tokens
         )
@@ -399,4 +430,5 @@ def _build_response(
         logprobs=tuple(stream.logprobs),
         receipt=stream.receipt,
         signed=answer.signed,
+        details=stream.details,
     )

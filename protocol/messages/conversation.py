@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
 
-from ..inference import CallDelta, InferTask, TokenLogprobs
+from ..inference import CallDelta, InferTask, InputTokenCount, TokenLogprobs
 from ..limits.compute import CALLS_MAX, CONTEXT_MAX, DIMENSIONS_MAX, PREDICT_MAX, PROMPTS_MAX
 from ..limits.conversation import (
     PART_BYTES,
@@ -42,6 +42,7 @@ class Prompt(JobMessage, frozen=True):
     task: InferTask  # has one prompt, or several texts to embed
     reply: Annotated[bytes, Meta(max_length=REPLY_MAX_BYTES)]
     """Usually empty. Otherwise it is another node's encoded Reply to this task, which the worker is to verify."""
+    wants_counts: bool | UnsetType = UNSET  # the buyer can read a Piece's `input_counts`
 
     def __post_init__(self) -> None:
         if len(self.task.prompts) != 1 and not self.task.dimensions:
@@ -93,6 +94,8 @@ class Piece(JobMessage, frozen=True):
     reasoning: Annotated[str, Meta(max_length=PIECE_MAX_CHARS)] | UnsetType = UNSET
     calls: Annotated[tuple[CallDelta, ...], Meta(max_length=CALLS_MAX)] | UnsetType = UNSET
     status: Text | UnsetType = UNSET  # what the worker is doing while there is no output, for people to read
+    input_counts: tuple[InputTokenCount, InputTokenCount] | UnsetType = UNSET
+    """The prompt's tokens, and how many of them came from the prefix cache. They have no effect on the bill."""
 
 
 class Answered(JobMessage, frozen=True):

@@ -47,7 +47,12 @@ class Requirement:
 
 def runs_0_6(node: Capability) -> bool:
     """Return whether a node runs release 0.6.0 or a later one."""
-    return tuple(map(int, re.findall("[0-9]+", node.version)[:2])) >= (0, 6)
+    return is_0_6(node.version)
+
+
+def is_0_6(version: str) -> bool:
+    """Return whether a version is 0.6.0 or a later one."""
+    return tuple(map(int, re.findall("[0-9]+", version)[:2])) >= (0, 6)
 
 
 def can_offload(node: Capability) -> bool:

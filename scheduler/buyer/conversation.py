@@ -35,6 +35,7 @@ from ..contract.prompt_parts import split_prompt
 from ..contract.usage import CallCallback, LogprobsCallback, MeteredResponse, TextCallback, UsageMeter, overcharged
 from ..contract.watcher import ContractWatcher
 from ..wire.protocols import CONVERSATION, PLAIN_CONVERSATION
+from .capacity import is_0_6
 
 CLEANUP_TIMEOUT_S = 2.0
 log = structlog.get_logger()
@@ -83,6 +84,8 @@ class Conversation:
     unfinished: Prompt | None = None  # a prompt whose answer was not signed for when `ask` was cancelled
     tokens: int = 0  # Tokens received for the latest response, or 0 if the server returns only text.
     is_plain: bool = False  # The worker runs release 0.4.0, and reads only plain chats.
+    runs_0_6: bool = False  # The worker reads reasoning efforts and token ids, and reports `input_counts`.
+    input_counts: tuple[int, int] = (0, 0)  # The latest prompt's tokens and cached tokens, or 0 while unknown.
     _is_sending: bool = False
     _is_stopped: bool = False
     _stream: Stream | None = None
@@ -174,12 +177,22 @@ class Conversation:
         on_status: TextCallback = lambda _: None,
         is_complete: Callable[[], bool] = lambda: False,
     ) -> Answered:
+        if (task.effort or task.tokenized) and not self.runs_0_6:
+            content = "token ids" if task.tokenized else "a reasoning effort"
+            raise LocalError(f"has {content}, for which its node needs release 0.6.0", field="prompt", fix=UPDATE_FIX)
         async with self._lock:
             await self._finish_cancelled()
             if not self.usage.covers(task, reply):
                 fix = "open another contract, or lower the output token limit"
                 raise LocalError("the contract has too few units left", field="task.num_predict", fix=fix)
-            prompt = Prompt(job=self.contract.job, number=self.usage.number + 1, task=task, reply=reply)
+            prompt = Prompt(
+                job=self.contract.job,
+                number=self.usage.number + 1,
+                task=task,
+                reply=reply,
+                wants_counts=self.runs_0_6 or msgspec.UNSET,
+            )
+            self.input_counts = 0, 0
             self.unfinished = prompt
             self._is_stopped = False
             units_before = self.usage.units
@@ -248,6 +261,7 @@ class Conversation:
                 response.signed = signed.raw
                 return message
             self.tokens = (len(response.tokens) + len(message.tokens)) // 4
+            self.input_counts = message.input_counts or self.input_counts
             exchange.take(message)
             if exchange.is_complete() and not self._is_stopped:
                 await self.stop()
@@ -318,4 +332,5 @@ def open_conversation(
     chain: ContractWatcher, contract: Contract, order: ConversationOrder, release: str = ""
 ) -> Conversation:
     """Return a Conversation for an open contract with a worker of `release`. It connects on first use."""
-    return Conversation(chain, contract, UsageMeter(order, contract.terms.units), is_plain=is_plain_release(release))
+    usage = UsageMeter(order, contract.terms.units)
+    return Conversation(chain, contract, usage, is_plain=is_plain_release(release), runs_0_6=is_0_6(release))

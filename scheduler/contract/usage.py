@@ -87,9 +87,13 @@ class UsageMeter:
         prefill_units = self.order.units_of(max_prompt_tokens(task) + task.num_predict, 0) if reply else 0
         return max(prefill_units, self.order.max_task_units(task))
 
+    @property
+    def units_left(self) -> int:
+        return min(self.units_max, UNITS_SIGNED_MAX) - self.units
+
     def covers(self, task: InferTask, reply: bytes = b"") -> bool:
         """Return whether the contract has enough units left for the longest possible response."""
-        return self.units + self.max_units(task, reply) <= min(self.units_max, UNITS_SIGNED_MAX)
+        return self.max_units(task, reply) <= self.units_left
 
     def signed(self, units: int) -> UsageMeter:
         """Return the meter after the buyer has signed a new total for one more response."""

@@ -18,6 +18,7 @@ from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.evidence.replies import claimed_response, read_reply
 from ...protocol.inference import CallDelta, TokenLogprobs, TokensGenerated, max_quiet_s, merge_calls
+from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.limits.conversation import (
     FIRST_TOKEN_S,
     KEEPALIVE_S,
@@ -53,6 +54,7 @@ class PendingResponse:
     _sent: int = 0  # The number of pieces already handed to a stream.
     _input_tokens: int = 0
     _output_tokens: int = 0
+    _reported_counts: tuple[int, int] = (0, 0)
     _abort_reason: str = ""
     _loaded_at: float = math.inf
     _output_at: float | None = None  # The time of the latest output.
@@ -190,6 +192,8 @@ class PendingResponse:
         elif not self.prompt.task.dimensions:
             self._input_tokens = max(self._input_tokens, event.prompt_tokens)
         has_text = bool(event.text or event.reasoning or event.calls)
+        if self.prompt.wants_counts and (has_text or event.last) and not event.vector:
+            self._report_counts(event.cached_tokens)
         if has_text or event.tokens or event.vector or event.logprobs:
             self._output_at = trio.current_time()
             # A server that returns no token ids usually sends one token per event.
@@ -197,6 +201,14 @@ class PendingResponse:
             self._has_token_ids |= bool(event.tokens)
             self._add_output(event)
         await trio.lowlevel.checkpoint()
+
+    def _report_counts(self, cached_tokens: int) -> None:
+        """Send the input token counts ahead of the output, or as soon as the model's server reveals them."""
+        input_tokens = min(self._input_tokens, CONTEXT_MAX)
+        counts = input_tokens, max(self._reported_counts[1], min(cached_tokens, input_tokens))
+        if counts != self._reported_counts:
+            self._reported_counts = counts
+            self._add_piece(input_counts=counts)
 
     def _add_output(self, event: TokensGenerated) -> None:
         """Append an event's output, in as many pieces as their size limits require."""
@@ -251,7 +263,9 @@ def _slices(values: S, size: int) -> list[S]:
 
 def _merge(first: Piece, second: Piece) -> Piece | None:
     """Return two pieces as one, or None if that would be too large or change the order of their output."""
-    if second.vector or second.logprobs or second.status or len(first.tokens + second.tokens) > 4 * PIECE_TOKENS_MAX:
+    if second.vector or second.logprobs or second.status or second.input_counts:
+        return None
+    if len(first.tokens + second.tokens) > 4 * PIECE_TOKENS_MAX:
         return None
     merged = replace(first, tokens=first.tokens + second.tokens)
     if second.calls:

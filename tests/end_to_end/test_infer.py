@@ -104,7 +104,7 @@ def test_a_real_model_in_llama_cpp_knows_the_capital_of_france(network: Network)
 
 
 def test_a_conversation_is_one_contract_and_outlives_ctrl_c(network: Network, tmp_path: Path) -> None:
-    command, log = ("chat", "--model", "tiny-lm", "--rpc", network.rpc, "--num-predict", "20"), tmp_path / "chat.log"
+    command, log = ("chat", "--model", "tiny-lm", "--rpc", network.rpc, "--num-predict", "40"), tmp_path / "chat.log"
     with started(network.home, *command, log=log) as process:
         assert process.stdin is not None and process.stdout is not None
         process.stdin.write(f"{PROMPT}\n".encode())
@@ -116,7 +116,9 @@ def test_a_conversation_is_one_contract_and_outlives_ctrl_c(network: Network, tm
         until(lambda: "Ctrl-D ends the conversation" in log.read_text() or process.poll() is not None, "a hint")
         rest, _ = process.communicate(f"\n{PROMPT}\n".encode(), timeout=HANG_S)
     assert process.returncode == 0, log.read_text()
-    assert (first, rest) == 2 * (b" night is a market w\n",), log.read_text()
+    # The first exchange and the second prompt overflow the context of 64 tokens.
+    assert first == rest and first.startswith(b" night is a market w"), log.read_text()
+    assert "dropped the oldest prompt" in log.read_text()
     assert "2 responses for 0." in log.read_text() and log.read_text().count("  started ") == 1
 
 

@@ -26,6 +26,8 @@ DEFAULTS_THAT_0_2_0_CHANGED = (
     *(f"sim {command} > --{flag}" for command in ("run", "sweep") for flag in ("jobs", "minutes", "peers")),
 )
 """An option has one default. test_first_release_commands.py shows where that of 0.1.0 is taken instead."""
+LIMITS_THAT_0_6_0_LIFTED = ("command cyxnode chat > --num-predict", "python cyxnode.chat > (max_tokens)")
+"""A chat's response has no default limit any more. One that ended within the former limit is unchanged."""
 
 
 def each_release_with(file):
@@ -56,6 +58,8 @@ def test_commands_python_names_routes_and_metrics_of_a_release_still_work(releas
     released = json.loads((release / "surface.json").read_text())
     for name in DEFAULTS_THAT_0_2_0_CHANGED if release.name == "145b2eb" else ():
         del released[f"command cyxnode {name}"]["default"]
+    for name in released.keys() & LIMITS_THAT_0_6_0_LIFTED:
+        released[name]["default"] = None
     # Only the page itself loaded its scripts and style sheets, whose names now change with every build.
     released = {name: entry for name, entry in released.items() if not re.search(r" GET /\w+\.(js|css)$", name)}
     assert breaking_changes(released, Surface()) == []

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from ....protocol.errors import LocalError
 from ....protocol.inference import InferTask
+from ....protocol.token_ids import TEXT_FIX
 
 _IMAGE_TOKENS_ASSUMED = 1_024  # servers do not report it, and for many models it depends on the image's size
 
@@ -28,3 +29,9 @@ class ModelFeatures:
         if task.images and not self.images:
             fix = "remove them, or use a vision model"
             raise LocalError("has images, which this model cannot read", field="task.turns", fix=fix)
+
+
+def require_text(task: InferTask) -> None:
+    """Raise LocalError for token ids. A server's vocabulary is unknown, and an id beyond it might crash the server."""
+    if task.tokenized:
+        raise LocalError("has token ids, which no model server is sent", field="task.prompts[0]", fix=TEXT_FIX)

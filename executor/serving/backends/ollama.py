@@ -23,7 +23,7 @@ from ...device.class_digest import class_digest
 from ...limits import MODEL_CONTEXT_DEFAULT, MODEL_POLL_TIMEOUT_S
 from ...text.model import ModelFiles, ModelManifest, check_manifest, check_task
 from . import ollama_api as api
-from .features import ModelFeatures
+from .features import ModelFeatures, require_text
 from .http_client import ModelServerClient, open_client
 from .repeated_text import Emit, RepeatingSession, check_output_schema
 from .server_response import ServerResponse, complete
@@ -174,6 +174,7 @@ class OllamaInference:
         manifest = model.manifest
         check_manifest(manifest)
         check_task(task)
+        require_text(task)
         await check_output_schema(task)
         if manifest.kind not in ("ollama", "server"):
             raise LocalError(f"is {manifest.kind}", field="model.kind", fix="this backend runs ollama models")

@@ -143,6 +143,8 @@ def completion_request(task: InferTask, index: int, model: str, num_ctx: int | N
     # Reasoning models think by default, and other models refuse `true`. Reasoning would break structured output.
     if task.thinking is False or task.form:
         request["think"] = False
+    elif task.effort:
+        request["think"] = task.effort
     if task.logprobs is not None:
         request |= {"logprobs": True, "top_logprobs": task.logprobs}
     return request

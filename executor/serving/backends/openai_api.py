@@ -80,9 +80,14 @@ class ServerChoice(msgspec.Struct):
     token_ids: list[int] | None = None
 
 
+class PromptDetails(msgspec.Struct):
+    cached_tokens: int | None = None
+
+
 class ServerUsage(msgspec.Struct):
     prompt_tokens: int = 0
     completion_tokens: int = 0
+    prompt_tokens_details: PromptDetails | None = None
 
 
 class PromptProgress(msgspec.Struct):
@@ -191,6 +196,9 @@ def prompt_fields(task: InferTask, index: int) -> dict[str, Any]:
     fields = chat_fields(task, index)
     if isinstance(task.thinking, bool):  # templates use either of these two names
         fields["chat_template_kwargs"] = {"enable_thinking": task.thinking, "thinking": task.thinking}
+    if task.effort:  # Servers pass either this field or the argument to the template.
+        fields["reasoning_effort"] = task.effort
+        fields.setdefault("chat_template_kwargs", {})["reasoning_effort"] = task.effort
     if not task.begun:
         return fields
     return fields | {"add_generation_prompt": False, "continue_final_message": True}

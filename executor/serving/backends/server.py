@@ -24,7 +24,7 @@ from ....protocol.limits.compute import MODEL_SERVER_SILENCE_S
 from ...device.class_digest import class_digest
 from ...limits import MODEL_POLL_TIMEOUT_S
 from ...text.model import ModelFiles, check_manifest, check_task
-from .features import ModelFeatures
+from .features import ModelFeatures, require_text
 from .http_client import ModelServerClient, open_client
 from .openai_api import (
     Chunk,
@@ -105,6 +105,8 @@ class ServerSession(RepeatingSession):
                 if chunk.prompt_progress is not None:
                     await response.report_progress(chunk.prompt_progress.processed)
                 response.prompt_tokens = usage.prompt_tokens or response.prompt_tokens
+                if usage.prompt_tokens_details is not None:
+                    response.cached_tokens = usage.prompt_tokens_details.cached_tokens or 0
                 for choice in chunk.choices[:1]:
                     reason = choice.finish_reason or reason
                     await response.add(choice, (self._reports_token_ids and choice.token_ids) or ())
@@ -166,6 +168,7 @@ class ServerInference:
         # Servers name a model as they like, often by the path of its file.
         check_manifest(msgspec.structs.replace(model.manifest, name="model"))
         check_task(task)
+        require_text(task)
         await check_output_schema(task)
         if task.plain and task.logprobs is not None:
             raise LocalError(

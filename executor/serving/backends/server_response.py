@@ -86,6 +86,7 @@ class ServerResponse:
         self._lacks_logprobs = task.logprobs is not None
         self.output_chunks = 0
         self.prompt_tokens = 0
+        self.cached_tokens = 0
 
     @property
     def is_complete(self) -> bool:
@@ -158,6 +159,7 @@ class ServerResponse:
             stop_reason=stop,
             reasoning=reasoning,
             calls=calls,
+            cached_tokens=self.cached_tokens,
         )
         self._chunks.append(chunk)
         self._emitted_tokens = len(self._tokens)

@@ -21,6 +21,12 @@ _IGNORED_BLOCKS = (
 """Blocks of earlier responses that the model does not see: encrypted reasoning, and server tools' calls and results."""
 
 
+def is_skipped(parent: str, item: dict[str, Any]) -> bool:
+    """Return whether the model does not see an item of a request's `tools` or `content`."""
+    kind = str(item.get("type"))
+    return kind.startswith(SERVER_TOOLS) if parent == "tools" else kind in _IGNORED_BLOCKS
+
+
 def turns_of(message: DialogueMessage, where: str) -> list[Turn]:
     """Return a turn for each thinking block, call and result of a message, and then one for its other content."""
     if not isinstance(message.content, list):

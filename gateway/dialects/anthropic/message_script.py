@@ -11,7 +11,7 @@ import msgspec
 
 from ....protocol.errors import CyxError
 from ....protocol.inference import TokenLogprobs
-from ...routing.response_stream import CompletedResponse, ResponseToolCall
+from ...routing.response_stream import CompletedResponse, ResponseDetails, ResponseToolCall
 from ..reply import encode_event
 from .errors import error_body
 
@@ -37,10 +37,10 @@ class MessageFormatter:
         blocks += [_tool_use_block(call, call.arguments) for call in response.calls]
         return self._message(blocks, usage_of(response), **_stop_fields(response))
 
-    def format_start(self) -> bytes:
-        """Encode the empty message. Token counts are not known yet and follow at the end."""
-        empty_usage = {"input_tokens": 0, "output_tokens": 0}
-        return _event("message_start", message=self._message([], empty_usage, stop_reason=None, stop_sequence=None))
+    def format_start(self, details: ResponseDetails) -> bytes:
+        """Encode the empty message, with the input tokens if the worker has already counted them."""
+        usage = _usage(details.prompt_tokens, details.cached_tokens, 0)
+        return _event("message_start", message=self._message([], usage, stop_reason=None, stop_sequence=None))
 
     def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
         """Encode a text delta, opening the text block first if necessary."""
@@ -96,7 +96,17 @@ class MessageFormatter:
 
 def usage_of(response: CompletedResponse) -> dict[str, int]:
     """Return the billed token counts."""
-    return {"input_tokens": response.prompt_tokens, "output_tokens": response.generated_tokens}
+    return _usage(response.prompt_tokens, response.details.cached_tokens, response.generated_tokens)
+
+
+def _usage(prompt_tokens: int, cached_tokens: int, output_tokens: int) -> dict[str, int]:
+    """Return token counts in Anthropic's form, whose clients add the cached tokens to `input_tokens`."""
+    return {
+        "input_tokens": max(0, prompt_tokens - cached_tokens),
+        "cache_read_input_tokens": cached_tokens,
+        "cache_creation_input_tokens": 0,
+        "output_tokens": output_tokens,
+    }
 
 
 def _stop_fields(response: CompletedResponse) -> dict[str, str | None]:

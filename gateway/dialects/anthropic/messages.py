@@ -12,19 +12,20 @@ from starlette.responses import Response
 from ....protocol.errors import LocalError
 from ....protocol.inference import InferTask
 from ...limits import PROMPT_BODY_MAX_BYTES
-from ...routes.body import Body
 from ...routes.declaration import EVENTS, JSON, route
 from ...routing.market import Market
 from ...routing.model_limits import capable_providers
 from ...routing.response_stream import InferenceRequest
 from ..content import Content, content_turn, parse_content
 from ..dialogue import Messages
+from ..ignored import InferenceBody
+from ..notices import note_ignored, notice_headers
 from ..reply import Answer, Generation, ReplyApp, json_response
 from ..sampling import Probability, SamplingFields, SamplingOptions, Temperature
 from ..tasks import parse_output_schema, parse_stop_sequences, task_of
-from ..thinking import Switch, thinking_of
+from ..thinking import Switch, effort_of, thinking_of
 from ..tools import Tool, Tools, tools_of, unsupported_tool
-from .blocks import SERVER_TOOLS, turns_of
+from .blocks import SERVER_TOOLS, is_skipped, turns_of
 from .message_script import MessageFormatter
 
 NEUTRAL_VALUES: dict[str, tuple[Any, ...]] = {
@@ -54,7 +55,7 @@ IGNORED_FIELDS = frozenset(
 
 
 class OutputConfig(msgspec.Struct, frozen=True):
-    """Output options. `effort` is a hint that a non-reasoning model may ignore."""
+    """Output options. `effort` sets the level of reasoning, but only `thinking` turns it on."""
 
     format: dict[str, Any] | None = None
     effort: str | None = None
@@ -129,6 +130,7 @@ class Dialogue(msgspec.Struct, kw_only=True):
             output_schema=await parse_output_schema(self.output_config.format, "output_config.format"),
             sampling=sampling,
             thinking=thinking_of(self.thinking),
+            effort=effort_of(self.thinking, self.output_config.effort),
         )
 
 
@@ -143,8 +145,8 @@ class MessageFields(Dialogue, kw_only=True):
     stream: bool = False
 
 
-COUNT_TOKENS = Body(Dialogue, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
-MESSAGE = Body(MessageFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
+COUNT_TOKENS = InferenceBody(Dialogue, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, skips=is_skipped)
+MESSAGE = InferenceBody(MessageFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, skips=is_skipped)
 
 
 @route("POST", "/v1/messages", MESSAGE, media=(JSON, EVENTS))
@@ -153,6 +155,8 @@ async def message(answer: Answer, request: Request) -> ReplyApp:
     body = await MESSAGE.read(request)
     sampling = SamplingFields(temperature=body.temperature, top_p=body.top_p, top_k=body.top_k).sampling
     task = await body.task(body.max_tokens, sampling)
+    if task.tool_choice and body.output_config.format:
+        note_ignored(request.scope, ["output_config.format"])
     prompt = InferenceRequest(body.model, task, parse_stop_sequences(body.stop_sequences, "stop_sequences"))
     return ReplyApp(
         answer, [Generation(prompt, MessageFormatter(body.model))], body.stream, shows_reasoning=body.asks_for_thinking
@@ -167,4 +171,4 @@ async def count_tokens(market: Market, request: Request) -> Response:
     providers = capable_providers(await market.find(body.model), task)
     image_tokens = max((offer.image_tokens or 0 for offer in providers.nodes.values()), default=0)
     tokens = market.token_estimator.estimate(providers.model, task, image_tokens)
-    return json_response({"input_tokens": tokens})
+    return json_response({"input_tokens": tokens}, headers=notice_headers(request.scope))

@@ -19,10 +19,12 @@ from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routes.body import Body
 from ...routes.declaration import JSON, JSON_LINES, route
 from ...routing.market import Market
-from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseToolCall
+from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseDetails, ResponseToolCall
 from ..content import content_turn, parse_image
 from ..dialogue import DialogueMessage, turn_of
+from ..ignored import InferenceBody
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
+from ..notices import notice_headers
 from ..reply import Answer, Generation, ReplyApp, json_response
 from ..sampling import SamplingFields
 from ..tasks import (
@@ -32,7 +34,7 @@ from ..tasks import (
     task_of,
     validate_task,
 )
-from ..thinking import Switch, thinking_of
+from ..thinking import Switch, effort_of, thinking_of
 from ..tools import Tool, tools_of
 from .errors import error_body
 
@@ -124,18 +126,15 @@ class Options(SamplingFields, kw_only=True):
 
     @property
     def tokens(self) -> int | None:
-        """The maximum number of output tokens, or None for the gateway's default.
-
-        Ollama's -1 (no limit) and -2 (fill the context) both become -1, which asks for the network's maximum.
-        """
-        return max(self.num_predict, -1) or None
+        """The maximum number of output tokens. It is None for 0, -1 (no limit) and -2 (fill the context)."""
+        return self.num_predict if self.num_predict > 0 else None
 
 
 OPTIONS = Body(Options, _OPTIONS_NEUTRAL, _OPTIONS_IGNORED)
-CHAT = Body(
+CHAT = InferenceBody(
     OllamaChatFields, NEUTRAL_VALUES | {"images": ([],)}, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, parts=(OPTIONS,)
 )
-GENERATE = Body(GenerateFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, parts=(OPTIONS,))
+GENERATE = InferenceBody(GenerateFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, parts=(OPTIONS,))
 
 
 @route("POST", "/api/chat", CHAT, media=(JSON, JSON_LINES))
@@ -146,7 +145,7 @@ async def chat(market: Market, answer: Answer, request: Request) -> ASGIApp:
     formatter = LineFormatter(body.model, is_chat=True)
     if not body.messages:
         await market.find(body.model)
-        return formatter.preload_response()
+        return formatter.preload_response(request)
     turns = [turn_of(message, f"messages[{index}]") for index, message in enumerate(body.messages)]
     tools = tools_of([tool.function for tool in body.tools], "auto")
     logprobs = parse_logprobs(body.logprobs, body.top_logprobs)
@@ -159,6 +158,7 @@ async def chat(market: Market, answer: Answer, request: Request) -> ASGIApp:
         sampling=options.sampling,
         logprobs=logprobs,
         thinking=thinking,
+        effort=effort_of(body.think),
     )
     return ReplyApp(answer, [_generation(body.model, task, options, formatter)], body.stream)
 
@@ -171,7 +171,7 @@ async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
     formatter = LineFormatter(body.model, is_chat=False)
     if not (body.prompt or body.images):
         await market.find(body.model)
-        return formatter.preload_response()
+        return formatter.preload_response(request)
     if body.raw and body.images:
         raise LocalError("need the model's chat template", field="images", fix="leave raw out")
     images = [parse_image(image, f"images[{index}]") for index, image in enumerate(body.images)]
@@ -183,6 +183,7 @@ async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
         num_predict=output_token_limit(options.tokens),
         logprobs=parse_logprobs(body.logprobs, body.top_logprobs),
         thinking=thinking_of(body.think),
+        effort=effort_of(body.think),
         **options.sampling,
     ).with_dialogue([content_turn("user", [*images, body.prompt], "prompt")])
     return ReplyApp(answer, [_generation(body.model, validate_task(task), options, formatter)], body.stream)
@@ -190,7 +191,7 @@ async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
 
 def _generation(model: str, task: InferTask, options: Options, formatter: LineFormatter) -> Generation:
     stop = parse_stop_sequences(options.stop, "options.stop")
-    return Generation(InferenceRequest(model, task, stop, default_limit=options.tokens is None), formatter)
+    return Generation(InferenceRequest(model, task, stop), formatter)
 
 
 async def _output_schema(output_format: str | dict[str, Any]) -> str:
@@ -231,7 +232,7 @@ class LineFormatter:
             **logprobs,
         }
 
-    def format_start(self) -> bytes:
+    def format_start(self, details: ResponseDetails) -> bytes:
         """Return nothing, because Ollama's stream has no opening event."""
         return b""
 
@@ -256,9 +257,11 @@ class LineFormatter:
         """Encode an error line, which clients raise as an exception."""
         return msgspec.json.encode(error_body(error)) + b"\n"
 
-    def preload_response(self) -> ASGIApp:
+    def preload_response(self, request: Request) -> ASGIApp:
         """Respond to an empty request, which clients send to preload a model. Nodes load models on demand."""
-        return json_response(self._line("") | {"done": True, "done_reason": "load"})
+        return json_response(
+            self._line("") | {"done": True, "done_reason": "load"}, headers=notice_headers(request.scope)
+        )
 
     def _line(self, text: str, reasoning: str = "", calls: Sequence[ResponseToolCall] = ()) -> dict[str, object]:
         output: dict[str, object] = {"role": "assistant", "content": text} if self.is_chat else {"response": text}

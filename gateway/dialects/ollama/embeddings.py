@@ -9,11 +9,12 @@ from collections.abc import Sequence
 import msgspec
 from starlette.requests import Request
 
-from ...routes.body import Body
 from ...routes.declaration import JSON, route
 from ...routing.market import Market
+from ..ignored import InferenceBody
 from ..reply import Answer
-from ..vectors import EmbeddingInput, EmbeddingsApp, check_dimensions, texts_of
+from ..tasks import Prompts
+from ..vectors import EmbeddingsApp, check_dimensions, texts_of
 
 IGNORED_FIELDS = frozenset({"keep_alive", "options"})  # these configure the serving machine or the sampler
 
@@ -22,7 +23,7 @@ class EmbedFields(msgspec.Struct, kw_only=True):
     """An Ollama embedding request. With `truncate`, inputs are cut to the context length."""
 
     model: str
-    input: EmbeddingInput
+    input: Prompts
     truncate: bool = True
     dimensions: int | None = None
 
@@ -34,8 +35,8 @@ class EmbeddingsFields(msgspec.Struct, kw_only=True):
     prompt: str
 
 
-EMBED = Body(EmbedFields, ignored=IGNORED_FIELDS)
-EMBED_ONE = Body(EmbeddingsFields, ignored=IGNORED_FIELDS)
+EMBED = InferenceBody(EmbedFields, ignored=IGNORED_FIELDS)
+EMBED_ONE = InferenceBody(EmbeddingsFields, ignored=IGNORED_FIELDS)
 
 
 @route("POST", "/api/embed", EMBED, media=(JSON,))

@@ -15,15 +15,16 @@ from starlette.requests import Request
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import TokenLogprobs
 from ...limits import PROMPT_BODY_MAX_BYTES
-from ...routes.body import Body
 from ...routes.declaration import EVENTS, JSON, route
-from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseToolCall
+from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseDetails, ResponseToolCall
 from ..dialogue import Messages, turn_of
+from ..ignored import InferenceBody
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
+from ..notices import note_ignored
 from ..reply import Answer, Generation, ReplyApp, billing_metadata, encode_event
 from ..sampling import SamplingFields
 from ..tasks import parse_output_schema, parse_stop_sequences, task_of
-from ..thinking import Switch, thinking_of
+from ..thinking import Switch, effort_of, thinking_of
 from ..tools import Tool, Tools, allowed_tools, tools_of, unsupported_tool
 from .choices import ChoiceStream, expand_choices, finish_reason, merge_choices, usage_of
 from .errors import error_body
@@ -121,7 +122,7 @@ class ChatFields(SamplingFields, kw_only=True):
     thinking: Switch = None
 
 
-CHAT = Body(ChatFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
+CHAT = InferenceBody(ChatFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
 
 
 @route("POST", "/v1/chat/completions", CHAT, media=(JSON, EVENTS))
@@ -138,12 +139,17 @@ async def chat(answer: Answer, request: Request) -> ReplyApp:
         turns,
         tokens=tokens,
         tools=tools,
-        output_schema=await parse_output_schema(body.response_format, "response_format"),
+        output_schema=await parse_output_schema(body.response_format, "response_format", request.scope),
         sampling=body.sampling,
         logprobs=logprobs,
         thinking=thinking,
+        effort=effort_of(*switches, template_arguments=body.chat_template_kwargs),
     )
-    prompt = InferenceRequest(body.model, task, parse_stop_sequences(body.stop), default_limit=tokens is None)
+    if tools.required and body.response_format:
+        note_ignored(request.scope, ["response_format"])
+    if body.max_tokens not in (None, tokens):
+        note_ignored(request.scope, ["max_tokens"])
+    prompt = InferenceRequest(body.model, task, parse_stop_sequences(body.stop))
     formatter = ChatFormatter(body.model, ChoiceStream(body.n, body.stream_options.include_usage))
     generations = [
         Generation(choice, replace(formatter, index=index))
@@ -174,7 +180,7 @@ def _tool_config(body: ChatFields) -> Tools:
     return tools_of(functions, choice, forced_name, single=not body.parallel_tool_calls)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ChatFormatter:
     """The `ResponseFormatter` for one choice of a chat completion."""
 
@@ -184,9 +190,11 @@ class ChatFormatter:
     name: str = field(default_factory=lambda: f"chatcmpl-{secrets.token_hex(12)}")
     created: int = field(default_factory=lambda: int(time.time()))
     media_type: str = "text/event-stream"
+    fingerprint: str | None = None
 
     def format_response(self, response: CompletedResponse) -> object:
         """Return the complete chat completion object."""
+        self.fingerprint = response.details.fingerprint
         message: dict[str, Any] = {"role": "assistant", "content": response.text, "refusal": None}
         if response.reasoning:
             message["reasoning_content"] = response.reasoning
@@ -197,8 +205,9 @@ class ChatFormatter:
         choice = {"index": self.index, "message": message, "logprobs": logprobs, "finish_reason": reason}
         return self._frame("chat.completion", [choice], usage=usage_of(response))
 
-    def format_start(self) -> bytes:
+    def format_start(self, details: ResponseDetails) -> bytes:
         """Encode the first chunk, which names the role."""
+        self.fingerprint = details.fingerprint
         return self._chunk({"role": "assistant", "content": ""})
 
     def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
@@ -240,6 +249,7 @@ class ChatFormatter:
             "object": kind,
             "created": self.created,
             "model": self.model,
+            "system_fingerprint": self.fingerprint,
             "choices": choices,
             **extra_fields,
         }

@@ -71,5 +71,6 @@ def usage_of(*responses: CompletedResponse) -> dict[str, object]:
         "prompt_tokens": input_tokens,
         "completion_tokens": output_tokens,
         "total_tokens": input_tokens + output_tokens,
+        "prompt_tokens_details": {"cached_tokens": sum(response.details.cached_tokens for response in responses)},
         **({"completion_tokens_details": {"reasoning_tokens": reasoning_tokens}} if reasoning_tokens else {}),
     }

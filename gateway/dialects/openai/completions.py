@@ -8,18 +8,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from msgspec import UNSET
 from starlette.requests import Request
 
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, TokenLogprobs
 from ...limits import CHOICES_MAX, PROMPT_BODY_MAX_BYTES
-from ...routes.body import Body
 from ...routes.declaration import EVENTS, JSON, route
-from ...routing.response_stream import CompletedResponse, InferenceRequest
+from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseDetails
+from ..ignored import InferenceBody
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
 from ..reply import Answer, Generation, ReplyApp, encode_event
 from ..sampling import SamplingFields
-from ..tasks import Text, output_token_limit, parse_stop_sequences, validate_task
+from ..tasks import Prompts, output_token_limit, parse_prompts, parse_stop_sequences, validate_task
 from .chat import StreamOptions
 from .choices import ChoiceStream, expand_choices, finish_reason, merge_choices, usage_of
 from .errors import error_body
@@ -36,8 +37,8 @@ class CompletionFields(SamplingFields, kw_only=True):
     likely tokens returned at each position."""
 
     model: str
-    prompt: Text | list[Text]
-    max_tokens: int = 16
+    prompt: Prompts
+    max_tokens: int | None = None
     n: int = 1
     echo: bool = False
     logprobs: int | None = None
@@ -46,14 +47,14 @@ class CompletionFields(SamplingFields, kw_only=True):
     stream_options: StreamOptions = StreamOptions()
 
 
-COMPLETION = Body(CompletionFields, NEUTRAL_VALUES, ignored={"user"}, max_bytes=PROMPT_BODY_MAX_BYTES)
+COMPLETION = InferenceBody(CompletionFields, NEUTRAL_VALUES, ignored={"user"}, max_bytes=PROMPT_BODY_MAX_BYTES)
 
 
 @route("POST", "/v1/completions", COMPLETION, media=(JSON, EVENTS))
 async def complete(answer: Answer, request: Request) -> ReplyApp:
     """Create a text completion, without a chat template (OpenAI API)."""
     body = await COMPLETION.read(request)
-    prompts = [body.prompt] if isinstance(body.prompt, str) else body.prompt
+    prompts, is_tokenized = parse_prompts(body.prompt, "prompt")
     count = len(prompts) * body.n
     if not 1 <= count <= CHOICES_MAX:
         fix = f"keep the number of prompts times n between 1 and {CHOICES_MAX}"
@@ -62,6 +63,8 @@ async def complete(answer: Answer, request: Request) -> ReplyApp:
         raise LocalError(
             "are available only for output tokens, not for the prompt", field="logprobs", fix="leave echo out"
         )
+    if body.echo and is_tokenized:
+        raise LocalError("cannot repeat token ids as text", field="echo", fix="leave it out, or send text")
     sampling = body.sampling
     logprobs = parse_logprobs(body.logprobs is not None, body.logprobs)
     tokens = output_token_limit(body.max_tokens)
@@ -69,9 +72,15 @@ async def complete(answer: Answer, request: Request) -> ReplyApp:
     template = CompletionFormatter(body.model, ChoiceStream(count, body.stream_options.include_usage))
     generations = list[Generation]()
     for prompt in prompts:
-        task = validate_task(
-            InferTask(prompts=(prompt,), plain=True, num_predict=tokens, logprobs=logprobs, **sampling), "prompt"
+        task = InferTask(
+            prompts=(prompt,),
+            plain=True,
+            tokenized=is_tokenized or UNSET,
+            num_predict=tokens,
+            logprobs=logprobs,
+            **sampling,
         )
+        validate_task(task, "prompt")
         for choice in expand_choices(InferenceRequest(body.model, task, stop), body.n):
             formatter = replace(template, index=len(generations), echo=prompt if body.echo else "")
             generations.append(Generation(choice, formatter))
@@ -89,15 +98,18 @@ class CompletionFormatter:
     name: str = field(default_factory=lambda: f"cmpl-{secrets.token_hex(12)}")
     created: int = field(default_factory=lambda: int(time.time()))
     media_type: str = "text/event-stream"
+    fingerprint: str | None = None
     _text_offset: int = 0  # characters in the tokens formatted so far
 
     def format_response(self, response: CompletedResponse) -> object:
         """Return the complete text completion object."""
+        self.fingerprint = response.details.fingerprint
         choice = self._choice(self.echo + response.text, finish_reason(response), response_logprobs(response))
         return self._frame([choice], usage=usage_of(response))
 
-    def format_start(self) -> bytes:
+    def format_start(self, details: ResponseDetails) -> bytes:
         """Encode the prompt, if the client asked to have it echoed."""
+        self.fingerprint = details.fingerprint
         return self.format_delta(self.echo) if self.echo else b""
 
     def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
@@ -124,7 +136,7 @@ class CompletionFormatter:
 
     def _frame(self, choices: list[object], **extra_fields: object) -> dict[str, object]:
         head = {"id": self.name, "object": "text_completion", "created": self.created, "model": self.model}
-        return {**head, "choices": choices, **extra_fields}
+        return {**head, "system_fingerprint": self.fingerprint, "choices": choices, **extra_fields}
 
     def _choice(self, text: str, reason: str | None = None, logprobs: Sequence[TokenLogprobs] = ()) -> object:
         columns = self._format_logprobs(logprob_entries(logprobs)) if logprobs else None

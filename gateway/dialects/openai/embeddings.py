@@ -11,23 +11,24 @@ from typing import Literal
 import msgspec
 from starlette.requests import Request
 
-from ...routes.body import Body
 from ...routes.declaration import JSON, route
 from ...routing.market import Market
+from ..ignored import InferenceBody
 from ..reply import Answer
-from ..vectors import EmbeddingInput, EmbeddingsApp, check_dimensions, texts_of
+from ..tasks import Prompts
+from ..vectors import EmbeddingsApp, check_dimensions, texts_of
 
 
 class EmbeddingFields(msgspec.Struct, kw_only=True):
     """An embedding request. `dimensions`, if given, must equal the model's."""
 
     model: str
-    input: EmbeddingInput
+    input: Prompts
     encoding_format: Literal["float", "base64"] = "float"
     dimensions: int | None = None
 
 
-EMBEDDING = Body(EmbeddingFields, ignored={"user"})
+EMBEDDING = InferenceBody(EmbeddingFields, ignored={"user"})
 
 
 @route("POST", "/v1/embeddings", EMBEDDING, media=(JSON,))

@@ -11,7 +11,7 @@ from typing import Any, Literal
 
 from ....protocol.errors import CyxError
 from ....protocol.inference import TokenLogprobs
-from ...routing.response_stream import CompletedResponse, ResponseToolCall
+from ...routing.response_stream import CompletedResponse, ResponseDetails, ResponseToolCall
 from ..logprobs import logprob_entries, response_logprobs
 from ..reply import encode_event
 from .errors import error_body
@@ -74,7 +74,7 @@ class ResponsesApiFormatter:
         output_tokens = response.generated_tokens
         usage = {
             "input_tokens": input_tokens,
-            "input_tokens_details": {"cached_tokens": 0},
+            "input_tokens_details": {"cached_tokens": response.details.cached_tokens},
             "output_tokens": output_tokens,
             "output_tokens_details": {"reasoning_tokens": response.reasoning_tokens},
             "total_tokens": input_tokens + output_tokens,
@@ -85,7 +85,7 @@ class ResponsesApiFormatter:
         status = "incomplete" if truncated else "completed"
         return self._response(status, output=output, usage=usage, incomplete_details=reason)
 
-    def format_start(self) -> bytes:
+    def format_start(self, details: ResponseDetails) -> bytes:
         """Encode the events that announce an empty response."""
         return b"".join(
             self._event(f"response.{kind}", response=self._response("in_progress"))

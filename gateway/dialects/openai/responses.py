@@ -11,16 +11,17 @@ from starlette.requests import Request
 from ....protocol.errors import LocalError
 from ....protocol.inference import Turn
 from ...limits import PROMPT_BODY_MAX_BYTES
-from ...routes.body import Body
 from ...routes.declaration import EVENTS, JSON, route
 from ...routing.response_stream import InferenceRequest
 from ..content import Content, content_turn, parse_content
 from ..dialogue import DialogueMessage, earlier_call, turn_of
+from ..ignored import InferenceBody
 from ..logprobs import parse_logprobs
+from ..notices import note_ignored
 from ..reply import Answer, Generation, ReplyApp
 from ..sampling import Probability, SamplingFields, Temperature
 from ..tasks import Text, parse_output_schema, task_of
-from ..thinking import Switch, thinking_of
+from ..thinking import Switch, effort_of, thinking_of
 from ..tools import Tools, allowed_tools, tools_of, unsupported_tool
 from .response_script import ResponsesApiFormatter
 from .response_tools import ResponseTools, is_hosted
@@ -178,7 +179,13 @@ class ResponseFields(msgspec.Struct, kw_only=True):
     reasoning: Switch = None
 
 
-RESPONSE = Body(ResponseFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
+def _is_skipped(parent: str, item: dict[str, Any]) -> bool:
+    if parent == "tools":
+        return is_hosted(item)
+    return parent == "input" and str(item.get("type")) in _IGNORED_ITEMS - {"additional_tools", "configuration_update"}
+
+
+RESPONSE = InferenceBody(ResponseFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, skips=_is_skipped)
 
 
 def _tool_config(body: ResponseFields, request_tools: ResponseTools) -> Tools:
@@ -217,16 +224,20 @@ async def respond(answer: Answer, request: Request) -> ReplyApp:
     tools = _tool_config(body, request_tools)
     sampling = SamplingFields(temperature=body.temperature, top_p=body.top_p).sampling
     logprobs = parse_logprobs(LOGPROBS in body.include or bool(body.top_logprobs), body.top_logprobs)
-    thinking = thinking_of(*(item.reasoning for item in reversed(items)), body.reasoning)
+    switches = *(item.reasoning for item in reversed(items)), body.reasoning
     task = task_of(
         turns,
         tokens=body.max_output_tokens,
         tools=tools,
-        output_schema=await parse_output_schema(body.text.format, "text.format"),
+        output_schema=await parse_output_schema(body.text.format, "text.format", request.scope),
         sampling=sampling,
         logprobs=logprobs,
-        thinking=thinking,
+        thinking=thinking_of(*switches),
+        effort=effort_of(*switches),
     )
+    note_ignored(request.scope, (f"include.{name}" for name in body.include if name != LOGPROBS))
+    if tools.required and body.text.format:
+        note_ignored(request.scope, ["text.format"])
     echoed_fields: dict[str, object] = {
         "instructions": body.instructions or None,
         "max_output_tokens": body.max_output_tokens,
@@ -239,5 +250,5 @@ async def respond(answer: Answer, request: Request) -> ReplyApp:
         "top_logprobs": body.top_logprobs,
         "top_p": body.top_p,
     }
-    prompt = InferenceRequest(body.model, task, default_limit=body.max_output_tokens is None)
+    prompt = InferenceRequest(body.model, task)
     return ReplyApp(answer, [Generation(prompt, ResponsesApiFormatter(echoed_fields, request_tools))], body.stream)

@@ -180,6 +180,7 @@ class Chats:
     def _complete(self, reply: Reply, response: CompletedResponse) -> None:
         offer = self.session.service.presence.alive().get(response.worker)
         reply.state = "length" if response.ended == "length" else "complete"
+        reply.is_cut_by_budget = 0 < response.details.budget_max_tokens <= response.generated_tokens
         reply.usd = reply.cost_micro_cyx * response.usd_per_cyx / MICRO or None
         reply.prompt_tokens = response.prompt_tokens
         reply.generated_tokens = response.generated_tokens
@@ -204,9 +205,7 @@ def _requests(history: list[Exchange], exchange: Exchange) -> list[InferenceRequ
         task_of, tokens=settings.max_tokens, sampling=sampling, thinking=thinking_of(settings.thinking)
     )
     return [
-        InferenceRequest(
-            reply.model, build_task(dialogue(history, exchange, column)), default_limit=settings.max_tokens is None
-        )
+        InferenceRequest(reply.model, build_task(dialogue(history, exchange, column)))
         for column, reply in enumerate(exchange.replies)
     ]
 

@@ -40,6 +40,7 @@ class Reply(msgspec.Struct, kw_only=True):
 
     model: str
     state: ReplyState = "active"
+    is_cut_by_budget: bool = False
     text: str = ""
     reasoning: str = ""
     loading: Loading | None = None

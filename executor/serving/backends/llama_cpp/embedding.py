@@ -33,6 +33,7 @@ class EmbeddingEngine:
     def __init__(self, server: Any, vocabulary: Vocabulary, context: int) -> None:
         self.context = context
         self.dimensions = embedding_size(vocabulary)
+        self.vocabulary_size = vocabulary.size
         self._server = server
         self._vocabulary = vocabulary
 

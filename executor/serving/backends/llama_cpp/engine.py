@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 from .....protocol.chat_messages import chat_fields
 from .....protocol.errors import ExecutionFailed, LocalError
 from .....protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
+from .....protocol.token_ids import read_token_ids
 from .....protocol.tool_text import ToolTextParser
 from ....text.draw import Draw
 from ....text.replay import check_by_replay
@@ -103,7 +104,7 @@ class TextEngine:
         self._reasoning_tags = reasoning_tags(template)
         self._schema_compilers = dict[tuple[int, ...], SchemaCompiler]()  # by the stop tokens
         self._salts = dict[int, str]()  # by sequence: the salt of the request whose tokens it holds
-        self._generation_prompts = dict[bool | msgspec.UnsetType, str]()  # by the reasoning switch
+        self._generation_prompts = dict[InferTask, str]()  # by the probe, which has the reasoning settings
 
     def generate(self, active: ActiveRequest) -> tuple[Generated, ...]:
         """Stream and return the response to the request's prompt."""
@@ -124,7 +125,9 @@ class TextEngine:
             draw.masks.append(self._schema_mask(active, draw))
         draw.masks.append(_ForcedTokens(active, draw.tokens, self._vocabulary, reasons=bool(self._reasoning_tags)))
         stream = CompletionStream(active.request, draw, self._vocabulary, self._context, active.emit)
-        if task.plain:
+        if task.tokenized:
+            self._run(active, {"prompt": list(read_token_ids(task, draw.index, self._vocabulary.size))}, draw, stream)
+        elif task.plain:
             self._run(active, {"prompt": task.prompts[draw.index]}, draw, stream)
         else:
             self._run_chat(active, draw, stream)
@@ -207,8 +210,8 @@ class TextEngine:
 
     def _generation_prompt(self, active: ActiveRequest) -> str:
         """Return the text that opens the assistant's turn. The server reveals it only after a completion."""
-        probe = InferTask(prompts=("Hi",), thinking=active.request.task.thinking)
-        if probe.thinking not in self._generation_prompts:
+        probe = InferTask(prompts=("Hi",), thinking=active.request.task.thinking, effort=active.request.task.effort)
+        if probe not in self._generation_prompts:
             settings = {"id_slot": active.sequence, "cache_prompt": False, "max_tokens": 1, "seed": 0, "verbose": True}
             settings |= self._adapter_fields(active)
             # An empty response is one that every parser accepts.
@@ -219,8 +222,8 @@ class TextEngine:
             except (RuntimeError, ValueError, KeyError):
                 message = "cannot be used with this model's chat template"
                 raise LocalError(message, field="task.form", fix="use another model") from None
-            self._generation_prompts[probe.thinking] = text
-        return self._generation_prompts[probe.thinking]
+            self._generation_prompts[probe] = text
+        return self._generation_prompts[probe]
 
 
 def _chat_body(task: InferTask, index: int) -> dict[str, Any]:

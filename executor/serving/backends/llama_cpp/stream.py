@@ -43,6 +43,7 @@ class CompletionStream:
         self._position = 0
         self._parsed_tokens = 0  # tokens up to the parser's latest output
         self._prompt_tokens = 0
+        self._cached_tokens = 0
         self._token_count = 0
         self._finish_reason = ""
         self._text = ""  # this and the next two fields hold output that waits for its tokens
@@ -60,6 +61,7 @@ class CompletionStream:
             if not self._prompt_tokens and self._request.claim is None:
                 self._check_other_prompts(progress["total"])
             self._prompt_tokens = progress["total"]
+            self._cached_tokens = max(0, progress.get("cache", 0))
             if 0 < progress["processed"] < progress["total"] and not self._request.sent_tokens:
                 self._emit(TokensGenerated(self._draw.index, 0, (), "", False, progress["processed"]))
             return
@@ -135,6 +137,7 @@ class CompletionStream:
             logprobs=tuple(self._draw.logprobs[span]),
             reasoning=self._reasoning,
             calls=tuple(self._calls),
+            cached_tokens=self._cached_tokens,
         )
         self._chunks.append(chunk)
         self._position = self._token_count

@@ -79,9 +79,10 @@ def template_arguments(task: InferTask) -> dict[str, Any]:
         "date": [[directive, date.strftime(directive)] for directive in _DATE_DIRECTIVES],
         "datetime": date.strftime("%b %d %Y"),
     }
+    effort = {"reasoning_effort": task.effort} if task.effort else {}
     if task.thinking is msgspec.UNSET:
-        return {"cyxnode": settings}
-    return {"cyxnode": {**settings, "thinking": task.thinking}, "enable_thinking": task.thinking}
+        return {"cyxnode": settings, **effort}
+    return {"cyxnode": {**settings, "thinking": task.thinking}, "enable_thinking": task.thinking, **effort}
 
 
 def alternating_turns(dialogue: Sequence[Turn]) -> list[Turn]:

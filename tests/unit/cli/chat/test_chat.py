@@ -18,8 +18,7 @@ from cyxnode.cli.chat.terminal import InputLines
 from cyxnode.client.asking import CONVERSATION_S, ModelProviders, conversation_request, find_model
 from cyxnode.client.chat.connecting import ChatConnector
 from cyxnode.protocol.errors import LocalError
-from cyxnode.protocol.inference import Turn
-from cyxnode.protocol.limits.compute import FRAMING_TOKENS_MAX, PROMPT_MAX_BYTES
+from cyxnode.protocol.limits.compute import PROMPT_MAX_BYTES
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
@@ -32,17 +31,6 @@ OFFER = ModelOffer(
     name="tiny", kind="gguf", model=bytes(32), backend=bytes(32), quantisation="Q4_0", context_length=2_048,
     price=1, tokens_per_s_micro=20 * MICRO, warm=True,
 )  # fmt: skip
-
-
-def test_earlier_turns_stand_before_a_prompt_as_long_as_they_fit() -> None:
-    history = ChatHistory("Be kind.", context=300 + FRAMING_TOKENS_MAX, answer=100)
-    assert history.turns_before("Hello") == ()
-    history.add("Hello", " Good day!\n")
-    assert history.turns_before("Who?") == (Turn("user", "Hello"), Turn("assistant", "Good day!"))
-    history.add("Long?", "y" * 130)
-    assert [turn.text[:5] for turn in history.turns_before("And?")] == ["Long?", "yyyyy"]
-    assert history.turns_before("x" * 190) == (), "and what was left out stays out"
-    assert not history.turns
 
 
 @pytest.fixture
@@ -126,7 +114,7 @@ async def test_a_chat_goes_on_with_another_worker_when_its_place_was_taken(
         options = ChatOptions(model="sim", profile=None, bootstrap=None, budget=None, faucet=False, **law)  # type: ignore[arg-type]
         chat = _Chat(options, MicroCyx(0), Hesitant(somebody_pays))  # type: ignore[arg-type]
         served = await find_model(here.service, "sim", nodes=5)
-        history = ChatHistory("", served.context, 20)
+        history = ChatHistory()
         while not await chat._chat_with_worker(ChatConnector(here.service, served), history):
             pass
         first, second = (talk.contract.worker for talk in chat.conversations)

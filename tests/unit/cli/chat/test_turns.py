@@ -1,6 +1,6 @@
 """Images go with the right prompt, reasoning stays out of the answer, and a used-up contract is renewed."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 
@@ -10,9 +10,12 @@ from cyxnode.cli.chat.history import ChatHistory
 from cyxnode.cli.chat.output import ResponsePrinter
 from cyxnode.client.asking import find_model
 from cyxnode.client.chat.connecting import ChatConnector
+from cyxnode.executor.text.writing import encode_prompts
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Image
+from cyxnode.protocol.limits.compute import IMAGES_MAX
 from gateway_lines import LONG
+from scripted_models import ScriptedModels
 from talkers_world import talkers
 
 PNG = Image("image/png", b"\x89PNG\r\n\x1a\n pixels")
@@ -47,11 +50,41 @@ async def test_only_a_typed_line_attaches_an_image(tmp_path):
     assert await piped._next_prompt() == f"/image {path}" and not piped.images
 
 
-def test_an_image_stays_in_the_history_until_another_needs_its_room():
-    history = ChatHistory("", 4_096, 256, image_tokens=4_096)
-    history.add("What is it?", "A circle.", (PNG,))
-    assert history.turns_before("Which colour?")[0].images == (PNG,)
-    assert history.turns_before("And this?", (PNG,)) == ()
+def test_an_image_stays_in_the_history_until_a_request_would_have_too_many():
+    history = ChatHistory()
+    history.add((), "What is it?", "A circle.", (PNG,))
+    assert history.turns_before("And this?", (PNG,))[0].images == (PNG,)
+    assert history.turns_before("And these?", (PNG,) * IMAGES_MAX) == ()
+
+
+class ShortContext(ScriptedModels):
+    """Counts a token per word, and reads at most ten."""
+
+    def session(self, model, task):
+        encode_prompts(task, lambda *_: " ".join(turn.text for turn in task.dialogue(0)).split(), 11)
+        return super().session(model, task)
+
+
+async def chat_without_limit(models, prompts, budget=0):
+    async with talkers(nodes=1, min_jurors=0, serve=lambda _: models) as world:
+        connector = ChatConnector(world.service, await find_model(world.service, "sim"))
+        chat = _Chat(replace(OPTIONS, num_predict=None), budget, Lines(prompts))
+        assert await chat._chat_with_worker(connector, ChatHistory())
+        return chat
+
+
+async def test_turns_are_dropped_only_after_an_overflow_and_that_is_said(autojump_clock, capsys):
+    models = ShortContext([{"text": "Yes."}])
+    await chat_without_limit(models, ["a b c", "d e f", "too long " * 9, "g", "h"])
+    assert [[turn.text[0] for turn in task.turns[::2]] for task in models.tasks] == [[], ["a"], ["a", "d"], ["d", "g"]]
+    assert {task.num_predict for task in models.tasks} == {131_072}
+    messages = capsys.readouterr().err
+    assert messages.count("dropped the oldest prompt") == messages.count("error: prompt") == 1
+
+
+async def test_a_budget_ends_a_response_and_that_is_said(autojump_clock, capsys):
+    chat = await chat_without_limit(ScriptedModels([{"text": "word "}] * 99), ["Hi"], budget=20_000)
+    assert 0 < chat._cost() <= 20_000 and "cut off by the budget" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -78,7 +111,7 @@ async def test_a_used_up_contract_is_renewed_at_a_terminal_but_not_for_a_pipe(au
 
         async def responses_by_contract(lines):
             chat = _Chat(OPTIONS, 0, lines)
-            history = ChatHistory("", 0, OPTIONS.num_predict)
+            history = ChatHistory()
             while not await chat._chat_with_worker(connector, history):
                 pass
             return [conversation.usage.number for conversation in chat.conversations]

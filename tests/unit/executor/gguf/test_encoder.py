@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from byte_gguf import respond, serving
 from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.executor.serving.models.adding import try_draft
@@ -122,6 +123,11 @@ async def test_it_is_tried_as_others_are_and_says_what_it_cannot(tmp_path: Path)
     draft = await try_draft(draft_gguf("x", path, 0), LlamaSource(), said.append)
     assert "".join(said) == "an embedding of 64 dimensions" and draft.record.tokens_per_s_micro > 0
     files, texts = _files(path), InferTask(prompts=("night " * 99,), dimensions=64)
+    async with serving(files) as model:
+        tokens = InferTask(prompts=("2 5 3",), dimensions=64, tokenized=True)
+        with pytest.raises(LocalError, match="has token id 999999"):
+            await respond(model, InferTask(prompts=("2 999999",), dimensions=64, tokenized=True))
+        assert (await respond(model, tokens)).prompt_tokens == 3
     with pytest.raises(LocalError, match="context of the model is 64"):
         await answers(LlamaInference(), files, texts)
     with pytest.raises(LocalError, match="requests words"):

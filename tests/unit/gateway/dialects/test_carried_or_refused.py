@@ -20,6 +20,7 @@ from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.json_text import replace_lone_surrogates
 from cyxnode.protocol.legacy.refusals import prompt_refusal
 from cyxnode.protocol.limits.compute import DIALOGUE_MAX_BYTES, TURNS_MAX
+from cyxnode.protocol.token_ids import read_token_ids
 from scripted_worker import Worker, ask
 
 HELLO = {"role": "user", "content": "Hello"}
@@ -47,13 +48,14 @@ async def task_for(endpoint: Any, **fields: Any) -> InferTask:
         (openai.chat, {"chat_template_kwargs": {"enable_thinking": False}}, False),
         (openai.chat, {"reasoning": {"effort": "none"}}, False),
         (openai.chat, {"reasoning_effort": "none"}, False),
-        (openai.chat, {"reasoning_effort": "high"}, msgspec.UNSET),
+        (openai.chat, {"reasoning_effort": "high"}, True),
         (openai.chat, {"enable_thinking": True}, True),
         (openai.chat, {"thinking": {"type": "disabled"}}, False),
         (openai.respond, {"reasoning": {"effort": "none"}}, False),
         (anthropic.message, {"thinking": {"type": "enabled", "budget_tokens": 1_024}}, True),
         (ollama.chat, {"think": False}, False),
-        (ollama.chat, {"think": "low"}, msgspec.UNSET),
+        (ollama.chat, {"think": "low"}, True),
+        (anthropic.message, {"thinking": {"type": "adaptive"}}, True),
         (ollama.generate, {"think": True}, True),
     ],
 )
@@ -77,6 +79,36 @@ async def test_what_cannot_be_honoured_is_refused_by_name(fields: dict[str, Any]
     with pytest.raises(LocalError) as caught:
         await task_for(openai.chat, **fields)
     assert caught.value.field == field
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "fields"),
+    [
+        (openai.chat, {"reasoning_effort": "low"}),
+        (openai.chat, {"chat_template_kwargs": {"reasoning_effort": "low"}}),
+        (openai.respond, {"reasoning": {"effort": "low"}}),
+        (anthropic.message, {"thinking": {"type": "adaptive"}, "output_config": {"effort": "low"}}),
+        (ollama.generate, {"think": "low"}),
+    ],
+)
+async def test_an_effort_starts_reasoning_and_reaches_a_server(endpoint: Any, fields: dict[str, Any]) -> None:
+    arguments = prompt_fields(await task_for(endpoint, **fields), 0)["chat_template_kwargs"]
+    assert (arguments["enable_thinking"], arguments["reasoning_effort"]) == (True, "low")
+
+
+async def test_a_schema_beside_json_object_is_enforced() -> None:
+    task = await task_for(openai.chat, response_format={"type": "json_object", "schema": {"type": "integer"}})
+    assert task.form == '{"type":"integer"}'
+
+
+async def test_a_prompt_may_be_token_ids() -> None:
+    worker = Worker("Well.")
+    for prompt, count in (([5, 0], 1), ([[5, 0]], 1), ([[5, 0]] * 3, 3)):
+        response = json.loads(await ask(openai.complete, worker, {"model": "sim", "prompt": prompt}))
+        assert len(response["choices"]) == count and read_token_ids(worker.task, 0, 6) == (5, 0)
+    for prompt in ([-1], [2**31], [True], [1.5], [[]], [], [1, "a"], [[1], 2]):
+        with pytest.raises(LocalError, match=r"^prompt"):
+            await ask(openai.complete, worker, {"model": "sim", "prompt": prompt})
 
 
 async def test_top_k_has_no_limit_when_greedy_and_seed_minus_one_is_random() -> None:

@@ -35,11 +35,13 @@ async def test_openais_client(here: Gateway, autojump_clock: MockClock) -> None:
         assert made.usage.prompt_tokens == made.usage.total_tokens == sum(map(len, texts))
         plain = await create(model="vectors", input=texts[3], encoding_format="float")
         assert plain.data[0].embedding == made.data[3].embedding and len(plain.data[0].embedding) == DIMENSIONS
+        response = await client.embeddings.with_raw_response.create(model="vectors", input=[[1, 2], [3]], user="me")
+        assert len(response.parse().data) == 2 and response.headers["x-cyxnode-ignored"] == "user"
         wrong = {
             r"input\[71\]: has 99 tokens, and the context of the model is 64": {"input": [*texts[:71], LONG]},
             r"input\[1\]: is empty": {"input": ["a", ""]},
             f"input: has 0 texts .fix: from 1 to {TEXTS_MAX}": {"input": []},
-            "check_embedding_ctx_length": {"input": [[1, 2]]},
+            "input: mixes texts": {"input": [[1, 2], "a"]},
             "dimensions: is 3, but embeddings of vectors have 8": {"dimensions": 3},
             "sim is a text generation model, not an embedding model .fix: choose a model that is served: vectors": {
                 "model": "sim"

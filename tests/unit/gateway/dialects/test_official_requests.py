@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from functools import cache
 from io import BytesIO
+from itertools import islice
 from pathlib import Path
 from types import UnionType
 from typing import Annotated, Any, Literal, NotRequired, Required, Union, get_args, get_origin
@@ -17,6 +18,9 @@ from typing_extensions import get_type_hints, is_typeddict
 
 from cyxnode.gateway.batches.batch import lines_of
 from cyxnode.gateway.dialects import anthropic, ollama, openai
+from cyxnode.gateway.dialects.ignored import InferenceBody
+from cyxnode.gateway.dialects.ollama.embeddings import EMBED, EMBED_ONE
+from cyxnode.gateway.dialects.openai.embeddings import EMBEDDING
 from cyxnode.gateway.files.files import File, Files
 from cyxnode.gateway.files.pages import PageQuery, paginate
 from cyxnode.gateway.routes.body import read_object
@@ -26,6 +30,7 @@ from scripted_worker import Worker, ask
 HELLO = {"role": "user", "content": "Hello"}
 MALFORMED = re.compile(r"is not a known field|see docs/gateway\.md")
 SAMPLES = {str: "zq", int: 1, float: 1.0, bool: True, type(None): None, object: {}}
+OTHER_SAMPLES = {int: 2, float: 0.5, bool: False, dict: {"a": {}}}
 
 
 @cache
@@ -95,6 +100,140 @@ async def test_what_a_request_type_allows_is_taken_or_refused_by_name(endpoint: 
             if client_tool and isinstance(found, str) and "zq" not in found:
                 faults.append((field, value, "does not reach the model"))
     assert count > 100 and not faults, "\n".join(map(str, faults[:12]))
+
+
+async def effect(endpoint: Any, body: dict[str, Any]) -> object:
+    """Return the request to the worker, the form of the response and the ignored fields, or None for a refusal."""
+    worker = Worker("Well.")
+    try:
+        response = await ask(endpoint, worker, {"model": "sim"} | body, headers := {})
+    except LocalError:
+        return None
+    shape = re.findall(rb'"index"|"usage"|"done"|Hello', response)
+    return worker.task, worker.asked.stop, shape, headers["content-type"], headers.get("x-cyxnode-ignored")
+
+
+def optional_fields(kind: Any, depth: int) -> Iterator[tuple[str, Any, list[Any]]]:
+    """Yield each optional field's path, the smallest value of `kind` without it, and some values with it."""
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin in (Required, NotRequired, Annotated, Union, UnionType):
+        for member in arguments:
+            yield from optional_fields(member, depth)
+    elif is_typeddict(kind) and depth:
+        least = next(variants(kind, 0))
+        for name, field in fields_of(kind).items():
+            if name not in least:
+                values = [*islice(variants(field, 1), 12)]
+                values += [OTHER_SAMPLES[type(value)] for value in values if type(value) in OTHER_SAMPLES]
+                yield name, least, [least | {name: value} for value in values]
+            for path, without, values in optional_fields(field, depth - 1):
+                yield f"{name}.{path}", least | {name: without}, [least | {name: value} for value in values]
+    elif origin not in (None, Literal, dict):
+        for path, without, values in optional_fields(arguments[0], depth):
+            yield path, [without], [[value] for value in values]
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "name", "base", "inert_fields"),
+    [
+        (
+            openai.chat,
+            "openai.types.chat.completion_create_params.CompletionCreateParamsBase",
+            {"stream": True, "tools": [{"function": {"name": "zq"}}]},
+            {"response_format.json_schema.strict"},  # A schema is always enforced.
+        ),
+        (openai.complete, "openai.types.completion_create_params.CompletionCreateParamsBase", {"stream": True}, set()),
+        (
+            openai.respond,
+            "openai.types.responses.response_create_params.ResponseCreateParamsBase",
+            {"tools": [{"name": "zq"}], "input": "Hello"},
+            # The sample's result has no call to belong to, and its reasoning has the same content as its summary.
+            {"text.format.strict", "input.call_id", "input.content"},
+        ),
+        (
+            anthropic.message,
+            "anthropic.types.beta.message_create_params.MessageCreateParamsBase",
+            {"tools": [{"name": "zq", "input_schema": {}}]},
+            set(),
+        ),
+    ],
+    ids=["chat", "completions", "responses", "messages"],
+)
+async def test_no_field_of_a_request_type_is_silently_ignored(endpoint, name, base, inert_fields, monkeypatch):
+    monkeypatch.setattr("secrets.randbelow", lambda _: 99)
+
+    def completed(body: dict[str, Any]) -> dict[str, Any]:
+        dialogues = {key: [HELLO, *body[key], HELLO] for key in ("messages", "input") if type(body.get(key)) is list}
+        return base | body | dialogues | ({"prompt": "Hello"} if endpoint is openai.complete else {})
+
+    silent_fields = set[str]()
+    count = 0
+    for path, without, bodies in optional_fields(request_type(name), 3):
+        baseline = await effect(endpoint, completed(without))
+        if baseline is None or path.rpartition(".")[2] in ("type", "model"):
+            continue
+        count += 1
+        for body in bodies:
+            if await effect(endpoint, completed(body)) != baseline:
+                break
+        else:
+            if not is_reported(path, without, baseline[-1] or ""):
+                silent_fields.add(path)
+    assert count > 10 and silent_fields == inert_fields
+
+
+def is_reported(path: str, body: Any, header: str) -> bool:
+    """Return whether the header names an object that contains the field, by its path or by its type."""
+    names = path.split(".")
+    for length in range(1, len(names)):
+        body = body[names[length - 1]]
+        body = body[0] if isinstance(body, list) else body
+        parent = ".".join(names[:length])
+        if {parent, f"{parent}.{body.get('type')}"} & set(header.split(", ")):
+            return True
+    return False
+
+
+async def test_no_field_of_ollamas_requests_is_silently_ignored() -> None:
+    types = pytest.importorskip("ollama._types")
+    options = {"seed": 1, "repeat_penalty": 1.5}
+    values = {
+        "top_p": 0.5,
+        "min_p": 0.5,
+        "stop": ["a"],
+        "system": "a",
+        "prompt": "a",
+        "format": "json",
+        "stream": False,
+    }
+    values |= dict.fromkeys(("think", "raw", "logprobs"), True)
+    for endpoint, kind, base in (
+        (ollama.chat, types.ChatRequest, {"messages": [HELLO], "options": options}),
+        (ollama.generate, types.GenerateRequest, {"prompt": "Hello", "options": options}),
+    ):
+        changes = [{name: values.get(name, 2)} for name in kind.model_fields]
+        changes += [{"options": options | {name: values.get(name, 2)}} for name in types.Options.model_fields]
+        baseline = await effect(endpoint, base)
+        assert [change for change in changes if await effect(endpoint, base | change) == baseline] == []
+
+
+def test_every_field_of_an_embedding_request_is_read_or_reported() -> None:
+    types = pytest.importorskip("ollama._types")
+    for body, names in (
+        (EMBEDDING, fields_of(request_type("openai.types.embedding_create_params.EmbeddingCreateParams"))),
+        (EMBED, types.EmbedRequest.model_fields),
+        (EMBED_ONE, types.EmbeddingsRequest.model_fields),
+    ):
+        assert isinstance(body, InferenceBody) and set(names) <= {*body.kind.__struct_fields__, *body.ignored}
+
+
+async def test_the_header_names_ignored_fields_safely() -> None:
+    schema = {"type": "json_object", "schema": {"uniqueItems": True}}
+    body = {"messages": [HELLO | {"name": "Ada", "é\r\n": 1}], "user": "me", "store": None, "response_format": schema}
+    assert (await effect(openai.chat, body))[-1] == "messages.???, messages.name, response_format.schema, user"
+    assert (await effect(openai.chat, {"messages": [HELLO]}))[-1] is None
+    crowded = HELLO | {f"{number:x<99}": 1 for number in range(999)}
+    assert len((await effect(openai.chat, {"messages": [crowded]}))[-1]) < 3_000
 
 
 async def test_every_field_of_ollamas_requests_is_known() -> None:

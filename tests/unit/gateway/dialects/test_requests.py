@@ -201,7 +201,7 @@ async def test_what_coding_tools_send_with_each_request_is_no_hindrance() -> Non
 
 
 @pytest.mark.parametrize(
-    ("num_predict", "limit"), [(-1, PREDICT_MAX), (-2, PREDICT_MAX), (7, 7), (0, 1_024), (None, 1_024)]
+    ("num_predict", "limit"), [(-1, PREDICT_MAX), (-2, PREDICT_MAX), (7, 7), (0, PREDICT_MAX), (None, PREDICT_MAX)]
 )
 async def test_a_negative_num_predict_asks_for_the_longest_response(num_predict: int | None, limit: int) -> None:
     for endpoint, body in ((ollama.chat, CHAT), (ollama.generate, {"model": "sim", "prompt": "a"})):

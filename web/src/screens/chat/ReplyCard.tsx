@@ -43,7 +43,8 @@ export function ReplyCard({ reply, exchange, choice }: ReplyProps & { choice: Ch
   const isActive = reply.state === "active";
   const isThinking = isActive && !reply.text;
   const label = choice?.label ?? reply.model;
-  const ending = reply.state === "complete" && !reply.text.trim() ? "The reply is empty." : ENDINGS[reply.state];
+  const cause = reply.is_cut_by_budget ? "Cut off to keep within the budget." : ENDINGS[reply.state];
+  const ending = reply.state === "complete" && !reply.text.trim() ? "The reply is empty." : cause;
   return (
     <article className="chat-reply" data-state={reply.state} aria-label={`Reply of ${label}`} aria-busy={isActive}>
       <header>

@@ -13,6 +13,7 @@ from chat_template_comparison import TOOL, compare_templates, read_template, rea
 from cyxnode.executor.serving.backends.llama_cpp.options import Variant
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Image, InferTask, Tool, Turn, merge_calls
+from cyxnode.protocol.token_ids import write_token_ids
 from inference_models import ask
 
 pytestmark = pytest.mark.slow
@@ -144,3 +145,23 @@ async def test_bad_input_is_refused_and_leaves_the_process_running(tmp_path: Pat
         assert merge_calls(call for chunk in chunks for call in chunk.calls) == response.calls != ()
         assert all(len(chunk.logprobs) == len(chunk.tokens) for chunk in chunks)
         assert connection.alive
+
+
+async def test_an_effort_and_token_ids_reach_the_model(tmp_path: Path) -> None:
+    template = "Effort: {{ reasoning_effort | default('usual') }}." + read_template("qwen3")
+    async with serving(byte_model(tmp_path, template)) as model:
+        dialogue = "<|im_start|>user\nHi<|im_end|>\n<|im_start|>assistant\n"
+        assert await reads(model, ask("Hi", thinking=True, effort="high"), f"Effort: high.{dialogue}")
+        assert await reads(model, ask("Hi"), f"Effort: usual.{dialogue}")
+        assert (await respond(model, ask("Hi", thinking=True, effort="low", begun="We", num_predict=2))).tokens
+        for prompt, problem in (("1 9999999999", "has token id 9999999999"), ("1 -1", "not a list of token ids")):
+            with pytest.raises(LocalError, match=problem):
+                await respond(model, ask(prompt, plain=True, tokenized=True))
+        task = ask(write_token_ids(tokens_of("Boats")), plain=True, tokenized=True, num_predict=4)
+        assert await reads(model, task, "Boats")
+        claim = await respond(model, task)
+        async with model.session(task) as session:
+            assert (await session.check(claim)).ok
+        for cached_tokens in (0, 4):
+            await respond(model, ask("Boats", plain=True, num_predict=1, salt="mine"), chunks=(chunks := []))
+            assert chunks[-1].cached_tokens == cached_tokens
