@@ -148,7 +148,8 @@ def optional_fields(kind: Any, depth: int) -> Iterator[tuple[str, Any, list[Any]
             "openai.types.responses.response_create_params.ResponseCreateParamsBase",
             {"tools": [{"name": "zq"}], "input": "Hello"},
             # The sample's result has no call to belong to, and its reasoning has the same content as its summary.
-            {"text.format.strict", "input.call_id", "input.content"},
+            # A namespace only tells apart tools of the same name.
+            {"text.format.strict", "input.call_id", "input.content", "input.namespace"},
         ),
         (
             anthropic.message,
