@@ -58,10 +58,12 @@ class InferenceBody(Body[T]):
         body = self.parse(fields)
         for name, value in fields.items():
             if name == "options" and self.parts:
-                note_ignored(request.scope, (f"options.{key}" for key in _given(value or {}, self.parts[0].ignored)))
+                note_ignored(
+                    request.scope, (f"options.{key}" for key in _non_null_names(value or {}, self.parts[0].ignored))
+                )
             elif name not in self.ignored and name != "format":  # Ollama's `format` is a JSON schema.
                 note_ignored(request.scope, self._ignored_in(value, (name,)))
-        note_ignored(request.scope, _given(fields, self.ignored))
+        note_ignored(request.scope, _non_null_names(fields, self.ignored))
         return body
 
     def _ignored_in(self, value: object, path: tuple[str, ...]) -> Iterator[str]:
@@ -79,7 +81,7 @@ class InferenceBody(Body[T]):
                 yield ".".join((*path, str(item.get("type"))))
                 continue
             used_names = _used_names(parent, item)
-            for name in _given(item, item):
+            for name in _non_null_names(item, item):
                 if name not in used_names:
                     yield ".".join((*path, name))
                 else:
@@ -93,5 +95,5 @@ def _used_names(parent: str, item: dict[str, Any]) -> frozenset[str]:
     return _USED[parent] - {"name", "namespace"} if is_speech or is_output else _USED[parent]
 
 
-def _given(fields: dict[str, Any], names: Collection[str]) -> list[str]:
+def _non_null_names(fields: dict[str, Any], names: Collection[str]) -> list[str]:
     return [name for name, value in fields.items() if name in names and value is not None]
