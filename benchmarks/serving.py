@@ -3,7 +3,7 @@
 A private network, a provider with two threads and a buyer's gateway run as real processes, with SmolLM2-135M.
 All timings are wall-clock times, so the machine should be idle.
 
-    .venv/bin/python benchmarks/serving.py [--only speed|memory|prompts|jury] [--quick] [--json]
+    .venv/bin/python benchmarks/serving.py [--only speed|memory|prompts|jury|first-chat] [--quick] [--json]
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from reporting.store import store_result
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
-from serving_parts import memory
+from serving_parts import first_chat, memory
 
 import jury_measurement
 from chat_template_comparison import prompts_equal
@@ -40,6 +40,7 @@ UPPER_LIMITS = {
     "decode_of_server": 1.1,
     "batched_of_single": 0.65,
     "alternating_of_prefill": 0.1,
+    "first_chat_of_load": 2,
     "honest_rejected": 0,
     "cheats_passed": 0,
     "announced_of_used_memory": 1.2,
@@ -220,6 +221,14 @@ def measure_speed(quick: bool) -> dict[str, Any]:
         return figures | measure_alternating(gateway, 1 if quick else 5)
 
 
+def time_server_start(prompt: str) -> float:
+    """Return the seconds from starting llama.cpp alone to its first token."""
+    small_gguf()
+    start_s = time.perf_counter()
+    with open_server() as server:
+        return time.perf_counter() - start_s + chat(server, [{"role": "user", "content": prompt}], 4).first_text_s
+
+
 def measure_prompts(_: bool) -> dict[str, Any]:
     """Count the prompts that equal those of transformers."""
     equal, total = prompts_equal()
@@ -230,6 +239,7 @@ def main() -> int:
     """Print and store the figures. Return 1 if a target is missed."""
     parts = {"speed": measure_speed, "prompts": measure_prompts, "jury": jury_measurement.measure}
     parts["memory"] = memory.measure
+    parts["first-chat"] = lambda quick: first_chat.measure(quick, time_server_start)
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=parts)
     parser.add_argument("--quick", action="store_true", help="take few samples, and store them in a separate file")

@@ -265,6 +265,7 @@ class Hosts:
         within_s = limits.HOST_ANSWER_S
         latest_end = trio.current_time() + limits.HOST_PREPARATION_MAX_S
         previous_status = None
+        polled_at = trio.current_time()
         node_name = self._name_of(node)  # Its record expires during a long wait.
         with trio.move_on_after(limits.HOST_STALLED_S) as timeout:
             while (status := await self._ask(node, model, model.source, start=True, within_s=within_s)).offer is None:
@@ -275,7 +276,8 @@ class Hosts:
                     activity = f"{node_name} {_ACTIVITIES[status.state].format(model.source.repository)}"
                     activity += f": {plain(status.reason)}" if status.reason else ""
                     on_progress(LoadProgress(activity, status.done_bytes, status.total_bytes))
-                await trio.sleep(HOSTING_POLL_S)
+                await trio.sleep_until(polled_at + HOSTING_POLL_S)
+                polled_at = trio.current_time()
             if status.reason:
                 on_progress(LoadProgress(f"{node_name} will respond slowly: {plain(status.reason)}", 0, 0))
             return status.offer

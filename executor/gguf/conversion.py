@@ -61,7 +61,7 @@ class ChatSettings(msgspec.Struct, frozen=True):
 
 
 class ConversionReport(msgspec.Struct, frozen=True):
-    """The outcome of a step. Only "plan" reports more than an error."""
+    """The outcome of a step. Only "plan" reports sizes, and "model" reports nothing but an error."""
 
     sizes: tuple[UInt53, ...] = ()  # of the file in each of SERVED_QUANTISATIONS
     chat: ChatSettings = ChatSettings()

@@ -46,7 +46,7 @@ def convert(job: ConversionJob, folder: Path, inputs: Sequence[memoryview], outp
         weights.updates = lora.updates_to_merge()
     if job.step == "adapter" and lora is not None:
         lora.write(output, job.label)
-        return ConversionReport()
+        return ConversionReport((), chat_settings(folder, architecture.vocab_size, job.adapter), bool(weights.updates))
     header = gguf_header(folder, weights, job.quantisation, needs_template=False, omits_bos=job.omits_bos)
     output.write(header)
     if job.step == "model":

@@ -17,7 +17,6 @@ import structlog
 import trio
 
 from ...executor.device.cores import default_threads
-from ...executor.gguf.conversion import ConversionJob
 from ...executor.limits import CONVERSION_MEMORY_MAX_BYTES
 from ...executor.program.document import ModelTensor
 from ...protocol.envelope.cid import CHUNK_BYTES
@@ -74,9 +73,9 @@ def expected_model(order: TrainOrder, program: Buffer) -> HubModel | None:
 
 @dataclass(slots=True)
 class _EarlyPreparation(Preparation):
-    """Prepares only the base model. `check_disk` raises unless it may write a number of bytes."""
+    """Prepares only the base model. `has_disk` says whether it may write a number of bytes."""
 
-    check_disk: Callable[[int], None] = field(kw_only=True)
+    has_disk: Callable[[int], bool] = field(kw_only=True)
 
     async def convert(self) -> None:
         assert self.model.adapter is not None
@@ -84,11 +83,12 @@ class _EarlyPreparation(Preparation):
             folder = Path(name)
             await self._write_metadata(folder)
             async with self.resources.check_lock:
-                header_path = await self._make_plan(folder, ConversionJob("plan", self._shards, needs_template=False))
+                header_path = await self._make_plan(folder)
             await self._fitted_base(folder, header_path, self.model.adapter.size)
 
     def _before_write(self, remaining_bytes: int) -> None:
-        self.check_disk(remaining_bytes)
+        if not self.has_disk(remaining_bytes):
+            raise TransientError("it would take disk space from a job or from the cache")
 
 
 class EarlyConverter:
@@ -129,6 +129,7 @@ class EarlyConverter:
         if (
             self._data.weights.missing_bytes(order.hub_files)
             or MICRO * main_slot(self._compute.slots).ram_mb < ram_bytes
+            or not self._has_disk(limits.METADATA_MAX_BYTES)
         ):
             return
         if (program := await self._records.data_for(record).blobs.view(order.program)) is None:
@@ -144,12 +145,11 @@ class EarlyConverter:
     async def _convert(self, job: JobId, buyer: NodeId, model: HubModel) -> None:
         check_allowance(self._allowance)
         self._allowance.spend(limits.PREPARATION_COST_BYTES)
-        self._check_disk(limits.METADATA_MAX_BYTES)
         repository = await self._resources.repositories.find(model, lambda: None)
         if self._data.weights.missing_bytes(repository.files):
             raise TransientError("the training does not use all of its files")
         self.preparation = preparation = _EarlyPreparation(
-            self._resources, b"early/" + job, buyer, model, repository, self._allowance, check_disk=self._check_disk
+            self._resources, b"early/" + job, buyer, model, repository, self._allowance, has_disk=self._has_disk
         )
         try:
             async with plain_nursery() as nursery:
@@ -174,7 +174,6 @@ class EarlyConverter:
         busy_slots = [slot for slot in self._compute.slots if self._leases.on(slot)]
         return sum(slot.threads if slot.kind == "cpu" else 1 for slot in busy_slots) < self._cores
 
-    def _check_disk(self, count: int) -> None:
+    def _has_disk(self, count: int) -> bool:
         job_bytes = MICRO * sum(lease.disk_mb for lease in self._leases.by_job.values())
-        if self._data.store.unused_bytes() < count + job_bytes + 2 * CHUNK_BYTES:
-            raise TransientError("it would take disk space from a job or from the cache")
+        return self._data.store.unused_bytes() >= count + count // 1_000 + job_bytes + 2 * CHUNK_BYTES  # with hashes

@@ -13,6 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import trio
+from msgspec.structs import replace
 
 from ...executor.gguf.conversion import SERVED_QUANTISATIONS, Conversion, ConversionJob, ConversionReport
 from ...executor.gguf.folder import CONVERTER_VERSION
@@ -36,6 +37,8 @@ from ...scheduler.worker.allowance import DailyAllowance
 from .repository import Repositories, Repository, cache_name, mark_used
 
 _ADAPTER_HEADER_MAX_BYTES = 4 * 1024**2
+_PLANS_MAX = 2
+_OLDER_QUANTISATIONS = ("Q5_1", "Q5_0", "Q4_1", "Q4_0")  # what release 0.5.0 chose for a small device
 
 
 @dataclass(slots=True)
@@ -50,6 +53,8 @@ class Resources:
     conversion_lock: trio.Lock = field(default_factory=trio.Lock)  # one base model at a time
     check_lock: trio.Lock = field(default_factory=trio.Lock)  # one tokenizer or adapter at a time
     downloads: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(BASE_DOWNLOADS_MAX))
+    plans: BoundedDict[str, tuple[bytes, ConversionReport]] = field(default_factory=lambda: BoundedDict(_PLANS_MAX))
+    """The GGUF headers and reports of the latest base models, whose tokenizers take seconds to convert."""
     verified_bases: BoundedDict[str, BlobFile] = field(default_factory=lambda: BoundedDict(HOSTED_MAX))
     """The conversions that this process has hashed, by CID. Hashing one takes longer than loading it."""
 
@@ -58,7 +63,7 @@ class Resources:
         store = self.data.store
         names = (
             conversion_name(model, repository, quantisation, omits_bos)
-            for quantisation in SERVED_QUANTISATIONS
+            for quantisation in (*SERVED_QUANTISATIONS, *_OLDER_QUANTISATIONS)
             for omits_bos in (False, True)
         )
         if any(store.size(store.resolve(name)) for name in names):
@@ -117,8 +122,8 @@ class Preparation:
                     self._upload_paths = [await self._receive(adapter)]
                 self._enter("checking")
                 async with self.resources.check_lock:
-                    header_path = await self._make_plan(folder, ConversionJob("plan", self._shards, adapter))
                     adapter_file = await self._convert_adapter(folder, adapter) if adapter else None
+                    header_path = await self._make_plan(folder)
                 base, size = await self._fitted_base(folder, header_path, len(adapter_file or ()))
             finally:
                 if adapter is not None:
@@ -182,12 +187,19 @@ class Preparation:
         upload.blobs.expire(adapter.weights, 0)  # Only the pin keeps it, so it does not survive a crash.
         return _file_of(await upload.blobs.lend(adapter.weights)).path
 
-    async def _make_plan(self, folder: Path, job: ConversionJob) -> Path:
-        """Check the model and the adapter, and return a file with the model's GGUF header."""
-        conversion = Conversion(self.resources.sandbox, folder, job, self._upload_paths)
+    async def _make_plan(self, folder: Path) -> Path:
+        """Check the base model, and return a file with its GGUF header. A shared plan sees none of a buyer's bytes."""
+        merged_adapter = self.model.adapter if self._plan.merges_adapter else None
+        job = ConversionJob("plan", self._shards, merged_adapter, needs_template=self.model.adapter is None)
+        name = cache_name(self.repository, merged_adapter, job.needs_template)
+        if name not in self.resources.plans:
+            conversion = Conversion(self.resources.sandbox, folder, job, self._upload_paths if merged_adapter else ())
+            header = b"".join([piece async for piece in conversion.output(GGUF_HEADER_MAX_BYTES)])
+            self.resources.plans[name] = header, conversion.report
+        header, plan = self.resources.plans[name]
+        self._plan = replace(self._plan, sizes=plan.sizes) if self._adapter_cid else plan
         header_path = folder / "header.gguf"
-        header_path.write_bytes(b"".join([piece async for piece in conversion.output(GGUF_HEADER_MAX_BYTES)]))
-        self._plan = conversion.report
+        header_path.write_bytes(header)
         return header_path
 
     async def _convert_adapter(self, folder: Path, adapter: LoraAdapter) -> BlobFile:
@@ -195,15 +207,26 @@ class Preparation:
         conversion = Conversion(self.resources.sandbox, folder, job, self._upload_paths)
         max_bytes = 2 * adapter.size + _ADAPTER_HEADER_MAX_BYTES  # 16-bit numbers become float32
         self._adapter_cid = await self._store(cache_name("adapter", self.key), conversion, max_bytes)
+        self._plan = conversion.report
         self.pin()
         return _file_of(await self.resources.data.store.lend(self._adapter_cid))
 
     async def _fitted_base(self, folder: Path, header_path: Path, adapter_bytes: int) -> tuple[BlobFile, ModelSize]:
         """Return the base model in the quantisation that fits the device, converting it unless it is cached."""
-        size = await fit_model(self.resources.registry, header_path, self._plan, adapter_bytes)
+        size = await fit_model(self.resources.registry, header_path, self._plan, adapter_bytes, self._older_sizes())
         name = conversion_name(self.model, self.repository, size.quantisation, self._plan.chat.omits_bos)
         self._base_name = cache_name(name, self.key) if self._plan.merges_adapter else name
         return await self._cached_base() or await self._make_base(folder, size), size
+
+    def _older_sizes(self) -> dict[str, int]:
+        """Return the sizes of the cached conversions of release 0.5.0, if a K-quant would need a download."""
+        data = self.resources.data
+        sizes = {}
+        for quantisation in _OLDER_QUANTISATIONS if data.weights.missing_bytes(self.repository.files) else ():
+            name = conversion_name(self.model, self.repository, quantisation, self._plan.chat.omits_bos)
+            if size := data.store.size(data.store.resolve(name)):
+                sizes[quantisation] = size
+        return sizes
 
     async def _cached_base(self) -> BlobFile | None:
         data = self.resources.data

@@ -57,9 +57,13 @@ class HostedModel:
     buyers: set[NodeId] = field(default_factory=set)
     requested_at_s: float = field(default_factory=trio.current_time)
     entry: ServedModel | None = None
-    is_ready: bool = False
+    became_ready: trio.Event = field(default_factory=trio.Event)
     failure: HostStatus | None = None
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+
+    @property
+    def is_ready(self) -> bool:
+        return self.became_ready.is_set()
 
     @property
     def idle_s(self) -> float:
@@ -85,7 +89,13 @@ class HostingService:
     async def answer(self, signed: Signed[HostRequest]) -> HostStatus:
         """Report on a model, and begin to prepare it if the request says so."""
         try:
-            return await self._answer(signed.sender, signed.message)
+            status = await self._answer(signed.sender, signed.message)
+            hosted = self.models.get(self._key(signed.sender, signed.message.model))
+            if status.state != "loading" or hosted is None:
+                return status
+            with trio.move_on_after(limits.HOSTING_POLL_S):  # The buyer need not wait for its next poll.
+                await hosted.became_ready.wait()
+            return self._status(hosted)
         except CyxError as error:
             return _failure_status(signed.message.model, error)
 
@@ -230,7 +240,7 @@ class HostingService:
             self._node.update_pools()
             if not self._resources.pause_reason():
                 await warm_up(registry, entry)
-            hosted.is_ready = True
+            hosted.became_ready.set()
             await trio.sleep_forever()
 
     async def _watch(self, hosted: HostedModel) -> None:

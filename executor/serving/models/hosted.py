@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass
+from hashlib import sha256
 from pathlib import Path
 
 import trio
@@ -13,6 +14,7 @@ from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import InferTask, TokensGenerated
 from ....protocol.ports.machine import BlobFile
 from ...gguf.conversion import SERVED_QUANTISATIONS, ChatSettings, ConversionReport
+from ...gguf.location import K_QUANTS
 from ...limits import MODEL_FILE_MAX_BYTES, MODEL_TEST_TOKENS
 from .adding import known_quantisation
 from .gguf import read_gguf_header
@@ -34,16 +36,26 @@ class HostedFiles:
 
 
 async def fit_model(
-    registry: ModelRegistry, header_path: Path, plan: ConversionReport, adapter_bytes: int
+    registry: ModelRegistry,
+    header_path: Path,
+    plan: ConversionReport,
+    adapter_bytes: int,
+    older_sizes: dict[str, int] | None = None,
 ) -> ModelSize:
     """Return the most accurate quantisation that fits the idle device, or the smallest if RAM can hold the rest.
 
-    `header_path` is a temporary file with the model's GGUF header. Raises LocalError or ExecutionFailed.
+    `header_path` is a temporary file with the model's GGUF header. `older_sizes` are those of cached conversions,
+    which take the place of the K-quants. Raises LocalError or ExecutionFailed.
     """
     file_sizes = dict(zip(SERVED_QUANTISATIONS, plan.sizes, strict=False))
+    if older_sizes:
+        file_sizes = {name: size for name, size in file_sizes.items() if name not in K_QUANTS} | older_sizes
+    digest = sha256(await trio.Path(header_path).read_bytes()).digest()
     if any(size <= MODEL_FILE_MAX_BYTES for size in plan.sizes):
         os.truncate(header_path, plan.sizes[0])  # llama.cpp wants the tensors within the file. A hole takes no disk.
-    return await choose_size(llama_source(registry), registry.loaded_models, [header_path], file_sizes, adapter_bytes)
+    return await choose_size(
+        llama_source(registry), registry.loaded_models, [header_path], file_sizes, adapter_bytes, digest
+    )
 
 
 async def check_weights_fit(registry: ModelRegistry, weight_bytes: int) -> None:

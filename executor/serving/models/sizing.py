@@ -43,18 +43,26 @@ def context_steps(header: GgufHeader) -> tuple[int, ...]:
 
 
 async def choose_size(
-    llama: LlamaSource, models: LoadedModels, paths: Sequence[Path], file_sizes: Mapping[str, int], adapter_bytes: int
+    llama: LlamaSource,
+    models: LoadedModels,
+    paths: Sequence[Path],
+    file_sizes: Mapping[str, int],
+    adapter_bytes: int,
+    header_digest: bytes = b"",
 ) -> ModelSize:
     """Return the first quantisation of `file_sizes` that fits the idle device, or the last if RAM can hold the rest.
 
-    `paths` are the shards of the first, whose weights are not read. Raises LocalError or ExecutionFailed.
+    `paths` are the shards of the first, whose weights are not read. A model with a `header_digest` is measured
+    only once. Raises LocalError or ExecutionFailed.
     """
     allowed_sizes = {name: size for name, size in file_sizes.items() if size <= MODEL_FILE_MAX_BYTES}
     if not allowed_sizes:
         raise LocalError(f"its file would have more than {MODEL_FILE_MAX_BYTES} bytes", field="from", fix=_FIX)
     header = await trio.to_thread.run_sync(read_gguf_header, paths[0])
     measured_bytes = next(iter(file_sizes.values()))
-    measured = await _measure(llama, paths, header)
+    measured = llama.measured_headers.get(header_digest) or await _measure(llama, paths, header)
+    if header_digest:
+        llama.measured_headers[header_digest] = measured
     shortest = measured[min(measured)]
     vram_bytes = await _idle_vram(llama, models) if shortest.uses_gpu else 0
     limit_bytes = vram_bytes or models.ram_budget_bytes

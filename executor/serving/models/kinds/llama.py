@@ -69,6 +69,7 @@ class LlamaSource:
         self._backend: LlamaInference | None = None
         self._measuring = trio.Lock()
         self._measured = BoundedDict[tuple[str, int], AvailableModel](4 * REGISTERED_MODELS_MAX)
+        self.measured_headers = BoundedDict[bytes, dict[int, AvailableModel]](REGISTERED_MODELS_MAX)  # by digest
         self._failures = BoundedDict[tuple[str, int], tuple[float, ExecutionFailed]](4 * REGISTERED_MODELS_MAX)
 
     async def probe(self, registered: RegisteredModel) -> AvailableModel:

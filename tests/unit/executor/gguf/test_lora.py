@@ -223,3 +223,19 @@ async def test_the_sandboxed_converter_reads_only_its_folder_and_writes_a_limite
         await anext(Conversion("auto", tmp_path, job_of(base, "plan")).output(10))
     with pytest.raises(ExecutionFailed, match="more than expected"):
         await anext(Conversion("auto", base, job_of(base, "plan")).output(10))
+
+
+async def test_the_sandboxed_converter_writes_k_quants(tmp_path):
+    saved_family("mistral", tmp_path, intermediate_size=256)
+    shard = tmp_path / "model.safetensors"
+    expected, _ = converted(tmp_path, "model", shard.read_bytes(), quantisation="Q4_K_M")
+    conversion = Conversion("auto", tmp_path, job_of(tmp_path, "model", quantisation="Q4_K_M"), [shard])
+    assert b"".join([piece async for piece in conversion.output(len(expected))]) == expected
+
+
+def test_a_decoder_with_pooling_is_no_chat_model(tmp_path):
+    saved_family("qwen3", tmp_path)
+    (tmp_path / "1_Pooling").mkdir()
+    (tmp_path / "1_Pooling/config.json").write_text('{"pooling_mode_lasttoken": true}')
+    with pytest.raises(LocalError, match="it is an embedding model"):
+        converted(tmp_path, "plan")

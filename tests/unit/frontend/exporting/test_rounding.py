@@ -84,6 +84,13 @@ def test_an_update_survives_on_a_base_that_was_quantized_before(base, tmp_path, 
     assert 0.95 < share_of(update, gguf_weight(exported.path) - weight) < 1.05
 
 
+def test_a_k_quant_keeps_the_update(base, tmp_path):
+    save_adapter(load(base, dtype=torch.float32), tmp_path / "adapter", 6e-3, target_modules=["down_proj"])
+    exported = cyxnode.export(tmp_path / "adapter", tmp_path / "a.gguf", format="gguf", quantize="q4_k_m")
+    assert "Q6_K" in {tensor.tensor_type.name for tensor in gguf.GGUFReader(exported.path).tensors}
+    assert exported.weight_type == "q4_k_m" and 0.9 < exported.update_kept < 1.1
+
+
 def test_quantizing_does_not_exaggerate_a_small_update(base, tmp_path):
     weight, update = save_update(base, tmp_path / "adapter", 5e-5)
     nearest = quantized(weight + update, "q8_0")
