@@ -24,8 +24,8 @@ JOB = bytes(32)
 
 def program_of(trained="q_proj.lora_A.default.weight", **fields):
     tensors = [
-        {"name": trained, "kind": "trained", "dtype": "float32", "shape": [2, 64]},
-        {"name": "experts", "kind": "fixed", "dtype": "float32", "shape": [2, 64, 64]},
+        [trained, "float32", [2, 64], "trained"],
+        ["experts", "float32", [2, 64, 64], "fixed"],
     ]
     return json.dumps({"tensors": tensors, **fields}).encode()
 

@@ -12,6 +12,7 @@ from cyxnode.client.chat.naming import hub_model
 from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
 from cyxnode.executor.serving.models.record import RegisteredModel
+from cyxnode.node.hosting.preparation import conversion_name
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits import hosting as limits
 from cyxnode.protocol.messages.hosting import (
@@ -19,6 +20,7 @@ from cyxnode.protocol.messages.hosting import (
     config_proof,
 )
 from cyxnode.protocol.pool_ids import model_pool
+from data_world import LATER_MS
 from gguf_families import saved_family
 from gguf_parts import split_gguf
 from hosting_market import BARE, market
@@ -162,6 +164,16 @@ async def test_a_conversion_fits_the_memory_is_shared_and_outlasts_a_restart_wit
         assert conversion.stat().st_ino == inode
         await here.expire()
         assert here.node.data.store.room() > 10**9 - 200_000, "a job may take the space"
+
+        store = here.node.data.store
+        repository = await here.service._resources.repositories.find(model, lambda: None)
+        older_file = gguf_file(str(hub.folder / "org/tiny"), hub.folder / "older", print, "Q4_0")
+        for cid in conversion.name, *(store.resolve(file.cid) for file in repository.files):
+            store.drop(cid)
+        cid = await store.put(older_file.read_bytes(), until_ms=LATER_MS)
+        for omits_bos in False, True:
+            store._inventory.link(conversion_name(model, repository, "Q4_0", omits_bos), cid)
+        assert (await here.prepare(await here.buyer("c"), model)).offer.quantisation == "Q4_0", "as 0.5.0 left it"
 
 
 @pytest.mark.parametrize(
