@@ -7,19 +7,23 @@ command on the same node, with the base's GGUF file from `models add`. A second 
 
 from __future__ import annotations
 
+import re
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from statistics import median
+
+import psutil
 
 from commands import CYXNODE, LOGGED, cyxnode, environment, processes, ready_line, until
 from small_model import REPOSITORY, small_gguf
 
 DATA = Path(__file__).parents[1] / "finetuning_parts/three_chats.jsonl"
 STEPS = 10
+FINISHED = "finished"
 PROMPT = "What is a harbour?"
 UNTIL_EXIT = "--until-stdin-closes"
 
@@ -37,30 +41,43 @@ def measure(quick: bool, time_server: Callable[[str], float]) -> dict[str, float
         addresses = ("--listen", "127.0.0.1", "--host", "127.0.0.1", "--rpc-port", "0", "--peer-port", "0")
         ready_line(start("network", "network", "create", "--name", "bench", *addresses, "--out", invite, UNTIL_EXIT))
         options = ("--no-mdns", "--listen", "127.0.0.1:0", "--device", "cpu", "--threads", "1")
-        ready_line(start("node", "up", "--yes", "--skip-checks", *options, UNTIL_EXIT))
+        node = start("node", "up", "--yes", "--skip-checks", *options, UNTIL_EXIT)
+        ready_line(node)
         adapter = str(folder / "adapter")
         training = ("--max-steps", str(STEPS), "--output", adapter, "--invite", invite)
         _run(buyer, "finetune", REPOSITORY, str(DATA), *training)
         was_converted = "base_converted" in (provider / "node.log").read_text()
         first_chat_s = _first_text_s(buyer, adapter)
-        load_s = median(_finished_file_s(provider, buyer, number) for number in range(repetitions))
+        _run(provider, "models", "add", FINISHED, "--from", str(small_gguf()), "--context", "8192")
+        until(lambda: re.search(r'"warm": ?1', _run(buyer, "market", "models", "--json")), "the model is loaded")
+        loaded_s = _first_text_s(buyer, FINISHED)
+        load_s = median(_unloaded_chat_s(node.pid, buyer) for _ in range(repetitions))
     server_s = median(time_server(PROMPT) for _ in range(repetitions))
     return {
         "first_chat_of_load": first_chat_s / load_s,
         "first_chat_of_server": first_chat_s / server_s,
         "first_chat_s": first_chat_s,
         "finished_file_chat_s": load_s,
+        "loaded_file_chat_s": loaded_s,
         "server_first_token_s": server_s,
         "converted_in_training": was_converted,
     }
 
 
-def _finished_file_s(provider: Path, buyer: Path, number: int) -> float:
-    """Time a chat with a newly added model. Its context gives it an id of its own, so that it has to be loaded."""
-    name = f"finished{number}"
-    _run(provider, "models", "add", name, "--from", str(small_gguf()), "--context", str(8_192 - number))
-    until(lambda: name in _run(buyer, "market", "models", "--json"), "the model is offered")
-    return _first_text_s(buyer, name)
+def _unloaded_chat_s(node_pid: int, buyer: Path) -> float:
+    """Time a chat that has to load the finished file. A node preloads its models, so their process is ended first."""
+    path = str(small_gguf().resolve())
+    children = psutil.Process(node_pid).children(recursive=True)
+    (process,) = (child for child in children if _has_mapped(child, path))
+    process.kill()
+    until(lambda: not _has_mapped(process, path), "the model is unloaded")
+    return _first_text_s(buyer, FINISHED)
+
+
+def _has_mapped(process: psutil.Process, path: str) -> bool:
+    with suppress(psutil.Error):
+        return any(mapping.path == path for mapping in process.memory_maps())
+    return False
 
 
 def _first_text_s(home: Path, model: str) -> float:

@@ -150,3 +150,20 @@ async def test_the_studio_offers_the_run_and_shows_how_its_node_loads_or_is_busy
         setup.hosts[0].steps = iter([HostStatus(state="failed", reason=with_wait("another job is running", 600_000))])
         refusal = await events(f"{NAME}:base")
         assert '"state":"busy"' in refusal and "busy until about" in refusal
+
+
+async def test_a_response_names_its_quantisation(autojump_clock, tmp_path):
+    async with finetuned(tmp_path) as (http, setup):
+        quantisation = setup.hosts[0].node.compute.offers()[0].quantisation
+        assert (await chat(http, NAME)).headers["x-cyxnode-quantisation"] == quantisation != ""
+        assert (await http.get(f"/v1/models/{NAME}")).json()["quantisation"] == quantisation
+
+
+async def test_a_published_gguf_is_requested_only_among_members(autojump_clock, tmp_path, monkeypatch):
+    async with finetuned(tmp_path) as (http, setup):
+        (host,) = setup.hosts
+        response = await chat(http, "hf.co/a/b:q4_k_m")
+        assert response.status_code == 404 and "members' network" in response.text and not host.requests
+        monkeypatch.setattr(type(host.node.party.policy), "downloads_on_request", True)
+        assert (await chat(http, f"hf.co/a/b:q4_k_m:{base58(host.id)}")).status_code == 200
+        assert (host.starts[0].model.repository, host.starts[0].model.gguf) == ("a/b", "Q4_K_M")
