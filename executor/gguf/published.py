@@ -47,11 +47,11 @@ def select_files(repository: str, paths: Iterable[str], tag: str) -> tuple[str, 
     if tag.lower() == DEFAULT_TAG:
         fallback = min(tags.values(), key=lambda name: ("Q" not in name, "4" not in name, name))
         tag = next((name for name in _PREFERRED_TAGS if name in tags.values()), fallback)
-    wanted = _stem(tag)
+    tag_stem = _stem(tag)
     matches = (
-        [stem for stem in models if stem == wanted]
-        or [stem for stem in models if wanted in (tags[stem], stem.rpartition("/")[2])]
-        or [stem for stem in models if tags[stem] == f"UD-{wanted}"]
+        [stem for stem in models if stem == tag_stem]
+        or [stem for stem in models if tag_stem in (tags[stem], stem.rpartition("/")[2])]
+        or [stem for stem in models if tags[stem] == f"UD-{tag_stem}"]
     )
     if not matches:
         fix = f"choose one of {', '.join(sorted(set(tags.values())))}"
