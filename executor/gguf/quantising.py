@@ -19,7 +19,6 @@ from ...install import load_cuda_libraries
 from ...protocol.errors import LocalError
 from .architecture import Array
 from .encoder import POSITIONS, TYPES
-from .location import K_QUANTS
 from .weights import NOT_LINEAR
 
 Shapes = Mapping[str, tuple[int, ...]]
@@ -35,11 +34,12 @@ def tensor_types(shapes: Shapes, quantisation: str) -> dict[str, GGMLQuantizatio
     Norms, biases and similar tensors are small but sensitive, so they stay float32. Rows that do not divide into whole
     blocks get a type with smaller blocks, or float16.
     """
-    wider_types = _wider_types(shapes, quantisation) if quantisation in K_QUANTS else {}
+    usual_type = quantisation.removesuffix("_M")
+    wider_types = _wider_types(shapes, quantisation) if usual_type in _FALLBACKS else {}
     types = {}
     for name, shape in shapes.items():
         is_unquantised = len(shape) == 1 or name.endswith(_UNQUANTISED)
-        type_name = "F32" if is_unquantised else wider_types.get(name, quantisation.removesuffix("_M"))
+        type_name = "F32" if is_unquantised else wider_types.get(name, usual_type)
         while shape[-1] % GGML_QUANT_SIZES[GGMLQuantizationType[type_name]][0]:
             type_name = _FALLBACKS.get(type_name, "F16")
         types[name] = GGMLQuantizationType[type_name]
