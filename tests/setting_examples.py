@@ -58,6 +58,8 @@ EXAMPLES = {
     "node": NODES,
     "model": "me/other",
     "data": "other.jsonl",
+    "columns": ["prompt=prompt", "rejected=answer"],
+    "skip_invalid": True,
     "revision": "v2",
     "chat_template": "Chat:\n" + TEMPLATE,
     "upload_base": True,

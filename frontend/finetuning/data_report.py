@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from ...protocol.errors import LocalError, LocatedError
+from ...protocol.errors import LocalError
+from ..datasets.problem_groups import ProblemGroup, add_to_groups, place_and_message, valid_unicode
 
 PROBLEMS_LISTED_MAX = 100
 
@@ -39,6 +40,16 @@ class Lengths:
     histogram: list[int]
 
 
+@dataclass(frozen=True, slots=True)
+class TableHead:
+    """A table's first rows as shortened texts, and each column's role, which is empty if it is not used."""
+
+    columns: list[str]
+    roles: list[str]
+    rows: list[list[str]]
+    is_guess: bool  # Whether the roles are only a proposal, which the setting `columns` must confirm.
+
+
 @dataclass(slots=True)
 class DataReport:
     """What has been found in the data so far. `samples` are the first examples."""
@@ -55,16 +66,14 @@ class DataReport:
     longest_sample: Sample | None = None
     problem_count: int = 0
     problems: list[Problem] = field(default_factory=list)
+    problem_groups: list[ProblemGroup] = field(default_factory=list)
+    skipped_count: int = 0  # The rows that `skip_invalid` leaves out, which `notes` lists.
+    table: TableHead | None = None
     is_aborted: bool = False  # Whether an error made the rest of the source unreadable.
     notes: list[str] = field(default_factory=list)
 
     def add_problem(self, error: LocalError) -> None:
         self.problem_count += 1
+        add_to_groups(self.problem_groups, error)
         if len(self.problems) < PROBLEMS_LISTED_MAX:
-            place, message = (error.place, error.problem) if isinstance(error, LocatedError) else ("", error.message)
-            self.problems.append(Problem(place, valid_unicode(message), valid_unicode(error.fix)))
-
-
-def valid_unicode(text: str) -> str:
-    """Replace unpaired surrogates, which a message may quote from the data."""
-    return text.encode(errors="replace").decode()
+            self.problems.append(Problem(*place_and_message(error), valid_unicode(error.fix)))

@@ -12,18 +12,20 @@ import numpy as np
 from ...executor.data.columns import IGNORED, Columns
 from ...executor.limits import EXAMPLES_MAX
 from ...protocol.errors import LocalError
+from ..datasets.problem_groups import valid_unicode
 from ..jobs.preview import Runs, decoded_runs
 from ..readers.chat_records import read_records
 from ..readers.chat_template import Example
 from ..readers.chats import RecordEncoder
-from ..readers.detection import is_chats
+from ..readers.load import has_records
 from ..readers.opening import opened
 from ..spec import FinetuneSpec
 from .base_model import BaseModel
-from .data_report import DataReport, Lengths, Sample, valid_unicode
+from .data_report import DataReport, Lengths, Sample
 from .lora import length_limit, tokenize_source
 from .objectives import ObjectiveChoice
 from .starting_adapter import starting_point
+from .table_head import table_head
 
 SAMPLES_MAX = 20
 HISTOGRAM_BINS_MAX = 32
@@ -74,14 +76,15 @@ class _Scan:
         self._length = length
         self._report = report
         self._choice = ObjectiveChoice(spec)
-        self._encoder = RecordEncoder(self._source, tokenizer, length, self._choice)
+        self._encoder = RecordEncoder(self._source, tokenizer, length, self._choice, self._choice.rules)
         self._length_counts = Counter[int]()
 
     def steps(self) -> Iterator[None]:
         """Check one record per step. Raises LocalError for an error of the whole source."""
         try:
             with opened(self._source) as content:
-                yield from self._records(content) if self._has_records(content) else self._token_rows(content)
+                is_text = has_records(content, self._tokenizer, self._choice.rules)
+                yield from self._records(content) if is_text else self._token_rows(content)
         except LocalError:
             self._report.is_aborted = True
             raise
@@ -92,16 +95,14 @@ class _Scan:
         self._report.objective = self._choice.objective.title
         self._report.lengths = _lengths(self._length_counts) if self._length_counts else None
         self._report.notes = list(map(valid_unicode, self._encoder.notes()))
+        self._report.skipped_count = sum(group.count for group in self._encoder.skipped)
         return self._report
 
-    def _has_records(self, content: Any) -> bool:
-        try:
-            return is_chats(content, self._tokenizer)
-        except LocalError:  # The first record is bad. Reading it again lists this error with the others.
-            return True
-
     def _records(self, content: Any) -> Iterator[None]:
-        for record in read_records(content, self._report.add_problem):
+        rules = self._choice.rules
+        self._report.table = table_head(content, rules)
+        on_bad_line = self._encoder.reject if rules.skips_invalid else self._report.add_problem
+        for record in rules.checked(read_records(content, on_bad_line), self._source):
             try:
                 examples = self._encoder.encode(record)
             except LocalError as error:

@@ -177,7 +177,7 @@ def tokenize_source(source: Any, tokenizer: Any, length: int, choice: ObjectiveC
     """Read a whole source of records or of tokens. Raises LocalError."""
     source, notes = model_columns(source_of(default_home(), source), "input_ids", ("input_ids", "labels"), tokenizer)
     warn("data", notes)
-    columns = load_tokens(source, tokenizer, length, choice)
+    columns = load_tokens(source, tokenizer, length, choice, choice.rules)
     if isinstance(columns, TokenExamples):
         return replace(columns, notes=())
     if not {"input_ids", "labels"} <= columns.keys():

@@ -18,7 +18,7 @@ from .chat_masks import check_record_marks, take_weight
 Message = dict[str, Any]
 
 MESSAGE_COLUMNS = ("messages", "conversations", "conversation")
-_PAIR_COLUMNS = (
+PAIR_COLUMNS = (
     ("prompt", "completion"),
     ("instruction", "output"),
     ("instruction", "response"),
@@ -27,12 +27,12 @@ _PAIR_COLUMNS = (
     ("input", "output"),
 )
 PREFERENCE_COLUMNS = (("chosen", "rejected"), ("preferred_output", "non_preferred_output"))  # TRL's, OpenAI's
-PROMPT_COLUMNS = tuple(dict.fromkeys(prompt for prompt, _ in _PAIR_COLUMNS))
-ANSWER_COLUMNS = (*dict.fromkeys(answer for _, answer in _PAIR_COLUMNS), *chain(*PREFERENCE_COLUMNS))
+PROMPT_COLUMNS = tuple(dict.fromkeys(prompt for prompt, _ in PAIR_COLUMNS))
+ANSWER_COLUMNS = (*dict.fromkeys(answer for _, answer in PAIR_COLUMNS), *chain(*PREFERENCE_COLUMNS))
 RECORD_COLUMNS = frozenset((*MESSAGE_COLUMNS, *PROMPT_COLUMNS, *ANSWER_COLUMNS, "text"))
-_CONTEXT_COLUMNS = ("input", "context")
-_SYSTEM_COLUMNS = ("system", "system_prompt")
-_NOT_BESIDE_TEXT = frozenset(("label", "labels", "target", "summary", "system", *chain(*_PAIR_COLUMNS)))
+CONTEXT_COLUMNS = ("input", "context")
+SYSTEM_COLUMNS = ("system", "system_prompt")
+NOT_BESIDE_TEXT = frozenset(("label", "labels", "target", "summary", "system", *chain(*PAIR_COLUMNS)))
 _MEDIA_COLUMNS = ("image", "images", "audio", "audios", "video", "videos")
 _ROLES = {
     "system": "system", "developer": "developer", "user": "user", "human": "user",
@@ -82,7 +82,7 @@ def columns_of(record: Any) -> dict[str, Any]:
 def is_text(record: Any) -> bool:
     """Return whether a record is plain text. A `text` column next to a conversation is only a rendering of it."""
     names = columns_of(record).keys()
-    return "text" in names and names.isdisjoint(MESSAGE_COLUMNS) and not any(names >= {*pair} for pair in _PAIR_COLUMNS)
+    return "text" in names and names.isdisjoint(MESSAGE_COLUMNS) and not any(names >= {*pair} for pair in PAIR_COLUMNS)
 
 
 def parse_text(record: Any) -> str:
@@ -90,7 +90,7 @@ def parse_text(record: Any) -> str:
     columns = columns_of(record)
     _refuse_other_tasks(columns)
     text = _cell_text(columns.pop("text"), "text")
-    if others := [name for name, value in columns.items() if name in _NOT_BESIDE_TEXT and value not in ("", [])]:
+    if others := [name for name, value in columns.items() if name in NOT_BESIDE_TEXT and value not in ("", [])]:
         fix = "remove that column to learn the whole text, or name the two columns prompt and completion"
         raise ConversationError(f" is ambiguous: it has the columns text and {others[0]}", fix)
     if _SURROGATE.search(text):
@@ -103,7 +103,7 @@ def parse_conversation(record: Any) -> ChatTranscript:
     columns = columns_of(record)
     _refuse_other_tasks(columns)
     raw, is_completion = _take_messages(columns)
-    system = next((columns.pop(name) for name in _SYSTEM_COLUMNS if columns.get(name)), None)
+    system = next((columns.pop(name) for name in SYSTEM_COLUMNS if columns.get(name)), None)
     parsed = [_parse_message(item, f": message {number}") for number, item in enumerate(raw, 1)]
     if (
         system is not None
@@ -142,7 +142,7 @@ def _take_messages(columns: dict[str, Any]) -> tuple[list[Any], bool]:
     for name in MESSAGE_COLUMNS:
         if messages := _parse_list(columns.pop(name, None), f": {name}"):
             return messages, False
-    pairs = [pair for pair in _PAIR_COLUMNS if all(name in columns for name in pair)]
+    pairs = [pair for pair in PAIR_COLUMNS if all(name in columns for name in pair)]
     # In a CSV file that mixes layouts, the columns of the other layouts are empty.
     names = min(pairs, key=lambda pair: sum(columns[name] == "" for name in pair), default=None)
     if names is None:
@@ -151,10 +151,10 @@ def _take_messages(columns: dict[str, Any]) -> tuple[list[Any], bool]:
     prompt, completion = (columns.pop(name) for name in names)
     prompt_messages = as_messages(prompt)
     answer_messages = as_messages(completion)
-    is_completion = names == _PAIR_COLUMNS[0] and prompt_messages is None and answer_messages is None
+    is_completion = names == PAIR_COLUMNS[0] and prompt_messages is None and answer_messages is None
     if prompt_messages is None:
         texts = [_cell_text(prompt, names[0])]
-        texts += [_cell_text(columns.pop(name), name) for name in _CONTEXT_COLUMNS if name in columns]
+        texts += [_cell_text(columns.pop(name), name) for name in CONTEXT_COLUMNS if name in columns]
         prompt_messages = [{"role": "user", "content": "\n\n".join(filter(None, texts))}]
     if answer_messages is None:
         answer_messages = [{"role": "assistant", "content": _cell_text(completion, names[1])}]

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, LocatedError
 from ..datasets.notes import summarize_names
 from .arrow_records import arrow_records, ipc_records, parquet_records, with_class_names
+from .excel import excel_records
 from .json_records import json_records
 from .parts import SPLIT_FIX, part_of, splits_of
 from .record import ChatRecord as ChatRecord
 from .record import OnBadLine, numbered, refuse_line
-from .sources import ARROW_SUFFIXES, CSV_SUFFIXES, JSON_SUFFIXES, format_suffix, is_instance
+from .sources import ARROW_SUFFIXES, CSV_SUFFIXES, EXCEL_SUFFIXES, JSON_SUFFIXES, format_suffix, is_instance
+from .split_files import SplitFiles, split_files
+from .text import encoding_notes
 from .text_records import csv_rows, text_sections
 
 _DATASET_BATCH_ROWS = 256
@@ -22,6 +26,7 @@ _FILE_READERS: dict[str, Callable[[Path, OnBadLine], Iterator[ChatRecord]]] = {
     **dict.fromkeys(JSON_SUFFIXES, json_records),
     **dict.fromkeys(CSV_SUFFIXES, csv_rows),
     **dict.fromkeys(ARROW_SUFFIXES, lambda path, _: ipc_records(path)),
+    **dict.fromkeys(EXCEL_SUFFIXES, lambda path, _: excel_records(path)),
     ".parquet": lambda path, _: parquet_records(path),
     ".txt": lambda path, _: text_sections(path),
 }
@@ -30,6 +35,8 @@ _FILE_READERS: dict[str, Callable[[Path, OnBadLine], Iterator[ChatRecord]]] = {
 def read_records(source: Any, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
     """Yield the records of a source as it stores them. Raises LocalError if it cannot be read."""
     if isinstance(source, str | Path):
+        if files := split_files(source):
+            return _folder_records(Path(source), files, on_bad_line)
         return _file_records(Path(source), on_bad_line)
     if has_splits(source):
         return _split_records(source)
@@ -104,8 +111,25 @@ def _split_records(splits: Mapping[str, Any]) -> Iterator[ChatRecord]:
         yield replace(record, validation=True)
 
 
+def _folder_records(folder: Path, files: SplitFiles, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
+    def report(name: str, error: LocalError) -> None:
+        if isinstance(error, LocatedError):
+            error = LocatedError(f"{error.place} of {name}", f": {error.problem}", field=str(folder), fix=error.fix)
+        on_bad_line(error)
+
+    for number, path in enumerate((*files.train, *files.validation)):
+        name = path.relative_to(folder).as_posix()
+        for record in _file_records(path, partial(report, name)):
+            notes = (files.note, *(f"{name}: {note}" for note in record.source_notes))
+            yield replace(record, file=name, validation=number >= len(files.train), source_notes=notes)
+
+
 def _file_records(path: Path, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
     if read := _FILE_READERS.get(format_suffix(path)):
-        return read(path, on_bad_line)
+        records = read(path, on_bad_line)
+        notes = encoding_notes(path)
+        return (
+            (replace(record, source_notes=(*record.source_notes, *notes)) for record in records) if notes else records
+        )
     fix = f"give a file that ends with {', '.join(_FILE_READERS)}"
     raise LocalError("is not a file of conversations" if path.exists() else "does not exist", field=str(path), fix=fix)

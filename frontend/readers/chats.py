@@ -24,6 +24,7 @@ from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, LocatedError
 from ...protocol.limits.compute import SEQUENCE_MAX
+from ..datasets.problem_groups import ProblemGroup, add_to_groups
 from ..datasets.token_examples import TokenExamples
 from .audit import RecordAudit
 from .chat_examples import SKIPPED, Changes, Examples, RecordFormat, supervised_examples
@@ -34,13 +35,23 @@ from .chat_records import ChatRecord, read_records
 from .chat_template import ChatEncoder, Example
 from .chat_template import ChatTokenizer as ChatTokenizer
 from .record_decoding import decoded_record
+from .row_rules import NO_RULES, RowRules, null_cell_error
 from .sources import format_suffix
 
 
 class RecordEncoder:
     """Decodes, tokenizes and audits the records of the source `name`, and collects what it had to change."""
 
-    def __init__(self, name: str, tokenizer: ChatTokenizer, length: int | None, record_format: RecordFormat) -> None:
+    def __init__(
+        self,
+        name: str,
+        tokenizer: ChatTokenizer,
+        length: int | None,
+        record_format: RecordFormat,
+        rules: RowRules = NO_RULES,
+    ) -> None:
+        self._rules = rules
+        self.skipped = list[ProblemGroup]()
         self._name = name
         self._format = record_format
         self._encoder = ChatEncoder(tokenizer)
@@ -48,22 +59,31 @@ class RecordEncoder:
         self._audit = RecordAudit(tokenizer, record_format, self._changes)
         self._source_notes = dict[str, None]()
 
+    def reject(self, error: LocalError) -> None:
+        """Raise a bad row's error, or record it if such rows are left out."""
+        if not self._rules.skips_invalid:
+            raise error from None
+        add_to_groups(self.skipped, error)
+
     def encode(self, stored: ChatRecord) -> Examples:
-        """Return the examples of the next record. Raises LocalError with its line or row."""
+        """Return the examples of the next record. A bad one is passed to `reject` with its line or row."""
         try:
-            record = decoded_record(stored)
+            record = decoded_record(self._rules.apply(stored))
             examples = self._format(record, self._encoder, self._changes)
             self._audit.check(record, examples)
         except ConversationError as error:
-            raise LocatedError(stored.place, error.problem, field=self._name, fix=error.fix) from None
+            cause = error if self._rules.roles else null_cell_error(stored.value) or error
+            self.reject(LocatedError(stored.place, cause.problem, field=self._name, fix=cause.fix))
+            return []
         except RecursionError:
-            raise LocatedError(stored.place, " is nested too deeply", field=self._name, fix="flatten it") from None
+            self.reject(LocatedError(stored.place, " is nested too deeply", field=self._name, fix="flatten it"))
+            return []
         self._source_notes |= dict.fromkeys(record.source_notes)
         return examples
 
     def notes(self) -> tuple[str, ...]:
         """Return a sentence for each kind of change so far."""
-        return (*self._changes.notes(), *self._source_notes)
+        return (*(group.skipping_note() for group in self.skipped), *self._changes.notes(), *self._source_notes)
 
     def check_learnable(self, examples: int) -> None:
         """Raise LocalError if the whole source, which gave this many examples, cannot be trained on."""
@@ -74,6 +94,9 @@ class RecordEncoder:
             raise LocatedError(place, " is preference data: its label marks a bad answer", field=name, fix=fix)
         if examples:
             return
+        if self.skipped:
+            first = self.skipped[0]
+            raise LocalError(f"has no valid row; the first error is: {first.message}", field=name, fix=first.fix)
         if changes.shortest_prompt is not None:
             message = f"no answer begins within the first {changes.length} tokens ({changes.places(SKIPPED)})"
             raise LocalError(message, field=name, fix=f"raise the maximum length above {changes.shortest_prompt}")
@@ -104,7 +127,11 @@ def chat_pieces(
 
 
 def chat_tokens(
-    source: Any, tokenizer: ChatTokenizer | str | None, length: int | None, record_format: RecordFormat | None = None
+    source: Any,
+    tokenizer: ChatTokenizer | str | None,
+    length: int | None,
+    record_format: RecordFormat | None = None,
+    rules: RowRules = NO_RULES,
 ) -> TokenExamples:
     """Tokenize all records into one stream in a temporary file, each cut after `length` tokens. Raises LocalError."""
     name = str(source) if isinstance(source, str | Path) else "data"
@@ -113,17 +140,17 @@ def chat_tokens(
         raise LocalError("needs the model's tokenizer", field=name, fix=fix)
     if length is not None and (type(length) is not int or not 2 <= length <= SEQUENCE_MAX):
         raise LocalError(f"{length!r} is not allowed", field="length", fix=f"a whole number from 2 to {SEQUENCE_MAX}")
-    encoder = RecordEncoder(name, tokenizer_of(tokenizer), length, record_format or supervised_examples)
+    encoder = RecordEncoder(name, tokenizer_of(tokenizer), length, record_format or supervised_examples, rules)
     lengths = array("q")
     places = array("q")
     validation_rows = 0
     with tempfile.TemporaryFile(dir=folder(), buffering=0) as file:
-        for record in read_records(source):
+        for count, record in enumerate(rules.checked(read_records(source, encoder.reject), name), 1):
             for example in encoder.encode(record):
                 for sequence in example:
                     _append(file, sequence)
                     lengths.append(len(sequence.tokens))
-                places.append(record.number)
+                places.append(count if record.file else record.number)  # Each file of a folder has a line 1.
                 validation_rows += record.validation
             if len(places) > EXAMPLES_MAX:
                 raise LocalError(f"has over {EXAMPLES_MAX} examples", field=name, fix="split it")
@@ -142,7 +169,7 @@ def chat_tokens(
         sequences=len(lengths) // len(places),
         source=name,
         places=np.arange(1, len(places) + 1) if is_document else np.array(places),
-        in_lines=record.in_lines and not is_document,
+        in_lines=record.in_lines and not (is_document or record.file),
         held_out=validation_rows,
         notes=encoder.notes(),
     )

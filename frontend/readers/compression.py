@@ -32,9 +32,14 @@ def open_decompressed(path: Path) -> Iterator[io.BufferedReader[Any]]:
         if match is None:
             yield file
             return
-        with _reporting_damage(path):
+        with reporting_damage(path):
             stream = stack.enter_context(_decompressor(str(match.lastgroup), file, path))
         yield stack.enter_context(io.BufferedReader(_BoundedStream(stream, path)))
+
+
+def expanded_bytes_max(path: Path) -> int:
+    """Return the size to which a compressed file may expand."""
+    return max(EXAMPLE_MAX_BYTES, _RATIO_MAX * path.stat().st_size)
 
 
 def _decompressor(codec: str, file: BinaryIO, path: Path) -> Any:
@@ -53,7 +58,7 @@ def _decompressor(codec: str, file: BinaryIO, path: Path) -> Any:
 
 
 @contextmanager
-def _reporting_damage(path: Path) -> Iterator[None]:
+def reporting_damage(path: Path) -> Iterator[None]:
     try:
         yield
     except LocalError:
@@ -69,13 +74,13 @@ class _BoundedStream(io.RawIOBase):
     def __init__(self, stream: Any, path: Path) -> None:
         self._stream = stream
         self._path = path
-        self._remaining_bytes = max(EXAMPLE_MAX_BYTES, _RATIO_MAX * path.stat().st_size)
+        self._remaining_bytes = expanded_bytes_max(path)
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        with _reporting_damage(self._path):
+        with reporting_damage(self._path):
             data = self._stream.read(len(buffer))
         self._remaining_bytes -= len(data)
         if self._remaining_bytes < 0:

@@ -1,4 +1,4 @@
-"""Splits a CSV file into records of text cells, detecting its delimiter and its header."""
+"""Splits a CSV or Excel file into records of text cells, detecting its delimiter and its header."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from unicodedata import normalize
 from ...executor.limits import COLUMNS_MAX, CSV_RECORD_MAX_CHARS, EXAMPLES_MAX
 from ...protocol.errors import LocalError, LocatedError
 from ..datasets.class_checks import HEADER_FIX, header_key, repeats_header
+from .excel import open_sheet
 from .labels import MISSING, PLAIN_NUMBER
+from .sources import EXCEL_SUFFIXES, format_suffix
 from .text import open_text
 
 _DELIMITERS = ",;\t|"
@@ -77,7 +79,13 @@ class CsvFile:
 
 def open_csv(path: Path, expected_names: Collection[str] = ()) -> CsvFile:
     """Read a file's header. `expected_names` lists column names that the user has mentioned."""
-    delimiter = _find_delimiter(path)
+    notes = list[str]()
+    if format_suffix(path) in EXCEL_SUFFIXES:
+        delimiter = ","  # Its numbers have a decimal point.
+        with open_sheet(path) as (_, sheet_notes):
+            notes += sheet_notes
+    else:
+        delimiter = _find_delimiter(path)
     records = _records(path, delimiter)
     line, cells = next(records, (0, []))
     if not cells:
@@ -89,7 +97,6 @@ def open_csv(path: Path, expected_names: Collection[str] = ()) -> CsvFile:
             f"has {column_count} columns", field=str(path), fix=f"at most {COLUMNS_MAX}; store arrays as .npz"
         )
     names = list(_clean(cells[:column_count]))
-    notes = list[str]()
     if any(map(_is_number, names)) and not set(expected_names) & set(names):
         sample = [
             _clean(cells[: min(width, COLUMNS_MAX)]) for _, cells in islice(records, _SAMPLED_CELLS // column_count)
@@ -154,6 +161,10 @@ class _BoundedLines:
 
 def _records(path: Path, delimiter: str) -> Iterator[tuple[int, list[str]]]:
     """Yield the line number and the cells of each non-empty record."""
+    if format_suffix(path) in EXCEL_SUFFIXES:
+        with open_sheet(path) as (rows, _):
+            yield from rows
+        return
     with open_text(path) as file:
         lines = _BoundedLines(file)
         reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True)

@@ -10,6 +10,7 @@ from typing import Any
 from .chat_forms import ANSWER_COLUMNS, MESSAGE_COLUMNS, RECORD_COLUMNS, has_messages
 from .chat_records import has_splits, is_column_lists, is_map_style, read_records
 from .sources import JSON_SUFFIXES, RECORD_SUFFIXES, format_suffix, is_instance
+from .split_files import split_files
 
 _CONTAINERS = (
     ("datasets", "Dataset"),
@@ -46,6 +47,8 @@ def is_chats(source: Any, tokenizer: object) -> bool:
     if isinstance(source, _Lookahead):
         source = source.head
     if isinstance(source, str | Path):
+        if files := split_files(source):
+            source = files.train[0]
         suffixes = JSON_SUFFIXES if tokenizer is None else RECORD_SUFFIXES
         if format_suffix(source) not in suffixes or Path(source).is_dir():
             return False

@@ -6,11 +6,8 @@ import atexit
 import csv
 import os
 import re
-import shutil
 import tempfile
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -19,23 +16,11 @@ from ...executor.limits import DATASET_MAX_BYTES, IPFS_PARALLEL_REQUESTS
 from ...protocol.errors import LocalError
 from ..ipfs.download import DagReader, checked_name
 from ..ipfs.uri import IpfsUri, parse_uri
+from .archives import remove_copy
 
 SNIFFED_BYTES = 256 * 1024
 _MAGIC = {b"PAR1": ".parquet", b"PK\x03\x04": ".npz", b"\x93NUMPY": ".npy"}
 _downloaded = dict[IpfsUri, Path]()
-
-
-@contextmanager
-def downloaded(uri: str) -> Iterator[Path]:
-    """Yield a verified copy. A LocalError in the context names the URI instead of that path."""
-    path = download(uri)
-    try:
-        yield path
-    except LocalError as error:
-        message, field, fix = (text.replace(str(path), uri) for text in (error.message, error.field, error.fix))
-        if (message, fix) == (error.message, error.fix):
-            raise error.for_field(field) from None
-        raise LocalError(message, field=field, fix=fix) from None
 
 
 def download(uri: str, max_bytes: int = DATASET_MAX_BYTES) -> Path:
@@ -44,7 +29,7 @@ def download(uri: str, max_bytes: int = DATASET_MAX_BYTES) -> Path:
     if parsed in _downloaded and _downloaded[parsed].exists():
         return _downloaded[parsed]
     folder = Path(tempfile.mkdtemp(prefix="cyxnode-ipfs-", dir=scratch.folder()))
-    atexit.register(_remove, folder, os.getpid())
+    atexit.register(remove_copy, folder, os.getpid())
     try:
         _downloaded[parsed] = _fetch(parsed, folder, max_bytes)
     except LocalError as error:
@@ -57,13 +42,8 @@ def download(uri: str, max_bytes: int = DATASET_MAX_BYTES) -> Path:
         ) from None
     finally:
         if parsed not in _downloaded:
-            _remove(folder, os.getpid())
+            remove_copy(folder, os.getpid())
     return _downloaded[parsed]
-
-
-def _remove(folder: Path, owner_pid: int) -> None:
-    if os.getpid() == owner_pid:  # a forked child leaves it to its parent
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 def _fetch(uri: IpfsUri, folder: Path, max_bytes: int) -> Path:

@@ -32,14 +32,19 @@ from .opening import is_indirect, opened
 from .parquet import parquet_pieces
 from .parts import splits_of
 from .reading import ReadOptions as ReadOptions
-from .sources import ARROW_SUFFIXES, JSON_SUFFIXES, format_suffix, is_instance
+from .row_rules import NO_RULES, RowRules
+from .sources import ARROW_SUFFIXES, CSV_SUFFIXES, EXCEL_SUFFIXES, JSON_SUFFIXES, format_suffix, is_instance
+from .split_files import SplitFiles, split_files
 from .table_files import ipc_pieces, json_pieces
 from .tables import arrow_pieces, has_transform, hugging_face_pieces, pandas_pieces
-from .text import text_pieces
+from .text import encoding_notes, text_pieces
 
+_PATH_MAX_CHARS = 1_024  # The gateway hides its own paths in an error only if they are whole.
 _FILE_READERS: dict[str, Callable[[Path, ReadOptions], Iterator[Columns]]] = {
-    ".csv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.target_column),
-    ".tsv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.target_column),
+    **dict.fromkeys(
+        (*CSV_SUFFIXES, *EXCEL_SUFFIXES),
+        lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.target_column),
+    ),
     ".parquet": parquet_pieces,
     **dict.fromkeys(ARROW_SUFFIXES, ipc_pieces),
     **dict.fromkeys(JSON_SUFFIXES, json_pieces),
@@ -63,15 +68,25 @@ def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None
     return select_columns(columns, target, inputs, options.get("categorical", ()))
 
 
-def load_tokens(source: Any, tokenizer: Any, length: int, record_format: RecordFormat) -> TokenExamples | Columns:
+def load_tokens(
+    source: Any, tokenizer: Any, length: int, record_format: RecordFormat, rules: RowRules = NO_RULES
+) -> TokenExamples | Columns:
     """Read a source as `load` does, but leave conversations and texts unpadded."""
     with opened(source) as content:
         content = with_lookahead(content)
-        if not is_chats(content, tokenizer):
+        if not has_records(content, tokenizer, rules):
             return load(source if is_indirect(source) else content)
-        examples = chat_tokens(content, tokenizer, length, record_format)
+        examples = chat_tokens(content, tokenizer, length, record_format, rules)
     warn(_source_name(source), examples.notes)
     return replace(examples, source=_source_name(source))
+
+
+def has_records(content: Any, tokenizer: Any, rules: RowRules) -> bool:
+    """Return whether an opened source is read as records, and not as rows of tokens."""
+    try:
+        return bool(rules.roles) or is_chats(content, tokenizer)
+    except LocalError:  # The first record is bad. Reading it again reports or skips it.
+        return True
 
 
 def is_indexed_dataset(source: Any) -> bool:
@@ -165,11 +180,26 @@ def _path_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
     path = Path(source)
     if (path / MANIFEST).is_file():
         return iter([Dataset(path).columns()])
+    if files := split_files(source):
+        return _split_pieces(files, reading)
     if str(source) and path.is_dir():
         return folder_pieces(path, reading.size)
     read = _FILE_READERS.get(format_suffix(path))
     if read is None:
         suffixes = ", ".join(_FILE_READERS)
-        fix = f"digits, ipfs://CID, OWNER/NAME on Hugging Face, a folder, or a file that ends with {suffixes}"
-        raise LocalError("is not a dataset", field=str(source)[:80] or "data", fix=fix)
-    return read(path, reading)
+        fix = (
+            f"digits, ipfs://CID, OWNER/NAME on Hugging Face, a folder or its ZIP, or a file that ends with {suffixes}"
+        )
+        raise LocalError("is not a dataset", field=str(source)[:_PATH_MAX_CHARS] or "data", fix=fix)
+    notes = encoding_notes(path)
+    return (replace(piece, notes=(*piece.notes, *notes)) if notes else piece for piece in read(path, reading))
+
+
+def _split_pieces(files: SplitFiles, reading: ReadOptions) -> Iterator[Columns]:
+    """Yield a folder's tables. A column of class names in one file is read as such in the later ones."""
+    for number, path in enumerate((*files.train, *files.validation)):
+        for piece in _path_pieces(path, reading):
+            held_out = piece.rows if number >= len(files.train) else 0
+            yield replace(piece, held_out=held_out, notes=(files.note, *piece.notes))
+            if format_suffix(path) in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):
+                reading = replace(reading, categorical=tuple(piece.classes))

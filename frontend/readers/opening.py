@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 from ...protocol.errors import LocalError
 from ..ipfs.uri import is_ipfs
+from .archives import is_archive, unpack
 from .hub_datasets import HubDataset, load_saved_dataset
-from .ipfs import downloaded
+from .ipfs import download
 from .sources import is_hub_dataset, is_saved_dataset
 
 
 def is_indirect(source: Any) -> bool:
     """Return whether a source must be downloaded or opened before it can be read."""
-    return is_ipfs(source) or is_hub_dataset(source) or is_saved_dataset(source)
+    return is_ipfs(source) or is_hub_dataset(source) or is_saved_dataset(source) or is_archive(source)
 
 
 @contextmanager
@@ -23,8 +25,9 @@ def opened(source: Any) -> Iterator[Any]:
     """Yield what a source points to, or the source itself. A LocalError in the context names the source."""
     if not is_indirect(source):
         yield source
-    elif is_ipfs(source):
-        with downloaded(str(source)) as path, opened(path) as content:
+    elif is_ipfs(source) or (is_archive(source) and not is_hub_dataset(source)):
+        path = download(str(source)) if is_ipfs(source) else unpack(Path(source))
+        with _naming(str(source), path), opened(path) as content:
             yield content
     else:
         dataset = HubDataset.parse(source).load() if is_hub_dataset(source) else load_saved_dataset(str(source))
@@ -34,3 +37,15 @@ def opened(source: Any) -> Iterator[Any]:
             if error.field != "data":
                 raise
             raise error.for_field(str(source)) from None
+
+
+@contextmanager
+def _naming(source: str, copy: Path) -> Iterator[None]:
+    """Make a LocalError in the context name the source instead of its temporary copy."""
+    try:
+        yield
+    except LocalError as error:
+        message, field, fix = (text.replace(str(copy), source) for text in (error.message, error.field, error.fix))
+        if (message, fix) == (error.message, error.fix):
+            raise error.for_field(field) from None
+        raise LocalError(message, field=field, fix=fix) from None

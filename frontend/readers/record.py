@@ -25,11 +25,13 @@ class ChatRecord:
     storage: Storage = "objects"
     notes: tuple[str, ...] = ()  # What the reader had to drop or guess in this record.
     source_notes: tuple[str, ...] = ()  # What the reader left out of the whole source.
+    file: str = ""  # The record's file, if the source is a folder.
 
     @property
     def place(self) -> str:
         """The record's location for messages, such as "line 7"."""
-        return f"{'validation ' if self.validation else ''}{'line' if self.in_lines else 'row'} {self.number}"
+        place = f"{'line' if self.in_lines else 'row'} {self.number}"
+        return f"{place} of {self.file}" if self.file else f"{'validation ' if self.validation else ''}{place}"
 
 
 class Struct(dict[str, Any]):
@@ -44,6 +46,13 @@ def refuse_line(error: LocalError) -> None:
 def numbered(values: Iterable[Any], storage: Storage = "objects") -> Iterator[ChatRecord]:
     """Yield values as records that are located by their row."""
     return (ChatRecord(value, number, storage=storage) for number, value in enumerate(values, 1))
+
+
+def is_blank(cell: Any) -> bool:
+    """Return whether a cell is missing, empty, or only spaces."""
+    if isinstance(cell, str):
+        return not cell.strip()
+    return not cell if isinstance(cell, list | Mapping) else plain_value(cell) in (None, [])
 
 
 def plain_value(value: Any, *, from_arrow: bool = False) -> Any:

@@ -15,9 +15,10 @@ from .hub_datasets import HUB_PREFIX, HUB_SOURCE, HubDataset
 
 JSON_SUFFIXES = (".jsonl", ".json", ".ndjson")
 CSV_SUFFIXES = (".csv", ".tsv")
+EXCEL_SUFFIXES = (".xlsx", ".xlsm", ".xls")  # The last one is only recognized, to say how to convert it.
 ARROW_SUFFIXES = (".arrow", ".feather")
-_TEXT_SUFFIXES = (*JSON_SUFFIXES, *CSV_SUFFIXES, ".txt")
-RECORD_SUFFIXES = (*_TEXT_SUFFIXES, ".parquet", *ARROW_SUFFIXES)
+TEXT_SUFFIXES = (*JSON_SUFFIXES, *CSV_SUFFIXES, ".txt")
+RECORD_SUFFIXES = (*TEXT_SUFFIXES, *EXCEL_SUFFIXES, ".parquet", *ARROW_SUFFIXES)
 _COMPRESSED_SUFFIXES = (".gz", ".bz2", ".xz", ".zst", ".zip")
 _FILE_ENDING = re.compile(r"\.([a-z]{2,8}|bz2|h5)\Z", re.IGNORECASE)
 
@@ -32,13 +33,13 @@ def format_suffix(path: str | Path) -> str:
     """Return the suffix that names a file's format, such as ".jsonl" for `chats.JSONL.gz`."""
     stem, suffix = os.path.splitext(str(path).lower())
     inner_suffix = os.path.splitext(stem)[1]
-    return inner_suffix if suffix in _COMPRESSED_SUFFIXES and inner_suffix in _TEXT_SUFFIXES else suffix
+    return inner_suffix if suffix in _COMPRESSED_SUFFIXES and inner_suffix in TEXT_SUFFIXES else suffix
 
 
 def data_suffix(filename: str) -> str:
     """Return the whole suffix of a data file, such as ".jsonl.gz", or "" if no reader knows it."""
     suffix = format_suffix(filename)
-    if suffix not in (*RECORD_SUFFIXES, ".npz", ".npy"):
+    if suffix not in (*RECORD_SUFFIXES, ".npz", ".npy", ".zip"):
         return ""
     return suffix + filename.lower().rpartition(suffix)[2]
 

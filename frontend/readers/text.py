@@ -1,8 +1,10 @@
 """Decodes text files, and converts a plain text into next-byte prediction examples.
 
-Files may be compressed, and in UTF-8, or in UTF-16 with a byte order mark. Inputs are windows over the text's bytes and
-a final end token, and targets are the same windows shifted by one. Windows overlap, so that the model sees each byte at
-several positions. Validation windows therefore overlap training windows, and their loss measures memorization.
+Files may be compressed, and in UTF-8, in UTF-16 with a byte order mark, or in a Windows code page.
+
+Inputs are windows over the text's bytes and a final end token, and targets are the same windows shifted by one. Windows
+overlap, so that the model sees each byte at several positions. Validation windows therefore overlap training windows,
+and their loss measures memorization.
 """
 
 from __future__ import annotations
@@ -20,7 +22,9 @@ from ...executor.data.columns import Columns
 from ...executor.data.tokens import END
 from ...executor.limits import PIECE_MAX_BYTES, TEXT_MAX_BYTES
 from ...protocol.errors import LocalError, LocatedError
+from .code_pages import code_page_of
 from .compression import open_decompressed
+from .sources import TEXT_SUFFIXES, format_suffix
 
 WINDOW = 64  # tokens of one example
 _OVERLAP = 8  # windows begin every window / _OVERLAP tokens
@@ -53,6 +57,8 @@ def open_text(path: Path) -> Iterator[TextIO]:
         with open_decompressed(path) as binary:
             head = binary.peek(3)
             encoding = next((name for mark, name in _BOM_ENCODINGS.items() if head.startswith(mark)), "utf-8")
+            if code_page := code_page_of(path):
+                encoding = code_page.encoding
             with io.TextIOWrapper(binary, encoding=encoding, newline="") as file:
                 yield file
     except FileNotFoundError:
@@ -61,6 +67,12 @@ def open_text(path: Path) -> Iterator[TextIO]:
         raise _undecodable(path, error) from None
     except OSError as error:
         raise LocalError(f"cannot be read: {error.strerror}", field=str(path), fix="check the path") from None
+
+
+def encoding_notes(path: Path) -> tuple[str, ...]:
+    """Return a note if `open_text` has to guess the file's encoding."""
+    code_page = code_page_of(path) if format_suffix(path) in TEXT_SUFFIXES else None
+    return (code_page.note,) if code_page else ()
 
 
 def _undecodable(path: Path, error: UnicodeDecodeError) -> LocalError:

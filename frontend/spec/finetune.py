@@ -8,6 +8,7 @@ from msgspec import UNSET, UnsetType
 
 from ...common.options import Heading
 from ...protocol.limits.compute import SEQUENCE_MAX
+from .column_roles import ROLES, ColumnRoles
 from .job import FRACTION, JobSpec
 from .setting import Setting
 from .value_types import Choice, Integer, Names, Number, Switch, Text
@@ -44,7 +45,8 @@ class FinetuneSpec(JobSpec, frozen=True, kw_only=True):
     )
     hints: ClassVar[Mapping[str, str]] = {
         **dict.fromkeys(("load_in_4bit", "quantization_config"), 'use quantize="nf4"'),
-        **dict.fromkeys(("tokenizer", "processing_class", "target", "inputs"), "leave it out, or use cyxnode.train"),
+        **dict.fromkeys(("tokenizer", "processing_class"), "leave it out, or use cyxnode.train"),
+        **dict.fromkeys(("target", "inputs"), "give the roles as columns, or use cyxnode.train"),
     }
     adjustments: ClassVar[Mapping[str, Mapping[str, Any]]] = {
         "validation": {"default": None, "default_text": "the dataset's own, if it has one"},
@@ -88,6 +90,20 @@ class FinetuneSpec(JobSpec, frozen=True, kw_only=True):
             is_path=True,
             takes_objects=True,
         ),
+    ] = UNSET
+    columns: Annotated[
+        tuple[str, ...] | UnsetType,
+        Setting(
+            ColumnRoles(),
+            f"Roles of a table's columns, such as Ticket=prompt,Reply=answer. The roles are {', '.join(ROLES)}.",
+            group=Heading.DATA,
+            metavar="COLUMN=ROLE,…",
+            default_text="by their names",
+        ),
+    ] = UNSET
+    skip_invalid: Annotated[
+        bool | UnsetType,
+        Setting(Switch(), "Leave out rows that have errors, and list them.", group=Heading.DATA, default=False),
     ] = UNSET
     revision: Annotated[
         str | UnsetType,

@@ -56,6 +56,21 @@ def test_errors_are_shown_at_their_lines_and_fields_and_a_reload_loses_nothing(s
     assert page.get_by_role("dialog").locator("pre").inner_text() == command
 
 
+def test_a_table_gets_guessed_roles_that_can_be_changed_and_bad_rows_can_be_left_out(studio, page):
+    table = f"No;Ticket;Our reply;{MARKUP}\n1;Where?;In the café;shop\n2;When?;Now;\n3;Why?;So;\n".encode("cp1252")
+    page.goto(studio.link("/finetune"))
+    page.get_by_label("Base model").fill(studio.model)
+    page.get_by_label("Epochs").fill("-1")  # An invalid setting spares the test the capture for a quote.
+    page.locator("input[type=file]").first.set_input_files({"name": "a.csv", "mimeType": "text/csv", "buffer": table})
+    page.locator(".finetune-sample mark", has_text="In the caf").wait_for()
+    page.get_by_label(f"Role of {MARKUP}").select_option("answer")
+    page.get_by_text("In line 3, line 4.").wait_for()
+    page.get_by_role("button", name="Leave out these rows").click()
+    page.get_by_text("2 rows left out").wait_for()
+    page.locator(".finetune-sample mark", has_text="shop").wait_for()
+    assert [role.input_value() for role in page.get_by_label("Role of").all()] == ["", "prompt", "", "answer"]
+
+
 def test_a_duplicated_run_replaces_the_form_until_that_is_undone(studio, page):
     data = studio.http.post("/v1/studio/example").json()["id"]
     settings = {"model": "me/missing", "data": data, "run_name": "original", "seed": 5}

@@ -11,7 +11,9 @@ from ...readers.chat_forms import ConversationError, columns_of
 from ...readers.chat_records import ChatRecord
 from ...readers.chat_template import ChatEncoder
 from ...readers.prompting import Prompting
+from ...readers.row_rules import RowRules
 from ...spec import UNSET, FinetuneSpec
+from ...spec.column_roles import roles_of
 from .dpo import DPO
 from .objective import Objective as Objective
 from .sft import SFT as SFT
@@ -24,6 +26,7 @@ class ObjectiveChoice:
 
     def __init__(self, settings: FinetuneSpec) -> None:
         self._settings = settings
+        self.rules = RowRules(roles_of(settings.columns or ()), bool(settings.skip_invalid))
         self._objective = OBJECTIVES[settings.objective] if settings.objective else None
         self._chosen_by = "the method"
         self.prompting: Prompting | None = None  # This describes the source that was read last.

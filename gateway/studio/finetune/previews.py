@@ -25,7 +25,17 @@ from .objects import (
 from .settings import setting_error
 from .tasks import Task, Tasks
 
-PREVIEW_SETTINGS = ("model", "revision", "adapter", "chat_template", "data", "max_length", "objective")
+PREVIEW_SETTINGS = (
+    "model",
+    "revision",
+    "adapter",
+    "chat_template",
+    "data",
+    "columns",
+    "skip_invalid",
+    "max_length",
+    "objective",
+)
 Report = dict[str, Any]
 
 
@@ -47,7 +57,8 @@ class Previews:
         if task.error is not None:
             return FailedTask(error=setting_error(runs.public_error(task.error, spec.given())))
         state = task.progress() if task.result is None else {"report": task.result}
-        for problem in state.get("report", {}).get("problems", ()):
+        report = state.get("report", {})
+        for problem in (*report.get("problems", ()), *report.get("problem_groups", ())):
             problem.update(runs.public_settings(problem))
         return convert(state, WorkingTask) if task.result is None else convert(state, ReadyPreview)
 

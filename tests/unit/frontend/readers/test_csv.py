@@ -94,7 +94,6 @@ REFUSED = {
     "twice": ("a,b,a\n1,2,3\n", "two columns named 'a'"),
     "empty": ("\n\n", "is empty"),
     "header only": ("a,b\n", "no examples"),
-    "latin": (TABLE.replace("Ulm", "Köln"), "line 2 is not in UTF-8"),
     "open quote": ('a,b\n1,"2\n' + "3,4\n" * 50_000, "line 2 cannot be read"),
     "prose": ("a,b\n" + f"1,{'word ' * 60}\n2,x\n3,y\n", "'b' holds texts, not classes"),
 }
@@ -103,7 +102,7 @@ REFUSED = {
 @pytest.mark.parametrize(("text", "message"), REFUSED.values(), ids=REFUSED)
 def test_refusals_name_file_column_and_line(path: Path, text: str, message: str) -> None:
     with pytest.raises(LocalError, match=message) as caught:
-        read(path, text, "latin-1" if "ö" in text else "utf-8")
+        read(path, text)
     assert caught.value.field == str(path)
     assert caught.value.fix
 

@@ -39,7 +39,7 @@ def test_the_window_is_a_choice_and_a_mark_is_no_text(tmp_path: Path) -> None:
         assert load(path, window=8) == columns
 
 
-@pytest.mark.parametrize("content", [b"too short", b"", b"\xfcber" * 20, None])
+@pytest.mark.parametrize("content", [b"too short", b"", b"\xfc\0\x01" * 30, None])
 def test_what_is_no_text_is_refused(tmp_path: Path, content: bytes | None) -> None:
     path = tmp_path / "bad.txt"
     if content is not None:

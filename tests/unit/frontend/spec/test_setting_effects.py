@@ -63,6 +63,7 @@ def _files(tmp_path_factory):
         Path("other.jsonl").write_bytes(conversations(20))
         pairs = ({"prompt": f"Say {number}", "chosen": str(number), "rejected": "no"} for number in range(8))
         Path("pairs.jsonl").write_text("\n".join(map(json.dumps, pairs)))
+        Path("gaps.csv").write_text("prompt,completion\n" + "".join(f"{row},{'a' * (row % 2)}\n" for row in range(16)))
         tokens = np.ones((8, 256), np.int64)
         np.savez("tokens.npz", input_ids=tokens, labels=np.where(np.arange(256) < 4, tokens, -100))
         for number in range(4):
@@ -199,7 +200,13 @@ def _hub(monkeypatch):
 
 @pytest.mark.parametrize("name", sorted(FinetuneSpec.settings().keys() - OUTPUTS - {"revision", "objective"}))
 def test_a_setting_changes_the_fine_tuning(name, request):
-    context = {"beta": {"data": "pairs.jsonl"}, "upload_base": {"model": "me/tiny"}}.get(name, context_of(name))
+    contexts = {
+        "beta": {"data": "pairs.jsonl"},
+        "columns": {"data": "pairs.jsonl"},
+        "skip_invalid": {"data": "gaps.csv"},
+        "upload_base": {"model": "me/tiny"},
+    }
+    context = contexts.get(name, context_of(name))
     if name == "upload_base":
         request.getfixturevalue("_hub")
     value = {"model": "other", "max_length": 10}.get(name, EXAMPLES[name])

@@ -6,11 +6,12 @@ import { api, useAccess, useAction } from "../../api";
 import { FileDrop } from "../../forms/FileDrop";
 import { type Settings, textOf, useFormDescription } from "../../forms/schema";
 import { Button, Card, CodeBlock, Disclosure, ErrorNotice, Stack } from "../../ui";
+import { ColumnRoles } from "./ColumnRoles";
 import { DataPreview } from "./DataPreview";
 import { NameField } from "./NameField";
 import { type Preview, usePreview } from "./preview";
 
-const FORMATS = "Chats, texts or preference pairs, as JSONL, JSON, CSV, TSV, Parquet, Arrow or plain text.";
+const FORMATS = "Any table, chats or texts, as Excel, CSV, JSONL, JSON, Parquet, Arrow, plain text or a ZIP of splits.";
 const LAYOUTS = `{"messages": [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello!"}]}
 {"prompt": "Hi", "completion": "Hello!"}
 {"prompt": "Hi", "chosen": "Hello!", "rejected": "Go away."}
@@ -29,13 +30,15 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
   const smallestModel = useFormDescription().data?.models[0]?.id;
   const data = textOf(settings.data) || undefined;
   const validationPreview = usePreview(validationFile ? { ...settings, data: validationFile } : null);
+  const setData = (source: string | undefined) =>
+    onChange({ data: source, columns: undefined, skip_invalid: undefined });
   const example = useAction(async () => {
     if (!settings.model) onChange({ model: smallestModel });
-    onChange({ data: (await api.post("/v1/studio/example")).id });
+    setData((await api.post("/v1/studio/example")).id);
   });
   const previewOf = (task: Preview) =>
     settings.model ? (
-      <DataPreview preview={task} />
+      <DataPreview preview={task} onSkip={(skips) => onChange({ skip_invalid: skips || undefined })} />
     ) : (
       <p className="muted">Choose a model to see how it reads this file.</p>
     );
@@ -48,7 +51,7 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
           purpose="fine-tune"
           value={data}
           error={errors.data}
-          onChange={(id) => onChange({ data: id })}
+          onChange={setData}
           actions={
             <Button icon={Sparkles} busy={example.busy} onClick={() => example.run()}>
               Try the example
@@ -56,14 +59,15 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
           }
         />
         <ErrorNotice error={example.error} />
+        <ColumnRoles key={data} table={preview.report?.table} onChange={(columns) => onChange({ columns })} />
         {data ? (
           previewOf(preview)
         ) : (
           <Disclosure summary="Layouts and other sources">
             <Stack gap={3}>
               <p className="muted">
-                Use one of these layouts for all records. Alpaca and ShareGPT records work too, and text files may be
-                compressed.
+                In a table, you choose each column&apos;s role. These layouts are recognized. Alpaca and ShareGPT
+                records work too, and text files may be compressed.
               </p>
               <CodeBlock text={LAYOUTS} />
               <NameField
@@ -71,7 +75,7 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
                 help="Press Enter to load it instead of a file."
                 placeholder={seesAll ? "hf://datasets/owner/name or ipfs://CID" : "ipfs://CID"}
                 value=""
-                onChange={(address) => onChange({ data: address })}
+                onChange={setData}
               />
             </Stack>
           </Disclosure>

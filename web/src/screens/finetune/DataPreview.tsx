@@ -5,7 +5,9 @@ import { Badge, Button, formatCount, formatPercent, Loading, Notice, Row, Stack 
 import type { Lengths, Preview, Report } from "./preview";
 import { Samples } from "./Samples";
 
-export function DataPreview({ preview }: { preview: Preview }) {
+type OnSkip = (skips: boolean) => void;
+
+export function DataPreview({ preview, onSkip }: { preview: Preview; onSkip: OnSkip }) {
   const { problem, data, report } = preview;
   if (preview.isOffline) return <p className="muted">The preview returns when the studio can be reached.</p>;
   if (problem?.field)
@@ -45,9 +47,17 @@ export function DataPreview({ preview }: { preview: Preview }) {
             </Badge>
           )}
           {report.examples > 0 && <Badge>{capitalized(report.objective)}</Badge>}
+          {report.skipped_count > 0 && (
+            <>
+              <Badge tone="warn">{formatCount(report.skipped_count, "row")} left out</Badge>
+              <Button size="small" variant="ghost" onClick={() => onSkip(false)}>
+                Put back
+              </Button>
+            </>
+          )}
         </Row>
       </div>
-      {report.problem_count > 0 && <Problems report={report} />}
+      {report.problem_count > 0 && <Problems report={report} onSkip={onSkip} />}
       {report.lengths && <Totals report={report} lengths={report.lengths} />}
       {report.notes.length > 0 && (
         <Notice tone="warn">
@@ -63,15 +73,28 @@ export function DataPreview({ preview }: { preview: Preview }) {
   );
 }
 
-function Problems({ report: { problems, problem_count } }: { report: Report }) {
-  const limit = problems.length < problem_count ? ` (the first ${problems.length} are listed)` : "";
+function Problems({ report, onSkip }: { report: Report; onSkip: OnSkip }) {
+  const { problem_groups, problem_count } = report;
+  const canSkip = report.examples > 0 && !report.is_aborted;
+  const skipButton = (
+    <Button size="small" onClick={() => onSkip(true)}>
+      {problem_count > 1 ? "Leave out these rows" : "Leave out this row"}
+    </Button>
+  );
   return (
-    <Notice tone="bad" title={`${formatCount(problem_count, "error")} to correct before training${limit}`}>
+    <Notice
+      tone="bad"
+      title={`${formatCount(problem_count, "error")} to correct before training`}
+      actions={canSkip && skipButton}
+    >
       <ul className="finetune-problems" tabIndex={0} aria-label="Errors">
-        {problems.map(({ place, message, fix }, index) => (
+        {problem_groups.map(({ count, places, message, fix }, index) => (
           <li key={index}>
-            <strong>{capitalized(place || "file")}</strong>
-            <span>{problemText({ message, fix })}</span>
+            <strong>{count > 1 ? formatCount(count, "row") : capitalized(places[0] ?? "file")}</strong>
+            <span>
+              {problemText({ message, fix })}
+              {count > 1 && ` In ${places.join(", ")}${count > places.length ? ", …" : "."}`}
+            </span>
           </li>
         ))}
       </ul>

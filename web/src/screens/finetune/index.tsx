@@ -172,7 +172,7 @@ function Form({ settings, onEdit }: { settings: Settings; onEdit: (edit: (settin
             values={settings}
             onChange={(values) => onEdit(() => values)}
             first={FIRST_SETTINGS}
-            hidden={["model", "data", ...(validationFile ? ["validation"] : [])]}
+            hidden={["model", "data", "columns", ...(validationFile ? ["validation"] : [])]}
             errors={errors}
           />
         </Card>
