@@ -88,6 +88,17 @@ TABLES = {
             at_most=0,
         ),
         Figure("CPU time of verifying a completion, against generating it", "serving", "replay_of_generation", TIMES),
+        Figure(
+            "Reserved against allocated VRAM", "serving", "announced_of_used_memory", TIMES, at_least=1, at_most=1.2
+        ),
+        Figure(
+            "Memory of an adapter and its base, against the base",
+            "serving",
+            "adapter_and_base_of_one",
+            TIMES,
+            at_most=1.2,
+        ),
+        Figure("The same in separate processes", "serving", "separate_of_one", TIMES),
     ],
     "gateway": [
         Figure("Added time to the first token", "gateway", "first_token_added_ms", "{:.1f} ms", at_most=25),
