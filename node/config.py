@@ -179,8 +179,8 @@ class ProviderConfig(PeerConfig):
         group=Heading.HARDWARE,
     )
     instructions: InstructionsChoice = setting(
-        "auto",
-        "CPU instruction set for training jobs. `auto` is the fastest that the CPU has, and avx2 on Ray.",
+        "avx2",
+        "CPU instruction set for training jobs. `auto` is the fastest that the CPU has.",
         type=click.Choice(["auto", "default", "avx2", "avx512"]),
         group=Heading.HARDWARE,
     )

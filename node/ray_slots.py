@@ -31,8 +31,6 @@ def open_configured_slots(
     memory_bytes = options.memory and options.memory * MICRO
     if options.owner.max_memory is not None:
         memory_bytes = options.owner.memory_share(memory_bytes or options.owner.max_memory)
-    if plan.instructions == "auto":
-        plan = replace(plan, instructions="avx2")  # A job can move only between machines that compute the same bits.
     return open_ray_slots(options.ray, notify, plan, memory_bytes)
 
 

@@ -10,7 +10,7 @@ import os
 import platform
 from collections.abc import MutableMapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
@@ -71,7 +71,7 @@ def supported_instructions() -> list[Instructions]:
     return [name for name, needed_flags in _CPU_FLAGS.items() if needed_flags <= flags]
 
 
-def choose_instructions(choice: InstructionsChoice = "auto") -> Instructions:
+def choose_instructions(choice: InstructionsChoice) -> Instructions:
     """Resolve `auto` to this CPU's fastest instruction set. AVX-512 can multiply twice as fast as AVX2."""
     return supported_instructions()[-1] if choice == "auto" else choice
 
@@ -80,7 +80,7 @@ def choose_instructions(choice: InstructionsChoice = "auto") -> Instructions:
 class CpuSettings:
     """The operator's CPU settings. Extra threads start only in workers, because the fork server must have none."""
 
-    instructions: Instructions = field(default_factory=choose_instructions)
+    instructions: Instructions = "avx2"
     threads: int = 1
 
     @property
@@ -105,7 +105,7 @@ class CpuSettings:
             )
 
 
-DEFAULT_CPU_SETTINGS = CpuSettings()
+DEFAULT_CPU_SETTINGS = CpuSettings()  # supported by x86 machines of the last ten years
 
 
 def configure_environment(

@@ -15,7 +15,7 @@ from commands import LOGGED, events, job_file, processes, ready_line, started, u
 from patience import HANG_S
 
 MACHINES = {
-    "usual": ("--instructions", "avx2"),
+    "usual": (),
     "old": ("--instructions", "default"),
     "large": ("--threads", "2"),
     "old-and-large": ("--instructions", "default", "--threads", "3"),

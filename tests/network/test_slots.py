@@ -96,7 +96,7 @@ async def test_a_replay_has_the_cpu_settings_of_its_contract_after_a_restart_wit
     kept = list(tmp_path.iterdir())
     monkeypatch.setattr(launch, "start_worker", lambda path: started.append(path) or start(path))
     for plan in (SlotPlan("cpu", 2, threads=1, scratch=tmp_path), SlotPlan("cuda", scratch=tmp_path)):
-        async with open_local_slots(plan) as (slots, _):
+        async with open_local_slots(replace(plan, instructions="auto")) as (slots, _):
             assert slots.slots[0].fingerprint != fingerprint
             async with slots.work(on(order, slots.slots[0].name, fingerprint=fingerprint)) as work:
                 assert (await work.repeat(done.units)).root == done.root

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from cyxnode.executor.device.determinism import CpuSettings
 from cyxnode.executor.worker.code_paths import code_paths, confirmed_finding
 from cyxnode.executor.worker.launch import WorkerSettings
 from cyxnode.protocol.errors import DeviceFailed, ExecutionFailed, RemoteError
@@ -26,9 +25,7 @@ FAILS = DeviceFailed("CUDA error")
     ],
 )
 def test_a_juror_begins_on_its_gpu_and_confirms_where_the_job_fits(device, fits_gpu, fits_cpu, large, expected):
-    paths = code_paths(
-        WorkerSettings("none", 1, device, CpuSettings("avx2")), fits_gpu=fits_gpu, fits_cpu=fits_cpu, large=large
-    )
+    paths = code_paths(WorkerSettings("none", 1, device), fits_gpu=fits_gpu, fits_cpu=fits_cpu, large=large)
     names = [p.arithmetic.instructions if p.device == "cpu" else "other" if p.other_kernels else "gpu" for p in paths]
     assert names == expected.split()
 
