@@ -9,7 +9,7 @@ from cyxnode.gateway.studio.chat.stored import Chat, ChatSettings, Exchange, Rep
 pytestmark = pytest.mark.long
 MARKUP = "<img src=x onerror=alert(1)>"
 TEXT = f"""**Bold** {MARKUP} ![cat](https://images.invalid/cat.png) [docs](https://docs.invalid/)
-[script](javascript:alert(1)) [screen](#/group) [data](data:text/html,x)
+[script](javascript:alert(1)) [screen](#/group) [data](data:text/html,x) 2*3*4 and 5~10 to 20~30
 
 | a | b |
 |---|---|
@@ -33,11 +33,14 @@ def test_replies_are_markdown_without_html_images_or_unsafe_links(studio, page):
     links = [link.get_attribute("href") for link in text.locator("a").all()]
     assert links == ["https://images.invalid/cat.png", "https://docs.invalid/"]
     assert page.locator("main img").count() == 0
+    assert "2*3*4 and 5~10 to 20~30" in text.inner_text()
     assert page.get_by_text("Interrupted").count() == 2
     page.get_by_text("Reasoning").click()
     page.get_by_text("Let me think.").wait_for()
     page.set_viewport_size({"width": 390, "height": 800})
     assert_readable(page)
+    page.get_by_role("button", name="Raw text").first.click()
+    page.get_by_text("**Bold**").wait_for()
 
     page.get_by_role("button", name="History").click()
     page.get_by_role("button", name=f"Delete the chat {MARKUP}").click()

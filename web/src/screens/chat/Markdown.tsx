@@ -1,16 +1,40 @@
 // Renders a model's Markdown. HTML in it stays text, an image becomes a link, and nothing is loaded.
 
 import { isValidElement, PureComponent, type ReactNode } from "react";
-import ReactMarkdown, { type Components } from "react-markdown";
+import ReactMarkdown, { type Components, type Options } from "react-markdown";
 import remarkGfm from "remark-gfm";
 
 import { CodeBlock } from "../../ui";
 
-const PLUGINS = [remarkGfm];
+const PLUGINS: Options["remarkPlugins"] = [[remarkGfm, { singleTilde: false }], keepOperators];
 /** Parsing can take quadratic time, so a longer text is shown as it is. */
 const MARKDOWN_MAX_CHARS = 50_000;
 /** Quotes or lists that are nested this deeply would be unreadable, and could crash the tab. */
 const DEEP_NESTING = /^(?:[ \t]*(?:>|(?:[-+*]|\d+[.)])[ \t])){24}/m;
+
+interface SyntaxNode {
+  type: string;
+  value?: string;
+  children?: SyntaxNode[];
+  position?: { start: { offset?: number }; end: { offset?: number } };
+}
+
+/** Undoes emphasis that has an operand on both sides, so that `2*3*4` does not become 234. */
+function keepOperators() {
+  return (tree: SyntaxNode, file: { toString: () => string }) => {
+    const text = file.toString();
+    const restore = (node: SyntaxNode): SyntaxNode => {
+      const start = node.position?.start.offset ?? 0;
+      const end = node.position?.end.offset ?? 0;
+      const isBetweenOperands = /[\w)]/.test(text.charAt(start - 1)) && /[\w(]/.test(text.charAt(end));
+      if (isBetweenOperands && ["emphasis", "strong"].includes(node.type))
+        return { type: "text", value: text.slice(start, end) };
+      if (node.children) node.children = node.children.map(restore);
+      return node;
+    };
+    restore(tree);
+  };
+}
 
 /** A link that shows where it leads. Any address but that of another website leaves only the text. */
 function SafeLink({ href = "", children }: { href?: string | undefined; children?: ReactNode }) {
@@ -61,10 +85,10 @@ class TolerantMarkdown extends PureComponent<{ text: string }, { hasFailed: bool
   }
 }
 
-export function Markdown({ text }: { text: string }) {
+export function Markdown({ text, isRaw }: { text: string; isRaw?: boolean }) {
   return (
     <div className="chat-markdown" dir="auto">
-      <TolerantMarkdown text={text} />
+      {isRaw ? <p>{text}</p> : <TolerantMarkdown text={text} />}
     </div>
   );
 }

@@ -1,4 +1,4 @@
-import { Download, Info, LoaderCircle } from "lucide-react";
+import { Code, Download, Info, LoaderCircle } from "lucide-react";
 import { useState } from "react";
 
 import { download, urlOf, useAction, useShowsPrices } from "../../api";
@@ -40,6 +40,7 @@ interface ReplyProps {
 export function ReplyCard({ reply, exchange, choice }: ReplyProps & { choice: Choice | undefined }) {
   const showsPrices = useShowsPrices();
   const [showsDetails, setShowsDetails] = useState(false);
+  const [isRaw, setIsRaw] = useState(false);
   const isActive = reply.state === "active";
   const isThinking = isActive && !reply.text;
   const label = choice?.label ?? reply.model;
@@ -61,7 +62,7 @@ export function ReplyCard({ reply, exchange, choice }: ReplyProps & { choice: Ch
           </p>
         </Disclosure>
       )}
-      {reply.text && <Markdown text={reply.text} />}
+      {reply.text && <Markdown text={reply.text} isRaw={isRaw} />}
       {isThinking && !reply.reasoning && (
         <div className="chat-loading muted small">
           <span>
@@ -97,6 +98,15 @@ export function ReplyCard({ reply, exchange, choice }: ReplyProps & { choice: Ch
               </>
             )}
           </span>
+          {reply.text && (
+            <IconButton
+              icon={Code}
+              size="small"
+              label="Raw text"
+              aria-pressed={isRaw}
+              onClick={() => setIsRaw(!isRaw)}
+            />
+          )}
           {reply.text && <CopyButton text={reply.text} variant="ghost" />}
           {reply.worker && (
             <IconButton icon={Info} size="small" label="Details" onClick={() => setShowsDetails(true)} />
