@@ -1,4 +1,4 @@
-"""Captures and prices a run before it is paid, and then starts that very capture, once, within the quoted limit."""
+"""Captures and prices a run before it is paid, and then starts it, once, within the quoted limit."""
 
 from __future__ import annotations
 
@@ -38,6 +38,7 @@ from .objects import (
     WorkingTask,
 )
 from .providers import has_enough_gpus, provider_fits
+from .scaling import scaled_run
 from .settings import setting_error
 from .tasks import Task, Tasks
 
@@ -60,6 +61,7 @@ class Offer:
 class Capture:
     """A captured run with its warnings, and the offers that were made for it, by their ids."""
 
+    spec: JobSpec  # without the market terms
     run: CapturedRun
     notes: list[str]
     offers: BoundedDict[str, Offer] = field(default_factory=lambda: BoundedDict(_OFFERS_PER_CAPTURE_MAX))
@@ -69,12 +71,14 @@ class Capture:
         return self.run.rounds * len(self.run.first_round) or 1
 
     def for_spec(self, spec: JobSpec) -> CapturedRun:
-        """Return the run with the terms that were left out of its capture."""
+        """Return the run with the terms that were left out of its capture, scaled if `spec` differs in more."""
+        job_spec = _without_market_terms(spec)
+        run = self.run if job_spec == self.spec else scaled_run(self.run, self.spec, job_spec)
+        assert run is not None
         terms = _market_terms(spec)
-        request = replace(self.run.request, terms=self.run.request.terms.updated(terms))
-        settings = self.run.settings
-        settings = structs.replace(settings, spec=settings.spec | terms, given=settings.given | terms)
-        return replace(self.run, request=request, settings=settings)
+        request = replace(run.request, terms=run.request.terms.updated(terms))
+        settings = structs.replace(run.settings, spec=run.settings.spec | terms, given=run.settings.given | terms)
+        return replace(run, request=request, settings=settings)
 
     def id_of(self, offer: Offer) -> str:
         known_ids = (quote_id for quote_id, other in self.offers.items() if other == offer)
@@ -96,10 +100,14 @@ class Quotes:
         """Return the state of a quote at current prices. It has an `id` if it can be started. Raises LocalError."""
         files = check_spec(spec, runs)
         spec.terms().restricted_to(self._runner.market.only)
-        job_spec = spec.updated(dict.fromkeys(_market_terms(spec)))
+        job_spec = _without_market_terms(spec)
         inputs = job_spec.given()
         self._advice.abandon(runs, form, but=inputs)
-        task = self._captures.poll(runs, form, inputs, partial(self._capture, runs, job_spec))
+        similar_specs = [
+            capture.spec for capture in self._captures.results(runs) if scaled_run(capture.run, capture.spec, job_spec)
+        ]
+        captured_spec = similar_specs[-1] if similar_specs and job_spec not in similar_specs else job_spec
+        task = self._captures.poll(runs, form, captured_spec.given(), partial(self._capture, runs, captured_spec))
         if task.error is not None:
             return FailedTask(error=setting_error(runs.public_error(task.error, spec.given())))
         if (capture := task.result) is None:
@@ -154,7 +162,8 @@ class Quotes:
             quote=quote_id,
             quoted_terms=terms,
         )
-        active_run.reuse(captured, capture.notes)
+        if _without_market_terms(spec) == capture.spec:
+            active_run.reuse(captured, capture.notes)
         capture.offers.pop(quote_id, None)
         return active_run.run
 
@@ -194,7 +203,7 @@ class Quotes:
         notes = list[str]()
         async with self._planner(runs, notes) as planner:
             task.progress = planner.progress
-            return Capture(await planner.capture(spec), list(dict.fromkeys(notes)))
+            return Capture(spec, await planner.capture(spec), list(dict.fromkeys(notes)))
 
     async def _advise(self, runs: KeyRuns, spec: JobSpec, refusal: NoNodeFits, _: Task[CyxError]) -> CyxError:
         async with self._planner(runs, []) as planner:
@@ -212,6 +221,10 @@ class Quotes:
 def _market_terms(spec: JobSpec) -> dict[str, Any]:
     """Return the given terms that can change without a new capture. A run on several nodes divides them in it."""
     return {} if spec.terms().nodes else {name: value for name, value in spec.given().items() if name in _MARKET_TERMS}
+
+
+def _without_market_terms(spec: JobSpec) -> JobSpec:
+    return spec.updated(dict.fromkeys(_market_terms(spec)))
 
 
 def _with_file_names(text: str, files: Iterable[File]) -> str:

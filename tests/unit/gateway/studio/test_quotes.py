@@ -76,6 +76,20 @@ async def test_a_quote_that_became_dearer_or_unverified_buys_nothing(tmp_path, m
         assert (await http.get("/runs")).json()["data"] == []
 
 
+async def test_another_learning_rate_or_epoch_count_is_captured_only_at_the_start(
+    tmp_path, monkeypatch, autojump_clock
+):
+    async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
+        settings = {"model": "me/Tiny", "data": await upload(http)}
+        first = await quote_of(http, settings | {"learning_rate": 0.5})
+        second = (await http.post("/studio/quotes", json=settings | {"epochs": 6})).json()
+        assert (second["steps"], len(world.captured)) == (2 * first["steps"], 1)
+        assert second["limit_micro_cyx"] > first["limit_micro_cyx"]
+        run = await run_with(http, (await start(http, second)).json()["id"])
+        ordered = world.captured[1].spec.given()
+        assert (run["status"], ordered["epochs"], ordered.get("learning_rate")) == ("succeeded", 6, None)
+
+
 async def never_place(*_, **__):
     await trio.sleep_forever()
 
