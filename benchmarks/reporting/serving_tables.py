@@ -74,6 +74,10 @@ TABLES = {
             at_most=0.1,
         ),
         Figure(
+            "First chat after a fine-tuning, against a finished GGUF", "serving", "first_chat_of_load", TIMES, at_most=2
+        ),
+        Figure("The same, against starting llama.cpp alone", "serving", "first_chat_of_server", TIMES),
+        Figure(
             "Honest completions that a juror rejects",
             "serving",
             "",
