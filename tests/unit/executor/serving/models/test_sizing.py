@@ -24,6 +24,7 @@ class MeasuredSource(LlamaSource):
     """Reports a KV cache of 100 kB per token, and loads every model with a third of its layers on the GPU."""
 
     def __init__(self, weights_gb):
+        super().__init__()
         self.file_sizes = {"Q8_0": weights_gb * GB, "Q4_K_M": weights_gb * GB // 2}
 
     async def measure(self, path, header, contexts, options):
