@@ -242,6 +242,7 @@ class TokensGenerated:
     reasoning: str = ""  # the added reasoning, without its tags
     calls: tuple[CallDelta, ...] = ()
     cached_tokens: InputTokenCount = 0  # those of `prompt_tokens` that came from the prefix cache
+    cpu_notice: str = ""  # why the model runs on the CPU, although the node has a GPU
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,7 @@ ADDED_FIELDS = {
     ("LoraAdapter", "nf4_experts"),
     *(("InferTask", name) for name in ("tools", "tool_choice", "single_call", "date", "effort", "tokenized")),
     *(("Turn", name) for name in ("reasoning", "calls", "call_id", "name", "images")),
-    *(("Piece", name) for name in ("reasoning", "calls", "status", "input_counts")),
+    *(("Piece", name) for name in ("reasoning", "calls", "status", "input_counts", "cpu_notice")),
     ("Prompt", "wants_counts"),
     *(("ModelOffer", name) for name in ("image_tokens", "thinking", "engine")),
 }

@@ -215,6 +215,7 @@ class _Chat:
 
         conversation = self.conversations[-1]
         printer = ResponsePrinter()
+        shown_notice = conversation.cpu_notice
         while True:
             task = providers.fitted(self.options.task(prompt, turns, self.images))
             if self.options.num_predict is None:
@@ -230,6 +231,8 @@ class _Chat:
                 turns = without_oldest(turns)
         limit = "--num-predict" if self.options.num_predict else "the budget; a higher --budget allows more"
         printer.finish("context" if answer.generated_tokens >= providers.context else answer.outcome, limit)
+        if conversation.cpu_notice not in ("", shown_notice):
+            click.echo(f"(this node is slow: {conversation.cpu_notice})", err=True)
         printer.dropped(history.add(turns, prompt, answer.text, self.images))
 
     def _may_renew(self, providers: ModelProviders, task: InferTask) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -71,6 +72,29 @@ def read_adapter(folder: Path, name: str) -> HostedModel:
         raise adapter_error("nodes do not accept its settings", error, OWNER_FIX) from None
     thinking = saved.prompting.template_arguments.get("enable_thinking") if saved.prompting else None
     return HostedModel(name, model, weights, thinking if isinstance(thinking, bool) else msgspec.UNSET)
+
+
+def base_of(model: HostedModel) -> HostedModel:
+    """Return the model on which an adapter was trained.
+
+    A node rounds a base to NF4 only for an adapter. That base is therefore requested with an adapter of zeros, and so
+    shares its loaded weights with the trained one.
+    """
+    adapter = model.source.adapter
+    if adapter is None or adapter.nf4 is None:
+        return replace(model, source=msgspec.structs.replace(model.source, adapter=None), weights=b"")
+
+    import numpy as np
+
+    from ...executor.data.tensors import locate_tensors, write_tensors
+
+    zeros = {
+        name: np.zeros((1, tensor.shape[1]) if name.endswith(".lora_A.weight") else (tensor.shape[0], 1), np.float32)
+        for name, tensor in locate_tensors(model.weights, len(model.weights)).items()
+    }
+    weights = write_tensors(zeros)
+    adapter = msgspec.structs.replace(adapter, weights=cid_of(weights), size=len(weights))
+    return replace(model, source=msgspec.structs.replace(model.source, adapter=adapter), weights=weights)
 
 
 def has_hub_base(folder: Path) -> bool:

@@ -11,6 +11,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta
 
+from ...common.screen import print_notes
 from ...executor.text.model import check_task
 from ...protocol.contract.money import earned
 from ...protocol.errors import LocalError
@@ -144,6 +145,8 @@ async def _respond(
         if task.num_predict == NO_LIMIT:
             fitted_task = within_units(fitted_task, conversation.usage.units_left)
         response = await conversation.ask(fitted_task, forward_text)
+    if conversation.cpu_notice:
+        print_notes([f"this node is slow: {conversation.cpu_notice}"])
     return ChatResponse(
         text=response.text,
         reasoning=response.reasoning,

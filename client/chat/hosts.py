@@ -278,8 +278,6 @@ class Hosts:
                     on_progress(LoadProgress(activity, status.done_bytes, status.total_bytes))
                 await trio.sleep_until(polled_at + HOSTING_POLL_S)
                 polled_at = trio.current_time()
-            if status.reason:
-                on_progress(LoadProgress(f"{node_name} will respond slowly: {plain(status.reason)}", 0, 0))
             return status.offer
         raise TransientError(f"{node_name} has stalled while it prepared {plain(model.name)}")
 

@@ -21,7 +21,7 @@ from ..requester.adapter import AdapterPlan, plan_of_job, write_adapter_config, 
 from ..requester.integrity import set_aside_damaged
 from ..requester.job_index import JobIndex
 from ..requester.session import JobSession
-from .adapter_folder import read_adapter
+from .adapter_folder import base_of, read_adapter
 
 _SUFFIX = re.compile(r"(.+):(?:base|(?:checkpoint|ckpt-step)-([0-9]{1,9}))")
 
@@ -43,9 +43,7 @@ class AdapterName:
 
     def select(self, adapter: HostedModel) -> HostedModel:
         """Return the adapter under this name, or its base model if the name asks for that."""
-        if self.is_base:
-            adapter = replace(adapter, source=msgspec.structs.replace(adapter.source, adapter=None), weights=b"")
-        return replace(adapter, name=self.text)
+        return replace(base_of(adapter) if self.is_base else adapter, name=self.text)
 
 
 def find_job(job_index: JobIndex, source: str) -> JobLog | None:

@@ -7,7 +7,10 @@ import shlex
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from datetime import date, time, timedelta
+from numbers import Number
 from typing import Any
+from uuid import UUID
 
 from ...protocol.errors import LocalError
 from ..datasets.class_checks import HEADER_FIX, repeats_header
@@ -146,7 +149,7 @@ def cell_text(cell: Any) -> str:
     """Return a cell as text, with lists and objects in JSON. Raises ConversationError for a picture or other bytes."""
 
     def scalar_text(value: Any) -> str:
-        if isinstance(value, bytes) or (type(value).__str__ is object.__str__ and not isinstance(value, int | float)):
+        if not isinstance(value, str | Number | date | time | timedelta | UUID):
             raise ConversationError(f" has {type(value).__name__} in a chosen column", "choose columns of text")
         return str(value)
 

@@ -11,7 +11,8 @@ from ..routing.response_stream import ResponseDetails
 
 IGNORED_HEADER = "x-cyxnode-ignored"
 BUDGET_HEADER = "x-cyxnode-budget-max-tokens"
-NOTICE_HEADERS = IGNORED_HEADER, BUDGET_HEADER
+CPU_HEADER = "x-cyxnode-cpu-fallback"
+NOTICE_HEADERS = IGNORED_HEADER, BUDGET_HEADER, CPU_HEADER
 _NAMES_MAX = 40  # Proxies commonly allow 4 KiB for all headers.
 _NAME_MAX_CHARS = 64
 
@@ -27,7 +28,7 @@ def note_ignored(scope: Scope, paths: Iterable[str]) -> None:
 
 
 def notice_headers(scope: Scope, responses: Sequence[ResponseDetails] = ()) -> dict[str, str]:
-    """Return the headers that name the ignored fields, and the output limit that a budget has set."""
+    """Return the headers that name the ignored fields, a budget's output limit and a fallback to the CPU."""
     if any(details.is_effort_ignored for details in responses):
         note_ignored(scope, ["reasoning_effort"])
     headers = dict[str, str]()
@@ -35,4 +36,6 @@ def notice_headers(scope: Scope, responses: Sequence[ResponseDetails] = ()) -> d
         headers[IGNORED_HEADER] = ", ".join(sorted(names))
     if limits := [details.budget_max_tokens for details in responses if details.budget_max_tokens]:
         headers[BUDGET_HEADER] = str(min(limits))
+    if cpu_notices := [details.cpu_notice for details in responses if details.cpu_notice]:
+        headers[CPU_HEADER] = cpu_notices[0]
     return headers

@@ -40,6 +40,7 @@ class ResponseDetails:
     fingerprint: str | None = None  # identifies the model's file and the engine that runs it
     prompt_tokens: int = 0  # 0 if the worker counts them only at the end
     cached_tokens: int = 0
+    cpu_notice: str = ""  # why the worker uses its CPU although it has a GPU
     budget_max_tokens: int = 0  # the output limit, if a budget has lowered it
     is_effort_ignored: bool = False  # the model or its node does not take the reasoning effort
 

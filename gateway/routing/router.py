@@ -361,6 +361,7 @@ async def _run_on_worker(
                 tokens_before + connection.conversation.tokens if connection.conversation.tokens else stream.tokens + 1
             )
             stream.details.prompt_tokens, stream.details.cached_tokens = connection.conversation.input_counts
+            stream.details.cpu_notice = connection.conversation.cpu_notice
             take(output)
 
         def on_status(_: str) -> None:

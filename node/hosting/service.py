@@ -194,7 +194,7 @@ class HostingService:
             offer = hosted.entry.offer() if is_usable else None
             if offer is None:
                 return HostStatus(state="loading", reason=shortened(hosted.entry.reason))
-            return HostStatus(state="ready", offer=offer, reason=hosted.entry.process.cpu_notice)
+            return HostStatus(state="ready", offer=offer)
         status = hosted.preparation.status
         if status.state != "waiting":
             return status

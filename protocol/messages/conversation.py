@@ -42,7 +42,7 @@ class Prompt(JobMessage, frozen=True):
     task: InferTask  # has one prompt, or several texts to embed
     reply: Annotated[bytes, Meta(max_length=REPLY_MAX_BYTES)]
     """Usually empty. Otherwise it is another node's encoded Reply to this task, which the worker is to verify."""
-    wants_counts: bool | UnsetType = UNSET  # the buyer can read a Piece's `input_counts`
+    wants_counts: bool | UnsetType = UNSET  # the buyer can read a Piece's `input_counts` and `cpu_notice`
 
     def __post_init__(self) -> None:
         if len(self.task.prompts) != 1 and not self.task.dimensions:
@@ -96,6 +96,7 @@ class Piece(JobMessage, frozen=True):
     status: Text | UnsetType = UNSET  # what the worker is doing while there is no output, for people to read
     input_counts: tuple[InputTokenCount, InputTokenCount] | UnsetType = UNSET
     """The prompt's tokens, and how many of them came from the prefix cache. They have no effect on the bill."""
+    cpu_notice: Text | UnsetType = UNSET  # why the model runs on the CPU, although the node has a GPU
 
 
 class Answered(JobMessage, frozen=True):

@@ -72,7 +72,7 @@ class HostStatus(Message, frozen=True, kw_only=True):
     state: HostState
     done_bytes: UInt53 = 0
     total_bytes: UInt53 = 0  # with `done_bytes`, the progress of this state; if "available", that of the download
-    reason: Text = ""  # why the node waits, refuses or has failed; if "ready", why it uses the CPU
+    reason: Text = ""  # why the node waits, refuses or has failed
     fix: Text = ""
     offer: ModelOffer | None = None  # set if the state is "ready"
 

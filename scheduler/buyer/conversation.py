@@ -6,6 +6,7 @@ decides which worker to try next.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -86,6 +87,7 @@ class Conversation:
     is_plain: bool = False  # The worker runs release 0.4.0, and reads only plain chats.
     runs_0_6: bool = False  # The worker reads reasoning efforts and token ids, and reports `input_counts`.
     input_counts: tuple[int, int] = (0, 0)  # The latest prompt's tokens and cached tokens, or 0 while unknown.
+    cpu_notice: str = ""  # Why the latest response came from a CPU beside a GPU, in printable ASCII.
     _is_sending: bool = False
     _is_stopped: bool = False
     _stream: Stream | None = None
@@ -193,6 +195,7 @@ class Conversation:
                 wants_counts=self.runs_0_6 or msgspec.UNSET,
             )
             self.input_counts = 0, 0
+            self.cpu_notice = ""
             self.unfinished = prompt
             self._is_stopped = False
             units_before = self.usage.units
@@ -262,6 +265,8 @@ class Conversation:
                 return message
             self.tokens = (len(response.tokens) + len(message.tokens)) // 4
             self.input_counts = message.input_counts or self.input_counts
+            if message.cpu_notice:
+                self.cpu_notice = re.sub("[^ -~]", "?", message.cpu_notice.strip())
             exchange.take(message)
             if exchange.is_complete() and not self._is_stopped:
                 await self.stop()

@@ -193,7 +193,7 @@ class PendingResponse:
             self._input_tokens = max(self._input_tokens, event.prompt_tokens)
         has_text = bool(event.text or event.reasoning or event.calls)
         if self.prompt.wants_counts and (has_text or event.last) and not event.vector:
-            self._report_counts(event.cached_tokens)
+            self._report_counts(event.cached_tokens, event.cpu_notice)
         if has_text or event.tokens or event.vector or event.logprobs:
             self._output_at = trio.current_time()
             # A server that returns no token ids usually sends one token per event.
@@ -202,13 +202,13 @@ class PendingResponse:
             self._add_output(event)
         await trio.lowlevel.checkpoint()
 
-    def _report_counts(self, cached_tokens: int) -> None:
+    def _report_counts(self, cached_tokens: int, cpu_notice: str) -> None:
         """Send the input token counts ahead of the output, or as soon as the model's server reveals them."""
         input_tokens = min(self._input_tokens, CONTEXT_MAX)
         counts = input_tokens, max(self._reported_counts[1], min(cached_tokens, input_tokens))
         if counts != self._reported_counts:
             self._reported_counts = counts
-            self._add_piece(input_counts=counts)
+            self._add_piece(input_counts=counts, cpu_notice=cpu_notice or UNSET)
 
     def _add_output(self, event: TokensGenerated) -> None:
         """Append an event's output, in as many pieces as their size limits require."""

@@ -224,6 +224,7 @@ class ModelRegistry:
                     entry.speed,
                     lambda error: self._session_failed(process, error),
                     lambda: entry.is_crowded(task),
+                    process.cpu_notice,
                 )
             finally:
                 process.failures = process.failures if process.failures > failures_before else 0

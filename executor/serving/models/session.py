@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 
 from ....protocol.errors import CyxError, ExecutionFailed, TransientError
 from ....protocol.inference import Generated, InferenceCheck, TokensGenerated
@@ -39,7 +40,9 @@ class MeasuredSession:
         speed: Speed,
         on_failure: Callable[[CyxError], None],
         is_crowded: Callable[[], bool],
+        cpu_notice: str = "",
     ) -> None:
+        self._cpu_notice = cpu_notice
         self._is_crowded = is_crowded
         self._session = session
         self._speed = speed
@@ -47,9 +50,13 @@ class MeasuredSession:
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
         """Respond to every prompt."""
+
+        async def emit_with_notice(chunk: TokensGenerated) -> None:
+            await emit(replace(chunk, cpu_notice=self._cpu_notice))
+
         was_crowded = self._is_crowded()
         try:
-            answers = await self._session.generate(emit)
+            answers = await self._session.generate(emit_with_notice if self._cpu_notice else emit)
         except (ExecutionFailed, TransientError) as error:
             self._on_failure(error)
             raise

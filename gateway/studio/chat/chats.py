@@ -180,6 +180,7 @@ class Chats:
     def _complete(self, reply: Reply, response: CompletedResponse) -> None:
         offer = self.session.service.presence.alive().get(response.worker)
         reply.state = "length" if response.ended == "length" else "complete"
+        reply.cpu_notice = response.details.cpu_notice
         reply.is_cut_by_budget = 0 < response.details.budget_max_tokens <= response.generated_tokens
         reply.usd = reply.cost_micro_cyx * response.usd_per_cyx / MICRO or None
         reply.prompt_tokens = response.prompt_tokens

@@ -40,6 +40,7 @@ class Reply(msgspec.Struct, kw_only=True):
 
     model: str
     state: ReplyState = "active"
+    cpu_notice: str = ""
     is_cut_by_budget: bool = False
     text: str = ""
     reasoning: str = ""

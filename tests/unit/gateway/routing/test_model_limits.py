@@ -83,12 +83,13 @@ class OnlyHighEffort(ScriptedModels):
 
 
 async def test_a_response_reports_its_counts_and_an_effort_that_the_model_refuses(autojump_clock):
-    models = OnlyHighEffort([{"text": "Boats.", "cached_tokens": 3}])
+    models = OnlyHighEffort([{"text": "Boats.", "cached_tokens": 3, "cpu_notice": "no GPU\r\nx: y"}])
     async with board(serve=lambda _: models) as (router, _):
         for effort, ignored in (("high", None), ("low", "reasoning_effort")):
             body = json.loads(await ask(openai.chat, router, CHAT | {"reasoning_effort": effort}, headers := {}))
             assert headers.get("x-cyxnode-ignored") == ignored and models.tasks[-1].thinking
         assert body["system_fingerprint"] and body["usage"]["prompt_tokens_details"] == {"cached_tokens": 3}
+        assert headers["x-cyxnode-cpu-fallback"] == "no GPU??x: y"
         events = await ask(anthropic.message, router, CHAT | {"max_tokens": 9, "stream": True})
     assert b'"input_tokens":2,"cache_read_input_tokens":3' in events.partition(b"\n\n")[0]
 

@@ -7,7 +7,8 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.client.chat.adapter_folder import read_adapter
+from cyxnode.client.asking import HostedModel
+from cyxnode.client.chat.adapter_folder import base_of, read_adapter
 from cyxnode.client.chat.naming import hub_model
 from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
@@ -137,6 +138,29 @@ async def test_a_buyers_adapters_share_a_process_with_their_base_and_answer_as_t
         await here.prepare(await here.buyer("other"), BARE)
         assert await respond(base) == (base_tokens, False)
         assert processes()[0] is processes()[2] is not processes()[1]
+
+
+@pytest.mark.long
+async def test_an_nf4_adapter_shares_with_its_base_and_responses_carry_the_cpu_notice(hub, tmp_path):
+    chunks = []
+
+    async def emit(chunk):
+        chunks.append(chunk)
+
+    async with market(hub, tmp_path) as here:
+        buyer = await here.buyer()
+        tuned = await here.adapter(buyer, nf4="float32")
+        base = base_of(HostedModel("", tuned, (hub.folder / "adapter/adapter_model.safetensors").read_bytes()))
+        assert await here.adapter(buyer, base.weights, nf4="float32") == base.source
+        offers = [(await here.prepare(buyer, model)).offer for model in (tuned, base.source)]
+        (process,) = {hosted.entry.process for hosted in here.service.models.values()}
+        process.cpu_notice = "no GPU"
+        responses = []
+        for offer in offers:
+            task = InferTask(prompts=("The harbour at dawn.",), num_predict=6)
+            async with here.service._resources.registry.session(offer.model, task) as session:
+                responses += await session.generate(emit)
+    assert responses[0].tokens != responses[1].tokens and chunks[-1].cpu_notice == "no GPU"
 
 
 async def memory_for(folder, quantisation):

@@ -84,6 +84,7 @@ export function ReplyCard({ reply, exchange, choice }: ReplyProps & { choice: Ch
           )}
         </Notice>
       )}
+      {reply.cpu_notice && <p className="muted small">This node is slow: {reply.cpu_notice}.</p>}
       {ending && <p className="muted small">{ending}</p>}
       {!isActive && (
         <footer>
