@@ -12,6 +12,7 @@ import click
 import trio
 from msgspec import UNSET, structs
 
+from ...client.limits import FAILED_WORKERS_MAX
 from ...common.options import Heading, option
 from ...common.text import plain_lines
 from ...executor.text.model import check_task
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
     from ...scheduler.buyer.conversation import Conversation
     from ...scheduler.buyer.service import BuyerService
 
-FAILED_WORKERS_MAX = 3
+
 """The chat gives up after this many workers have failed without giving any response."""
 NOT_VERIFIED_NOTE = "not verified: no juror checks a chat's responses; `cyxnode submit infer` asks for a jury"
 

@@ -26,7 +26,7 @@ from ..requester.session import JobSession
 from .connecting import ChatConnector
 from .images import read_image
 from .naming import is_path, read_folder, resolve_model
-from .output_limit import NO_LIMIT, within_units
+from .output_limit import NO_LIMIT
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,11 +140,7 @@ async def _respond(
 
     sellers = await session.service.resolve(terms.sellers)
     connector = ChatConnector(session.service, await resolve_model(session, source, sellers), sellers)
-    async with connector.connect(terms.budget, task) as (providers, conversation):
-        fitted_task = providers.fitted(task)
-        if task.num_predict == NO_LIMIT:
-            fitted_task = within_units(fitted_task, conversation.usage.units_left)
-        response = await conversation.ask(fitted_task, forward_text)
+    providers, conversation, response = await connector.ask_once(terms.budget, task, forward_text)
     if conversation.cpu_notice:
         print_notes([f"this node is slow: {conversation.cpu_notice}"])
     return ChatResponse(

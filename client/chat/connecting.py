@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 
@@ -16,9 +16,11 @@ from ...protocol.units import MicroCyx, NodeId
 from ...scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from ...scheduler.buyer.conversation import Conversation, ConversationEnded
 from ...scheduler.buyer.service import BuyerService
+from ...scheduler.contract.usage import MeteredResponse
 from ..asking import HostedModel, ModelProviders, conversation_request
+from ..limits import FAILED_WORKERS_MAX
 from .hosts import Hosts, LoadProgress, OnProgress
-from .output_limit import NO_LIMIT, OutputLimiter
+from .output_limit import NO_LIMIT, OutputLimiter, within_units
 
 
 @dataclass(slots=True)
@@ -59,6 +61,31 @@ class ChatConnector:
             with self._showing_progress() as on_progress:
                 connection = await hosts.use(self.model, self.sellers, buy, on_progress)
             yield connection
+
+    async def ask_once(
+        self, budget: MicroCyx, task: InferTask, on_text: Callable[[str], None]
+    ) -> tuple[ModelProviders, Conversation, MeteredResponse]:
+        """Buy one response. A worker that fails before any text is not paid, and is replaced."""
+        has_text = False
+        failures = 0
+
+        def forward_text(text: str) -> None:
+            nonlocal has_text
+            has_text = has_text or bool(text)
+            on_text(text)
+
+        while True:
+            async with self.connect(budget, task) as (providers, conversation):
+                fitted_task = providers.fitted(task)
+                if task.num_predict == NO_LIMIT:
+                    fitted_task = within_units(fitted_task, conversation.usage.units_left)
+                try:
+                    return providers, conversation, await conversation.ask(fitted_task, forward_text)
+                except TransientError as error:
+                    failures += 1
+                    if has_text or conversation.usage.units or failures == FAILED_WORKERS_MAX:
+                        raise
+                    self.record_failure(conversation.contract.worker, error)
 
     @contextmanager
     def _showing_progress(self) -> Iterator[OnProgress]:

@@ -32,7 +32,7 @@ def table_head(content: Any, rules: RowRules) -> TableHead | None:
     names = dict.fromkeys(name for row in rows for name in row)
     if not names:
         return None
-    known_roles = dict(rules.roles) or next((roles for row in rows if (roles := layout_roles(row))), {})
+    known_roles = dict(rules.roles) or next((layout for layout in map(layout_roles, rows) if layout), {})
     roles = {find_column(names, column): role for column, role in (known_roles or guess_roles(rows)).items()}
     columns = [name for index, name in enumerate(names) if index < COLUMNS_SHOWN_MAX or name in roles]
     cells = [[_shown_cell(row.get(name)) for name in columns] for row in rows[:ROWS_SHOWN]]
