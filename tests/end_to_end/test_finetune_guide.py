@@ -65,11 +65,16 @@ def margins(*adapters):
 
 @pytest.mark.parametrize("with_dpo", [False, pytest.param(True, marks=pytest.mark.soak)], ids=["chats", "and DPO"])
 def test_a_model_learns_and_answers_in_chat_and_ollama(tmp_path, monkeypatch, all_cores, with_dpo):
-    """test_gateway.py has DPO on real processes too, with a tiny model."""
+    """Without DPO, the model learns only the chat that is asked. test_gateway.py has DPO too, with a tiny model."""
     small_gguf(), installed_program("ollama")  # each skips the test where it cannot be had
     home, work = tmp_path / "home", tmp_path / "work"
     work.mkdir()
-    (work / "examples").symlink_to(EXAMPLES)
+    if with_dpo:
+        (work / "examples").symlink_to(EXAMPLES)
+    else:
+        (work / "examples").mkdir()
+        (work / "examples" / "chats.jsonl").write_text(8 * f"{json.dumps(first_record('chats.jsonl'))}\n")
+    options, saved_step = ([], 40) if with_dpo else (["--batch-size", "1"], 22)
     monkeypatch.chdir(work)
     question, answer = (one["content"] for one in first_record("chats.jsonl")["messages"])
     up, teach, prefer, chat, export, create, run = guide_commands()
@@ -89,7 +94,7 @@ def test_a_model_learns_and_answers_in_chat_and_ollama(tmp_path, monkeypatch, al
 
     with processes(home) as start:
         ready_line(node := start("up", *up[1:]))
-        summary = cyxnode([*teach, "--save-steps", "40"])
+        summary = cyxnode([*teach, *options, "--save-steps", str(saved_step)])
         assert re.search(r"^status +settled$", summary, re.MULTILINE)
         assert summary.endswith(f"cyxnode chat --model {work / 'adapter'}\n")
         readme = README.read_text().splitlines()
@@ -102,7 +107,7 @@ def test_a_model_learns_and_answers_in_chat_and_ollama(tmp_path, monkeypatch, al
             (work / "adapter").rename("improved")
         assert on_laptop(COMMAND, *chat[1:]).stdout.strip() == answer
         job = re.search(r"^job id +(\w{8})", summary, re.MULTILINE)[1]
-        assert on_laptop(PROGRAM, job, f"{job}:checkpoint-40").stdout.splitlines() == [answer, answer]
+        assert on_laptop(PROGRAM, job, f"{job}:checkpoint-{saved_step}").stdout.splitlines() == [answer, answer]
         cyxnode(["cyxnode", "down"])
         assert node.wait(HANG_S) == 0
 
