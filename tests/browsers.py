@@ -91,12 +91,12 @@ def assert_readable(page: Any) -> None:
 
 @contextmanager
 def open_browser() -> Iterator[Any]:
-    """Chromium as it is on this machine: none is downloaded."""
+    """Chromium as it is on this machine: none is downloaded. Its headless shell starts several times faster."""
     from playwright.sync_api import sync_playwright
 
-    path = shutil.which("chromium") or shutil.which("google-chrome")
+    path = shutil.which("chromium-headless-shell") or shutil.which("chromium") or shutil.which("google-chrome")
     if path is None:
-        pytest.skip("NO BROWSER HERE: install chromium")
+        pytest.skip("NO BROWSER HERE: install chromium-headless-shell or chromium")
     quiet = ["--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
     options: dict[str, Any] = {"executable_path": path, "args": quiet, "chromium_sandbox": os.geteuid() != 0}
     with sync_playwright() as driver, driver.chromium.launch(**options) as opened:
