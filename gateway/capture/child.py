@@ -176,6 +176,8 @@ def _watch_memory() -> None:
 def _main(folder: Path) -> None:
     signals = os.dup(1)
     os.dup2(2, 1)  # What a library prints must not be taken for a reply.
+    # PEFT would import bitsandbytes and PyTorch's compiler, only to look for layers that no model here has.
+    sys.modules["bitsandbytes"] = None  # type: ignore[assignment]
     service = ModelService(ProgressWriter(folder))
     is_first_call = True  # It imports the libraries.
     while sys.stdin.buffer.readline():
