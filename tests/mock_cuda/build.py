@@ -95,6 +95,7 @@ def main() -> None:
     compile_mock()
     line = f"import mock_cuda.startup; mock_cuda.startup.activate({sys.prefix!r}, {str(OUTER_PACKAGES)!r})\n"
     write(PACKAGES / "mock_cuda.pth", line.encode())
+    subprocess.run([PYTHON, "-P", "-c", "from mock_cuda.compiled_kernels import main; main()"], check=True)
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ import warnings
 from pathlib import Path
 
 from . import HERE, VARIABLE, reset, settings
+from .compiled_kernels import reuse_images
 
 _START_TIMEOUT_S = 900  # What a GPU does in seconds takes the mock minutes on a busy machine.
 
@@ -121,6 +122,7 @@ _HOOKS = {
     "torch": _give_numbers,
     "cyxnode.executor.device.availability": _find_device_files,
     "cyxnode.executor.worker.sandbox": _pass_settings_on,
+    "cyxnode.executor.kernels.nvrtc": reuse_images,
     "cyxnode.executor.kernels.selftest": _skip_test_of_numbers,
     "cyxnode.node.hardware.throughput": _measure_small_layers,
     "cyxnode.node.qualification": _adapt_start_up_tests,

@@ -41,7 +41,7 @@ async def judged(juror, order, work, done, **terms):
 
 @pytest.mark.gpu
 async def test_a_gpu_worker_keeps_its_walls_and_its_lease_and_a_cpu_juror_accepts_it(gpu_processes):
-    gpu_processes(rounding=1e-7)
+    gpu_processes(card="4090", rounding=1e-7)  # No kernels are stored for this GPU, so NVRTC runs in the sandbox.
     order = posted(epochs=1)
     async with runner_without_leaks(device="auto", memory_bytes=2 * 10**9) as gpu:
         free_mb = gpu.slot.vram_mb
