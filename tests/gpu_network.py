@@ -17,14 +17,12 @@ WORKER = "node1"
 
 
 @contextmanager
-def gpu_network(*worker_options: str) -> Iterator[LocalNetwork]:
+def gpu_network() -> Iterator[LocalNetwork]:
     """`cyxnode.local_network` with a worker on `cuda:0`, and a juror with the CPU build of `.venv`."""
     start_nodes = local.start_nodes
 
     async def start_in_roles(stack, home, options):
-        (worker,) = await start_nodes(
-            stack, home, {WORKER: [*options.pop(WORKER), "--device", "cuda", *worker_options]}
-        )
+        (worker,) = await start_nodes(stack, home, {WORKER: [*options.pop(WORKER), "--device", "cuda"]})
         assert worker.facts["device"] == "cuda:0" and worker.facts["sandbox"] != "none", worker.facts
         assert "kernel_fallback" not in worker.facts, worker.facts
         jurors = {name: [*own, "--device", "cpu", "--judge-only"] for name, own in options.items()}

@@ -1,6 +1,7 @@
-"""`up --local`, a paid job from another terminal, `up` again, `down`, and a restart with all that was saved."""
+"""`up --local`, a paid job on two slots, `up` again, `down`, and a restart with all that was saved."""
 
 import json
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +12,20 @@ from cyxnode.node.owner.hours import parse_hours
 from patience import HANG_S
 
 pytestmark = pytest.mark.long
+JOB = """
+from torch import nn
+
+model = nn.Sequential(nn.Flatten(), nn.Linear(64, 32), nn.BatchNorm1d(32), nn.ReLU(), nn.Dropout(), nn.Linear(32, 10))
+data, epochs, learning_rate = "digits", 2, 0.01
+"""
+
+
+def check_job_on_two_slots(answer, job):
+    job.write_text(JOB)
+    result = answer("submit", "train", str(job), "--gpus", "2", "--save-steps", "30", "--best")
+    assert result["status"] == "settled" and result["cost_micro_cyx"] > 0
+    best = Path(result["checkpoints"], f"checkpoint-{result['best_step']}.safetensors")
+    assert best.read_bytes() == Path(result["weights"]).read_bytes() and len(list(best.parent.iterdir())) == 4
 
 
 def test_a_provider_from_up_to_down_and_back(tmp_path):
@@ -29,12 +44,14 @@ def test_a_provider_from_up_to_down_and_back(tmp_path):
     with processes(home) as start:
         (home / "node").mkdir()
         choose_hours(home / "node", parse_hours("3-4"))
-        first = ready_line(process := start("first", "up", "--local", "--region", "attic", "--hours", "0-24"))
+        options = ("--local", "--slots", "2", "--region", "attic", "--hours", "0-24")
+        first = ready_line(process := start("first", "up", *options))
         assert node_controls(home / "node").hours == "00:00-24:00", "the flag replaces the studio's hours"
-        assert first["slots"] and first["dashboard"].startswith("http://127.0.0.1:")
+        assert len(first["slots"]) == 2 and first["dashboard"].startswith("http://127.0.0.1:")
         assert "GFLOP/s on slot" in (home / "first.log").read_text()
         assert answer("up", "--local") == {**first, "already_running": True}
         assert answer("submit", "train", str(job_file(tmp_path, epochs="1")))["status"] == "settled"
+        check_job_on_two_slots(answer, tmp_path / "two_slots.py")
         earned = answer("wallet", "balance", "--name", "node")["purse"]
         stop(process)
         assert not (home / "network.toml").exists() and not answer("down")["stopped"]

@@ -44,8 +44,9 @@ def group(folder, *worker_options, has_jury):
             if has_jury:
                 ready_line(provide("juror", "--device", "cpu", "--judge-only"))
         with patch.object(commands, "HANG_S", 5 * HANG_S):  # Each failed start-up test loads PyTorch again.
-            assert ready_line(provide("worker", "--device", "cuda", *worker_options))["device"] == "cuda:0"
-        yield
+            worker = ready_line(provide("worker", "--device", "cuda", *worker_options))
+        assert worker["device"] == "cuda:0" and worker["sandbox"] != "none", worker
+        yield worker
 
 
 def finetune(folder, *options, has_jury):
@@ -75,7 +76,15 @@ def case(name, *logged, has_jury=False, precision="bf16", options="", marks=pyte
         case("graph gives wrong bits", "CUDA graphs are off", "other bits"),
         case("graph raises", NO_GRAPHS),
         case("attention is wrong", "jobs with packed_attention run in the plain mode", NO_GRAPHS, PLAIN),
-        case("attention is wrong at other shapes", "differs from", NO_GRAPHS, PLAIN, has_jury=True, marks=()),
+        case(
+            "attention is wrong at other shapes, and the sandbox stops CUDA",
+            *("differs from", NO_GRAPHS, PLAIN, "weakened sandbox", "any system call"),
+            has_jury=True,
+            options="--disable-gpu-sandbox seccomp",
+            marks=(),
+            faults=["attention is wrong at other shapes"],
+            stopped_by=["seccomp"],
+        ),
         case("bits vary", precision="float32"),
         case("bits vary with a jury", NO_GRAPHS, PLAIN, has_jury=True, precision="float32", faults=["bits vary"]),
         case("bits vary after the trial"),
@@ -87,7 +96,8 @@ def case(name, *logged, has_jury=False, precision="bf16", options="", marks=pyte
 )
 def test_a_gpu_with_a_defect_delivers_an_adapter(gpu_processes, tmp_path, gpu, options, precision, has_jury, logged):
     gpu_processes(**gpu)
-    with group(tmp_path, *options.split(), has_jury=has_jury):
+    with group(tmp_path, *options.split(), has_jury=has_jury) as worker:
+        assert "kernel_fallback" not in worker or "own GPU kernels are off" in logged, worker
         ended = finetune(tmp_path, "--precision", precision, has_jury=has_jury)
     log = (tmp_path / "worker.log").read_text()
     assert ended.returncode == 0, ended.stderr + log

@@ -14,7 +14,6 @@ from cyxnode.cli.doctor.doctor import DOCTOR_FOUND_FAILURES, doctor
 from cyxnode.executor.worker import landlock
 from cyxnode.executor.worker.launch import WorkerSettings
 from cyxnode.node.hardware import beside_peft, checks, examination, models, sandbox_diagnosis
-from gpu_network import WORKER, gpu_network
 from hub_server import serving, use_hub
 from tiny_model import conversations, save_tiny_model
 from worker_processes import runner_without_leaks
@@ -103,14 +102,6 @@ def test_a_check_that_cannot_run_is_no_failure(device, monkeypatch, tmp_path):
     result = run_doctor(tmp_path, "--gpu")
     assert result.return_value == 0 and "FAILED" not in result.stdout
     assert "2 of 2 checks passed, and 2 more could not run" in result.stdout
-
-
-@pytest.mark.gpu
-def test_a_node_uses_its_gpu_without_the_layer_and_warns(gpu_processes):
-    gpu_processes(card="t4", stopped_by=["seccomp"])
-    with gpu_network("--disable-gpu-sandbox", "seccomp") as network:
-        log = (network.home / f"{WORKER}.log").read_text()
-    assert "weakened sandbox" in log and "any system call" in log
 
 
 @pytest.mark.parametrize(
