@@ -21,6 +21,11 @@ ROOT = Path(__file__).resolve().parents[2]
 PLATFORMS = ["aarch64-apple-darwin", "x86_64-pc-windows-msvc", "aarch64-manylinux_2_28", "x86_64-manylinux_2_28"]
 TEST_EXTRAS = ("dev", "llama", "ollama", "ray", "references", "tensorboard", "wandb")
 PURE_PYTHON_SOURCES = ("varint", "python-baseconv")  # published without a wheel, and need no compiler
+# If an index sends no caching headers, uv would fetch every page and build those two again for each case.
+CACHED_INDEX = """[[index]]
+default = true
+cache-control = { api = "max-age=3600", files = "max-age=3600" }
+"""
 
 
 @pytest.fixture(scope="module")
@@ -53,10 +58,9 @@ def test_an_installation_needs_no_compiler(platform, python, uv_settings, tmp_pa
     command += ["--only-binary", ":all:", *(f"--no-binary={name}" for name in PURE_PYTHON_SOURCES)]
     command += ["--python", sys.executable, "--quiet", "--no-annotate", "--no-header"]
     variables = os.environ | uv_settings | {"MACOSX_DEPLOYMENT_TARGET": "14.0"}
-    run = partial(subprocess.run, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=8 * HANG_S)
-    done = run([*command, "--offline"])  # with what earlier cases fetched; online, uv would fetch it all again
-    if done.returncode:
-        done = run(command)
+    if index := variables.pop("UV_DEFAULT_INDEX", ""):
+        (tmp_path / "uv.toml").write_text(f"{CACHED_INDEX}url = {json.dumps(index)}\n")
+    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=8 * HANG_S)
     assert done.returncode == 0, done.stderr
     resolved = set(map(package_name, done.stdout.splitlines()))
     assert {"libp2p", "torch", "solders"} <= resolved

@@ -93,15 +93,15 @@ NODE = """
 import sys, trio
 sys.path.insert(0, sys.argv[1])
 from cyxnode.executor.serving.backends.llama import LlamaInference
-from byte_gguf import serving
-from inference_models import ask
+from cyxnode.protocol.inference import InferTask
 from small_model import small_model
 
 async def emit(event):
     print("writing", flush=True)
 
 async def main():
-    async with LlamaInference().inference_session(small_model(4_096), ask("Tell me", num_predict=4_000)) as session:
+    task = InferTask(prompts=("Tell me",), num_predict=4_000)
+    async with LlamaInference().inference_session(small_model(4_096), task) as session:
         await session.generate(emit)
 
 trio.run(main)

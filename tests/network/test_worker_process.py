@@ -6,6 +6,7 @@ import dataclasses
 import gc
 import json
 import os
+import pickle
 import re
 import signal
 import subprocess
@@ -236,9 +237,7 @@ def _after(slot: int, first: int) -> int:
 
 
 PARENT = """
-import sys, trio
-sys.path.insert(0, {tests!r})
-from training_orders import posted
+import pathlib, pickle, trio
 from cyxnode.executor.worker.runner import open_runner
 
 async def emit(event):
@@ -246,7 +245,7 @@ async def emit(event):
 
 async def main():
     async with open_runner(device="cpu", warm=1, sandbox={sandbox!r}) as runner:
-        async with runner.work(posted(epochs=10_000)) as session:
+        async with runner.work(pickle.loads(pathlib.Path({order!r}).read_bytes())) as session:
             await session.work(emit)
 
 trio.run(main)
@@ -263,8 +262,11 @@ trio.run(main)
     ],
 )
 @pytest.mark.long
-async def test_workers_die_with_their_parent(sandbox: Sandbox, number: signal.Signals) -> None:
-    script = PARENT.format(tests=os.path.dirname(os.path.dirname(__file__)), sandbox=sandbox)
+async def test_workers_die_with_their_parent(sandbox: Sandbox, number: signal.Signals, tmp_path: Path) -> None:
+    order = long_order()  # Like a node, the parent does not load PyTorch.
+    blobs = {cid: bytes(bytes_of(blob)) for cid, blob in order.blobs.items()}
+    (tmp_path / "order").write_bytes(pickle.dumps(dataclasses.replace(order, blobs=blobs)))
+    script = PARENT.format(order=str(tmp_path / "order"), sandbox=sandbox)
     parent = subprocess.Popen(  # noqa: ASYNC220
         [sys.executable, "-c", script], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, start_new_session=True
     )
