@@ -3,15 +3,19 @@
 `python gates.py FOLDER ARGUMENTS` runs `cyxnode ARGUMENTS`. A gate is closed while FOLDER/NAME.gate exists.
 """
 
+import signal
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import StrEnum, auto
 from pathlib import Path
 from unittest.mock import patch
 
+FROZEN_S = 10  # A further report then follows, in case the buyer has missed one.
+
 
 class Gate(StrEnum):
     BID = auto()  # The node ignores announced jobs.
+    STEP = auto()  # It freezes its workers after each report of a step, until it stops the job or for FROZEN_S.
     CLAIM = auto()  # It computes and reports an instalment, but does not claim it.
     BACKLOG = auto()  # It begins no instalment while two are unpaid.
     VERDICT = auto()  # A simulated juror does not begin to verify.
@@ -46,6 +50,7 @@ class Gates:
 
 
 def _patch_node(gates):
+    import psutil
     import trio
 
     from cyxnode.executor.inprocess.simulated import SimulatedCompute
@@ -61,8 +66,27 @@ def _patch_node(gates):
         if not gates.is_closed(Gate.BID):
             original(*arguments)
 
-    async def work(*arguments, original=InstalmentRunner.work, **options):
-        result = await original(*arguments, **options)
+    def signal_workers(number):
+        for process in psutil.Process().children(recursive=True):
+            with suppress(psutil.NoSuchProcess):
+                process.send_signal(number)
+
+    async def freeze(runner):
+        signal_workers(signal.SIGSTOP)
+        try:
+            with trio.move_on_after(FROZEN_S):
+                while gates.is_closed(Gate.STEP) and not runner.stopped:  # noqa: ASYNC110
+                    await trio.sleep(0.1)
+        finally:
+            signal_workers(signal.SIGCONT)
+
+    async def work(runner, instalment, emit, original=InstalmentRunner.work):
+        async def report(event):
+            await emit(event)
+            if event.step and gates.is_closed(Gate.STEP) and not runner.stopped:
+                await freeze(runner)
+
+        result = await original(runner, instalment, report)
         await wait_at(Gate.CLAIM)
         return result
 

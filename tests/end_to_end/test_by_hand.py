@@ -110,7 +110,10 @@ def running(home: Path, *chain_options: str) -> Iterator[Network]:
             nodes = {name: start(name, "run", *options, "--name", name) for name in "abcde"[:NODES]}
         for process in nodes.values():
             assert ready_line(process)["node"]
-        yield Network(home, rpc, nodes, gates)
+        network = Network(home, rpc, nodes, gates)
+        # A node registers after its ready line, and the number of approvals follows from the size of the jury.
+        until(lambda: json.loads(network.run("chain", "info", "--json").stdout)["jurors"] == NODES, "all are jurors")
+        yield network
         for process in nodes.values():
             process.terminate()
         for process in nodes.values():

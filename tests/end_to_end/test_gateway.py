@@ -56,13 +56,10 @@ def gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
         asked = {"url": f"{ready['url']}/v1/chat/completions", "headers": {"x-api-key": ready["key"]}, "json": said}
         with httpx.stream("POST", timeout=HANG_S, **asked) as reply:
             assert next(reply.iter_lines())
+            earlier_bytes = log.stat().st_size  # A failed purchase has the same warning, and is repeated.
             process.stdin.close()
             assert process.wait(timeout=HANG_S) == 0, log.read_text()
-        # on a busy machine nodes may decline a conversation as too slow, and the gateway asks again
-        unsold = [
-            line for line in log.read_text().splitlines() if "no inference session" in line and "too slow" not in line
-        ]
-        assert not unsold, "a worker heard no goodbye"
+        assert b"no inference session" not in log.read_bytes()[earlier_bytes:], "a worker heard no goodbye"
     until(lambda: not left_over(home), "all ended")
 
 
@@ -314,11 +311,13 @@ def test_an_answer_goes_on_when_its_worker(gateway: dict[str, Any], fate: signal
         first = client.chat.completions.with_raw_response.create(**law, max_tokens=1)
         worker = _process_of(first.headers["x-cyxnode-worker"], gateway)
         text = ""
+        is_signalled = False
         with client.chat.completions.create(**law, max_tokens=300, stream=True) as stream:
-            for count, chunk in enumerate(stream):
+            for chunk in stream:
                 text += chunk.choices[0].delta.content or ""
-                if count == 20:
+                if len(text.split()) >= 5 and not is_signalled:  # A fast worker sends many words in each chunk.
                     worker.send_signal(fate)
+                    is_signalled = True
         if fate is signal.SIGSTOP:
             worker.send_signal(signal.SIGCONT)
         last = client.chat.completions.with_raw_response.create(**law, max_tokens=1)

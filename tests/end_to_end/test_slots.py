@@ -24,7 +24,9 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
         ready_line(start("bootstrap", "bootstrap", "run", *common))
         run = ("run", *common, "--min-jurors", "0", "--no-models", "--faucet")
         owned = (*run, "--slots", "2", "--threads", "1", "--rate", "0.05", "--max-memory", "5G", "--max-disk", "2G")
-        node = start("node", *owned)
+        gates = Gates(home)
+        with gates.installed():
+            node = start("node", *owned)
         # A worker stops only once its pay covers the jurors' fees, which takes long at a low rate.
         other_gates = Gates(tmp_path)
         with other_gates.installed():
@@ -59,7 +61,11 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
 
         order = str(job_file(tmp_path, epochs="50", budget="100"))
         log = tmp_path / "submit.log"
-        with other_gates.closed(Gate.BID), started(home, "submit", "train", order, *buyer, "--json", log=log) as submit:
+        with (
+            gates.closed(Gate.STEP),
+            other_gates.closed(Gate.BID),
+            started(home, "submit", "train", order, *buyer, "--json", log=log) as submit,
+        ):
             # A job moves only if its worker knows that the buyer is online.
             until(lambda: "  training  " in log.read_text(), "the buyer has a report of the third job")
             assert len(logged("first progress")) == 3
