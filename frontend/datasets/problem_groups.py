@@ -10,12 +10,12 @@ from ...protocol.errors import LocalError, LocatedError
 GROUPS_MAX = 20
 PLACES_MAX = 100
 _OTHERS = "has another error"
-_DETAILS = re.compile(r"\b\d+\b")
+_DETAILS = re.compile(r"\b\d+\b(?! cells|')")  # positions and lengths, but not a row's width or a column's name
 
 
 @dataclass(slots=True)
 class ProblemGroup:
-    """The rows whose errors differ at most in numbers, with the first one's message and the first PLACES_MAX places."""
+    """The rows whose errors differ only in a position, with the first one's message and the first PLACES_MAX places."""
 
     message: str
     fix: str

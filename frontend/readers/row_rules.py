@@ -12,6 +12,7 @@ from numbers import Number
 from typing import Any
 from uuid import UUID
 
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.class_checks import HEADER_FIX, repeats_header
 from ..datasets.notes import summarize_names
@@ -85,11 +86,11 @@ class RowRules:
             raise LocalError(f"the chosen roles ({', '.join(counts)}) do not make an example", field=source, fix=fix)
 
     def _columns_error(self, head: list[ChatRecord], names: Mapping[str, None], source: str) -> LocalError:
-        listing = summarize_names([repr(name[:40]) for name in names], 12) or "no named columns"
+        listing = summarize_names([repr(shortened(name, 200)) for name in names], 12) or "no named columns"
         if missing := [column for column in self.roles if find_column(names, column) is None]:
             return LocalError(f"has no column {missing[0]!r}", field=source, fix=f"it has {listing}")
         guess = guess_roles([plain_value(record.value) for record in head]) or {"COLUMN": "text"}
-        pairs = [f"{column[:80]}={role}" for column, role in guess.items()]
+        pairs = [f"{shortened(column, 200)}={role}" for column, role in guess.items()]
         value = (
             json.dumps(pairs, ensure_ascii=False) if "," in "".join(pairs) or pairs[0][0] == "[" else ",".join(pairs)
         )

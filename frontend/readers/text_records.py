@@ -54,7 +54,9 @@ def csv_rows(path: Path, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatR
                         cell for offset, cell in enumerate(cells) if offset and not any(names[offset : offset + 1])
                     ]
                     if any(extra) or any(names[len(cells) :]):
-                        message = f" has {len(cells)} cells, which do not match the header in line"
+                        is_unnamed = any(extra) and len(cells) <= len(names)
+                        cell_count = f"{len(cells)} cells, which do not match"
+                        message = f" has {'a value without a name in' if is_unnamed else cell_count} the header in line"
                         fix = f"begin with the names of the columns, and quote cells that contain {delimiter!r}"
                         on_bad_line(
                             LocatedError(f"line {line}", f"{message} {first_line - 1}", field=str(path), fix=fix)

@@ -137,6 +137,9 @@ class Router:
             if offer := providers.nodes.get(connection.worker):
                 task = with_date(task) if offer.engine else task
                 stream.details.fingerprint = f"fp_{sha256(offer.model + offer.backend).hexdigest()[:10]}"
+                # Only an external server may reason without saying so.
+                if (task.thinking or task.effort) and not offer.thinking and offer.kind != "server":
+                    stream.details.is_effort_ignored = True
             if task.effort and not connection.conversation.runs_0_6:
                 task = structs.replace(task, effort=UNSET)
                 stream.details.is_effort_ignored = True

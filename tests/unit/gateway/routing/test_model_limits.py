@@ -94,6 +94,12 @@ async def test_a_response_reports_its_counts_and_an_effort_that_the_model_refuse
     assert b'"input_tokens":2,"cache_read_input_tokens":3' in events.partition(b"\n\n")[0]
 
 
+async def test_an_effort_for_a_model_that_cannot_reason_is_reported(autojump_clock):
+    async with board() as (router, _):
+        await ask(openai.chat, router, CHAT | {"reasoning_effort": "high", "max_tokens": 2}, headers := {})
+    assert headers["x-cyxnode-ignored"] == "reasoning_effort"
+
+
 async def test_a_node_of_release_0_5_is_sent_nothing_new(autojump_clock, monkeypatch):
     prompts = list[bytes]()
     monkeypatch.setattr("cyxnode.scheduler.buyer.conversation.is_0_6", lambda _: False)
