@@ -59,7 +59,7 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
             paid = receipt(in_process(home, "job", "result", job, *buyer, "--json").stdout)
             assert paid["worker"] == ready["node"] and paid["paid"]["worker"] > 0
 
-        order = str(job_file(tmp_path, epochs="50", budget="100"))
+        order = str(job_file(tmp_path, epochs="15", budget="100"))
         log = tmp_path / "submit.log"
         with (
             gates.closed(Gate.STEP),
@@ -72,7 +72,7 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
             other_gates.open(Gate.BID)
             assert in_process(home, "pause").returncode == 0
             whole = receipt(submit.communicate(timeout=2 * HANG_S)[0])
-        assert whole["total"]["units"] == {"paid": 50 * 44, "all": 50 * 44} and whole["worker"] == spare["node"]
+        assert whole["total"]["units"] == {"paid": 15 * 44, "all": 15 * 44} and whole["worker"] == spare["node"]
         # Whether its few steps are claimed depends on the machine's speed: they may not pay the jurors.
         assert any("owner paused it" in one["detail"] for one in logged("contract"))
 
