@@ -47,6 +47,7 @@ from .runs.runner import Runner
 from .runs.stored import KeyRuns
 from .studio.chat.chats import Chats
 from .studio.finetune.routes import RunForms
+from .studio.graph_data import GraphProcesses
 from .studio.group import GroupContext
 from .studio.runs.routes import RunsScreen
 from .studio.workspace import Workspaces
@@ -142,7 +143,7 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     }
     suppliers: Suppliers = {
         **shared(runner, runs_screen, RunForms(runner), batch_runner, workspaces, chats, group, own_nodes),
-        **shared(_home_reader(session)),
+        **shared(_home_reader(session), GraphProcesses()),
         Budgets: lambda _: context.budgets,
         ResponseHistory: lambda _: context.answers,
         Caches: lambda _: caches,

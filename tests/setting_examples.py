@@ -75,6 +75,7 @@ EXAMPLES = {
     "beta": 0.3,
     "target": "b",
     "inputs": ["b", "a"],
+    "auto_preprocess": True,
     "categorical": ["a"],
     "size": [2, 3],
     "loss": "mae",

@@ -21,10 +21,11 @@ from ...frontend.capture.placeholders import has_values
 from ...frontend.capture.step import LOSS_PREFIXES
 from ...frontend.datasets.encoding import encoding_of
 from ...frontend.datasets.notes import summarize_names
+from ...frontend.datasets.preprocessing import RECORD, Preprocessing
 from ...frontend.jobs.data import load_like, load_named
 from ...frontend.jobs.hub_weights import pin_base_revision
 from ...frontend.jobs.module import set_unsaved, unsaved_tensors, using_weights
-from ...frontend.jobs.predictions import model_inputs
+from ...frontend.jobs.predictions import load_raw, model_inputs, preprocessed_inputs
 from ...protocol.loss_curve import metric_text
 from ..record.reader import RecordedRun
 from ..requester.result import Result
@@ -49,6 +50,7 @@ class Run:
         record: RecordedRun | None = None,
         loss_modules: Mapping[nn.Module, str] | None = None,
         shows_prices: bool = True,
+        preprocessing: Preprocessing | None = None,
     ) -> None:
         """Wrap a job's result.
 
@@ -58,6 +60,7 @@ class Run:
         prefix of those names for each module of the loss.
         """
         self._shows_prices = shows_prices
+        self._preprocessing = preprocessing
         self.job = result.job
         """The job's id, which `cyxnode job` and `Client` accept."""
         self.record = record
@@ -196,10 +199,12 @@ class Run:
         check_prediction(data, budget, more)
         with self.trained() as module:
             train = self._encoding
-            columns = (
-                load_named(data, size=size) if train is None else load_like(data, train, with_target=False, size=size)
-            )
-            examples = model_inputs(module, columns, train)
+            if self._preprocessing is not None:
+                examples = preprocessed_inputs(module, load_raw(data, self._preprocessing), self._preprocessing)
+            elif train is None:
+                examples = model_inputs(module, load_named(data, size=size))
+            else:
+                examples = model_inputs(module, load_like(data, train, with_target=False, size=size), train)
             if budget is None:
                 return outputs(module, examples)
             request = capture_prediction(module, examples, budget, more)
@@ -220,7 +225,8 @@ class Run:
         folder. Tensors of the loss that training has changed go into `loss.safetensors`."""
         target = Path(folder)
         target.mkdir(parents=True, exist_ok=True)
-        _save_tensors(self.state_dict(), target / "model.safetensors")
+        record = {} if self._preprocessing is None else {RECORD: shared_tensor(self._preprocessing.record())}
+        _save_tensors(self.state_dict() | record, target / "model.safetensors")
         if loss_names := [name for name in self._trained if name.startswith(LOSS_PREFIXES)]:
             loss_tensors = {name: shared_tensor(self._trained[name]).clone() for name in loss_names}
             _save_tensors(loss_tensors, target / "loss.safetensors")

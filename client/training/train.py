@@ -71,6 +71,8 @@ class TrainOptions(TrainerNames, TermKeywords, total=False):
     recipe: Recipe
     inputs: Sequence[str]
     categorical: Sequence[str]
+    auto_preprocess: bool
+    skip_invalid: bool
     size: int | tuple[int, int]
     max_length: int
     trim_padding: bool
@@ -194,4 +196,5 @@ def run_training(
         outcome.record,
         loss_modules=prepared.captured.loss_modules,
         shows_prices=tracker.progress.display.shows_prices,
+        preprocessing=prepared.preprocessing,
     )

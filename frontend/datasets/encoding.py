@@ -85,7 +85,7 @@ def column_like(other: Columns, name: str, labels: tuple[str, ...], train_column
             f"column {name!r} holds text, but in the training data it holds numbers", "give it the same dtype"
         )
     if not other_labels or other_labels == labels:
-        return _match_channels(column, train_column)
+        return match_channels(column, train_column)
     indices = {label: index for index, label in enumerate(labels)}
     if indices.keys().isdisjoint(other_labels) and all(
         label.isdecimal() and int(label) < len(labels) for label in other_labels
@@ -101,7 +101,7 @@ def column_like(other: Columns, name: str, labels: tuple[str, ...], train_column
     return renumbered(column, np.array([indices.get(label, -1) for label in other_labels]))
 
 
-def _match_channels(column: Array, train_column: Array) -> Array:
+def match_channels(column: Array, train_column: Array) -> Array:
     both = (column, train_column)
     if any(array.dtype != np.uint8 or array.ndim != 4 for array in both) or {array.shape[1] for array in both} != {
         1,

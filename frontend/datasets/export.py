@@ -57,19 +57,19 @@ def _write_csv(dataset: Dataset, path: Path) -> None:
             raise LocalError(message, field=dataset.manifest.source, fix="use .npz or .parquet")
     with path.open("w", newline="", encoding="utf-8") as file:
         writer = csv.writer(file)
-        writer.writerow(_escape_formula(column.name) for column in dataset.manifest.columns)
+        writer.writerow(escape_formula(column.name) for column in dataset.manifest.columns)
         for piece in dataset.pieces():
             rows = max(1, _CSV_CELLS // len(piece))
             for first in range(0, piece.rows, rows):
                 arrays = _decode_columns(piece.take(slice(first, first + rows)))
                 cells = (
-                    map(_escape_formula, array.tolist()) if name in piece.classes else array.tolist()
+                    map(escape_formula, array.tolist()) if name in piece.classes else array.tolist()
                     for name, array in arrays.items()
                 )
                 writer.writerows(zip(*cells, strict=True))
 
 
-def _escape_formula(text: str) -> str:
+def escape_formula(text: str) -> str:
     """Prefix an apostrophe to text that a spreadsheet would otherwise run as a formula."""
     return f"'{text}" if text.lstrip().lstrip("'").startswith(("=", "+", "-", "@")) else text
 

@@ -50,17 +50,23 @@ def pair(
     Scalar columns are stacked into `x` in order. An array column, such as images, must be the only input. `categorical`
     names the columns that the user has declared to hold classes.
     """
-    names = [name for name in columns if name != target] if inputs is None else list(inputs)
-    _check_names(columns, [target, *names])
-    if not names or target in names:
-        raise columns.refusal(f"leaves no input columns to predict {target!r} from", "name other columns as inputs")
+    names = input_names(columns, target, inputs)
     check_finite(columns, [*names, target])
     _check_target(columns, target, target in categorical)
-    _check_classes(columns, target, names, categorical)
+    check_classes(columns, target, names, categorical)
     arrays = {"x": stack_columns(columns, names), "y": columns[target]}
     classes = {"y": columns.classes[target]} if target in columns.classes else {}
     input_classes = {name: columns.classes.get(name, ()) for name in names}
     return replace(columns, arrays=arrays, classes=classes, as_tuple=True, inputs=input_classes, target=target)
+
+
+def input_names(columns: Columns, target: str, inputs: Sequence[str] | None) -> list[str]:
+    """Return `inputs`, or else all columns but the target. Raises LocalError if a column is missing."""
+    names = [name for name in columns if name != target] if inputs is None else list(inputs)
+    _check_names(columns, [target, *names])
+    if not names or target in names:
+        raise columns.refusal(f"leaves no input columns to predict {target!r} from", "name other columns as inputs")
+    return names
 
 
 def _check_target(columns: Columns, target: str, is_categorical: bool) -> None:
@@ -90,7 +96,7 @@ def _check_target(columns: Columns, target: str, is_categorical: bool) -> None:
         warn(columns.source, [f"{problem}, which becomes a class; if it is a missing value, remove those examples"])
 
 
-def _check_classes(columns: Columns, target: str, names: list[str], categorical: Collection[str]) -> None:
+def check_classes(columns: Columns, target: str, names: list[str], categorical: Collection[str]) -> None:
     """Reject text columns that are not categorical: dates, and identifiers that differ in every row."""
     for name in (*names, target):
         if name not in categorical and (date := first_date(columns.classes.get(name, ()))):

@@ -41,19 +41,47 @@ To use the weights of a training:
     model.load_state_dict(load_file("weights.safetensors"))
     model.eval()
 """'''
+PREDICTOR_DOCSTRING = '''"""A model with {parameters:,} parameters, exported from a cyxnode graph.
+
+To use the weights of a training with auto_preprocess:
+
+    from safetensors.torch import load_file
+
+    predict = Predictor(Model(), load_file("weights.safetensors"))
+    print(predict.columns, predict.classes)
+    print(predict(examples))  # a list of raw rows as dicts, or of image paths
+"""'''
+PREDICTOR_IMPORTS = """import json
+import math
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any
+"""
 
 
-def pytorch_code(graph: JsonGraph) -> str:
-    """Return a Python file that needs only PyTorch and defines the class `Model`."""
+def pytorch_code(graph: JsonGraph, *, with_predictor: bool = False) -> str:
+    """Return a Python file that needs only PyTorch and defines the class `Model`, and on request `Predictor`."""
     block_names = dict.fromkeys(name for node in graph.nodes for name in BLOCK_CLASSES.get(node.op, ()))
     classes = "\n\n\n".join([*(_class_sources()[name] for name in block_names), "\n".join(_model_lines(graph))])
     imports = ["import math\n"] if "SelfAttention" in block_names else []
+    if with_predictor:
+        classes = "\n\n\n".join([classes, *_predictor_sources()])
+        imports = [PREDICTOR_IMPORTS]
     if re.search(r"\btorch\.", classes):
         imports.append("import torch")
     imports.append("from torch import Tensor, nn")
     if "TransformerBlock" in block_names:
         imports.append("from torch.nn import functional")
-    return "\n".join([FILE_DOCSTRING.format(parameters=graph.parameters), "", *imports, "", "", classes, ""])
+    docstring = PREDICTOR_DOCSTRING if with_predictor else FILE_DOCSTRING
+    return "\n".join([docstring.format(parameters=graph.parameters), "", *imports, "", "", classes, ""])
+
+
+def _predictor_sources() -> Iterator[str]:
+    for name in ("datasets/cell_values.py", "graphs/predictor.py"):
+        source = (Path(__file__).parents[1] / name).read_text("utf-8")
+        for node in ast.parse(source).body:
+            if isinstance(node, ast.ClassDef | ast.FunctionDef):
+                yield ast.get_source_segment(source, node) or ""
 
 
 @cache

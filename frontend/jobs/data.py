@@ -25,6 +25,8 @@ from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...scheduler.buyer.terms import EPOCHS_MAX
 from ..datasets.encoding import are_pixels, encoded_like, text_columns
 from ..datasets.notes import summarize_names, warn, warn_of_joined_splits
+from ..datasets.preprocessed import array_preprocessing, fit_table, is_scalar_table
+from ..datasets.preprocessing import Preprocessing
 from ..datasets.store import source_of
 from ..datasets.targets import select_columns
 from ..readers.detection import is_chats
@@ -37,6 +39,7 @@ from ..readers.redrawing import differs_when_read_again, random_state, record_da
 from ..readers.sampling import is_plain, origins_of, split_loader, with_batch_size
 from ..readers.sources import format_suffix
 from ..trainers.settings import TrainerData
+from .auto_preprocess import for_model, unscaled_notes
 from .columns import validation_column_notes, with_model_columns
 from .definition import Job
 from .gpus import check_gpus, sharing_note
@@ -55,6 +58,7 @@ class TrainingData:
     plan: BatchPlan | None  # None: nodes shuffle `train` into batches of `batch_size`
     batch_size: int  # The batch size per GPU.
     notes: tuple[str, ...]
+    preprocessing: Preprocessing | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +132,12 @@ def load_job_data(job: Job, *, paired: bool = True) -> Columns:
 
 def training_data(job: Job) -> TrainingData:
     """Read and split a job's data, and plan its batches. Raises LocalError if the data cannot be trained on."""
+    preprocesses = flag("auto_preprocess", job.auto_preprocess)
+    if flag("skip_invalid", job.skip_invalid) and not preprocesses:
+        raise LocalError("needs auto_preprocess", field="skip_invalid", fix="set both, or neither")
+    if preprocesses and isinstance(job.data, TrainerData | DataLoader):
+        fix = "give a table or a folder of images as data"
+        raise LocalError("does not apply to a Trainer or a DataLoader", field="auto_preprocess", fix=fix)
     if isinstance(data := job.data, TrainerData):
         return _recorded_data(data)
     if job.gives_batch_size:
@@ -150,20 +160,17 @@ def training_data(job: Job) -> TrainingData:
         if isinstance(job.data, DataLoader) and not job.gives_batch_size:
             job = replace(job, batch_size=job.data.batch_size or job.batch_size)
         recording, validation_set = _read_examples(job, share)
-    names = _column_names("inputs", job.inputs)
-    train = with_pixels(
-        select_columns(recording.columns, job.target, names, _column_names("categorical", job.categorical) or ())
-    )
-    if share is None:
-        validation_set = load_like(job.validation, train, with_target=True, **text_options(job))
-        warn_of_joined_splits(validation_set.source, validation_set.held_out)
-        column_notes += validation_column_notes(job, train)
-    validation_set = None if validation_set is None else encoded_like(validation_set, train)
+    preprocessing: Preprocessing | None
+    if preprocesses and job.target is not None and recording.plan is None and is_scalar_table(recording.columns):
+        train, validation_set, preprocessing, table_notes = _preprocessed_table(job, recording.columns, validation_set)
+    else:
+        train, validation_set, table_notes = _selected_columns(job, recording.columns, validation_set)
+        preprocessing = array_preprocessing(train) if preprocesses else None
     for part in filter(None, (train, validation_set)):
         check_finite(part)
     plan = recording.plan and recording.plan.following(recording.columns, train)
     batch_size = _batch_size_of(job, train.rows)
-    notes = [*column_notes, *_encoding_notes(train), *recording.notes]
+    notes = [*column_notes, *table_notes, *_encoding_notes(train), *recording.notes]
     if plan is None and (remainder := train.rows % (batch_size * training_length(job).accumulation)) not in (
         0,
         train.rows,
@@ -177,7 +184,38 @@ def training_data(job: Job) -> TrainingData:
         plan = trimmed_plan(train, batch_size, length.epochs_for(train.rows // batch_size), _seed_of(job))
     if (gpus := job.recipe.gpus) > 1:
         notes.append(sharing_note(gpus, batch_size if plan is None else max(shape[0][0] for shape in plan.shapes)))
-    return TrainingData(train, validation_set, plan, batch_size // gpus, tuple(notes))
+    return TrainingData(train, validation_set, plan, batch_size // gpus, tuple(notes), preprocessing)
+
+
+def _selected_columns(
+    job: Job, columns: Columns, validation_set: Columns | None
+) -> tuple[Columns, Columns | None, list[str]]:
+    """Return the training and validation examples with their values unchanged, and notes."""
+    names = _column_names("inputs", job.inputs)
+    train = with_pixels(select_columns(columns, job.target, names, _column_names("categorical", job.categorical) or ()))
+    notes = unscaled_notes(job, train)
+    if validation_fraction(job.validation) is None:
+        validation_set = load_like(job.validation, train, with_target=True, **text_options(job))
+        warn_of_joined_splits(validation_set.source, validation_set.held_out)
+        notes += validation_column_notes(job, train)
+    validation_set = None if validation_set is None else encoded_like(validation_set, train)
+    return train, validation_set, notes
+
+
+def _preprocessed_table(
+    job: Job, columns: Columns, validation_set: Columns | None
+) -> tuple[Columns, Columns | None, Preprocessing, list[str]]:
+    """Return a table's preprocessed training and validation examples, the preprocessing, and notes."""
+    assert job.target is not None
+    if validation_fraction(job.validation) is None:
+        validation_set = load_named(job.validation, keep=list(columns), categorical=list(columns.classes))
+        warn_of_joined_splits(validation_set.source, validation_set.held_out)
+    parts = [columns] if validation_set is None else [columns, validation_set]
+    categorical = _column_names("categorical", job.categorical) or ()
+    table = fit_table(parts, job.target, _column_names("inputs", job.inputs), categorical, job.skip_invalid)
+    preprocessing, notes = for_model(table, job)
+    examples = map(preprocessing.examples, table.parts)
+    return next(examples), next(examples, None), preprocessing, notes
 
 
 def _recorded_data(data: TrainerData) -> TrainingData:

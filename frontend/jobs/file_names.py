@@ -150,7 +150,9 @@ def _check_trainer(value: Any, field: str, *, is_read: bool) -> None:
 def _check_unused(name: str, value: Any, field: str, setting_names: Collection[str]) -> None:
     if not isinstance(value, _SCALAR) or not name.islower() or name in SYNONYMS:
         return
-    if fix := _INEFFECTIVE_NAMES.get(name) or nearest(name, set(setting_names) - {"wait"}):
+    if fix := _INEFFECTIVE_NAMES.get(name) or nearest(
+        name, set(setting_names) - {"wait", "auto_preprocess", "skip_invalid"}
+    ):
         raise LocalError("has no effect in a job file", field=field, fix=f"{fix}; or _{name} for your own use")
 
 

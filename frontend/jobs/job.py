@@ -22,8 +22,10 @@ from ..capture.placeholders import stays_shapes_only
 from ..capture.step import TrainingStep as CapturedStep
 from ..capture.substitution import traceable
 from ..capture.untouched import preserve_state
+from ..datasets.preprocessing import Preprocessing
 from ..readers.chats import tokenizer_of
 from ..trainers.settings import TrainerData
+from .auto_preprocess import with_numbered_classes, with_record
 from .capturing import capture_training, is_objective, warn_of_untrained
 from .columns import unread_column_notes
 from .data import TokenData, load_job_data, training_data
@@ -64,6 +66,7 @@ class PreparedJob:
     """The complete data of a fine-tuning job. If it is set, `train` and `held_out` hold only the first batches."""
     trainer: TrainerData | None = None  # The Trainer that the job came from, which gets the result.
     origin: Origin | None = None
+    preprocessing: Preprocessing | None = None
 
 
 def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
@@ -122,6 +125,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
             notes.append(
                 f"validation drops the last {remainder} of {validation.rows:,} examples, which do not fill a batch"
             )
+    preprocessing = data.preprocessing and with_numbered_classes(data.preprocessing, train)
     warn_of_untrained(job.loss, job.model, job.recipe)
     captured = capture_training(
         job.model,
@@ -131,7 +135,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         first_batch,
         validation=validation_batch,
         other_shapes=other_batches,
-        attach=attach,
+        attach=with_record(attach, preprocessing),
     )
     warn_of_incomplete_adapter(job.model, captured)
     if tokens is None:
@@ -157,6 +161,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         preview,
         tokens,
         trainer=trainer,
+        preprocessing=preprocessing,
     )
 
 

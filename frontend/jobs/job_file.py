@@ -74,6 +74,8 @@ def _python_job(path: Path, overrides: Mapping[str, Any], patience: int | None) 
             load_deferred(value.parameters())
     if callable(variables.get("precision")):  # a function of that name is a metric
         del variables["precision"]
+    if "auto_preprocess" not in {*variables, *overrides}:  # Then a variable of this name is the file's own.
+        variables = {name: value for name, value in variables.items() if name.lower() != "skip_invalid"}
     if "gpus" in overrides:  # The warnings about the file's own `gpus` no longer apply.
         variables = {name: value for name, value in variables.items() if name.lower() != "gpus"}
     settings = overridden(settings_in(variables, path, TERMS), overrides)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 from torch import Tensor, nn
 
 from ...executor.data.columns import Columns, blob, check_finite
@@ -24,13 +25,14 @@ from ...scheduler.buyer.request import JobRequest, OrderSize
 from ...scheduler.buyer.terms import JobTerms
 from ..capture.substitution import traceable
 from ..capture.use import capture_use
-from ..datasets.encoding import are_pixels, column_like, inputs_like
-from ..datasets.targets import stack_columns
-from .data import load_job_data, load_like, load_named, text_options, training_encoding
+from ..datasets.encoding import are_pixels, column_like, inputs_like, match_channels
+from ..datasets.preprocessing import ColumnEncoding, Preprocessing, recorded_preprocessing
+from ..datasets.targets import select_columns, stack_columns
+from .data import load_job_data, load_like, load_named, text_options, training_data, training_encoding
 from .fitting import tensors_of
 from .hub_weights import access_key_of, frozen_sources
 from .job_file import read_job, read_trained_job
-from .module import accepts_columns, input_conversion, main_output, output_of
+from .module import accepts_columns, input_conversion, main_output, output_of, read_weights
 from .order import memory_of, named_blobs
 from .quantization import with_quantization
 from .verifiability import check_outputs
@@ -64,7 +66,12 @@ def read_predictions(
     job, terms = (
         read_job(path, {"precision": precision}) if weights is None else read_trained_job(path, weights, precision)
     )
-    if data is None:
+    preprocessing = None if weights is None else recorded_preprocessing(read_weights(weights))
+    if preprocessing is None and job.auto_preprocess:
+        preprocessing = training_data(job).preprocessing
+    if preprocessing is not None:
+        examples = preprocessed_inputs(job.model, load_raw(data or job.data, preprocessing), preprocessing)
+    elif data is None:
         examples = model_inputs(job.model, load_job_data(job))
     else:
         train = training_encoding(job)
@@ -83,18 +90,44 @@ class ModelInputs:
     columns: Columns
     # The conversion applied to `x`, or None if the columns are passed by keyword.
     conversion: Callable[[Tensor], Tensor] | None
+    target: ColumnEncoding | None = None  # A scaled target, whose unit the outputs get back.
 
     def use(self, module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
         """Run the module on a batch. The module's exceptions propagate unchanged."""
-        return _tensor(module(**batch) if self.conversion is None else module(self.conversion(batch["x"])))
+        return self._result(module(**batch) if self.conversion is None else module(self.conversion(batch["x"])))
 
     def run_with_diagnosis(self, module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
         """Run the module on a batch like `use`, but explain a failure on `x` with a LocalError."""
         return (
             self.use(module, batch)
             if self.conversion is None
-            else _tensor(output_of(module, self.conversion(batch["x"])))
+            else self._result(output_of(module, self.conversion(batch["x"])))
         )
+
+    def _result(self, output: Any) -> Tensor:
+        return _tensor(output) if self.target is None else _tensor(output) * self.target.scale + self.target.mean
+
+
+def load_raw(source: Any, preprocessing: Preprocessing) -> Columns:
+    """Read the columns or images of a source that a model with this preprocessing takes. Raises LocalError."""
+    names = [column.name for column in preprocessing.columns] or [preprocessing.array_column]
+    categorical = [column.name for column in preprocessing.columns if column.categories]
+    image_shape = preprocessing.image_shape
+    columns = load_named(source, keep=names, categorical=categorical, size=image_shape and image_shape[1:])
+    return columns if "x" in columns and not preprocessing.columns else select_columns(columns, None, names)
+
+
+def preprocessed_inputs(module: nn.Module, columns: Columns, preprocessing: Preprocessing) -> ModelInputs:
+    """Prepare raw examples for a module that was trained with `auto_preprocess`."""
+    if preprocessing.columns:
+        x = preprocessing.inputs(columns)
+    else:
+        x = columns["x" if "x" in columns else preprocessing.array_column]
+    if preprocessing.image_shape is not None:
+        x = match_channels(x, np.zeros((1, *preprocessing.image_shape), np.uint8))
+    inputs = replace(columns, arrays={"x": x}, classes={}, as_tuple=True, pixels=preprocessing.pixels)
+    target = preprocessing.target
+    return replace(model_inputs(module, inputs), target=None if (target.mean, target.scale) == (0, 1) else target)
 
 
 def model_inputs(module: nn.Module, columns: Columns, train: Columns | None = None) -> ModelInputs:

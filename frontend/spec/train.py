@@ -49,6 +49,25 @@ class ModuleSpec(JobSpec, frozen=True, kw_only=True):
             _COLUMNS, "Columns that hold classes, even if they look like numbers.", group=Heading.DATA, metavar="NAMES"
         ),
     ] = UNSET
+    auto_preprocess: Annotated[
+        bool | UnsetType,
+        Setting(
+            Switch(),
+            "Scale a table's numbers, one-hot encode its categories and fill its gaps. The weights carry this, with "
+            "the column and class names.",
+            group=Heading.DATA,
+            default=False,
+        ),
+    ] = UNSET
+    skip_invalid: Annotated[
+        bool | UnsetType,
+        Setting(
+            Switch(),
+            "With auto_preprocess: leave out rows without a target, and list them.",
+            group=Heading.DATA,
+            default=False,
+        ),
+    ] = UNSET
     size: Annotated[
         int | tuple[int, int] | UnsetType,
         Setting(

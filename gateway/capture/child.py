@@ -24,6 +24,7 @@ from ...client.requester.adapter import AdapterPlan
 from ...common.garbage import collecting_rarely
 from ...common.phases import begin_phase, reporting_phases
 from ...common.platforms import is_linux
+from ...frontend.editor.reports import GraphData, ModelTrial
 from ...frontend.ipfs.uri import is_ipfs
 from ...frontend.spec import FinetuneSpec, GraphSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
@@ -42,7 +43,7 @@ MEMORY_POLL_S = 0.05
 
 
 class ModelService:
-    """Does all the work of one run that needs its model. Only `preview` may be called before `capture`."""
+    """Does all the work of one run that needs its model. The methods below `capture` need its result."""
 
     def __init__(self, progress: ProgressWriter | None = None) -> None:
         self._progress = progress
@@ -68,6 +69,19 @@ class ModelService:
             if self._progress.is_interrupted:
                 break
         return report
+
+    def describe_data(self, spec: GraphSpec) -> GraphData:
+        from ...frontend.editor.describing import describe_data
+
+        _download_from_ipfs(spec)
+        return describe_data(spec)
+
+    def try_model(self, spec: GraphSpec, weights: Path, row: Mapping[str, str]) -> ModelTrial:
+        """Run a trained graph on the spec's data, or else on `row`."""
+        from ...frontend.editor.trying import try_model
+
+        _download_from_ipfs(spec)
+        return try_model(spec.value("model_definition"), weights, spec.dataset_uri or row)
 
     def capture(self, task: CaptureTask) -> CapturedRun:
         begin_phase(IMPORTING)
@@ -183,6 +197,7 @@ def _main(folder: Path) -> None:
     while sys.stdin.buffer.readline():
         method, *arguments = read_message(folder)
         is_graph = method == "capture" and isinstance(arguments[0].spec, GraphSpec)
+        is_graph = is_graph or method in ("describe_data", "try_model")
         if is_graph:
             _limit_resources()
         with collecting_rarely() if is_first_call and not is_graph else nullcontext():

@@ -75,6 +75,19 @@ class CaptureProcess:
             await self.close()
             raise LocalError(f"the preview failed: {error}", fix="check model and data, and try again") from None
 
+    async def call_once(self, method: str, spec: GraphSpec, *arguments: object) -> Any:
+        """Make one call about a graph's data in a new process, and end that process. Raises LocalError."""
+        cause = f"it took more than {GRAPH_CAPTURE_TIMEOUT_S:.0f} s"
+        try:
+            with trio.move_on_after(GRAPH_CAPTURE_TIMEOUT_S):
+                await self._start(is_graph=True)
+                return await self.call(method, spec, *arguments)
+        except (ExecutionFailed, OSError) as error:
+            cause = str(error)
+        finally:
+            await self.close()
+        raise LocalError(f"could not be read: {cause}", field="dataset_uri", fix="check the data, or make it smaller")
+
     def progress(self) -> dict[str, Any]:
         """Return the `phase` of the current call, and the `report` so far of a preview."""
         return {} if (self._folder / INTERRUPT_FILE).exists() else read_progress(self._folder)

@@ -34,6 +34,12 @@ class GraphFields(msgspec.Struct, kw_only=True):
     model_definition: dict[str, Any]
 
 
+class GraphCodeFields(GraphFields, kw_only=True):
+    """A model graph. With `auto_preprocess`, its code also has the class `Predictor`, which takes raw examples."""
+
+    auto_preprocess: bool = False
+
+
 class GraphFileFields(msgspec.Struct, kw_only=True):
     """The content of each file in Base64, by its name: a graph, a job file, or both."""
 
@@ -73,6 +79,7 @@ class ExampleSettings(Struct, kw_only=True):
 
 
 _GRAPH = Body(GraphFields, max_bytes=JOB_DOCUMENT_MAX_BYTES)
+_CODE = Body(GraphCodeFields, max_bytes=JOB_DOCUMENT_MAX_BYTES)
 _DRAFT = Body(GraphDraft, max_bytes=JOB_DOCUMENT_MAX_BYTES)
 _FILES = Body(GraphFileFields, max_bytes=3 * JOB_DOCUMENT_MAX_BYTES)
 
@@ -106,11 +113,13 @@ async def check_graph(request: Request) -> GraphReport:
     return await trio.to_thread.run_sync(inspect_graph, body.model_definition)
 
 
-@route("POST", "/v1/studio/graphs/code", _GRAPH)
+@route("POST", "/v1/studio/graphs/code", _CODE)
 async def export_code(request: Request) -> GraphCode:
     """Get a graph as the source code of a PyTorch module."""
-    body = await _GRAPH.read(request)
-    code = await trio.to_thread.run_sync(lambda: pytorch_code(parse_graph(body.model_definition)))
+    body = await _CODE.read(request)
+    code = await trio.to_thread.run_sync(
+        lambda: pytorch_code(parse_graph(body.model_definition), with_predictor=body.auto_preprocess)
+    )
     return GraphCode(code=code)
 
 

@@ -96,6 +96,33 @@ def test_from_an_empty_canvas_to_a_trained_model_by_keyboard(studio, page, tmp_p
     assert (model(images).argmax(1) == labels).float().mean() > 0.85
 
 
+def test_from_a_raw_table_to_a_model_that_takes_raw_rows(studio, page, tmp_path):
+    lines = [f"{row},{4000 + row % 2 * 900 + row},{'xyz'[row % 3]},{('light', 'heavy')[row % 2]}" for row in range(80)]
+    (tmp_path / "birds.csv").write_text("\n".join(["id,grams,island,kind", *lines, "80,NA,,light", "81,4000,x,"]))
+    button(page, "Start from your data").click()
+    page.get_by_label("Epochs", exact=True).fill("10")
+    page.get_by_label("Learning rate", exact=True).fill("0.01")
+    page.get_by_role("region", name="Details").locator("input[type=file]").set_input_files(tmp_path / "birds.csv")
+    expect(page.get_by_label("Role of kind")).to_have_value("class")
+    page.get_by_label("Role of island").select_option("Not used")
+    page.get_by_label("Leave out 1 row without a target").click()
+    page.get_by_text("81 examples, with an input of 1.").wait_for()
+    expect_shape(page, "head", 2)
+    page.screenshot(path="/tmp/editor-data/a.png")
+    run_id = start_quoted_run(page)
+    page.get_by_label("grams", exact=True).fill("4950")
+    button(page, "Predict").click()
+    expect(page.get_by_role("table", name="Predictions")).to_contain_text("heavy")
+    page.screenshot(path="/tmp/editor-data/b.png")
+
+    code = runpy.run_path(str(downloaded(page, "PyTorch code", tmp_path)))
+    predict = code["Predictor"](code["Model"](), load(studio.http.get(f"/v1/studio/runs/{run_id}/output").content))
+    assert predict([{"grams": 4020}, {"grams": "4950"}]) == ["light", "heavy"]
+    body = {"file": str(tmp_path / "birds.csv")}
+    response = studio.http.post(f"/v1/studio/graphs/trained/{run_id}/predictions", json=body)
+    assert response.json()["error"]["param"] == "file"
+
+
 def test_edits_by_mouse_survive_undo_a_reload_and_a_file(page, tmp_path):
     start_from(page, "Two branches")
     expect_shape(page, "join", 12, 8, 8)

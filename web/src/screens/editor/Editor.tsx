@@ -193,6 +193,7 @@ export function Editor({ catalogue }: { catalogue: Catalogue }) {
                   Choose operations to add them as layers. Their input sizes are filled in for you.
                 </p>
                 <Button onClick={() => setShowsTemplates(true)}>Start from a template</Button>
+                <Button onClick={() => focusTab("train")}>Start from your data</Button>
               </div>
             )}
           </Canvas>
@@ -237,7 +238,11 @@ export function Editor({ catalogue }: { catalogue: Catalogue }) {
         onChoose={documents.start}
         onClose={() => setShowsTemplates(false)}
       />
-      <CodeDialog graph={exportedGraph} onClose={() => setExportedGraph(undefined)} />
+      <CodeDialog
+        graph={exportedGraph}
+        preprocesses={model.settings.auto_preprocess === true}
+        onClose={() => setExportedGraph(undefined)}
+      />
     </Page>
   );
 }

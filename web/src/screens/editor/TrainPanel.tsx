@@ -4,9 +4,11 @@ import { QuotePanel } from "../../forms/QuotePanel";
 import { SchemaForm } from "../../forms/SchemaForm";
 import { useQuote } from "../../forms/useQuote";
 import { Button, ErrorNotice, Field, Notice, Select, Stack } from "../../ui";
+import { DataView } from "./DataView";
 import { exampleSettings } from "./documents";
 import { setData, updateGraph } from "./edits";
 import type { Catalogue, Edit, Graph, Model } from "./types";
+import { useData } from "./useData";
 import { formatShape, formatValue, without } from "./values";
 
 const FIRST_SETTINGS = ["epochs", "learning_rate"];
@@ -31,7 +33,10 @@ export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
   const isOtherSource = source !== "" && !fileId && !example;
   const needsUpload = isOtherSource && !source.includes("://");
   const hasOtherInput = example && describeInput(example.input) !== describeInput(model.graph.input);
-  const isReady = Boolean(validGraph && source && !needsUpload);
+  const followsData = source !== "" && !needsUpload && model.settings.auto_preprocess === true;
+  const data = useData(catalogue, model, followsData, edit);
+  const awaitsData = followsData && (data.loading || Boolean(data.data?.problem));
+  const isReady = Boolean(validGraph && source && !needsUpload && !awaitsData);
   const quote = useQuote("graph", { ...model.settings, model_definition: validGraph }, isReady);
   const chooseExample = useAction(async (name: string) => {
     const settings = name ? await exampleSettings(name) : {};
@@ -39,10 +44,15 @@ export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
   });
 
   function chooseFile(id: string | undefined) {
-    edit((current) => ({
-      ...current,
-      settings: { ...without(current.settings, "dataset_uri"), ...(id && { dataset_uri: id }) },
-    }));
+    edit((current) =>
+      // An opened job file already has the settings for the data that it names.
+      needsUpload
+        ? { ...current, settings: { ...current.settings, dataset_uri: id } }
+        : setData(
+            { ...current, settings: without(current.settings, "loss") },
+            id ? { dataset_uri: id, auto_preprocess: true } : {},
+          ),
+    );
   }
 
   return (
@@ -56,7 +66,7 @@ export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
         </Select>
       </Field>
       <ErrorNotice error={chooseExample.error} />
-      {hasOtherInput && (
+      {hasOtherInput && !followsData && (
         <Notice
           tone="warn"
           actions={
@@ -76,24 +86,31 @@ export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
       {!example && (
         <FileDrop
           label="Training data"
-          hint="A table (CSV, Parquet), arrays x and y (NPZ), or plain text"
+          hint="A table (CSV, Excel, Parquet), a ZIP with a folder of images per class, arrays x and y (NPZ), or plain text"
           purpose="training"
           value={fileId}
           onChange={chooseFile}
           error={quote.errors.dataset_uri}
         />
       )}
+      {followsData && <DataView key={source} catalogue={catalogue} model={model} resource={data} edit={edit} />}
       <SchemaForm
         kind="graph"
         values={model.settings}
         onChange={(settings) => edit((current) => ({ ...current, settings }), "settings")}
-        first={source && !example ? ["target", ...FIRST_SETTINGS] : FIRST_SETTINGS}
+        first={source && !example && !followsData ? ["auto_preprocess", "target", ...FIRST_SETTINGS] : FIRST_SETTINGS}
         hidden={HIDDEN_SETTINGS}
         errors={quote.errors}
       />
       <QuotePanel
         quote={quote}
-        missing={validGraph ? "Choose data to see the quote." : "Complete the graph to see the quote."}
+        missing={
+          awaitsData
+            ? "The quote follows once the data can be used."
+            : validGraph
+              ? "Choose data to see the quote."
+              : "Complete the graph to see the quote."
+        }
       />
     </Stack>
   );

@@ -36,10 +36,16 @@ export function TemplateDialog({ open, templates, onChoose, onClose }: TemplateP
   );
 }
 
+interface CodeProps {
+  graph: Graph | undefined;
+  preprocesses: boolean;
+  onClose: () => void;
+}
+
 /** Shows a valid graph as PyTorch code. It is closed while there is no `graph`. */
-export function CodeDialog({ graph, onClose }: { graph: Graph | undefined; onClose: () => void }) {
+export function CodeDialog({ graph, preprocesses, onClose }: CodeProps) {
   const source = usePostResource(graph ? "/v1/studio/graphs/code" : null, {
-    body: graph && { model_definition: graph },
+    body: graph && { model_definition: graph, auto_preprocess: preprocesses },
   });
   const code = source.data?.code ?? "";
   return (

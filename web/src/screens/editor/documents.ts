@@ -25,8 +25,9 @@ export async function openRun(id: string, maxBytes: number): Promise<Model & { n
   return { ...(await openFiles([new File([JSON.stringify(run.settings)], JOB_FILE)], maxBytes)), notes: run.notes };
 }
 
-export function exampleSettings(name: string): Promise<Values> {
-  return api.post("/v1/studio/graphs/examples/{name}", { name });
+export async function exampleSettings(name: string): Promise<Values> {
+  const settings = await api.post("/v1/studio/graphs/examples/{name}", { name });
+  return { ...settings, ...(settings.target && { auto_preprocess: true }) };
 }
 
 export async function openTemplate({ graph, settings, example }: Template): Promise<Model> {

@@ -10,6 +10,8 @@ export const EMPTY_MODEL: Model = {
   positions: { [INPUT]: [0, 0], [OUTPUT]: [0, ROW_HEIGHT] },
 };
 
+export const DATA_SETTINGS = ["dataset_uri", "target", "inputs", "categorical", "size", "skip_invalid"];
+
 export function findLayer(graph: Graph, id: string | undefined): Layer | undefined {
   return graph.nodes.find((layer) => layer.id === id);
 }
@@ -51,7 +53,7 @@ export function setArgument(model: Model, id: string, name: string, value: unkno
 
 /** Chooses other data, and drops the settings that name columns of the data that it replaces. */
 export function setData(model: Model, settings: Values): Model {
-  const otherSettings = without(model.settings, "dataset_uri", "target", "inputs", "categorical", "size");
+  const otherSettings = without(model.settings, ...DATA_SETTINGS, "auto_preprocess");
   return { ...model, settings: { ...otherSettings, ...settings } };
 }
 

@@ -37,5 +37,10 @@ export type Problem = Schemas["GraphProblem"];
 export type NodeReport = Schemas["GraphNodeReport"];
 export type Report = WithDocuments<Schemas["GraphReport"], { model_definition: Graph }>;
 
+export type GraphData = Schemas["GraphData"];
+
+/** The group of a change that follows from the last one, and so is undone with it. */
+export const CONSEQUENCE = "consequence";
+
 /** Applies a change as one undo step. Changes with the same `group` in quick succession share a step. */
 export type Edit = (change: (model: Model) => Model, group?: string) => void;

@@ -1,7 +1,7 @@
 import { useCallback, useRef } from "react";
 import { useDraft } from "../../api";
 import { EMPTY_MODEL } from "./edits";
-import type { Edit, Model } from "./types";
+import { CONSEQUENCE, type Edit, type Model } from "./types";
 
 const STEPS_MAX = 100;
 const PAST_MAX_CHARACTERS = 400_000;
@@ -24,7 +24,8 @@ export function useHistory() {
   const edit: Edit = useCallback(
     (change, group = "") => {
       const time = Date.now();
-      const continuesStep = group !== "" && group === lastEdit.current.group && time - lastEdit.current.time < GROUP_MS;
+      const repeatsGroup = group !== "" && group === lastEdit.current.group && time - lastEdit.current.time < GROUP_MS;
+      const continuesStep = repeatsGroup || group === CONSEQUENCE;
       lastEdit.current = { group, time };
       setHistory((current) => {
         const model = change(current.model);

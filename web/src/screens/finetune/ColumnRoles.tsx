@@ -3,7 +3,7 @@
 import { useEffect, useEffectEvent, useState } from "react";
 
 import type { Schemas } from "../../api";
-import { Select, Stack, Table } from "../../ui";
+import { RoleTable } from "../../forms/RoleTable";
 
 const ROLES = {
   "": "Not used",
@@ -48,29 +48,9 @@ export function ColumnRoles({ table, onChange }: Props) {
     setShownTable({ ...shownTable, roles });
     onChange(settingOf({ ...shownTable, roles }));
   };
-  const columns = shownTable.columns.map((name, index) => ({
-    header: (
-      <Stack gap={1}>
-        {name}
-        <Select
-          aria-label={`Role of ${name}`}
-          value={shownTable.roles[index]}
-          onChange={(event) => choose(index, event.target.value)}
-        >
-          {Object.entries(ROLES).map(([role, label]) => (
-            <option key={role} value={role}>
-              {label}
-            </option>
-          ))}
-        </Select>
-      </Stack>
-    ),
-    cell: (row: string[]) => <span className={shownTable.roles[index] ? undefined : "muted"}>{row[index]}</span>,
-  }));
   return (
-    <div className="finetune-columns">
-      <p className="muted small">Check the role of each column. The model learns to give the answer to the prompt.</p>
-      <Table label="First rows" rows={shownTable.rows} rowKey={(_, index) => index} columns={columns} />
-    </div>
+    <RoleTable table={shownTable} labels={ROLES} onChoose={choose}>
+      Check the role of each column. The model learns to give the answer to the prompt.
+    </RoleTable>
   );
 }

@@ -37,6 +37,7 @@ import { nodeLabel, runSubtitle, runState } from "./names";
 import { Events, State } from "./parts";
 import { RunActions } from "./RunActions";
 import { Settings } from "./Settings";
+import { TryModel } from "./TryModel";
 import type { Output, Run } from "./types";
 import { type Curves, useCurves } from "./useCurves";
 
@@ -209,6 +210,7 @@ export function RunPage({ id }: { id: string }) {
           </>
         }
       >
+        {run.kind === "graph" && run.result && run.settings?.auto_preprocess === true && <TryModel id={id} />}
         <Exports entries={exports.data?.data ?? []} onChange={exports.reload} />
         {hasWork && (
           <>

@@ -1,0 +1,167 @@
+"""Scales a table's numbers, one-hot encodes its categories and fills its gaps, by statistics of the training rows.
+
+A job's result carries these statistics as a tensor, so that the trained model can take raw rows anywhere.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Annotated
+
+import msgspec
+import numpy as np
+
+from ...executor.data.columns import Columns, check_finite
+from ...executor.data.scratch import compute_in_chunks
+from ...executor.data.tensors import Array, as_numeric
+from ...protocol.errors import LocalError
+from .cell_values import category_of
+from .notes import summarize_names
+
+RECORD = "cyxnode:preprocessing"
+"""The name of the tensor that holds a `Preprocessing`: the bytes of its JSON, as float32 like all training state."""
+CATEGORIES_MAX = 100  # per input column
+_Scale = Annotated[float, msgspec.Meta(gt=0)]
+
+
+class ColumnEncoding(msgspec.Struct, frozen=True):
+    """How one column is encoded: by its `categories` if it has any, or else as `(number - mean) / scale`."""
+
+    name: str
+    categories: tuple[str, ...] = ()
+    mean: float = 0.0
+    scale: _Scale = 1.0
+
+    def encode(self, columns: Columns) -> Array:
+        """Return the features of each row. A missing number and an unknown category become zeros."""
+        if self.categories:
+            return np.equal.outer(self.indices(columns), np.arange(len(self.categories))).astype(np.float32)
+        features: Array = np.nan_to_num((_numbers(columns, self.name) - self.mean) / self.scale)
+        return features.astype(np.float32)[:, None]
+
+    def indices(self, columns: Columns) -> Array:
+        """Return the index of each row's category, or -1 if it is unknown."""
+        positions = {category: index for index, category in enumerate(self.categories)}
+        return np.array([positions.get(category, -1) for category in categories_in(columns, self.name)], np.int64)
+
+
+class Preprocessing(msgspec.Struct, frozen=True, kw_only=True):
+    """How raw examples become a model's inputs, and what its outputs mean."""
+
+    target: ColumnEncoding
+    columns: tuple[ColumnEncoding, ...] = ()  # empty if the examples are images or other arrays
+    array_column: str = "x"
+    pixels: bool = False  # whether the arrays are bytes that the model gets divided by 255
+    image_shape: tuple[int, int, int] | None = None  # channels, height and width
+
+    def inputs(self, columns: Columns) -> Array:
+        """Return the input matrix for a table's rows. Raises LocalError."""
+
+        def encode(rows: slice) -> Array:
+            part = columns.take(rows)
+            return np.concatenate([column.encode(part) for column in self.columns], 1)
+
+        return compute_in_chunks(columns.rows, encode)
+
+    def examples(self, columns: Columns) -> Columns:
+        """Return `x` and `y` for a table whose rows all have a target."""
+        target = self.target
+        y = target.indices(columns) if target.categories else target.encode(columns)[:, 0]
+        classes = {"y": target.categories} if target.categories else {}
+        arrays = {"x": self.inputs(columns), "y": y}
+        return replace(columns, arrays=arrays, classes=classes, as_tuple=True, target=target.name)
+
+    def record(self) -> Array:
+        """Return the content of the tensor `RECORD`."""
+        return np.frombuffer(msgspec.json.encode(self), np.uint8).astype(np.float32)
+
+
+def recorded_preprocessing(weights: Mapping[str, Array]) -> Preprocessing | None:
+    """Return the preprocessing that a job's result carries, if any. Raises LocalError."""
+    if RECORD not in weights:
+        return None
+    try:  # Averaging the results of several nodes may add rounding errors.
+        return msgspec.json.decode(as_numeric(weights[RECORD]).round().astype(np.uint8).tobytes(), type=Preprocessing)
+    except (msgspec.DecodeError, ValueError):
+        fix = "give the file that the job produced"
+        raise LocalError(f"its tensor {RECORD} is damaged", field="weights", fix=fix) from None
+
+
+def fit_column(train: Columns, name: str) -> ColumnEncoding:
+    """Return a column's most frequent categories, or its mean and standard deviation."""
+    if name in train.classes:
+        counts = Counter(categories_in(train, name))
+        return ColumnEncoding(name, tuple(sorted(category for category, _ in counts.most_common(CATEGORIES_MAX))))
+    numbers = _numbers(train, name)
+    numbers = numbers[~np.isnan(numbers)]
+    if not len(numbers):
+        raise train.refusal(f"column {name!r} is empty in all training rows", "leave it out of the inputs")
+    return ColumnEncoding(name, mean=float(numbers.mean()), scale=float(numbers.std()) if np.ptp(numbers) else 1.0)
+
+
+def fit_target(parts: Sequence[Columns], name: str) -> ColumnEncoding:
+    """Return the target's encoding. Its statistics come from the first part, and its class names from all."""
+    if name not in parts[0].classes:
+        return fit_column(parts[0], name)
+    classes = sorted({category for part in parts for category in categories_in(part, name)})
+    if len(classes) < 2:
+        raise parts[0].refusal(f"column {name!r} has only the class {classes[0]!r}", "choose another target")
+    return ColumnEncoding(name, tuple(classes))
+
+
+def with_targets(parts: Sequence[Columns], target: str, skips: bool) -> tuple[list[Columns], list[str]]:
+    """Return the rows that have a target, and a note that lists the others. Unless `skips`, those raise LocalError."""
+    masks = [gaps_in(part, target) for part in parts]
+    places = [part.place(int(row)) for part, mask in zip(parts, masks, strict=True) for row in np.flatnonzero(mask)]
+    if not places:
+        return list(parts), []
+    if any(mask.all() for mask in masks):
+        raise parts[0].refusal(f"column {target!r} is empty in all rows of a split", "choose another target")
+    listing = summarize_names(sorted(places, key=lambda place: (len(place), place)), 20)
+    rows = f"{len(places):,} of {sum(part.rows for part in parts):,} rows"
+    if not skips:
+        fix = "fill it in, or leave such rows out (--skip-invalid)"
+        raise parts[0].refusal(f"column {target!r} is empty in {rows}: {listing}", fix)
+    kept_parts = [part.take(np.flatnonzero(~mask)) for part, mask in zip(parts, masks, strict=True)]
+    return kept_parts, [f"left out {rows}, in which {target!r} is empty: {listing}"]
+
+
+def table_notes(encodings: Sequence[ColumnEncoding], train: Columns) -> list[str]:
+    """Describe what happens to the input columns."""
+    numbers = [column.name for column in encodings if not column.categories]
+    categories = [column for column in encodings if column.categories]
+    names_by_change = {
+        "scaled to mean 0 and standard deviation 1": numbers,
+        "gaps filled with the mean": [name for name in numbers if gaps_in(train, name).any()],
+        "one-hot encoded": [column.name for column in categories],
+        f"only the {CATEGORIES_MAX} most frequent categories are distinguished": [
+            column.name for column in categories if (column.indices(train) < 0).any()
+        ],
+    }
+    return [f"{change}: {summarize_names(names, 8)}" for change, names in names_by_change.items() if names]
+
+
+def categories_in(columns: Columns, name: str) -> list[str]:
+    """Return the category of each row."""
+    values, positions = np.unique(columns[name], return_inverse=True)
+    categories = list(map(category_of, columns.named(name, values) if name in columns.classes else values))
+    return [categories[position] for position in positions.tolist()]
+
+
+def gaps_in(columns: Columns, name: str) -> Array:
+    """Return a mask of the rows in which a column has no value."""
+    if name in columns.classes:
+        return np.array([not category for category in categories_in(columns, name)])
+    return np.asarray(np.isnan(_numbers(columns, name)))
+
+
+def _numbers(columns: Columns, name: str) -> Array:
+    if name in columns.classes and not any(map(category_of, columns.classes[name])):
+        return np.full(columns.rows, np.nan)
+    if name in columns.classes or columns[name].ndim != 1:
+        raise columns.refusal(f"column {name!r} does not hold one number in each row", "write it like 1234.5")
+    numbers = as_numeric(columns[name]).astype(np.float64)
+    check_finite(replace(columns, arrays={name: np.where(np.isnan(numbers), 0, numbers)}))
+    return numbers

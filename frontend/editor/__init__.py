@@ -1,0 +1,1 @@
+"""Describes data for the model editor, and tries the models that it has trained."""

@@ -1,0 +1,61 @@
+"""Guesses which columns of a table are inputs, and which one is the target."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+
+from ..datasets.cell_values import category_of
+from ..datasets.class_checks import first_date
+from ..datasets.preprocessing import CATEGORIES_MAX
+from ..readers.labels import MISSING, PLAIN_NUMBER
+from .reports import ColumnRole
+
+ARRAY_CELL = "[…]"  # stands for an image or a list
+_CLASS_NAMES = ("label", "labels", "survived", "churn", "diagnosis", "species", "class")
+_TARGET_NAMES = ("target", *_CLASS_NAMES, "outcome", "price", "y")
+_ID_NAME = re.compile(r"(?i:(.*[ _.])?id|index|rownames|unnamed: 0)|.*[a-z]I[dD]")
+_NUMBERED_CLASSES_MAX = 10
+
+
+def guess_roles(cells: Mapping[str, Sequence[str]]) -> dict[str, ColumnRole]:
+    """Return each column's role. The target has a usual name, or holds classes at the table's edge, or is the last."""
+    values = {name: _values(column) for name, column in cells.items()}
+    roles = {name: _input_role(name, column) for name, column in values.items()}
+    arrays = [name for name in cells if values[name][:1] == [ARRAY_CELL]]
+    names = [name for name in cells if roles[name]]
+    candidates = [name for word in _TARGET_NAMES for name in cells if name.lower() == word]
+    candidates += [name for name in names[-1:] if roles[name] == "category" or len(set(values[name])) == 2]
+    candidates += [name for name in names[:1] if roles[name] == "category"] + names[-1:]
+    if arrays:
+        roles = {name: "input" if name == arrays[0] else "" for name in cells}
+    for target in candidates[:1]:
+        roles[target] = "class" if _are_classes(target, values[target]) else "number"
+    return roles
+
+
+def _values(cells: Sequence[str]) -> list[str]:
+    return [category for category in map(category_of, cells) if category]
+
+
+def _are_numbers(values: Sequence[str]) -> bool:
+    """Return whether nearly all values are numbers. The reader then reports the others with their lines."""
+    numbers = sum(bool(PLAIN_NUMBER.fullmatch(value.replace(",", "."))) or value.lower() in MISSING for value in values)
+    return numbers >= (0.9 if len(set(values)) > _NUMBERED_CLASSES_MAX else 1) * len(values)
+
+
+def _input_role(name: str, values: Sequence[str]) -> ColumnRole:
+    """Return "" for what a model cannot learn from: constants, identifiers, dates and free text."""
+    distinct_count = len(set(values))
+    if distinct_count < 2 or _ID_NAME.fullmatch(name):
+        return ""
+    if _are_numbers(values):
+        return "input"
+    return "" if distinct_count > min(CATEGORIES_MAX, max(2, len(values) // 2)) or first_date(values) else "category"
+
+
+def _are_classes(name: str, values: Sequence[str]) -> bool:
+    if not _are_numbers(values):
+        return ARRAY_CELL not in values
+    are_whole = all(value.lstrip("-").isdecimal() for value in values)
+    return are_whole and (name.lower() in _CLASS_NAMES or len(set(values)) <= _NUMBERED_CLASSES_MAX)

@@ -1,0 +1,96 @@
+"""Runs a trained graph on this machine, on a row, an image or a file."""
+
+from __future__ import annotations
+
+import csv
+from collections.abc import Mapping
+from io import StringIO
+from pathlib import Path
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from ...executor.data.columns import Columns
+from ...executor.data.tensors import Array
+from ...protocol.errors import LocalError
+from ..datasets.cell_values import number_of
+from ..datasets.export import escape_formula
+from ..datasets.notes import summarize_names
+from ..datasets.preprocessing import Preprocessing, recorded_preprocessing
+from ..graphs.modules import build_model
+from ..graphs.reader import parse_graph
+from ..jobs.fitting import tensors_of
+from ..jobs.module import load_weights, read_weights
+from ..jobs.predictions import BATCH, load_raw, preprocessed_inputs
+from ..readers.pictures import SUFFIXES, ImageReader
+from .reports import ModelTrial, TrialPrediction
+
+EXAMPLES_MAX = 100_000
+_PREDICTIONS_SHOWN = 20
+_OUTPUTS_SHOWN = 20
+
+
+def try_model(definition: str, weights: Path, source: Mapping[str, str] | str) -> ModelTrial:
+    """Predict for a row's cells, or for the file at a path that the caller has checked. Raises LocalError."""
+    model = build_model(parse_graph(definition), 0).eval()
+    load_weights(model, weights)
+    preprocessing = recorded_preprocessing(read_weights(weights))
+    assert preprocessing is not None
+    columns = _read_file(source, preprocessing) if isinstance(source, str) else _read_row(source, preprocessing)
+    if columns.rows > EXAMPLES_MAX:
+        raise columns.refusal(f"has over {EXAMPLES_MAX:,} examples", "split it, or use the exported PyTorch code")
+    examples = preprocessed_inputs(model, columns, preprocessing)
+    predictions = []
+    for start in range(0, columns.rows, BATCH):
+        with torch.no_grad():
+            outputs = examples.run_with_diagnosis(model, tensors_of(examples.columns, slice(start, start + BATCH)))
+        for row, output in enumerate(outputs, start):
+            predictions.append(_prediction(columns.place(row), output.flatten(), preprocessing.target.categories))
+    text = StringIO()
+    writer = csv.writer(text)
+    writer.writerow(["example", "prediction", "probability"])
+    for prediction in predictions:
+        value = prediction.value if prediction.probability is None else escape_formula(prediction.value)
+        writer.writerow([prediction.place, value, prediction.probability])
+    names = [column.name for column in preprocessing.columns if column.categories and column.indices(columns).min() < 0]
+    notes = [f"empty or unknown categories are ignored in {summarize_names(names)}"] if names else []
+    return ModelTrial(
+        predictions=predictions[:_PREDICTIONS_SHOWN], count=columns.rows, csv=text.getvalue(), notes=notes
+    )
+
+
+def _prediction(place: str, output: Tensor, classes: tuple[str, ...]) -> TrialPrediction:
+    if not classes:
+        numbers = [f"{number:.6g}" for number in output.tolist()]
+        return TrialPrediction(place=place, value=summarize_names(numbers, _OUTPUTS_SHOWN))
+    probability, index = output[: len(classes)].softmax(0).max(0)
+    return TrialPrediction(place=place, value=classes[int(index)], probability=round(float(probability), 4))
+
+
+def _read_file(path: str, preprocessing: Preprocessing) -> Columns:
+    if Path(path).suffix.lower() not in SUFFIXES:
+        return load_raw(path, preprocessing)
+    if preprocessing.image_shape is None:
+        raise LocalError("is an image, and the model was not trained on images", field=path, fix="give a table")
+    files = [Path(path)]
+    return Columns({"x": ImageReader(files, path, preprocessing.image_shape[1:]).read(files)}, path)
+
+
+def _read_row(row: Mapping[str, str], preprocessing: Preprocessing) -> Columns:
+    names = [column.name for column in preprocessing.columns]
+    if not names:
+        raise LocalError("does not apply, since the model was not trained on a table", field="row", fix="give a file")
+    for name in sorted(row.keys() - set(names)):
+        raise LocalError(f"has the unknown column {name[:60]!r}", field="row", fix=f"use {summarize_names(names, 20)}")
+    classes = {column.name: (row.get(column.name, ""),) for column in preprocessing.columns if column.categories}
+    arrays = {name: np.zeros(1, np.int64) if name in classes else _number(name, row.get(name, "")) for name in names}
+    return Columns(arrays, "row", classes)
+
+
+def _number(name: str, cell: str) -> Array:
+    try:
+        return np.array([number_of(cell)])
+    except ValueError:
+        fix = "write a number like 1234.5, or leave it empty"
+        raise LocalError(f"column {name!r} has {cell[:40]!r}", field="row", fix=fix) from None

@@ -1,0 +1,114 @@
+import { useState } from "react";
+import type { Resource } from "../../api";
+import { RoleTable } from "../../forms/RoleTable";
+import { Button, Checkbox, ErrorNotice, formatCount, Notice, Progress, Row, Stack } from "../../ui";
+import { templateFor, withShapes, withTemplate } from "./fitting";
+import type { Catalogue, Edit, GraphData, Model, Values } from "./types";
+import { formatShape, sentence } from "./values";
+
+type Role = GraphData["roles"][number];
+
+const ROLES: Record<Role, string> = {
+  "": "Not used",
+  input: "Input",
+  category: "Category",
+  class: "Target: class",
+  number: "Target: number",
+};
+const TARGETS: Role[] = ["class", "number"];
+
+interface Props {
+  catalogue: Catalogue;
+  model: Model;
+  resource: Resource<GraphData>;
+  edit: Edit;
+}
+
+function settingsOf({ columns, roles }: GraphData): Values {
+  const namesOf = (...wanted: Role[]) => {
+    const names = columns.filter((_, index) => wanted.includes(roles[index] ?? ""));
+    return names.length ? names : undefined;
+  };
+  return {
+    target: namesOf(...TARGETS)?.[0],
+    inputs: namesOf("input", "category"),
+    categorical: namesOf("category", "class"),
+  };
+}
+
+function summaryOf(data: GraphData): string {
+  const examples = formatCount(data.examples, data.is_images ? "image" : "example");
+  const input = `${examples}, with an input of ${formatShape(data.input_shape)}.`;
+  const target = data.columns.find((_, index) => TARGETS.includes(data.roles[index] ?? "")) ?? "the target";
+  if (data.outputs === 1) return `${input} The model predicts ${target} as a number.`;
+  if (!data.classes.length) return input;
+  const names = data.classes.join(", ") + (data.classes.length === data.outputs ? "." : ", …");
+  return `${input} The model predicts ${target} in ${formatCount(data.outputs, "class", "classes")}: ${names}`;
+}
+
+/** Shows a table's first rows with their roles, or the classes and size of images, and what follows for the model. */
+export function DataView({ catalogue, model, resource, edit }: Props) {
+  const { data } = resource;
+  // The table stays while the server reads the file with new roles.
+  const [table, setTable] = useState(data);
+  const [lastData, setLastData] = useState(data);
+  if (data !== lastData) {
+    setLastData(data);
+    if (data) setTable(data);
+  }
+  const change = (changes: Values) =>
+    edit((current) => ({ ...current, settings: { ...current.settings, ...changes } }));
+
+  function choose(index: number, chosenRole: Role) {
+    if (!table) return;
+    const isTarget = TARGETS.includes(chosenRole);
+    const formerTarget: Partial<Record<Role, Role>> = isTarget ? { class: "category", number: "input" } : {};
+    const roles = table.roles.map((role, place) => (place === index ? chosenRole : (formerTarget[role] ?? role)));
+    setTable({ ...table, roles });
+    change({ ...settingsOf({ ...table, roles }), ...(isTarget && { loss: undefined }) });
+  }
+
+  const differs = (other: Model) => JSON.stringify(other.graph) !== JSON.stringify(model.graph);
+  const template = data && templateFor(catalogue, data);
+  return (
+    <Stack gap={3}>
+      {table && table.columns.length > 0 && (
+        <RoleTable table={table} labels={ROLES} onChoose={choose}>
+          Check the role of each column. The model learns the target from the inputs and categories.
+        </RoleTable>
+      )}
+      {table && table.rows_without_target > 0 && (
+        <Checkbox
+          label={`Leave out ${formatCount(table.rows_without_target, "row")} without a target`}
+          checked={model.settings.skip_invalid === true}
+          onChange={(event) => change({ skip_invalid: event.target.checked || undefined })}
+        />
+      )}
+      {resource.loading && <Progress label="Reading the data" value={null} />}
+      <ErrorNotice error={resource.error} onRetry={resource.reload} />
+      {data?.problem && <Notice tone="bad">{sentence(data.problem)}</Notice>}
+      {data && !data.problem && (
+        <Stack gap={1}>
+          <p>{summaryOf(data)}</p>
+          {data.notes.map((note) => (
+            <p key={note} className="muted small">
+              {sentence(note)}
+            </p>
+          ))}
+          <Row>
+            {differs(withShapes(model, data)) && (
+              <Button size="small" onClick={() => edit((current) => withShapes(current, data))}>
+                Fit the input and output to the data
+              </Button>
+            )}
+            {template && differs(withShapes({ ...model, graph: template.graph }, data)) && (
+              <Button size="small" onClick={() => edit((current) => withTemplate(current, catalogue, data))}>
+                Replace the graph with a {template.title.toLowerCase()}
+              </Button>
+            )}
+          </Row>
+        </Stack>
+      )}
+    </Stack>
+  );
+}

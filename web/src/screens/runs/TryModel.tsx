@@ -1,0 +1,139 @@
+/** Runs a trained graph on a typed row, an image or a file, and offers the code that does the same elsewhere. */
+
+import { Code, Download } from "lucide-react";
+import { useState } from "react";
+
+import { saveText, type Schemas, usePostResource, useResource } from "../../api";
+import { FileDrop } from "../../forms/FileDrop";
+import {
+  Button,
+  Card,
+  Disclosure,
+  ErrorNotice,
+  Field,
+  formatCount,
+  formatNumber,
+  formatPercent,
+  Grid,
+  Input,
+  Loaded,
+  Progress,
+  Row,
+  Select,
+  Stack,
+  Table,
+} from "../../ui";
+
+type Cells = Record<string, string>;
+type Prediction = Schemas["TrialPrediction"];
+
+const OPEN_FIELDS_MAX = 24;
+
+function RowForm({ columns, onSubmit }: { columns: Schemas["TrainedColumn"][]; onSubmit: (row: Cells) => void }) {
+  const [cells, setCells] = useState<Record<number, string>>({});
+  const control = (index: number) => ({
+    value: cells[index] ?? "",
+    onChange: (event: { target: { value: string } }) => setCells({ ...cells, [index]: event.target.value }),
+  });
+  return (
+    <form
+      onSubmit={(event) => {
+        event.preventDefault();
+        onSubmit(Object.fromEntries(columns.map(({ name }, index) => [name, cells[index] ?? ""])));
+      }}
+    >
+      <Stack gap={3}>
+        <Grid min={150}>
+          {columns.map(({ name, categories, mean }, index) => (
+            <Field key={name} label={name}>
+              {categories.length ? (
+                <Select {...control(index)}>
+                  <option value="">Unknown</option>
+                  {categories.filter(Boolean).map((category) => (
+                    <option key={category} value={category}>
+                      {category}
+                    </option>
+                  ))}
+                </Select>
+              ) : (
+                <Input {...control(index)} placeholder={formatNumber(mean).replaceAll(",", "")} />
+              )}
+            </Field>
+          ))}
+        </Grid>
+        <Row>
+          <Button type="submit" variant="primary">
+            Predict
+          </Button>
+          <span className="muted small">An empty number counts as the mean of the training rows.</span>
+        </Row>
+      </Stack>
+    </form>
+  );
+}
+
+function Predictions({ trial }: { trial: Schemas["ModelTrial"] }) {
+  const columns = [
+    trial.count > 1 && { header: "Example", cell: (row: Prediction) => row.place },
+    { header: "Prediction", cell: (row: Prediction) => <strong>{row.value}</strong> },
+    trial.predictions[0]?.probability !== null && {
+      header: "Probability",
+      cell: (row: Prediction) => formatPercent(row.probability),
+    },
+  ].filter((column) => column !== false);
+  return (
+    <>
+      <Table label="Predictions" rows={trial.predictions} rowKey={(_, index) => index} columns={columns} />
+      {trial.notes.map((note) => (
+        <p key={note} className="muted small">
+          Note: {note}.
+        </p>
+      ))}
+      {trial.count > 1 && (
+        <Row>
+          <Button icon={Download} onClick={() => saveText("predictions.csv", trial.csv)}>
+            Save {formatCount(trial.count, "prediction")}
+          </Button>
+        </Row>
+      )}
+    </>
+  );
+}
+
+export function TryModel({ id }: { id: string }) {
+  const model = useResource("/v1/studio/graphs/trained/{name}", { name: id });
+  const [body, setBody] = useState<{ row?: Cells; file?: string }>({});
+  const path = body.row || body.file ? "/v1/studio/graphs/trained/{name}/predictions" : null;
+  const trial = usePostResource(path, { name: id, body });
+  const code = model.data?.code;
+  const exportButton = code && (
+    <Button size="small" icon={Code} onClick={() => saveText("model.py", code)}>
+      PyTorch code
+    </Button>
+  );
+  return (
+    <Card title="Try the model" actions={exportButton}>
+      <Loaded resource={model}>
+        {({ preprocessing: { columns, image_shape: imageShape } }) => (
+          <Stack gap={3}>
+            {columns.length > 0 && (
+              <Disclosure summary="One row" open={columns.length <= OPEN_FIELDS_MAX}>
+                <RowForm columns={columns} onSubmit={(row) => setBody({ row })} />
+              </Disclosure>
+            )}
+            {trial.loading && <Progress label="Predicting" value={null} />}
+            <ErrorNotice error={trial.error} onRetry={trial.reload} />
+            {trial.data && <Predictions trial={trial.data} />}
+            <FileDrop
+              label="File to predict"
+              hint={imageShape ? "An image, or a ZIP of images" : "A file like the training data. It needs no target."}
+              purpose="training"
+              value={body.file}
+              onChange={(file) => setBody({ file })}
+            />
+          </Stack>
+        )}
+      </Loaded>
+    </Card>
+  );
+}
