@@ -14,7 +14,7 @@ from typing import Any, cast
 import trio
 
 from ...client.requester.result import Result
-from ...frontend.spec import GraphSpec
+from ...frontend.spec import GraphSpec, JobSpec
 from ...protocol.causes import cause_of, cause_of_exit
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...scheduler.buyer.request import JobRequest
@@ -75,7 +75,7 @@ class CaptureProcess:
             await self.close()
             raise LocalError(f"the preview failed: {error}", fix="check model and data, and try again") from None
 
-    async def call_once(self, method: str, spec: GraphSpec, *arguments: object) -> Any:
+    async def call_once(self, method: str, spec: JobSpec, *arguments: object) -> Any:
         """Make one call about a graph's data in a new process, and end that process. Raises LocalError."""
         cause = f"it took more than {GRAPH_CAPTURE_TIMEOUT_S:.0f} s"
         try:
