@@ -119,6 +119,7 @@ def test_from_a_raw_table_to_a_model_that_takes_raw_rows(studio, page, tmp_path)
     body = {"file": str(tmp_path / "birds.csv")}
     response = studio.http.post(f"/v1/studio/graphs/trained/{run_id}/predictions", json=body)
     assert response.json()["error"]["param"] == "file"
+    assert studio.http.get(f"/v1/studio/graphs/trained/{run_id}").json()["preprocessing"]["target"]["name"] == "kind"
 
 
 def test_edits_by_mouse_survive_undo_a_reload_and_a_file(page, tmp_path):

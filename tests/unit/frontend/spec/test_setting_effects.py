@@ -107,7 +107,7 @@ def order_of_file(settings_json):
 
 
 @pytest.mark.parametrize(
-    "name", sorted(TrainSpec.settings().keys() - OUTPUTS - CHOSEN_BY_DATA.keys() - {"job", "loss"})
+    "name", sorted(TrainSpec.settings().keys() - OUTPUTS - CHOSEN_BY_DATA.keys() - {"job", "loss", "skip_invalid"})
 )
 def test_a_flag_changes_the_order_of_a_job_file_as_its_keyword_does(name):
     settings = context_of(name) | {name: "more.csv" if name == "data" else EXAMPLES[name]}
@@ -115,6 +115,16 @@ def test_a_flag_changes_the_order_of_a_job_file_as_its_keyword_does(name):
     assert order != order_of_file(json.dumps(context_of(name)))
     torch.manual_seed(0)
     assert order_of_call("train", torch.nn.Linear(2, 2), **FILE_SETTINGS | settings) == order
+
+
+def test_skip_invalid_lets_a_table_with_a_missing_target_be_ordered():
+    Path("gap.csv").write_text(Path("rows.csv").read_text() + "5,1,\n")
+    settings = {"data": "gap.csv", "auto_preprocess": True}
+    order = order_of_file(json.dumps(settings | {"skip_invalid": True}))
+    torch.manual_seed(0)
+    assert order_of_call("train", torch.nn.Linear(2, 2), **FILE_SETTINGS | settings, skip_invalid=True) == order
+    with pytest.raises(LocalError, match="is empty in 1 of 25 rows: line 26"):
+        order_of_call("train", torch.nn.Linear(2, 2), **FILE_SETTINGS | settings)
 
 
 def test_the_loss_changes_the_order():
