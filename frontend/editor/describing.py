@@ -148,6 +148,7 @@ def _add_shapes(report: GraphData, columns: Columns, spec: GraphSpec) -> None:
     if format_suffix(columns.source) == ".txt":
         report.input_dtype = "int64"
         report.outputs = _BYTE_TOKENS
+        report.guessed_settings["auto_preprocess"] = False  # A text has no names or statistics to carry.
     elif x.dtype.kind in "iu" and not examples.pixels:
         report.input_dtype = ""  # They may be tokens or measurements.
     if y.ndim == 1:

@@ -58,6 +58,7 @@ EXEMPT = {
     "frontend/exporting/merging:mapped": "it maps a temporary file into memory",
     "frontend/finetuning/inference_files:_tokenizer_files": "it reads the temporary files back immediately",
     "frontend/ipfs/download:write": "it fills a temporary folder",
+    "frontend/readers/archives:_extract": "the copy is deleted at exit",
     "frontend/readers/ipfs:_fetch": "the copy is deleted at exit",
     "gateway/capture/messages:write_message": "it is a message between two running processes",
     "gateway/capture/process:_start": "a child's log grows in place",
