@@ -1,5 +1,9 @@
 from .client.chat.chat import ChatResponse as ChatResponse
 from .client.chat.chat import chat as chat
+from .client.evaluation.evaluate import evaluate as evaluate
+from .client.evaluation.evaluator import EvaluatedRow as EvaluatedRow
+from .client.evaluation.evaluator import Evaluation as Evaluation
+from .client.evaluation.scoring import Score as Score
 from .client.infer import infer as infer
 from .client.local.context import LocalNetwork as LocalNetwork
 from .client.local.context import local_network as local_network
@@ -69,6 +73,8 @@ __all__ = [
     "DataWarning",
     "Delay",
     "Estimate",
+    "EvaluatedRow",
+    "Evaluation",
     "ExecutionFailed",
     "ExportedModel",
     "FailedClaim",
@@ -94,6 +100,7 @@ __all__ = [
     "Run",
     "RunEvent",
     "RunSettings",
+    "Score",
     "Stage",
     "StageFacts",
     "StartComparison",
@@ -101,6 +108,7 @@ __all__ = [
     "Verification",
     "chat",
     "estimate",
+    "evaluate",
     "export",
     "finetune",
     "from_hub",

@@ -18,6 +18,7 @@ ESSENTIAL_OPTIONS = {
     "job result": "--pin --json --home --name",
     "job retry": "--same-workers --no-jury --json --home --name",
     "chat": "--model --system --temperature --num-predict --budget --node --home",
+    "eval": "--columns --skip-invalid --limit --metric --max-tokens --json --budget --node --home",
     "gateway": "--local --from --no-key --listen --daily-budget --prefer --node --home",
     "up": "--local --service --yes --rate --stake --device --hours --when-idle --max-memory --display-name --home",
     "run": "--rate --stake --device --slots --judge-only --hours --max-memory --invite --bootstrap --listen "

@@ -51,6 +51,7 @@ COMMAND_GROUPS = {
         "export": ("models.export:export", "Merge an adapter into its model, for transformers or GGUF."),
         "data": ("data.data:data", "Store, inspect and export named datasets."),
         "chat": ("chat.chat:chat", "Chat with a model on the network."),
+        "eval": ("chat.evaluate:evaluate", "Score an adapter and its base model on a file."),
         "gateway": ("gateway.gateway:gateway", "Serve OpenAI-, Anthropic- and Ollama-compatible APIs."),
         "market": ("models.market:market", "List the nodes and models on the network, with their prices."),
         "receipt": ("job.receipt:receipt", "Show or verify a receipt."),

@@ -49,6 +49,7 @@ from .studio.chat.chats import Chats
 from .studio.finetune.routes import RunForms
 from .studio.graph_data import GraphProcesses
 from .studio.group import GroupContext
+from .studio.runs.evaluations import Evaluations
 from .studio.runs.routes import RunsScreen
 from .studio.workspace import Workspaces
 from .tuning.legacy import migrate_tunings
@@ -126,7 +127,7 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     orders = Orders(session, context.budgets)
     own_nodes = OwnNodes(session)
     runner = Runner(context.market, orders)
-    runs_screen = RunsScreen(runner)
+    runs_screen = RunsScreen(runner, Evaluations(context.answer))
     batch_runner = BatchRunner(app, context.keys, session.nursery)
     workspaces = Workspaces(context.keys, no_key)
     chats = Chats(context.keys, session, context.market, context.answer)

@@ -19,6 +19,7 @@ from cyxnode.client.record.describing import spec_settings
 from cyxnode.client.requester.adapter import AdapterPlan
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.data.tensors import write_tensors
+from cyxnode.frontend.datasets.eval_cases import EvalCase
 from cyxnode.gateway.app import GatewayContext, gateway
 from cyxnode.gateway.auth.budgets import Budgets
 from cyxnode.gateway.auth.keys import Keys
@@ -33,6 +34,7 @@ from laptop_world import open_laptop
 from node_world import wish
 
 POLLS_MAX = 2_000
+HELD_OUT = tuple(EvalCase("row 1", (("user", letter),), letter) for letter in "abcdefghij")
 
 
 def simulated_request(steps: int, save_steps: int | None = None) -> JobRequest:
@@ -80,7 +82,10 @@ class RunsWorld:
         request = replace(request, terms=request.terms.updated(spec.term_values()), adapter=AdapterPlan({}).encode())
         nodes = request.terms.nodes or 0
         settings = spec_settings(spec, spec.resolved(objective="sft" if spec.kind == "finetune" else None))
-        return CapturedRun(request, settings, False, rounds=3 if nodes else 0, first_round=[request] * nodes)
+        cases = HELD_OUT if spec.given().get("hold_out") else ()
+        return CapturedRun(
+            request, settings, False, rounds=3 if nodes else 0, first_round=[request] * nodes, cases=cases
+        )
 
 
 @asynccontextmanager

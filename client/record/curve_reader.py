@@ -43,6 +43,17 @@ class CurveReader:
                     values.append(value)
         return {name: curve for name, curve in curves.items() if name not in (*LOSSES, *NO_CURVES)}
 
+    def validations(self) -> dict[int, dict[str, float]]:
+        """Return the validation metrics of each evaluated step, without their prefix."""
+        query = f"SELECT step, entry FROM events {_FROM_STEP} AND {HAS_VALIDATION_LOSS} ORDER BY step"
+        prefix = "validation_"
+        with self._database.transaction() as connection:
+            return {
+                step: {name.removeprefix(prefix): value for name, value in metrics.items() if name.startswith(prefix)}
+                for step, entry in connection.execute(query, {"node": self._node, "step": 0})
+                if "validation_loss" in (metrics := decode_event(entry).metrics)
+            }
+
     def cursor(self) -> str:
         """Return a mark of the steps that are stored so far. Take it before reading them."""
         with self._database.transaction() as connection:

@@ -8,6 +8,7 @@ import secrets
 import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -19,6 +20,8 @@ from .entries import Level, RunEvent, RunLink, RunSettings, metrics_row, validat
 from .reader import RecordedRun, decode_event
 
 RUNS_FOLDER = "runs"
+CASES_DOCUMENT = "held_out_cases"
+T = TypeVar("T")
 
 
 class RunRecord(RecordedRun):
@@ -56,9 +59,15 @@ class RunRecord(RecordedRun):
         self._put_documents({"outcome": outcome})
 
     def outcome(self) -> Outcome | None:
+        return self.document("outcome", Outcome)
+
+    def set_documents(self, documents: Mapping[str, object]) -> None:
+        self._put_documents(msgspec.to_builtins(documents))
+
+    def document(self, name: str, kind: type[T]) -> T | None:
         with self._database.transaction() as connection:
-            row = connection.execute("SELECT json FROM documents WHERE name = 'outcome'").fetchone()
-            return None if row is None else msgspec.json.decode(row[0], type=Outcome)
+            row = connection.execute("SELECT json FROM documents WHERE name = ?", (name,)).fetchone()
+            return None if row is None else msgspec.json.decode(row[0], type=kind)
 
     def add(self, event: JobUpdate, *, node: int = 0) -> None:
         """Store a job's stage or metrics."""

@@ -18,6 +18,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import SEQUENCE_MAX
 from ...protocol.precision import parse_precision
 from ...scheduler.buyer.terms import terms_of
+from ..datasets.eval_cases import EvalCase
 from ..datasets.notes import warn, warn_of_joined_splits
 from ..datasets.store import source_of
 from ..datasets.token_examples import TokenExamples
@@ -37,6 +38,7 @@ from ..spec.finetune import ALL_LINEAR, CLIP, EPOCHS, LEARNING_RATE, RANK
 from .adapter_files import DOCUMENTS_KEY, SOURCE_KEY
 from .base_model import BaseModel
 from .batches import plan_batches
+from .holding_out import PromptIndex, hold_out, keep_apart
 from .inference_files import inference_files, inference_notes
 from .limitations import find_limitations, limitation_notes
 from .loss import with_chunked_loss
@@ -74,7 +76,6 @@ def lora_job(
     check_gpus(job if job.gives_batch_size else replace(job, batch_size=gpus_of(job.recipe)))
     parse_precision(job.recipe.precision or "float32")
     seed = whole("seed", job.recipe.seed, 0, 2**53)
-    validation = job.validation
     begin_phase("loading the model's configuration and tokenizer")
     name, settings, starting_adapter = starting_point(fspath(model), settings)
     base = BaseModel(name, settings.revision or None, starting_adapter.weights if starting_adapter else ())
@@ -93,7 +94,8 @@ def lora_job(
         tokenizer.chat_template = settings.chat_template
     begin_phase("reading and tokenising the data")
     choice = ObjectiveChoice(settings)
-    train = tokenize_source(data, tokenizer, length, choice)
+    index = PromptIndex(choice.rules) if settings.hold_out else None
+    train = tokenize_source(data, tokenizer, length, choice, index)
     objective = choice.settle()
     job = _for_objective(job, objective, options)
     _check_form(train, objective)
@@ -101,14 +103,10 @@ def lora_job(
     notes = inference_notes(base, tokenizer, choice.prompting, start is not None or bool(settings.chat_template))
     if isinstance(train, Columns):
         notes += check_tokenized_answers(train, base.generation_settings().get("eos_token_id"), tokenizer)
-    if validation is None:
-        validation = train.held_out / train.rows
-    elif not isinstance(validation, int | float):
-        validation = tokenize_source(validation, tokenizer, length, choice)
-        _check_form(validation, objective)
-        warn_of_joined_splits(validation.source, validation.held_out)
-    job = replace(job, data=train, validation=validation, tokenizer=tokenizer)
+    job, cases = _with_validation(replace(job, data=train, tokenizer=tokenizer), length, choice, index, notes)
     job = plan_batches(job, base.config, device, objective, settings, gpu_precision)
+    if isinstance(job.data, TokenData):
+        job = replace(job, data=replace(job.data, cases=tuple(cases)))
     if isinstance(job.data, TokenData) or choice.prompting is not None:  # Otherwise `prepare` makes the same check.
         job = _with_notes(job, notes)
     begin_phase("building the model")
@@ -130,6 +128,29 @@ def lora_job(
         file_entries[QUANTIZATION_KEY] = nf4_record(peft_model, precision)
     job = _with_notes(replace(job, model=peft_model), limitation_notes(limitations, base))
     return with_chunked_loss(job), terms, _adapter_config(peft_model, base, file_entries)
+
+
+def _with_validation(
+    job: Job, length: int, choice: ObjectiveChoice, index: PromptIndex | None, notes: list[str]
+) -> tuple[Job, list[EvalCase]]:
+    """Read or choose the validation set. With an `index` of the data, also return held-out prompts."""
+    train = job.data
+    validation = job.validation
+    validation_index = index and PromptIndex(choice.rules)
+    if validation is not None and not isinstance(validation, int | float):
+        validation = tokenize_source(validation, job.tokenizer, length, choice, validation_index)
+        _check_form(validation, choice.objective)
+        warn_of_joined_splits(validation.source, validation.held_out)
+    if index and (isinstance(train, Columns) or isinstance(validation, Columns)):
+        notes.append("hold_out is not applied, since the data is already tokenized")
+    elif index and validation_index and validation != 0:
+        if isinstance(validation, TokenExamples):
+            split = keep_apart(train, index, validation, validation_index)
+        else:
+            split = hold_out(train, index, validation)
+        notes += filter(None, [split.note])
+        return replace(job, data=split.train, validation=split.validation or 0), split.cases
+    return replace(job, validation=train.held_out / train.rows if validation is None else validation), []
 
 
 def _adapter_config(peft_model: Any, base: BaseModel, file_entries: dict[str, Any]) -> dict[str, Any]:
@@ -173,11 +194,13 @@ def length_limit(max_length: int | None, context: int | None) -> int:
     return max_length or min(context or SEQUENCE_MAX, SEQUENCE_MAX)
 
 
-def tokenize_source(source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice) -> TokenExamples | Columns:
+def tokenize_source(
+    source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice, index: PromptIndex | None = None
+) -> TokenExamples | Columns:
     """Read a whole source of records or of tokens. Raises LocalError."""
     source, notes = model_columns(source_of(default_home(), source), "input_ids", ("input_ids", "labels"), tokenizer)
     warn("data", notes)
-    columns = load_tokens(source, tokenizer, length, choice, choice.rules)
+    columns = load_tokens(source, tokenizer, length, choice, choice.rules, index.add if index else None)
     if isinstance(columns, TokenExamples):
         return replace(columns, notes=())
     if not {"input_ids", "labels"} <= columns.keys():

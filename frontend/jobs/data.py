@@ -24,6 +24,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...scheduler.buyer.terms import EPOCHS_MAX
 from ..datasets.encoding import are_pixels, encoded_like, text_columns
+from ..datasets.eval_cases import EvalCase
 from ..datasets.notes import summarize_names, warn, warn_of_joined_splits
 from ..datasets.preprocessed import array_preprocessing, fit_table, is_scalar_table
 from ..datasets.preprocessing import Preprocessing
@@ -69,6 +70,7 @@ class TokenData:
     held_out: TokenBatches | None
     notes: tuple[str, ...]
     preview: Preview | None
+    cases: tuple[EvalCase, ...] = ()  # held-out prompts with their answers
 
     def first_batches(self) -> TrainingData:
         """Return the first training and validation batch as columns, which show what inputs the model gets."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import tempfile
 from array import array
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import IO, Any
 
@@ -132,6 +132,7 @@ def chat_tokens(
     length: int | None,
     record_format: RecordFormat | None = None,
     rules: RowRules = NO_RULES,
+    on_example: Callable[[ChatRecord], None] | None = None,
 ) -> TokenExamples:
     """Tokenize all records into one stream in a temporary file, each cut after `length` tokens. Raises LocalError."""
     name = str(source) if isinstance(source, str | Path) else "data"
@@ -152,6 +153,8 @@ def chat_tokens(
                     lengths.append(len(sequence.tokens))
                 places.append(count if record.file else record.number)  # Each file of a folder has a line 1.
                 validation_rows += record.validation
+                if on_example is not None:
+                    on_example(record)
             if len(places) > EXAMPLES_MAX:
                 raise LocalError(f"has over {EXAMPLES_MAX} examples", field=name, fix="split it")
             if file.tell() > DATASET_MAX_BYTES:

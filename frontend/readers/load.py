@@ -32,6 +32,7 @@ from .opening import is_indirect, opened
 from .parquet import parquet_pieces
 from .parts import splits_of
 from .reading import ReadOptions as ReadOptions
+from .record import ChatRecord
 from .row_rules import NO_RULES, RowRules
 from .sources import ARROW_SUFFIXES, CSV_SUFFIXES, EXCEL_SUFFIXES, JSON_SUFFIXES, format_suffix, is_instance
 from .split_files import SplitFiles, split_files
@@ -69,14 +70,19 @@ def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None
 
 
 def load_tokens(
-    source: Any, tokenizer: Any, length: int, record_format: RecordFormat, rules: RowRules = NO_RULES
+    source: Any,
+    tokenizer: Any,
+    length: int,
+    record_format: RecordFormat,
+    rules: RowRules = NO_RULES,
+    on_example: Callable[[ChatRecord], None] | None = None,
 ) -> TokenExamples | Columns:
     """Read a source as `load` does, but leave conversations and texts unpadded."""
     with opened(source) as content:
         content = with_lookahead(content)
         if not has_records(content, tokenizer, rules):
             return load(source if is_indirect(source) else content)
-        examples = chat_tokens(content, tokenizer, length, record_format, rules)
+        examples = chat_tokens(content, tokenizer, length, record_format, rules, on_example)
     warn(_source_name(source), examples.notes)
     return replace(examples, source=_source_name(source))
 

@@ -20,6 +20,7 @@ BATCH_SIZE = 4  # The default batch has about the tokens of this many average co
 RANK = 8
 BETA = 0.1  # TRL's default.
 DPO_LEARNING_RATE = 1e-5  # Ten times TRL's default, which is meant for full fine-tuning.
+HOLD_OUT_PROMPTS_MIN = 200  # A smaller file needs all its rows, and a tenth of it would measure little.
 ALL_LINEAR = "all-linear"
 _STARTING_POINT = ("model", "adapter")
 _OBJECTIVE = ("data", "objective")
@@ -104,6 +105,16 @@ class FinetuneSpec(JobSpec, frozen=True, kw_only=True):
     skip_invalid: Annotated[
         bool | UnsetType,
         Setting(Switch(), "Leave out rows that have errors, and list them.", group=Heading.DATA, default=False),
+    ] = UNSET
+    hold_out: Annotated[
+        bool | UnsetType,
+        Setting(
+            Switch(),
+            "Keep the validation set's prompts out of the training. Without one, hold out up to a tenth of data that "
+            f"has at least {HOLD_OUT_PROMPTS_MIN} distinct prompts.",
+            group=Heading.DATA,
+            default=False,
+        ),
     ] = UNSET
     revision: Annotated[
         str | UnsetType,

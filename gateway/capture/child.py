@@ -24,6 +24,7 @@ from ...client.requester.adapter import AdapterPlan
 from ...common.garbage import collecting_rarely
 from ...common.phases import begin_phase, reporting_phases
 from ...common.platforms import is_linux
+from ...frontend.datasets.eval_cases import EvalCase
 from ...frontend.editor.reports import GraphData, ModelTrial
 from ...frontend.ipfs.uri import is_ipfs
 from ...frontend.spec import FinetuneSpec, GraphSpec, JobSpec
@@ -83,9 +84,16 @@ class ModelService:
         _download_from_ipfs(spec)
         return try_model(spec.value("model_definition"), weights, spec.dataset_uri or row)
 
+    def read_cases(self, spec: FinetuneSpec, limit: int) -> tuple[list[EvalCase], list[str]]:
+        from ...frontend.finetuning.eval_data import read_cases
+
+        _download_from_ipfs(spec)
+        return read_cases(spec.value("data"), spec, limit)
+
     def capture(self, task: CaptureTask) -> CapturedRun:
         begin_phase(IMPORTING)
         from ...client.training.training import Training
+        from ...frontend.datasets.guessing import guessing_metrics
         from ...frontend.jobs.graph_job import graph_job
         from ...frontend.jobs.job import prepare
         from ...frontend.jobs.recipe import warn
@@ -120,6 +128,8 @@ class ModelService:
             has_final_metrics=bool(prepared.dataset_metrics),
             rounds=0 if rounds is None else rounds.rounds,
             first_round=[] if rounds is None else rounds.first_round,
+            cases=() if prepared.tokens is None else prepared.tokens.cases,
+            guessing={} if adapter else guessing_metrics(prepared.train, prepared.held_out, spec.value("loss")),
         )
 
     def advise(self, refusal: NoNodeFits) -> LocalError:
@@ -198,7 +208,7 @@ def _main(folder: Path) -> None:
         method, *arguments = read_message(folder)
         is_graph = method == "capture" and isinstance(arguments[0].spec, GraphSpec)
         is_graph = is_graph or method in ("describe_data", "try_model")
-        if is_graph:
+        if is_graph or method == "read_cases":
             _limit_resources()
         with collecting_rarely() if is_first_call and not is_graph else nullcontext():
             write_message(service.reply_to(method, *arguments), folder)

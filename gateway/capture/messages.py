@@ -10,11 +10,12 @@ import mmap
 import pickle
 import secrets
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from ...client.record.entries import RunSettings
+from ...frontend.datasets.eval_cases import EvalCase
 from ...frontend.spec import JobSpec
 from ...protocol.errors import CyxError
 from ...protocol.units import Precision
@@ -42,6 +43,8 @@ class CapturedRun:
     has_final_metrics: bool  # whether the buyer must run the trained model to compute some metrics
     rounds: int
     first_round: list[JobRequest]
+    cases: tuple[EvalCase, ...] = ()  # the held-out prompts of a fine-tuning
+    guessing: dict[str, float] = field(default_factory=dict)  # see `guessing_metrics`
 
 
 @dataclass(frozen=True, slots=True)

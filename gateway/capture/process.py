@@ -76,7 +76,7 @@ class CaptureProcess:
             raise LocalError(f"the preview failed: {error}", fix="check model and data, and try again") from None
 
     async def call_once(self, method: str, spec: JobSpec, *arguments: object) -> Any:
-        """Make one call about a graph's data in a new process, and end that process. Raises LocalError."""
+        """Make one call about a job's data in a new process, and end that process. Raises LocalError."""
         cause = f"it took more than {GRAPH_CAPTURE_TIMEOUT_S:.0f} s"
         try:
             with trio.move_on_after(GRAPH_CAPTURE_TIMEOUT_S):
@@ -86,7 +86,8 @@ class CaptureProcess:
             cause = str(error)
         finally:
             await self.close()
-        raise LocalError(f"could not be read: {cause}", field="dataset_uri", fix="check the data, or make it smaller")
+        field = "dataset_uri" if isinstance(spec, GraphSpec) else "data"
+        raise LocalError(f"could not be read: {cause}", field=field, fix="check the data, or make it smaller")
 
     def progress(self) -> dict[str, Any]:
         """Return the `phase` of the current call, and the `report` so far of a preview."""

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from ...client.chat.adapter_folder import has_hub_base
 from ...client.local.models import is_model_registered, register_model
 from ...client.profile import load_key
-from ...client.record.store import RunRecord
+from ...client.record.store import CASES_DOCUMENT, RunRecord
 from ...client.requester.adapter import plan_of_folder, plan_of_job
 from ...client.requester.finishing import SAVED
 from ...client.requester.result import Result
@@ -146,7 +146,10 @@ class ActiveRun:
 
     async def _capture(self, spec: JobSpec) -> RunPlan:
         self._record.add_note("reading model and files")
-        plan, settings = await self._planner.plan(spec)
+        plan, captured = await self._planner.plan(spec)
+        settings = captured.settings
+        if captured.cases:
+            self._record.set_documents({CASES_DOCUMENT: captured.cases})
         given_settings = {name: value for name, value in settings.given.items() if name in self.run.given}
         self._record.set_settings(replace(settings, given=given_settings))
         steps = plan.request.units
@@ -157,7 +160,12 @@ class ActiveRun:
         for name, expected_hash in self.run.data_hashes.items():
             if hashes.get(name, expected_hash) != expected_hash:
                 raise LocalError("has changed since the first run", field=name, fix="name it again to use it as it is")
-        self._update(settings=self._runs.public_settings(settings.spec), data_hashes=hashes, steps=steps)
+        self._update(
+            settings=self._runs.public_settings(settings.spec),
+            data_hashes=hashes,
+            steps=steps,
+            guessing=captured.guessing,
+        )
         return plan
 
     async def _place(self, request: JobRequest) -> str:

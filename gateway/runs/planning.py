@@ -10,7 +10,6 @@ from typing import Any
 
 import trio
 
-from ...client.record.entries import RunSettings
 from ...client.runs.plan import RunPlan
 from ...frontend.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError
@@ -65,8 +64,8 @@ class Planner:
                 if not self._has_multi_node_slot:
                     await self._process.close()
 
-    async def plan(self, spec: JobSpec) -> tuple[RunPlan, RunSettings]:
-        """Capture a job, and return its plan and its resolved settings. Raises LocalError."""
+    async def plan(self, spec: JobSpec) -> tuple[RunPlan, CapturedRun]:
+        """Capture a job, and return its plan and its capture. Raises LocalError."""
         if spec.terms().nodes and not self._has_multi_node_slot:
             await self._slots.multi_node.acquire_on_behalf_of(self)
             self._has_multi_node_slot = True
@@ -77,7 +76,7 @@ class Planner:
             rounds=ForwardedRounds(self._process, captured) if captured.rounds else None,
             measure=partial(trio.from_thread.run, self.measure, spec) if captured.has_final_metrics else None,
         )
-        return plan, captured.settings
+        return plan, captured
 
     async def measure(self, spec: JobSpec, weights: bytes | memoryview) -> Mapping[str, float]:
         """Compute the metrics that nodes cannot compute. A failure only adds a note, since the result is paid."""

@@ -54,7 +54,7 @@ def check_sources(spec: JobSpec, runs: KeyRuns) -> dict[str, File]:
     if isinstance(spec, FinetuneSpec):
         if spec.revision and not _REVISION.fullmatch(spec.revision):
             raise LocalError("is not a revision", field="revision", fix="give a branch, a tag or a commit")
-        if "data" in files and not spec.validation:
+        if "data" in files and not (spec.validation or spec.hold_out):
             for name in filter(spec.value, ("eval_steps", "best", "patience")):
                 raise LocalError("needs a validation set", field=name, fix="give a validation file or fraction")
     return files

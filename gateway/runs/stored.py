@@ -70,6 +70,7 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     result_files: list[str] = []
     checkpoints: list[Checkpoint] = []
     best_step: int | None = None
+    guessing: dict[str, float] = {}  # the validation metrics of a model that ignores its input
     start_comparison: StartComparison | None = None
     verification: Verification | None = None
     """It is stored with the result. Until then, `with_verdict` reads it and `waiting` from the run's jobs."""

@@ -47,6 +47,7 @@ def check_offline_laptop(studio, run_id):
         stack.callback(laptop.stop)
         assert run_id in [run["id"] for run in laptop.http.get("/v1/studio/runs").json()["data"]]
         assert laptop.http.get(f"/v1/studio/runs/{run_id}").json()["name"] == "sailor"
+        assert laptop.http.get(f"/v1/studio/runs/{run_id}/evaluation").json()["is_free"] is False
         refusal = laptop.http.post(f"/v1/runs/{run_id}/cancel")
         assert refusal.status_code == 503 and "the studio is offline" in refusal.text
 
@@ -110,6 +111,17 @@ def test_from_a_dropped_file_to_a_chat(studio, page):
     page.get_by_label("Message").fill("Again")
     page.keyboard.press("Enter")
     assert ended_replies(page, 6)[:2] == [base, adapter]
+
+    page.goto(studio.link(f"/runs/{run_id}"))
+    page.get_by_text("is learnt whole").wait_for()
+    test = {"data": run()["given"]["data"], "max_tokens": len(ANSWER)}
+    assert studio.http.post(f"/v1/studio/runs/{run_id}/evaluation", json=test).is_success
+    page.locator(".runs-answer").wait_for()
+    assert studio.http.get(f"/v1/studio/runs/{run_id}/evaluation").json()["is_free"]
+    prompt, expected, base, tuned = page.locator(".runs-answer dd").all_inner_texts()
+    assert prompt == QUESTION and base != expected == tuned == ANSWER
+    page.get_by_role("link", name="Chat with step 120").click()
+    page.get_by_label("Model 2", exact=True).wait_for()
 
     # Without its run, the job is like one from the command line, which only the owner's key reaches.
     job = studio.http.get(f"/v1/jobs/{run()['jobs'][-1]}").json()["job_id"]  # Each auction gives it a further id.

@@ -52,7 +52,7 @@ def test_errors_are_shown_at_their_lines_and_fields_and_a_reload_loses_nothing(s
     drop(page, line)
     page.get_by_text("All checked, no errors").wait_for()
     page.get_by_role("button", name="Copy as command").click()
-    command = f'cyxnode finetune {studio.model} "my chats.jsonl" --learning-rate 0.0001 --betas "0.8,0.9"'
+    command = f'cyxnode finetune {studio.model} "my chats.jsonl" --hold-out --learning-rate 0.0001 --betas "0.8,0.9"'
     assert page.get_by_role("dialog").locator("pre").inner_text() == command
 
 

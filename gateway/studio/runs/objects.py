@@ -6,6 +6,7 @@ from typing import Any, Literal
 
 from msgspec import UNSET, Struct, UnsetType
 
+from ....client.evaluation.evaluator import Evaluation
 from ....client.record.activity import JobActivity
 from ....client.record.states import JobState
 from ....dashboard.status import JobRow
@@ -65,6 +66,36 @@ class RunJob(JobRow, frozen=True, kw_only=True):
     has_receipt: bool
 
 
+class QualityFigure(Struct, kw_only=True):
+    """A metric before and after training. `interval` is the 95 % confidence interval of `after`."""
+
+    label: str
+    is_share: bool
+    before: float | None
+    after: float
+    guessing: float | None
+    interval: tuple[float, float] | None = None
+    step: int | None = None
+
+
+class RunQuality(Struct, kw_only=True):
+    """A training's figures, the most telling one first, and what is wrong with them in words."""
+
+    figures: list[QualityFigure]
+    warnings: list[str]
+
+
+class EvaluationState(Struct, kw_only=True):
+    """A training's running evaluation, and the result of its last one."""
+
+    prompts: int  # how many held-out prompts an evaluation would ask
+    is_free: bool  # whether the network's funds are test money
+    is_active: bool
+    progress: float
+    error: str
+    result: Evaluation | None
+
+
 class RunRow(Struct, kw_only=True):
     """What the list shows of a training."""
 
@@ -86,6 +117,7 @@ class RunRow(Struct, kw_only=True):
     verification: Verification | None
     workers: list[NamedNode]
     trend: list[tuple[int, float]]
+    quality: RunQuality
     chat_model: str | None
 
 

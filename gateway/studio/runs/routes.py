@@ -34,10 +34,12 @@ from ...runs.serving import NodeQuery
 from .catalogue import Catalogue, Training
 from .claims import NodeNames
 from .drafts import draft_of, remaining_steps
+from .evaluations import EvaluationFields, Evaluations
 from .exports import WEIGHT_TYPES, Export, Exporter, ExportFields, tar_chunks
 from .managing import delete_training, rename_training
 from .objects import (
     CurvePage,
+    EvaluationState,
     RunDetail,
     RunDraft,
     RunId,
@@ -89,13 +91,15 @@ _MAY_DOWNLOAD = replace(_MAY_EXPORT, needs_header=False)  # A download link need
 
 _DRAFT = Body(RunDraftFields)
 _NAME = Body(RunNameFields)
+_EVALUATION = Body(EvaluationFields)
 _EXPORT = Body(ExportFields)
 
 
 class RunsScreen:
     """The state that these endpoints share."""
 
-    def __init__(self, runner: Runner) -> None:
+    def __init__(self, runner: Runner, evaluations: Evaluations) -> None:
+        self.evaluations = evaluations
         self.runner = runner
         self.session = runner.orders.session
         self.fetch_errors = BoundedDict[str, str](JOBS_LISTED_MAX)  # by training
@@ -225,6 +229,7 @@ async def remove_training(screen: RunsScreen, request: Request) -> Deleted:
     if screen.runner.remove_if_damaged(request.scope["key"], request.path_params["name"]):
         return Deleted(request.path_params["name"])
     training = screen.find(request)
+    await screen.evaluations.stop(training)
     await delete_training(training, screen.runner, screen.exporter)
     return Deleted(training.id)
 
@@ -259,6 +264,28 @@ async def draft_from_training(screen: RunsScreen, request: Request) -> RunDraft:
     steps_left = remaining_steps(training, body.step)
     names = screen.catalogue(request).used_names()
     return await trio.to_thread.run_sync(draft_of, training, adapter, names, steps_left)
+
+
+@route("POST", "/v1/studio/runs/{name}/evaluation", _EVALUATION, status=202, works_offline=False)
+async def start_evaluation(screen: RunsScreen, request: Request) -> RunId:
+    """Score a run's adapter and its base model on its validation prompts, or on `data`. The responses are paid."""
+    training = screen.find(request)
+    screen.evaluations.start(training, await _EVALUATION.read(request))
+    return RunId(id=training.id)
+
+
+@route("GET", "/v1/studio/runs/{name}/evaluation")
+async def show_evaluation(screen: RunsScreen, request: Request) -> EvaluationState:
+    """Get the progress of a training's evaluation, and its last result."""
+    return screen.evaluations.state(screen.find(request))
+
+
+@route("POST", "/v1/studio/runs/{name}/evaluation/stop")
+async def stop_evaluation(screen: RunsScreen, request: Request) -> RunId:
+    """Stop a training's evaluation. The responses so far are paid."""
+    training = screen.find(request)
+    await screen.evaluations.stop(training)
+    return RunId(id=training.id)
 
 
 @route("POST", "/v1/studio/runs/{name}/exports", _EXPORT, status=202, access=_MAY_EXPORT)

@@ -39,6 +39,7 @@ from .objects import (
     RunRow,
 )
 from .outputs import Output, outputs_of
+from .quality import quality_of
 
 EVENTS_SHOWN_MAX = 200
 _DECISIONS: dict[str, list[DecisionChoice]] = {
@@ -84,6 +85,7 @@ def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -
         verification=_verification(training),
         workers=names.of(job_log.bound.worker for job_log in training.job_logs if job_log.bound is not None),
         trend=_trend(training),
+        quality=quality_of(training, _best_step(training, current)),
         chat_model=_result_model(training),
     )
 
@@ -96,7 +98,6 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
     outputs = outputs_of(training)
     current = _current(summaries)
     links = [link_of(job_log) for job_log in training.job_logs]
-    best_step = None if current is None else current.training_metrics.get("best_step")
     steps = None if training.has_rounds or not links else links[-1].steps or None
     hashes = {} if settings is None else {name: source.hash for name, source in settings.data.items()}
     display = Display.of_home(training.session.folder.parent)
@@ -110,7 +111,7 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
         given=[] if settings is None else list(settings.given),
         data_hashes=hashes if run is None else run.data_hashes,
         steps=steps if run is None else run.steps,
-        best_step=best_step if run is None else run.best_step,
+        best_step=_best_step(training, current),
         nodes=1 + max((link.node for link in links), default=0),
         error=run.error["message"] if run is not None and run.error else "",
         warnings=list(warnings),
@@ -137,6 +138,12 @@ def file_stem(training: Training, step: int | None = None) -> str:
 def _current(summaries: list[JobSummary]) -> JobSummary | None:
     """Return the newest open job, or else the newest one."""
     return max(summaries, key=lambda summary: (summary.completed_at_ms is None, summary.number), default=None)
+
+
+def _best_step(training: Training, current: JobSummary | None) -> float | None:
+    if training.stored is not None:
+        return training.stored.best_step
+    return None if current is None else current.training_metrics.get("best_step")
 
 
 def _trend(training: Training) -> list[tuple[int, float]]:

@@ -93,7 +93,7 @@ async def visit_forms(tour):
 
 
 async def visit_runs(tour):
-    settings = {"model": "me/Tiny", "data": await upload(tour.http), "save_steps": 10}
+    settings = {"model": "me/Tiny", "data": await upload(tour.http), "save_steps": 10, "hold_out": True}
     await tour.post("/studio/command", **settings)
     for _ in range(POLLS_MAX):
         if (quote := await tour.post("/studio/quotes", **settings))["status"] != "working":
@@ -106,6 +106,9 @@ async def visit_runs(tour):
     await tour.get("/fine_tuning/jobs", tuning, f"{tuning}/events", f"{tuning}/checkpoints")
     assert (await tour.get("/studio/runs", "/studio/chat_models", f"{training}/curves", training))["claims"]
     await tour.post(f"{training}/draft")
+    await tour.post(f"{training}/evaluation")
+    await tour.post(f"{training}/evaluation/stop")
+    await tour.get(f"{training}/evaluation")
     export = await tour.post(f"{training}/exports")
     await tour.get(f"{training}/exports")
     await tour.http.delete(f"/studio/exports/{export['id']}")

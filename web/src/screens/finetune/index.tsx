@@ -146,7 +146,7 @@ function missingText(settings: Settings, preview: Preview): string {
 function Form({ settings, onEdit }: { settings: Settings; onEdit: (edit: (settings: Settings) => Settings) => void }) {
   const preview = usePreview(settings);
   const missing = missingText(settings, preview);
-  const quote = useQuote("finetune", settings, !missing);
+  const quote = useQuote("finetune", { ...settings, hold_out: true }, !missing);
   const errors = { ...errorsByField([preview.problem]), ...quote.errors };
   const validationFile = /^file-[0-9a-f]{24}$/.exec(textOf(settings.validation))?.[0];
   const change = (changes: Settings) => onEdit((current) => updated(current, changes));
@@ -166,13 +166,16 @@ function Form({ settings, onEdit }: { settings: Settings; onEdit: (edit: (settin
           errors={errors}
           onChange={change}
         />
-        <Card title="Settings" description="An empty field has its default.">
+        <Card
+          title="Settings"
+          description="An empty field has its default. From 200 distinct prompts on, up to a tenth are held out to test the result, unless Validation is 0. A smaller file is learnt whole."
+        >
           <SchemaForm
             kind="finetune"
             values={settings}
             onChange={(values) => onEdit(() => values)}
             first={FIRST_SETTINGS}
-            hidden={["model", "data", "columns", ...(validationFile ? ["validation"] : [])]}
+            hidden={["model", "data", "columns", "hold_out", ...(validationFile ? ["validation"] : [])]}
             errors={errors}
           />
         </Card>

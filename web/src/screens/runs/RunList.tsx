@@ -20,6 +20,7 @@ import {
 } from "../../ui";
 import { nodeLabel, runSubtitle, runState } from "./names";
 import { costText, NameCell, State, UnverifiedMark } from "./parts";
+import { QualityCell } from "./Quality";
 import { CompareBox, CompareButtons } from "./Selection";
 import type { RunRow } from "./types";
 
@@ -44,6 +45,7 @@ function columnsAt(nowMs: number, showsPrices: boolean): Column<RunRow>[] {
         </>
       ),
     },
+    { header: "Result", secondary: true, cell: (run) => <QualityCell quality={run.quality} /> },
     { header: "Loss", secondary: true, cell: (run) => <Sparkline points={run.trend} /> },
     {
       header: "Worker",

@@ -26,6 +26,7 @@ import {
   Stat,
   toast,
 } from "../../ui";
+import { Answers } from "./Answers";
 import { Checkpoints } from "./Checkpoints";
 import { Claims, Verdict } from "./Claims";
 import { CurvesCard } from "./CurvesCard";
@@ -35,6 +36,7 @@ import { JobFacts } from "./JobFacts";
 import { chartsOfRun } from "./metrics";
 import { nodeLabel, runSubtitle, runState } from "./names";
 import { Events, State } from "./parts";
+import { Quality } from "./Quality";
 import { RunActions } from "./RunActions";
 import { Settings } from "./Settings";
 import { TryModel } from "./TryModel";
@@ -67,7 +69,9 @@ function Summary({ run, curves, nowMs }: { run: Run; curves: Curves | undefined;
             hint={run.workers.length > 0 && `on ${run.workers.map(nodeLabel).join(", ")}`}
           />
           {lossStat("Last batch loss", curves?.loss?.values)}
-          {curves?.validation_loss && lossStat("Last validation loss", curves.validation_loss.values)}
+          {!run.quality.figures.length &&
+            curves?.validation_loss &&
+            lossStat("Last validation loss", curves.validation_loss.values)}
           <Stat
             label="Time"
             value={formatDuration(((run.ended_at_ms ?? nowMs) - run.created_at_ms) / 1000)}
@@ -201,6 +205,8 @@ export function RunPage({ id }: { id: string }) {
       actions={<RunActions run={run} node={node} onChange={reload} onExport={setExported} />}
     >
       <Loaded resource={resource}>{() => <Notices run={run} onChange={reload} />}</Loaded>
+      <Quality run={run} />
+      {run.result?.chat_model && <Answers key={run.id} run={run} />}
       {hasWork && <Summary run={run} curves={curves} nowMs={updatedAt ?? 0} />}
       <Split
         aside={

@@ -50,14 +50,18 @@ function lineOf(curves: Curves, name: string, label: string, color: number): Lin
   const curve = curves[name];
   if (!curve) return [];
   if (name.startsWith(VALIDATION)) return [{ label, color, curve, style: "sparse" }];
-  return [{ label, color, curve, style: name === "learning_rate" ? "exact" : "noisy" }];
+  // Workers report the step time as a mean, so it is not smoothed again.
+  return [{ label, color, curve, style: LAST_METRICS.includes(name) ? "exact" : "noisy" }];
 }
 
 export function chartsOfRun(curves: Curves): Chart[] {
   return baseMetrics([curves])
     .map((name) => ({
       title: metricTitle(name),
-      lines: [...lineOf(curves, name, "Training", 1), ...lineOf(curves, VALIDATION + name, "Validation", 2)],
+      lines: [
+        ...lineOf(curves, name, name === "batch_time_ms" ? "Mean of recent steps" : "Training", 1),
+        ...lineOf(curves, VALIDATION + name, "Validation", 2),
+      ],
     }))
     .filter((chart) => chart.lines.length);
 }

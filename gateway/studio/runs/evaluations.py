@@ -1,0 +1,152 @@
+"""Evaluates a training's adapter in the background, and keeps the last result in the run's record."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+import trio
+
+from ....client.evaluation.evaluator import CONCURRENCY_MAX, EvalSettings, Evaluation, Evaluator
+from ....client.evaluation.scoring import is_free_text, metric_for
+from ....client.limits import JOBS_LISTED_MAX
+from ....client.record.store import CASES_DOCUMENT, RunRecord
+from ....client.requester.offline import Offline
+from ....frontend.datasets.eval_cases import EvalCase
+from ....protocol.bounded_dict import BoundedDict
+from ....protocol.errors import CyxError, LocalError
+from ....protocol.inference import InferTask
+from ....protocol.units import JobId
+from ....scheduler.wire.supervision import plain_nursery, supervised
+from ...auth.keys import Key
+from ...capture.process import CaptureProcess
+from ...refusals import Refused
+from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from ...runs.sources import with_local_paths
+from ...runs.stored import KeyRuns
+from .catalogue import Training
+from .objects import EvaluationState
+from .outputs import find_output
+
+SCORES_DOCUMENT = "evaluation_scores"  # without the rows, for the list of runs
+_RESULT_DOCUMENT = "evaluation"
+_FREE_TEXT_CASES = 10  # Long responses take long, and are there to be read.
+
+
+class EvaluationFields(EvalSettings, frozen=True, kw_only=True):
+    """`data` is a source as in a run's settings. Without it, the run's held-out prompts are asked."""
+
+    data: str = ""
+
+
+@dataclass(slots=True)
+class _ActiveEvaluation:
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    ended: trio.Event = field(default_factory=trio.Event)
+    evaluator: Evaluator | None = None
+
+
+class Evaluations:
+    """The evaluations of all keys, at most one per training. `answer` routes a request and charges it to a key."""
+
+    def __init__(self, answer: Callable[[Key, InferenceRequest, ResponseStream], Awaitable[CompletedResponse]]) -> None:
+        self._answer = answer
+        self._active = dict[str, _ActiveEvaluation]()
+        self._errors = BoundedDict[str, str](JOBS_LISTED_MAX)
+        self._reading = trio.Lock()
+
+    def state(self, training: Training) -> EvaluationState:
+        record = training.record
+        active = self._active.get(training.id)
+        return EvaluationState(
+            prompts=0 if record is None else len(_held_out_cases(record)),
+            is_free=_has_test_funds(training),
+            is_active=active is not None,
+            progress=active.evaluator.progress if active and active.evaluator else 0.0,
+            error=self._errors.get(training.id, ""),
+            result=None if record is None else record.document(_RESULT_DOCUMENT, Evaluation),
+        )
+
+    def start(self, training: Training, fields: EvaluationFields) -> None:
+        """Start an evaluation. Raises LocalError."""
+        model = find_output(training, None, is_adapter=True).chat_model
+        fields.data_spec()
+        if training.id in self._active:
+            raise Refused(409, "is being evaluated", field="run_id", fix="wait, or stop the evaluation")
+        if training.record is None:
+            raise LocalError("has no record for the result", field="run_id", fix="use cyxnode eval")
+        if not (fields.data or _held_out_cases(training.record)):
+            raise LocalError("is needed, since the run has no held-out prompts", field="data", fix="give a file's id")
+        self._errors.pop(training.id, None)
+        self._active[training.id] = _ActiveEvaluation()
+        training.session.nursery.start_soon(supervised, JobId(b""), self._run, training, model, fields)
+
+    async def stop(self, training: Training) -> None:
+        if (active := self._active.get(training.id)) is not None:
+            active.scope.cancel()
+            await active.ended.wait()
+
+    async def _run(self, training: Training, model: str, fields: EvaluationFields) -> None:
+        active = self._active[training.id]
+        record = training.record
+        runs = training.runs
+        assert record is not None
+        try:
+            with active.scope:
+                if fields.data:
+                    active.evaluator = Evaluator(*await self._read(runs, fields), fields)
+                else:
+                    active.evaluator = Evaluator(_held_out_cases(record)[: fields.limit], [], fields)
+                result = await self._evaluate(runs.key, model, active.evaluator)
+                record.set_documents({_RESULT_DOCUMENT: result, SCORES_DOCUMENT: replace(result, rows=[])})
+            if active.scope.cancelled_caught:
+                self._errors[training.id] = "The evaluation was stopped."
+        except CyxError as error:
+            cause = runs.public_error(error, {"data": fields.data}) if isinstance(error, LocalError) else error
+            self._errors[training.id] = str(cause)
+        finally:
+            del self._active[training.id]
+            active.ended.set()
+            record.close()
+
+    async def _evaluate(self, key: Key, model: str, evaluator: Evaluator) -> Evaluation:
+        async def ask(name: str, task: InferTask) -> tuple[str, bool]:
+            stream = ResponseStream((), lambda text: None, charge=evaluator.charge)
+            response = await self._answer(key, InferenceRequest(name, task), stream)
+            return response.text, response.ended == "length"
+
+        for name, queue in (model, evaluator.tuned), (f"{model}:base", evaluator.base):
+            async with plain_nursery() as nursery:
+                for _ in range(CONCURRENCY_MAX):
+                    nursery.start_soon(queue.drain, partial(ask, name))
+        return evaluator.result()
+
+    async def _read(self, runs: KeyRuns, fields: EvaluationFields) -> tuple[list[EvalCase], list[str]]:
+        """Read a source in another process, since an upload may unpack to more than the gateway's memory."""
+        spec = await trio.to_thread.run_sync(with_local_paths, fields.data_spec().updated({"data": fields.data}), runs)
+        folder = runs.work_folder(f"evaluation-{secrets.token_hex(12)}")
+        async with self._reading:
+            cases, notes = await CaptureProcess(folder, lambda note: None).call_once("read_cases", spec, fields.limit)
+        uploads = runs.files.records
+        name = uploads.get(fields.data).filename if uploads.has(fields.data) else fields.data
+        return cases, [
+            f"the prompts are from {name}, and were not compared with the training data",
+            *map(runs.without_paths, notes),
+        ]
+
+
+def _has_test_funds(training: Training) -> bool:
+    """Return whether the connected network is a group's. It may differ from the one that the home has joined."""
+    try:
+        party = training.session.service.party
+        return party.policy.is_group
+    except Offline:
+        return False
+
+
+def _held_out_cases(record: RunRecord) -> list[EvalCase]:
+    cases = record.document(CASES_DOCUMENT, list[EvalCase]) or []
+    answers = [case.expected for case in cases]
+    return cases[:_FREE_TEXT_CASES] if cases and is_free_text(answers, metric_for(answers)) else cases

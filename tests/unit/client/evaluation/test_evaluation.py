@@ -1,0 +1,101 @@
+"""Reading, scoring and buying an evaluation, on simulated nodes in virtual time."""
+
+import pytest
+
+from commands import assert_one_line, in_process
+from cyxnode.client.chat.adapter_folder import read_adapter
+from cyxnode.client.evaluation.buying import buy_evaluation
+from cyxnode.client.evaluation.evaluate import evaluator_for
+from cyxnode.client.evaluation.scoring import compared_value, metric_for, score_of
+from cyxnode.client.requester.session import JobSession
+from cyxnode.protocol.errors import LocalError, PromptError, TransientError
+from cyxnode.scheduler.buyer.conversation import Conversation
+from cyxnode.scheduler.buyer.terms import JobTerms
+from scripted_hosts import run_threads_inline, save_adapter, scripted_hosts
+from talkers_world import talkers
+
+ROWS = [{"prompt": f"{'abcd'[number % 4]} {number}", "completion": "abcd"[number % 4]} for number in range(16)]
+
+
+async def evaluated(tuned, base, rows=ROWS):
+    evaluator = evaluator_for(rows)
+    for queue, model in (evaluator.tuned, tuned), (evaluator.base, base):
+
+        async def ask(task, model=model):
+            return model(task.prompts[0]), False
+
+        await queue.drain(ask)
+    return evaluator.result()
+
+
+def right(prompt):
+    return f" {prompt[0].upper()}.\n"
+
+
+def test_the_interval_is_wilsons():
+    score = score_of(81, 263)  # Newcombe (1998), table II
+    assert (round(score.low, 4), round(score.high, 4)) == (0.2553, 0.3662)
+
+
+def test_the_final_number_is_found_in_prose():
+    texts = {"3 + 4, so $1,200.00.": 1200, "10-3": 3, "it is -$5": -5, "1,2,3": 3, "about .5": 0.5, "none": None}
+    assert {text: compared_value(text, "number") for text in texts} == texts
+    assert metric_for(["2 * 9 = 18\n#### 18", "7", "The answer is 3."]) == "number"
+    assert metric_for(["Windows 11", "7"]) == "exact"
+
+
+async def test_the_verdict_compares_with_guessing_and_with_the_base():
+    good = await evaluated(right, str)
+    assert (good.is_good, good.tuned.accuracy, good.base.accuracy, good.guessing.accuracy) == (True, 1, 0, 0.25)
+    assert "no better than guessing" in (await evaluated(lambda _: "a", str)).verdict
+    assert "not clearly better than its base" in (await evaluated(right, right)).verdict
+    essays = [row | {"completion": f"Here is all about {row['prompt']}"} for row in ROWS]
+    assert (await evaluated(str, str, essays)).is_good is None
+
+
+async def test_a_prompt_that_exceeds_the_context_counts_as_wrong():
+    def tuned(prompt):
+        if prompt == "a 0":
+            raise PromptError("is too long", is_too_long=True)
+        return right(prompt)
+
+    result = await evaluated(tuned, str)
+    assert (result.tuned.correct, result.tuned.total) == (15, 16) and "context" in result.notes[0]
+
+
+def test_a_table_is_read_with_roles_and_checked_before_the_network_is_joined(tmp_path):
+    path = tmp_path / "a.csv"
+    path.write_text("Ticket,Team\nLost card,cards\nlost  CARD,cards\nHello,\nMy loan,loans\n")
+    columns = "Ticket=prompt,Team=answer"
+    evaluator = evaluator_for(path, columns=columns, skip_invalid=True)
+    assert sorted(task.prompts[0] for _, task in evaluator.tuned.pending) == ["Lost card", "My loan"]
+    command = ("eval", "mine", str(path), "--columns", columns)
+    assert "line 4" in in_process(tmp_path, *command).stderr
+    for field, value in ("metric", "number"), ("limit", "0"):
+        assert_one_line(in_process(tmp_path, *command, "--skip-invalid", f"--{field}", value), field, 2)
+
+
+@pytest.mark.slow
+async def test_both_models_answer_despite_a_failure_and_a_budget_holds(autojump_clock, tmp_path, monkeypatch, nursery):
+    run_threads_inline(monkeypatch)
+    failures = [TransientError("the worker is gone")]
+    ask = Conversation.ask
+
+    async def fail_once(conversation, task):
+        if failures:
+            raise failures.pop()
+        return await ask(conversation, task)
+
+    monkeypatch.setattr(Conversation, "ask", fail_once)
+    async with talkers(nodes=1) as world:
+        (host,) = scripted_hosts(world)
+        session = JobSession(world.service, nursery, tmp_path / "buyer")
+        adapter = read_adapter(save_adapter(tmp_path / "adapter"), "mine")
+        result = await buy_evaluation(session, adapter, evaluator_for(ROWS, max_tokens=2), JobTerms())
+        assert len(result.rows) == 16 and all(row.base and row.tuned for row in result.rows)
+        assert host.starts[0].model.adapter is not None and host.starts[-1].model.adapter is None
+        evaluator = evaluator_for(ROWS, max_tokens=2)
+        budget = result.cost_micro_cyx * 3 // 4
+        with pytest.raises(LocalError, match="budget"):
+            await buy_evaluation(session, adapter, evaluator, JobTerms(budget=budget))
+        assert 0 < evaluator.cost_micro_cyx <= budget

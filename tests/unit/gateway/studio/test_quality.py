@@ -1,0 +1,68 @@
+"""What a run's page says about its quality, and the evaluation of its held-out prompts."""
+
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+import trio
+
+from cyxnode.executor.data.columns import Columns
+from cyxnode.frontend.datasets.guessing import guessing_metrics
+from cyxnode.gateway.app import GatewayContext
+from cyxnode.gateway.studio.runs.quality import validation_quality
+from runs_world import run_with, runs_world, start_run
+
+
+def warnings_of(losses, guessing=None, best_step=None, **metrics):
+    validations = {step: {"loss": loss, **metrics} for step, loss in enumerate(losses)}
+    return " ".join(validation_quality(validations, guessing or {}, best_step, has_ended=True).warnings)
+
+
+def test_a_graph_is_compared_with_the_majority_class_or_the_mean():
+    train, validation = (Columns({"y": np.array(values)}) for values in ([1, 1, 4], 44 * [1] + 56 * [4]))
+    majority = guessing_metrics(train, validation, None)
+    assert majority == {"accuracy": 0.44, "targets": 100}
+    assert "no better than guessing" in warnings_of([269, 2], majority, accuracy=0.41)
+    assert "not clearly better" in warnings_of([269, 2], majority, accuracy=0.48)
+    assert warnings_of([269, 2], majority, accuracy=0.98) == warnings_of([269, 2], majority, accuracy=7) == ""
+    mean = guessing_metrics(train, validation, "mse")
+    assert mean["loss"] == pytest.approx(2.68)
+    assert "predicting the mean" in warnings_of([9, 3], mean) and not warnings_of([9, 1], mean)
+
+
+def test_overfitting_is_named_unless_the_best_step_is_the_result_or_the_rise_is_tiny():
+    assert "overfitting" in warnings_of([3, 1, 1.5])
+    assert warnings_of([3, 1, 1.5], best_step=1) == warnings_of([3, 0.001, 0.003]) == ""
+
+
+@pytest.mark.slow
+async def test_held_out_prompts_are_asked_on_request_and_the_result_is_kept(tmp_path, monkeypatch, autojump_clock):
+    requests = []
+
+    async def answer(context, key, request, stream):
+        requests.append(request)
+        await trio.sleep(1)
+        stream.charge(2)
+        return SimpleNamespace(text="?" if request.model.endswith(":base") else request.task.prompts[0], ended="end")
+
+    monkeypatch.setattr(GatewayContext, "answer", answer)
+    async with runs_world(tmp_path, monkeypatch) as world:
+        async with world.gateway() as http:
+            run = await run_with(http, await start_run(http, hold_out=True))
+            path = f"/studio/runs/{run['id']}/evaluation"
+            state = (await http.get(path)).json()
+            assert (state["prompts"], state["is_free"], requests) == (10, False, [])
+            assert (await http.post(path, json={}, headers={"x-api-key": world.keys.add("other")})).status_code == 404
+            await http.post(path, json={"data": str(tmp_path / "local.csv")})
+            await trio.sleep(1)
+            assert "is not a dataset source" in (await http.get(path)).json()["error"]
+            assert [(await http.post(path, json={})).status_code for _ in range(2)] == [202, 409]
+            await http.post(f"{path}/stop")
+            assert "stopped" in (await http.get(path)).json()["error"]
+            await http.post(path, json={})
+            await trio.sleep(7)  # One request at a time would take 20 seconds.
+        async with world.gateway() as http:
+            result = (await http.get(path)).json()["result"]
+            assert (len(result["rows"]), result["cost_micro_cyx"], result["is_good"]) == (10, 40, True)
+            figure = (await http.get("/studio/runs")).json()["data"][0]["quality"]["figures"][0]
+            assert (figure["before"], figure["after"], figure["guessing"]) == (0, 1, 0.1)
