@@ -71,13 +71,14 @@ class KeyModels:
             problem = f"{run.id} is {view_of(run, self.session).label}, and has no {missing}"
             raise Refused(404, problem, field="model", fix="see GET /v1/models")
         file = find_adapter(self.runs, file_id, "model")
-        if (adapter := self.stored.cache.get(file.id)) is None:
+        key = f"{file.id}:base" if name.is_base else file.id  # An NF4 base has weights of its own to store.
+        if (adapter := self.stored.cache.get(key)) is None:
             async with self.stored.lock:
-                if (adapter := self.stored.cache.get(file.id)) is None:
-                    adapter = await self.hosts.store(await trio.to_thread.run_sync(self._read, file))
+                if (adapter := self.stored.cache.get(key)) is None:
+                    adapter = await self.hosts.store(name.select(await trio.to_thread.run_sync(self._read, file)))
                     adapter = with_origin(adapter, self.session.job_index.lookup(run.jobs[-1] if run.jobs else ""))
-                    self.stored.cache.put(file.id, adapter)
-        return name.select(adapter)
+                    self.stored.cache.put(key, adapter)
+        return replace(adapter, name=name.text)
 
     def _read(self, file: File) -> HostedModel:
         try:
@@ -100,7 +101,7 @@ class KeyModels:
                 raise TransientError(f"job {job_log.name} has not delivered this adapter yet")
             adapter = await self.hosts.store(adapter)
             self.stored.cache.put(key, adapter)
-        return name.select(adapter)
+        return replace(adapter, name=name.text)
 
     def _finetunings(self) -> list[StoredRun]:
         return [run for run in self.runs.records.all() if run.kind == FinetuneSpec.kind]

@@ -1,5 +1,6 @@
 """What a run's page says about its quality, and the evaluation of its held-out prompts."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import numpy as np
@@ -9,8 +10,13 @@ import trio
 from cyxnode.executor.data.columns import Columns
 from cyxnode.frontend.datasets.guessing import guessing_metrics
 from cyxnode.gateway.app import GatewayContext
+from cyxnode.gateway.auth.keys import Keys
+from cyxnode.gateway.runs.adapters import store_adapter
+from cyxnode.gateway.runs.key_models import KeyModels, StoredAdapters
+from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
 from cyxnode.gateway.studio.runs.quality import validation_quality
 from runs_world import run_with, runs_world, start_run
+from scripted_hosts import save_adapter
 
 
 def warnings_of(losses, guessing=None, best_step=None, **metrics):
@@ -66,3 +72,23 @@ async def test_held_out_prompts_are_asked_on_request_and_the_result_is_kept(tmp_
             assert (len(result["rows"]), result["cost_micro_cyx"], result["is_good"]) == (10, 40, True)
             figure = (await http.get("/studio/runs")).json()["data"][0]["quality"]["figures"][0]
             assert (figure["before"], figure["after"], figure["guessing"]) == (0, 1, 0.1)
+
+
+async def test_the_base_of_an_nf4_run_is_stored_beside_its_adapter(tmp_path):
+    stored_weights = []
+
+    async def store(model):
+        stored_weights.append(model.weights)
+        return replace(model, weights=b"")
+
+    keys = Keys(tmp_path / "keys")
+    runs = KeyRuns(keys, keys.authenticate(keys.add("test")))
+    run = StoredRun(id=f"ftjob-{24 * 'a'}", created_at=0, kind="finetune", spec={"model": "me/Tiny"}, given=[])
+    runs.add(run)
+    folder = save_adapter(tmp_path / "adapter")
+    (folder / "base_quantization.json").write_text('{"quantize": "nf4", "precision": "float32"}')
+    runs.update(run.id, result_files=[store_adapter(folder, "mine", run, runs.files)])
+    session = SimpleNamespace(job_index=SimpleNamespace(lookup=lambda _: None))
+    models = KeyModels(runs, session, SimpleNamespace(store=store), StoredAdapters())
+    tuned, base, base_again = [await models.find(run.id + end, is_served=False) for end in ("", ":base", ":base")]
+    assert tuned.source != base.source == base_again.source and len(set(stored_weights)) == 2
