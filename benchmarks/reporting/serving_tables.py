@@ -53,6 +53,13 @@ TABLES = {
         Figure("Until the preview of 100,000 chats begins", "studio", "preview_s", "{:.2f} s", at_most=2),
         Figure("Drawing five runs of 100,000 steps", "studio", "curves_s", "{:.2f} s", at_most=1),
     ],
+    "editor": [
+        Figure(
+            "Palmer penguins: accuracy of the species", "editor", "penguins_accuracy_percent", "{:.1f} %", at_least=95
+        ),
+        Figure("Auto MPG: root mean squared error", "editor", "mpg_rmse", "{:.1f} mpg"),
+        Figure("Auto MPG: standard deviation of the training targets", "editor", "mpg_deviation", "{:.1f} mpg"),
+    ],
     "serving": [
         Figure(
             "Prompts that equal those of transformers",
