@@ -27,6 +27,7 @@ _HOMES = {
     "link_to_hub": "frontend.jobs.hub_model",
     "local_network": "client.local.context",
     "predict": "client.training.predict",
+    "push_to_hub": "client.training.hub_push",
     "train": "client.training.train",
     # Errors and warnings
     "ChainRejected": "protocol.errors",

@@ -25,6 +25,7 @@ from .client.requester.session import Balance as Balance
 from .client.requester.summary import JobSummary as JobSummary
 from .client.training.estimate import estimate as estimate
 from .client.training.finetune import finetune as finetune
+from .client.training.hub_push import push_to_hub as push_to_hub
 from .client.training.predict import Predictions as Predictions
 from .client.training.predict import predict as predict
 from .client.training.run import Run as Run
@@ -116,5 +117,6 @@ __all__ = [
     "link_to_hub",
     "local_network",
     "predict",
+    "push_to_hub",
     "train",
 ]

@@ -51,6 +51,7 @@ from .studio.graph_data import GraphProcesses
 from .studio.group import GroupContext
 from .studio.runs.evaluations import Evaluations
 from .studio.runs.routes import RunsScreen
+from .studio.setup.home_setup import HomeSetup
 from .studio.workspace import Workspaces
 from .tuning.legacy import migrate_tunings
 
@@ -66,6 +67,7 @@ class GatewayContext:
     budgets: Budgets
     session: JobSession
     answers: ResponseHistory = field(default_factory=ResponseHistory)
+    setup: HomeSetup | None = None
     _adapters: StoredAdapters = field(default_factory=StoredAdapters)
 
     @property
@@ -145,6 +147,7 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     suppliers: Suppliers = {
         **shared(runner, runs_screen, RunForms(runner), batch_runner, workspaces, chats, group, own_nodes),
         **shared(_home_reader(session), GraphProcesses()),
+        HomeSetup | None: lambda _: context.setup,
         Budgets: lambda _: context.budgets,
         ResponseHistory: lambda _: context.answers,
         Caches: lambda _: caches,

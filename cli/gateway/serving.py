@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from ...client.requester.session import JobSession
     from ...gateway.app import GatewayContext
+    from ...gateway.studio.setup.home_setup import HomeSetup
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +93,7 @@ async def build_app(
     *,
     no_key: bool = False,
     resume: bool = True,
+    setup: HomeSetup | None = None,
 ) -> tuple[ASGIApp, GatewayContext]:
     """Build the gateway of a session, to be served on `host`. `budget` is the maximum price of one conversation."""
     from ...client.requester.offline import OfflineSession
@@ -107,5 +109,5 @@ async def build_app(
     market = Market(service, sellers.only, options.prefer == "fastest", options.usd_per_cyx)
     budgets = Budgets(Keys(session.folder / FOLDER), options.daily_budget)
     router = Router(service, market, session.nursery, budget, partial(budgets.spend, budgets.gateway_account))
-    context = GatewayContext(market, router, budgets, session)
+    context = GatewayContext(market, router, budgets, session, setup=setup)
     return gateway_app(context, local=is_loopback(host), no_key=no_key, resume=resume), context

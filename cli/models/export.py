@@ -10,6 +10,7 @@ import click
 
 from ...common.text import plain
 from ...frontend.exporting import export as exporting
+from ...protocol.errors import LocalError
 
 
 @click.command()
@@ -22,9 +23,7 @@ from ...frontend.exporting import export as exporting
     show_default=True,
     help="A transformers folder, or a GGUF file with a Modelfile for Ollama beside it.",
 )
-@click.option(
-    "--output", type=click.Path(path_type=Path), required=True, help="New folder, or new file that ends in .gguf."
-)
+@click.option("--output", type=click.Path(path_type=Path), help="New folder, or new file that ends in .gguf.")
 @click.option(
     "--quantize",
     type=click.Choice(exporting.GGUF_TYPES, case_sensitive=False),
@@ -36,18 +35,39 @@ from ...frontend.exporting import export as exporting
     help="Type of the weights in a merged folder.  [default: that of the base model]",
 )
 @click.option("--base", metavar="MODEL", help="Repository or folder of the base model, if not the adapter's own.")
+@click.option(
+    "--push",
+    metavar="REPOSITORY",
+    help="Instead of merging, upload the adapter to Hugging Face with a model card and its receipt.",
+)
+@click.option("--public", is_flag=True, help="Let --push create or write to a public repository.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def export(
     adapter: Path,
     kind: Literal["merged", "gguf"],
-    output: Path,
+    output: Path | None,
     quantize: str | None,
     dtype: str | None,
     base: str | None,
+    push: str | None,
+    public: bool,
     as_json: bool,
 ) -> None:
     """Merge the LoRA adapter in the folder ADAPTER into its base model. This runs on your machine, downloads the base
     model's weights, and never overwrites a file."""
+    if push is not None:
+        if output or quantize or dtype or kind != "merged":
+            fix = "leave out --output, --format, --quantize and --dtype"
+            raise LocalError("uploads the adapter without merging it", field="push", fix=fix)
+        from ...client.training.hub_push import push_to_hub
+
+        url = push_to_hub(adapter, push, public=public, base=base)
+        click.echo(json.dumps({"url": url}) if as_json else f"pushed to {plain(url)}")
+        return
+    if public:
+        raise LocalError("is only for --push", field="public", fix="add --push REPOSITORY, or leave it out")
+    if output is None:
+        raise LocalError("is missing", field="output", fix="give --output PATH, or --push REPOSITORY")
     model = exporting.export(adapter, output, format=kind, quantize=quantize, dtype=dtype, base=base)
     if as_json:
         files = {"path": str(model.path), "modelfile": model.modelfile and str(model.modelfile)}

@@ -15,12 +15,16 @@ import trio
 from ...client.account import Account, find_account
 from ...client.compose import check_network
 from ...client.config import load_config
-from ...client.requester.offline import open_offline_session
+from ...client.network.admission import NotAMember
+from ...client.network.membership import joined_invite
+from ...client.requester.offline import OfflineSession, open_offline_session
 from ...client.requester.session import JobSession, open_session
 from ...common.http_server import serve_asgi, url_of
 from ...common.text import plain
 from ...gateway.server import LIMITS
-from ...protocol.errors import LocalError, TransientError
+from ...gateway.studio.setup.home_setup import HomeSetup
+from ...ledger.client.routes import token_of
+from ...protocol.errors import CyxError, LocalError, RpcRefused, TransientError, first_error
 from ...protocol.units import MicroCyx
 from ...scheduler.wire.supervision import plain_nursery
 from ..browser import has_browser, is_remote_shell, open_in_browser
@@ -34,8 +38,10 @@ from .sign_in import sign_in
 
 FIRST_CHECK_TIMEOUT_S = 5.0  # A PC that is switched off does not answer at all, and must not hold the page up.
 RECONNECT_INTERVAL_S = 3.0
+MEMBERSHIP_POLL_S = 0.5
 OTHER_SERVER_POLL_S = 0.2
 NO_NETWORK = "this home has not joined a network; run `cyxnode network join INVITE`, or `cyxnode studio --local`"
+REMOVED = "this home was removed from its group; ask for a new invite"
 _report = partial(click.echo, err=True)
 
 
@@ -63,9 +69,12 @@ class _Server:
     stop_scope: trio.CancelScope
     _listeners: list[trio.SocketListener] = field(default_factory=list)
     _has_greeted: bool = False
+    _is_stopping: bool = False
+    _setup: HomeSetup | None = None
 
     async def stop_at(self, stop: trio.Event) -> None:
         await stop.wait()
+        self._is_stopping = True
         self.stop_scope.cancel()
 
     async def run(self) -> None:
@@ -85,42 +94,71 @@ class _Server:
             record.publish(url_of(self._listeners))
             if self.options.local:
                 account = await stack.enter_async_context(open_local_network(self.options.profile, _report))
+                await self._serve_connected(account, trio.Event())
             else:
-                account = await self._wait_for_network(self.options.account)
-            async with open_session(account) as session:
-                self.stop_scope = session.nursery.cancel_scope
-                await self._start_gateway(session)
-                await trio.sleep_forever()
+                self._setup = HomeSetup(self.folder, self.nursery)
+                stack.push_async_callback(self._setup.aclose)
+                await self._follow_home(self._setup)
 
-    async def _wait_for_network(self, account: Account) -> Account:
+    async def _follow_home(self, setup: HomeSetup) -> None:
+        """Serve on the home's network, and go offline again when the home leaves it or is removed from it."""
+        account = self.options.account
+        setup.resume()
+        while True:
+            account = await self._wait_for_network(account, setup)
+            setup.has_network = True
+            setup.is_removed = False
+            setup.network_left = trio.Event()
+            try:
+                await self._serve_connected(account, setup.network_left)
+            except (CyxError, ExceptionGroup) as error:
+                if not isinstance(first_error(error), NotAMember):
+                    raise
+                setup.is_removed = True
+            if self._is_stopping:
+                return
+            self.stop_scope = self.nursery.cancel_scope
+            account = _with_joined_network(self.options.account)
+
+    async def _serve_connected(self, account: Account, network_left: trio.Event) -> None:
+        async with open_session(account) as session:
+            self.stop_scope = session.nursery.cancel_scope
+            await self._start_gateway(session)
+            await network_left.wait()
+            self.stop_scope.cancel()
+
+    async def _wait_for_network(self, account: Account, setup: HomeSetup) -> Account:
         """Serve the stored runs until the network answers, and return the account with which to join it."""
+        membership = _membership(setup.home)
         obstacle = "the network's chain does not answer"
         with trio.move_on_after(FIRST_CHECK_TIMEOUT_S):
-            obstacle = await _find_obstacle(account)
+            obstacle = REMOVED if setup.is_removed else await _find_obstacle(account, setup)
         if not obstacle:
             return account
         _report(f"warning: {obstacle}. The studio shows what is stored, and connects as soon as it can.")
-        profile = account.profile
-        settings = load_config(profile.home).network
         async with open_offline_session(account, obstacle) as session:
             await self._start_gateway(session)
-            while await _find_obstacle(account):
-                await trio.sleep(RECONNECT_INTERVAL_S)
-                if (new_settings := load_config(profile.home).network) != settings:
-                    settings = new_settings
-                    account = _with_joined_network(account)
+            while obstacle:
+                with trio.move_on_after(RECONNECT_INTERVAL_S):
+                    while _membership(setup.home) == membership:  # noqa: ASYNC110 -- other processes write the files
+                        await trio.sleep(MEMBERSHIP_POLL_S)
+                if (new_membership := _membership(setup.home)) != membership:
+                    membership = new_membership
+                    account = _with_joined_network(self.options.account)
+                    setup.is_removed = False
+                obstacle = await _find_obstacle(account, setup)
         return account
 
     async def _start_gateway(self, session: JobSession) -> None:
         """Serve for as long as a session lasts. It gets copies of the sockets, so the port stays open for the next."""
-        app, _ = await build_app(session, self.options, self.budget, HOST)
+        app, _ = await build_app(session, self.options, self.budget, HOST, setup=self._setup)
         listeners = [trio.SocketListener(listener.socket.dup()) for listener in self._listeners]
         session.nursery.start_soon(serve_asgi, app, listeners, LIMITS)
-        if self._has_greeted:
-            _report("connected to the network")
-        else:
+        if not self._has_greeted:
             self._has_greeted = True
             self.nursery.start_soon(self._greet, url_of(listeners))
+        elif not isinstance(session, OfflineSession):
+            _report("connected to the network")
 
     async def _greet(self, url: str) -> None:
         """Print the address and open the browser. Only a terminal gets the key, since other output may be logged."""
@@ -138,11 +176,26 @@ class _Server:
             await sign_in(link, open_in_browser)
 
 
-async def _find_obstacle(account: Account) -> str:
+def _membership(home: Path) -> object:
+    """Return a value that changes when the home joins or leaves a network, or gets a new invite."""
+    return load_config(home).network, joined_invite(home)
+
+
+async def _find_obstacle(account: Account, setup: HomeSetup) -> str:
     """Return why the network cannot be joined now, or "" if it can. Raises LocalError for a wrong setting."""
+    setup.has_network = bool(account.bootstrap.bootstrap)
+    if setup.is_unsettled:
+        return "its network is starting"
+    if setup.has_ended_trial and not setup.has_network:  # The peers in its journal are those of the trial.
+        return NO_NETWORK
+    is_private_chain = bool(token_of(account.profile.rpc))
+    if setup.is_removed and not is_private_chain:  # Only a private chain tells whether that still holds.
+        return REMOVED
     try:
         await check_network(account)
     except TransientError as error:
+        if isinstance(error, RpcRefused) and error.code == 401 and is_private_chain:
+            setup.is_removed = True
         return plain(str(error))
     except LocalError as error:
         if error.field != "bootstrap" or account.bootstrap.bootstrap:

@@ -310,6 +310,8 @@ def _errors_explained(name: str) -> Iterator[None]:
     except Exception as error:  # Each file format raises its own exception type.
         if isinstance(error.__cause__, GatedRepoError):
             raise no_access(name) from None
+        if "Repo id must" in str(error):
+            raise LocalError("cannot be loaded: it is not a model's name", field="model", fix=_MODEL_FIX) from None
         if "trust_remote_code" in str(error):
             fix = "use a model that transformers itself implements, or load it yourself and call cyxnode.train"
             raise LocalError("needs code from its repository, which is never run", field="model", fix=fix) from None

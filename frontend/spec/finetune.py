@@ -1,10 +1,12 @@
 """Declares the settings of a fine-tuning job."""
 
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, ClassVar
 
 from msgspec import UNSET, UnsetType
+from msgspec.structs import force_setattr
 
 from ...common.options import Heading
 from ...protocol.limits.compute import SEQUENCE_MAX
@@ -22,6 +24,10 @@ BETA = 0.1  # TRL's default.
 DPO_LEARNING_RATE = 1e-5  # Ten times TRL's default, which is meant for full fine-tuning.
 HOLD_OUT_PROMPTS_MIN = 200  # A smaller file needs all its rows, and a tenth of it would measure little.
 ALL_LINEAR = "all-linear"
+_MODEL_ADDRESS = re.compile(
+    r"(?:https?://)?(?:www\.)?(?:huggingface|hf)\.co/(?!datasets/|spaces/)(?P<name>\w[\w.-]*(?:/\w[\w.-]*)??)"
+    r"(?:/(?:tree|blob|resolve|commit)/(?P<revision>\w[\w.-]*)(?:/.*)?)?/?(?:[?#].*)?"
+)
 _STARTING_POINT = ("model", "adapter")
 _OBJECTIVE = ("data", "objective")
 _NEW_ADAPTER_ONLY: dict[str, Any] = {"group": Heading.LORA, "default_applies": lambda spec: not spec.adapter}
@@ -240,6 +246,14 @@ class FinetuneSpec(JobSpec, frozen=True, kw_only=True):
             follows=_OBJECTIVE,
         ),
     ] = UNSET
+
+    def __post_init__(self) -> None:
+        """Check the settings, and replace the address of a model's page by its name and revision."""
+        super().__post_init__()
+        if isinstance(self.model, str) and (address := _MODEL_ADDRESS.fullmatch(self.model)):
+            force_setattr(self, "model", address["name"])
+            if not self.revision and address["revision"] not in (None, "main"):
+                force_setattr(self, "revision", address["revision"])
 
     def _is_keyword(self, name: str) -> bool:
         return name == "trim_padding" or (name in JobSpec.__struct_fields__ and super()._is_keyword(name))

@@ -144,8 +144,12 @@ def test_a_home_without_a_network_opens_and_connects_once_it_has_joined(studio, 
         assert "has not joined a network" in laptop.http.post("/v1/runs", json={}).text
         assert laptop.http.get("/v1/studio/chat_models").json()["groups"] == []
         invite = studio.home / "network" / "local-studio.invite"
-        assert cyxnode(laptop.home, "network", "join", str(invite)).returncode == 0
+        assert laptop.http.get("/v1/studio/setup").json()["stage"] == "new"
+        pasted = invite.read_text().replace("\n", " ")
+        assert laptop.http.post("/v1/studio/setup/join", json={"invite": pasted}).is_success
         until(lambda: "connected to the network" in laptop.log.read_text() or laptop.process.poll(), "it has joined")
+        until(lambda: not laptop.http.get("/v1/studio/setup").json()["activity"], "the command has ended")
         assert laptop.http.get("/v1/network").is_success
+        assert laptop.http.get("/v1/studio/setup").json()["stage"] == "member"
         member = laptop.http.get("/v1/group").json()["own_home"]
     assert studio.http.delete(f"/v1/group/members/{member}").is_success

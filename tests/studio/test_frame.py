@@ -56,6 +56,11 @@ def test_signing_in_and_out(lone_studio, page):
     page.get_by_text("This key is not valid").wait_for()
 
     page.goto(f"{lone_studio.url}/#{lone_studio.key}")
+    page.get_by_role("button", name="Try it here").wait_for()
+    assert page.evaluate(FAINT_TEXTS) == []
+    page.get_by_label("Invite", exact=True).fill("Hello")
+    page.get_by_text("is not a cyxnode invite").wait_for()
+    page.get_by_role("link", name="Fine-tune").click()
     assert run_name(page).input_value() != "private"
     assert lone_studio.key not in page.evaluate("() => location.href")
     page.get_by_role("button", name="Use the dark theme").click()
@@ -72,12 +77,12 @@ def test_signing_in_and_out(lone_studio, page):
 
 
 def test_a_draft_outlives_the_tab_and_the_studio(lone_studio, page):
-    page.goto(lone_studio.link())
+    page.goto(lone_studio.link("/finetune"))
     run_name(page).fill("last-keystroke")
-    page = reopen(page, lone_studio.url)
+    page = reopen(page, f"{lone_studio.url}/#/finetune")
     assert run_name(page).input_value() == "last-keystroke"
-    page.get_by_text("No network", exact=True).first.wait_for()
-    assert page.locator(".app-connection").inner_text() == "Outage"
+    page.get_by_text("Choose where your models train", exact=True).first.wait_for()
+    assert page.locator(".app-connection").inner_text() == "Not set up"
 
     lone_studio.stop()
     try:
@@ -88,7 +93,7 @@ def test_a_draft_outlives_the_tab_and_the_studio(lone_studio, page):
         page = reopen(page, "about:blank")
     finally:
         lone_studio.start()
-    page.goto(lone_studio.url)
+    page.goto(f"{lone_studio.url}/#/finetune")
     assert run_name(page).input_value() == "while-stopped"
     wait_until_stored(lone_studio, "while-stopped")
 
@@ -101,7 +106,7 @@ def test_a_draft_outlives_the_tab_and_the_studio(lone_studio, page):
     page.context.set_offline(True)
     run_name(page).fill("earlier-edit")
     with strict_page(page.context.browser) as other_device:
-        other_device.goto(lone_studio.link())
+        other_device.goto(lone_studio.link("/finetune"))
         assert run_name(other_device).input_value() == "while-offline"
         run_name(other_device).fill("later-edit")
         wait_until_stored(lone_studio, "later-edit")
@@ -113,7 +118,7 @@ def test_a_refused_draft_is_reported_and_a_broken_one_can_be_discarded(lone_stud
     lone_studio.http.delete(DRAFT)
     lone_studio.http.put(DRAFT, json={"value": None, "edited_at_ms": 1})
     with pytest.raises(AssertionError, match="TypeError"), strict_page(page.context.browser) as broken_page:
-        broken_page.goto(lone_studio.link())
+        broken_page.goto(lone_studio.link("/finetune"))
         broken_page.get_by_role("button", name="Discard the draft").click()
         broken_page.get_by_role("button", name="Discard", exact=True).click()
         run_name(broken_page).wait_for()

@@ -1,12 +1,14 @@
 // Tells apart a server that does not answer from one that reports an outage of the network or the chain.
 
-import { useAccess, useOnline, useStatus } from "../api";
+import type { ReactNode } from "react";
+
+import { type Schemas, useAccess, useOnline, useStatus } from "../api";
 import { draftRefusal } from "../api/drafts";
 import { useStore } from "../api/store";
 import { Badge, Button, ErrorNotice, formatTime, LinkButton, Notice, Prose } from "../ui";
 import { useRoute } from "./router";
 
-export function ConnectionBadge() {
+export function ConnectionBadge({ isNew }: { isNew: boolean }) {
   const { data, error } = useStatus();
   if (!useOnline())
     return (
@@ -14,6 +16,7 @@ export function ConnectionBadge() {
         Offline
       </Badge>
     );
+  if (isNew) return <Badge dot>Not set up</Badge>;
   if (error)
     return (
       <Badge dot tone="warn">
@@ -33,7 +36,7 @@ export function ConnectionBadge() {
   );
 }
 
-export function Banners() {
+export function Banners({ setup, showsFirstScreen }: { setup?: Schemas["SetupState"]; showsFirstScreen: boolean }) {
   const { data, error, updatedAt, reload } = useStatus();
   const { canChange, seesAll } = useAccess();
   const refusal = useStore(draftRefusal);
@@ -55,10 +58,25 @@ export function Banners() {
       </Notice>
     );
   }
-  const outages = error ? [] : (data?.outages ?? []);
+  const setupLink = !showsFirstScreen && (
+    <LinkButton size="small" href="#/">
+      Get started
+    </LinkButton>
+  );
+  let setupNotice: ReactNode = null;
+  if (setup?.stage === "removed")
+    setupNotice = (
+      <Notice tone="warn" title="You were removed from the group" actions={setupLink}>
+        Your runs and chats are still here. To train again, ask for a new invite.
+      </Notice>
+    );
+  if (setup?.stage === "new")
+    setupNotice = setupLink && <Notice title="Choose where your models train" actions={setupLink} />;
+  const outages = error || setupNotice !== null || setup?.activity ? [] : (data?.outages ?? []);
   const fix = data?.network?.problems[0]?.fix;
   return (
     <>
+      {setupNotice}
       {error && !error.offline && <ErrorNotice error={error} title="The network's state is unknown" />}
       {outages.length > 0 && (
         <Notice

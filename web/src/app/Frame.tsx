@@ -6,6 +6,9 @@ import { signOut } from "../api/key";
 import { togglePrices } from "../api/prices";
 import { StatusContext, type Status, useStatus, useStatusPoll } from "../api/status";
 import { useStore } from "../api/store";
+import { FirstScreen } from "../screens/setup/FirstScreen";
+import { SetupProgress } from "../screens/setup/parts";
+import { useSetup } from "../screens/setup/useSetup";
 import { Button, ConfirmDialog, formatCount, formatCyx, IconButton, useTheme } from "../ui";
 import { toggleTheme } from "../ui/theme";
 import { toastText } from "../ui/toast";
@@ -22,6 +25,9 @@ export function Frame() {
   const status = useStatusPoll();
   const mainRef = useRef<HTMLElement>(null);
   const screen = findScreen(route.screen, !canChange);
+  const setupProps = useSetup();
+  const stage = setupProps?.setup.stage;
+  const showsFirstScreen = (stage === "new" || stage === "removed") && ["", "group"].includes(route.screen);
   const report = status.error ? undefined : status.data;
   // A chat's contract stays open for minutes after its last reply.
   const activeJobs = report?.jobs.filter((job) => job.active && job.kind !== "converse");
@@ -64,11 +70,16 @@ export function Frame() {
             </a>
           ))}
         </nav>
-        <Session />
+        <Session isNew={stage === "new"} />
         <div className="app-content">
-          <Banners />
+          <Banners setup={setupProps?.setup} showsFirstScreen={showsFirstScreen} />
+          {setupProps && <SetupProgress {...setupProps} />}
           <main ref={mainRef} tabIndex={-1}>
-            <ScreenView key={screen?.name} screen={screen} />
+            {setupProps && showsFirstScreen ? (
+              <FirstScreen {...setupProps} />
+            ) : (
+              <ScreenView key={screen?.name} screen={screen} />
+            )}
           </main>
         </div>
         <div className="app-toast" aria-live="polite">
@@ -84,7 +95,7 @@ function earnedToday(report: Status | undefined): string {
   return `${formatCyx(report.earnings.today.earned_micro_cyx)} today`;
 }
 
-function Session() {
+function Session({ isNew }: { isNew: boolean }) {
   const showsPrices = useShowsPrices();
   const { isOwner, canChange, keyName } = useAccess();
   const isGroup = useStatus().data?.shows_prices === false;
@@ -94,7 +105,7 @@ function Session() {
   return (
     <footer className="app-session">
       <div className="app-connection" role="status" aria-label="Connection">
-        <ConnectionBadge />
+        <ConnectionBadge isNew={isNew} />
       </div>
       <a className="app-licenses muted small" href="/licenses.txt" target="_blank">
         Licences

@@ -11,7 +11,8 @@ from cyxnode.dashboard.web import dashboard_routes, loopback_app
 from cyxnode.gateway.app import gateway
 from cyxnode.gateway.batches.internal_request import post_internally
 from cyxnode.gateway.routes.declaration import declared_in
-from cyxnode.gateway.studio import group
+from cyxnode.gateway.studio import group, hub
+from cyxnode.gateway.studio.setup import routes as setup
 from gateway_world import opened_with_stopped_clock
 
 PUBLIC_PATHS = {"/", "/api/version", "/openapi.json", "/assets/x", "/licenses.txt", "/v1/studio/access"}
@@ -30,7 +31,7 @@ def requests_of(routes):
 
 
 def group_requests(app):
-    paths = {declaration.path for declaration in declared_in([group])}
+    paths = {declaration.path for declaration in declared_in([group, hub, setup])}
     return requests_of(route for route in inner_app(app).routes if route.path in paths or "/group" in route.path)
 
 

@@ -1,8 +1,10 @@
-/** Chooses the base model, from the suggestions or by its name. */
+/** Chooses the base model, from the suggestions, by a search, or by its name or address. */
 
-import { useAccess } from "../../api";
+import { useAccess, useResource } from "../../api";
+import { HubToken } from "../../forms/HubToken";
 import { useFormDescription } from "../../forms/schema";
-import { Badge, Button, Card, formatCount, Row, Stack } from "../../ui";
+import { Badge, Button, Card, ErrorNotice, formatCount, Row, Stack } from "../../ui";
+import { ModelFit, SearchResults } from "./ModelSearch";
 import { NameField } from "./NameField";
 import type { Preview } from "./preview";
 
@@ -15,8 +17,14 @@ interface Props {
 
 export function ModelCard({ model, preview, error, onChange }: Props) {
   const suggestions = useFormDescription().data?.models ?? [];
-  const { seesAll } = useAccess();
+  const { seesAll, isOwner } = useAccess();
   const report = preview.report;
+  const name = /\b(?:huggingface|hf)\.co\/([\w.-]+\/[\w.-]+)/.exec(model)?.[1] ?? model;
+  const search = useResource(isOwner && model ? "/v1/studio/hub/models" : null, { query: { search: name } });
+  const results = search.data?.data ?? [];
+  const chosen = results.find(({ id }) => id === name);
+  const showsResults = !report && !chosen && results.length > 0;
+  const needsToken = isOwner && !showsResults && /gated|private|hf auth login/.test(error ?? "");
   return (
     <Card title="Model">
       <Stack gap={3}>
@@ -30,12 +38,16 @@ export function ModelCard({ model, preview, error, onChange }: Props) {
         </div>
         <NameField
           label="Base model"
-          placeholder="owner/name"
+          placeholder={isOwner ? "Search, or paste a name or an address" : "owner/name"}
           value={model}
-          error={error}
+          error={showsResults ? undefined : error}
           onChange={onChange}
           commitsWhenIdle
         />
+        {showsResults && <SearchResults models={results} onChoose={onChange} />}
+        {chosen && <ModelFit model={chosen} />}
+        {error && !model.includes("/") && <ErrorNotice error={search.error} onRetry={search.reload} />}
+        {needsToken && <HubToken onSaved={preview.retry} />}
         <div className="finetune-model-state" role="status">
           {report ? (
             <Row gap={2}>
@@ -46,7 +58,8 @@ export function ModelCard({ model, preview, error, onChange }: Props) {
               </Badge>
             </Row>
           ) : preview.problem ? (
-            error && (
+            error &&
+            !showsResults && (
               <Button size="small" onClick={preview.retry}>
                 Try again
               </Button>

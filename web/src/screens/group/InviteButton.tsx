@@ -111,7 +111,8 @@ function Steps({ invite }: { invite: Invite }) {
       </li>
       <li>
         <p>
-          <strong>Your friend joins</strong>, either to share a GPU:
+          <strong>Your friend joins</strong> by dropping it on the studio's first screen, or in a terminal, either to
+          share a GPU:
         </p>
         <CodeBlock text={invite.sell_command} label="Command to sell compute" />
         <p>or only to train and chat:</p>

@@ -1,6 +1,7 @@
 import { useAccess, useResource, useStatus } from "../../api";
 import { navigate, useRoute } from "../../app/router";
 import { ErrorNotice, Loaded, Notice, Page, Prose, Stack, Tabs } from "../../ui";
+import { MachineCard } from "../setup/MachineCard";
 import { ChecksTab } from "./ChecksTab";
 import { EarningsTab } from "./EarningsTab";
 import { GatewayTab } from "./GatewayTab";
@@ -35,6 +36,7 @@ export default function GroupScreen() {
     >
       <Stack>
         <OwnerOnly />
+        <MachineCard />
         {!status.error && <ErrorNotice error={group.error} onRetry={group.reload} />}
         <Loaded resource={status}>{(data) => <GroupTabs status={data} controls={controls} />}</Loaded>
       </Stack>

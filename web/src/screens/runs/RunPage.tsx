@@ -32,6 +32,7 @@ import { Claims, Verdict } from "./Claims";
 import { CurvesCard } from "./CurvesCard";
 import { DecisionNotice } from "./Decisions";
 import { ExportDialog, Exports } from "./Exports";
+import { HubPush } from "./HubPush";
 import { JobFacts } from "./JobFacts";
 import { chartsOfRun } from "./metrics";
 import { nodeLabel, runSubtitle, runState } from "./names";
@@ -230,6 +231,7 @@ export function RunPage({ id }: { id: string }) {
             <Checkpoints run={run} curves={curves} onExport={setExported} />
           </>
         )}
+        {hasExports && run.result && run.actions.includes("export") && <HubPush key={id} id={id} />}
         <History run={run} />
       </Split>
       {exported && (

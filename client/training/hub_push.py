@@ -1,0 +1,130 @@
+"""Uploads a LoRA adapter to Hugging Face, with a model card and its receipts. This needs no torch."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import warnings
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from ...common.files import default_home, read_or_map
+from ...frontend.finetuning.adapter_files import GENERATION_CONFIG, TOKENIZER_CONFIG, adapter_files
+from ...frontend.finetuning.settings import CONFIG, LIMITATIONS_FILE, WEIGHTS
+from ...frontend.hub_account import hub_api
+from ...frontend.readers.prompting import PROMPTING_FILE
+from ...protocol.errors import LocalError
+from ...protocol.hub import REPOSITORY_PATTERN
+from ..requester.adapter import peft_weights
+from ..requester.locations import RESULTS_FOLDER
+
+_RECEIPT_SUFFIX = ".receipt.json"
+_BASE_KEY = "base_model_name_or_path"
+_ADAPTER_FIX = "give the folder that `cyxnode finetune` wrote"
+
+
+def push_to_hub(
+    adapter: str | os.PathLike[str], repository: str, *, public: bool = False, base: str | None = None
+) -> str:
+    """Upload an adapter's folder to Hugging Face with a model card and its receipt, and return the repository's URL.
+
+    A new repository is private, and an existing public one is refused, unless `public` is set. `base` names the base
+    model on the hub, for an adapter that was trained from a local folder. Raises LocalError.
+    """
+    folder = Path(adapter).expanduser().absolute()
+    try:
+        files = {name: (folder / name).read_bytes() for name in {CONFIG, WEIGHTS, *adapter_files(folder)}}
+    except OSError as error:
+        raise LocalError(f"{error.filename}: {error.strerror}", field="adapter", fix=_ADAPTER_FIX) from None
+    receipts = _find_receipts(folder, files[WEIGHTS])
+    url = push_adapter(files, receipts, repository, public=public, base=base)
+    if not receipts:
+        text = f"pushed without a receipt: no job's result beside the adapter or in {default_home()} has its weights"
+        warnings.warn_explicit(text, UserWarning, "cyxnode", 0)
+    return url
+
+
+def push_adapter(
+    files: Mapping[str, bytes], receipts: Sequence[Path], repository: str, *, public: bool, base: str | None = None
+) -> str:
+    """Upload an adapter's files and receipts in one commit, and return the repository's URL. Raises LocalError."""
+    if not re.match(REPOSITORY_PATTERN, repository):
+        raise LocalError("is not a repository's name", field="repository", fix="give NAME or OWNER/NAME")
+    if base and not _is_hub_name(base):
+        raise LocalError("is not a model on Hugging Face", field="base", fix="give OWNER/NAME")
+    uploads = _without_private_details(files, base)
+    with hub_api("repository") as api:
+        from huggingface_hub import CommitOperationAdd
+
+        uploads |= {path.name: path.read_bytes() for path in receipts}
+        url = api.create_repo(repository, private=not public, exist_ok=True)
+        if not (public or api.model_info(url.repo_id).private):
+            fix = "choose another name, or ask for a public push (--public)"
+            raise LocalError(f"{url.repo_id} exists and is public", field="repository", fix=fix)
+        uploads["README.md"] = _model_card(url.repo_id, json.loads(uploads[CONFIG]), receipts).encode()
+        operations = [CommitOperationAdd(name, content) for name, content in sorted(uploads.items())]
+        api.create_commit(url.repo_id, operations, commit_message="Upload a LoRA adapter")
+    return str(url)
+
+
+def _find_receipts(folder: Path, weights: bytes) -> list[Path]:
+    """Return the receipt of the job whose result has these weights, since a folder may hold those of other jobs."""
+    for results in (folder, folder.parent, *default_home().glob(f"*/{RESULTS_FOLDER}")):
+        for receipt in results.glob(f"*{_RECEIPT_SUFFIX}"):
+            result = receipt.with_name(receipt.name.removesuffix(_RECEIPT_SUFFIX) + ".safetensors")
+            # Other jobs may have no weights, or those of a whole model.
+            with suppress(OSError, LocalError), warnings.catch_warnings(action="ignore"):
+                if peft_weights(read_or_map(result)) == weights:
+                    return [receipt]
+    return []
+
+
+def _without_private_details(files: Mapping[str, bytes], base: str | None) -> dict[str, bytes]:
+    """Remove local paths, and the tool definitions and template texts that were taken from the training data."""
+    uploads = {name: content for name, content in files.items() if name != LIMITATIONS_FILE}  # It quotes errors.
+    for name in files.keys() & {CONFIG, TOKENIZER_CONFIG, GENERATION_CONFIG, PROMPTING_FILE}:
+        try:
+            original = msgspec.json.decode(files[name], type=dict[str, Any])
+        except ValueError as error:
+            raise LocalError(f"{name} is invalid: {error}", field="adapter", fix=_ADAPTER_FIX) from None
+        document = {key: value for key, value in original.items() if not key.endswith(("_path", "_file", "_dir"))}
+        if name == CONFIG:
+            own_base = original.get(_BASE_KEY)
+            document[_BASE_KEY] = base or (own_base if _is_hub_name(own_base) else None)
+            if document[_BASE_KEY] != own_base:
+                document["revision"] = None
+        if name == PROMPTING_FILE:
+            arguments = document.get("template_arguments", {})
+            switches = {key: value for key, value in arguments.items() if isinstance(value, bool)}
+            document |= {"tools": [], "template_arguments": switches}
+        uploads[name] = json.dumps(document, indent=2).encode()
+    return uploads
+
+
+def _is_hub_name(name: object) -> bool:
+    return isinstance(name, str) and bool(re.match(REPOSITORY_PATTERN, name)) and not os.path.lexists(name)
+
+
+def _model_card(repository: str, config: Mapping[str, Any], receipts: Sequence[Path]) -> str:
+    base = config[_BASE_KEY]
+    metadata = "library_name: peft\npipeline_tag: text-generation\ntags: [lora, cyxnode]\n"
+    if base:
+        metadata += f'base_model: "{base}"\n'
+    sections = [
+        f"---\n{metadata}---",
+        f"# {repository}",
+        f"A LoRA adapter of rank {config.get('r')} for {base or 'a local model'}, whose licence also applies.",
+    ]
+    if base:
+        loading = f'model = AutoPeftModelForCausalLM.from_pretrained("{repository}")'
+        sections.append(f"```python\nfrom peft import AutoPeftModelForCausalLM\n\n{loading}\n```")
+    if receipts:
+        commands = "\n".join(f"cyxnode receipt verify {path.name}" for path in receipts)
+        text = "It was trained on a cyxnode network. A receipt says who computed it, and whether jurors verified that:"
+        sections += ["## Receipt", text, f"```sh\n{commands}\n```"]
+    return "\n\n".join(sections) + "\n"

@@ -1,0 +1,102 @@
+"""Uses Hugging Face's API with the user's account: searches its models, and stores the token."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+from msgspec import Struct
+
+from ..common.files import write_atomically
+from ..common.hints import extra_command
+from ..common.proxies import route_hugging_face
+from ..protocol.causes import cause_of
+from ..protocol.errors import LocalError
+
+RESULTS_MAX = 8
+_SEARCH = re.compile(r"\w[\w .-]{0,95}(/[\w.-]{0,96})?")
+# A rule of thumb for LoRA on short examples: the frozen weights, and a margin for activations and the runtime.
+_BF16_BYTES_PER_PARAMETER = 2.3
+_NF4_BYTES_PER_PARAMETER = 0.9
+_OVERHEAD_MB = 1_500
+
+
+class FoundModel(Struct, kw_only=True):
+    """A search result, with the estimated GPU memory for fine-tuning. Sizes that the hub does not give are 0."""
+
+    id: str
+    is_gated: bool
+    parameters: int
+    memory_mb: int
+    quantized_memory_mb: int
+
+
+@contextmanager
+def hub_api(field: str) -> Iterator[Any]:
+    """Yield an `HfApi`, and turn its failures into a LocalError for the token or for `field`."""
+    if find_spec("huggingface_hub") is None:
+        raise LocalError("needs the extra finetune", field=field, fix=extra_command("finetune"))
+    from huggingface_hub import HfApi, errors
+
+    route_hugging_face()
+    try:
+        yield HfApi()
+    except (errors.HTTPError, OSError, ValueError, RuntimeError) as error:  # The last wraps a failed upload.
+        status = getattr(getattr(error, "response", None), "status_code", 0)
+        if status in (401, 403):
+            fix = "give a valid one to the studio or to `hf auth login`; a push needs write access to the repository"
+            raise LocalError("is missing, or Hugging Face has refused it", field="token", fix=fix) from None
+        cause = f"status {status}" if status else cause_of(error)
+        fix = "check it and the connection, and try again"
+        raise LocalError(f"the request to Hugging Face has failed: {cause}", field=field, fix=fix) from None
+
+
+def search_models(text: str) -> list[FoundModel]:
+    """Return the most downloaded language models that match. A local path is never sent. Raises LocalError."""
+    if not _SEARCH.fullmatch(text) or os.path.lexists(text):
+        return []
+    with hub_api("search") as api:
+        models = api.list_models(
+            search=text,
+            filter="safetensors",
+            pipeline_tag="text-generation",
+            sort="downloads",
+            limit=RESULTS_MAX,
+            expand=["gated", "safetensors"],
+        )
+        return [_found_model(model) for model in models]
+
+
+def _found_model(model: Any) -> FoundModel:
+    parameters = model.safetensors.total if model.safetensors else 0
+    return FoundModel(
+        id=model.id,
+        is_gated=bool(model.gated),
+        parameters=parameters,
+        memory_mb=parameters and round(parameters * _BF16_BYTES_PER_PARAMETER / 1e6) + _OVERHEAD_MB,
+        quantized_memory_mb=parameters and round(parameters * _NF4_BYTES_PER_PARAMETER / 1e6) + _OVERHEAD_MB,
+    )
+
+
+def save_token(token: str) -> str:
+    """Check a token, store it where Hugging Face's libraries read it, and return its user. Raises LocalError."""
+    if not re.fullmatch(r"[\w.-]+", token, re.ASCII):  # An HTTP library would quote an invalid header in its error.
+        raise LocalError("is not an access token", field="token", fix="copy it again; it begins with hf_")
+    for variable in filter(os.environ.get, ("HF_TOKEN", "HUGGING_FACE_HUB_TOKEN")):
+        raise LocalError(f"{variable} would override it", field="token", fix="start the studio without that variable")
+    with hub_api("token") as api:
+        user = str(api.whoami(token)["name"])
+    from huggingface_hub import constants
+
+    path = Path(constants.HF_TOKEN_PATH)
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_atomically(path, token.encode(), mode=0o600)
+    except OSError as error:
+        raise LocalError(f"{path}: {error.strerror}", field="token", fix="check the folder's owner and mode") from None
+    return user

@@ -1,0 +1,74 @@
+"""The routes that search Hugging Face, store its token and push adapters. Only an owner key reaches them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import trio
+from msgspec import Struct
+from starlette.requests import Request
+
+from ...client.training.hub_push import push_adapter
+from ...frontend.hub_account import FoundModel, save_token, search_models
+from ..routes.body import Body
+from ..routes.declaration import OwnerOnly, route
+from .runs.outputs import find_output
+from .runs.routes import RunsScreen
+
+
+class ModelQuery(Struct, kw_only=True):
+    search: str = ""
+
+
+class FoundModels(Struct, kw_only=True):
+    data: list[FoundModel]
+
+
+class HubTokenFields(Struct, kw_only=True):
+    token: str
+
+
+class HubAccount(Struct, kw_only=True):
+    user: str
+
+
+class PushFields(Struct, kw_only=True):
+    repository: str
+    public: bool = False
+
+
+class PushedAdapter(Struct, kw_only=True):
+    url: str
+
+
+_PUSH = Body(PushFields, max_bytes=4_096)
+_OWNER = OwnerOnly("may not use the owner's Hugging Face account", "use the key that `cyxnode studio` prints")
+_TOKEN = Body(HubTokenFields, max_bytes=4_096)
+
+
+@route("GET", "/v1/studio/hub/models", access=_OWNER, private=True)
+async def search_hub(query: ModelQuery) -> FoundModels:
+    """Search Hugging Face for language models, and estimate the memory that fine-tuning each needs."""
+    return FoundModels(data=await trio.to_thread.run_sync(search_models, query.search, abandon_on_cancel=True))
+
+
+@route("PUT", "/v1/studio/hub/token", _TOKEN, access=_OWNER, private=True)
+async def set_hub_token(request: Request) -> HubAccount:
+    """Log this machine's user in to Hugging Face. No route returns the token."""
+    token = (await _TOKEN.read(request)).token.strip()
+    return HubAccount(user=await trio.to_thread.run_sync(save_token, token, abandon_on_cancel=True))
+
+
+@route("POST", "/v1/studio/runs/{name}/push", _PUSH, access=_OWNER, private=True)
+async def push_run(screen: RunsScreen, request: Request) -> PushedAdapter:
+    """Upload a training's adapter to Hugging Face, with a model card and the receipts of its jobs."""
+    training = screen.find(request)
+    fields = await _PUSH.read(request)
+    adapter = find_output(training, None, is_adapter=True)
+    job_files = map(screen.session.job_index.results, training.job_logs)
+    receipts = [Path(files["receipt"]) for files in job_files if "receipt" in files]
+
+    def push() -> str:
+        return push_adapter(adapter.adapter_files(), receipts, fields.repository, public=fields.public)
+
+    return PushedAdapter(url=await trio.to_thread.run_sync(push, abandon_on_cancel=True))

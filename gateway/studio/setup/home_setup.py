@@ -1,0 +1,174 @@
+"""Carries out the first screen's choices by running cyxnode's own commands, and restores them after a restart."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Literal
+
+import msgspec
+import trio
+
+from ....client.local.processes import ChildFailed, ChildProcess, isolated_environment, last_error, open_child
+from ....common.command_failure import logged_failure
+from ....common.files import move_durably, write_atomically
+from ....node.network import local
+from ....node.network.state import NetworkFolder
+from ....node.process import NodeProcess
+from ....protocol.errors import CyxError
+from ....protocol.problems import Problem
+from ...refusals import Refused
+
+Role = Literal["trial", "network", "node"]
+_TRIAL_NODE = "studio-trial"
+_TRIAL_OPTIONS = ("--name", _TRIAL_NODE, "--display-name", "Local worker", "--allow-battery", "--instructions", "auto")
+_COMMANDS: dict[Role, tuple[str, ...]] = {  # in the order in which they start
+    "trial": ("up", "--local", "--skip-checks", *_TRIAL_OPTIONS),
+    "network": ("network", "create"),
+    "node": ("up", "--name", "node"),  # Without --yes, it never stakes anything but a group's test money.
+}
+_ROLES_FILE = "studio-roles.json"
+
+
+class HomeSetup:
+    """Owns the processes that run for as long as the studio does. `folder` is that of the studio's identity.
+
+    A change of network replaces the gateway and ends its requests. So changes run in the background, one at a time,
+    and the page polls `activity` and `failure`. The studio's server keeps `has_network` and `is_removed` up to date.
+    """
+
+    def __init__(self, folder: Path, nursery: trio.Nursery) -> None:
+        self.folder = folder.absolute()
+        self.home = self.folder.parent
+        self.activity = ""
+        self.has_network = True
+        self.is_removed = False
+        self.network_left = trio.Event()
+        self.roles = set[Role]()
+        self._failure = ""
+        # Between trials, their node is kept where the dashboard does not report it as down.
+        self._idle_trial_node = self.folder / _TRIAL_NODE
+        self._nursery = nursery
+        self._children: dict[Role, tuple[ChildProcess, AsyncExitStack]] = {}
+
+    @property
+    def failure(self) -> str:
+        """Why the last change failed or a process has crashed, or an empty text."""
+        for child, _ in self._children.values():
+            if child.process.poll() and not (self._failure or self.activity):
+                return last_error(child.log).after(f"the {child.name} has stopped").text
+        return self._failure
+
+    @property
+    def is_unsettled(self) -> bool:
+        """Whether the home's settings may be those of a trial that is not running yet, or no longer."""
+        return bool(self.activity) and local.other_network(self.home) is None
+
+    @property
+    def has_ended_trial(self) -> bool:
+        return self._idle_trial_node.exists()
+
+    def is_running(self, role: Role) -> bool:
+        """Return whether any process has this role, also one that a terminal or systemd has started."""
+        if role == "node":
+            return NodeProcess(self.home / "node").find() is not None
+        return local.is_running(self.home) if role == "trial" else NetworkFolder.of(self.home).is_running()
+
+    def begin(self, activity: str, change: Callable[[], Awaitable[None]]) -> None:
+        """Start a change in the background. Raises LocalError while another is in progress."""
+
+        async def apply() -> None:
+            try:
+                await change()
+            except (CyxError, OSError) as error:
+                self._failure = str(error)
+            finally:
+                self.activity = ""
+
+        if self.activity:
+            raise Refused(409, "another change is in progress", field="setup", fix="wait until it has ended")
+        self.activity = activity
+        self._failure = ""
+        self._nursery.start_soon(apply)
+
+    def resume(self) -> None:
+        """Start the processes that were chosen before the studio last stopped."""
+
+        async def start_all() -> None:
+            for role in _COMMANDS:
+                if role in self.roles:
+                    await self.start(role)
+
+        try:
+            self.roles = msgspec.json.decode((self.folder / _ROLES_FILE).read_bytes(), type=set[Role])
+        except FileNotFoundError:
+            return
+        except (OSError, ValueError) as error:
+            self._failure = Problem.with_fix(f"{_ROLES_FILE} cannot be read: {error}", "choose again").text
+        if local.other_network(self.home) is not None:  # It was joined in a terminal since.
+            self.roles.discard("trial")
+        if self.roles:
+            self.begin("Starting what ran here before", start_all)
+
+    async def start(self, role: Role, *options: str) -> None:
+        if not self.is_running(role):
+            await self._end_child(role)
+            if role == "trial" and self._idle_trial_node.exists():
+                move_durably(self._idle_trial_node, self.home / _TRIAL_NODE)
+            stack = AsyncExitStack()
+            child = await stack.enter_async_context(open_child(role, [*_COMMANDS[role], *options], self.home))
+            self._children[role] = (child, stack)
+        self._save(self.roles | {role})
+
+    async def stop_sharing(self) -> None:
+        self._save(self.roles - {"node"})
+        await self._run("down", "--name", "node")
+        await self._end_child("node")
+
+    async def end_trial(self) -> None:
+        self._save(self.roles - {"trial"})
+        await self._end_child("trial")
+        self.network_left.set()
+        if (self.home / _TRIAL_NODE).exists() and not self.is_running("trial"):
+            move_durably(self.home / _TRIAL_NODE, self._idle_trial_node)
+
+    async def join(self, invite: bytes, display_name: str, *, share: bool) -> None:
+        with TemporaryDirectory(dir=self.folder) as folder:
+            path = Path(folder, "pasted.invite")
+            write_atomically(path, invite, mode=0o600)
+            switch = ["--switch"] if self.is_removed or self.has_ended_trial else []
+            await self._run("network", "join", str(path), f"--display-name={display_name}", *switch)
+        self.is_removed = False
+        if share:
+            await self.start("node")
+
+    async def aclose(self) -> None:
+        for role in reversed(_COMMANDS):
+            await self._end_child(role)
+
+    async def _end_child(self, role: Role) -> None:
+        if role in self._children:
+            _, stack = self._children.pop(role)
+            await stack.aclose()
+        if role == "trial" and (self.home / _TRIAL_NODE).exists() and not self.is_running(role):
+            local.forget_local_settings(self.home)  # A killed process leaves them behind.
+
+    async def _run(self, *arguments: str) -> None:
+        result = await trio.run_process(
+            [sys.executable, "-P", "-m", "cyxnode.cli.main", "--log-format", "json", *arguments, "--json"],
+            env=isolated_environment(self.home),
+            stdout=subprocess.DEVNULL,
+            capture_stderr=True,
+            check=False,
+        )
+        if result.returncode:
+            crash = Problem.with_fix(f"`cyxnode {arguments[0]}` ended with status {result.returncode}", "try again")
+            raise (logged_failure(result.stderr) or crash).as_error(ChildFailed)
+
+    def _save(self, roles: set[Role]) -> None:
+        write_atomically(self.folder / _ROLES_FILE, msgspec.json.encode(sorted(roles)))
+        self.roles = roles

@@ -1,0 +1,101 @@
+"""Searches, logs in and pushes with the real `huggingface_hub` client."""
+
+import json
+
+import numpy as np
+import pytest
+
+import cyxnode
+from commands import assert_one_line, in_process
+from cyxnode.client.requester.adapter import write_adapter_weights
+from cyxnode.executor.data.tensors import write_tensors
+from cyxnode.frontend.hub_account import save_token, search_models
+from cyxnode.frontend.readers.prompting import PROMPTING_FILE
+from cyxnode.frontend.spec import FinetuneSpec
+from hub_accounts import TOKEN, add_accounts
+from hub_server import serving
+
+# The client uses a deprecated argument of its HTTP library for LFS uploads.
+pytestmark = pytest.mark.filterwarnings("ignore:Use .content=:DeprecationWarning")
+
+
+@pytest.fixture
+def hub(tmp_path, monkeypatch):
+    constants = pytest.importorskip("huggingface_hub.constants")
+    with serving(tmp_path / "hub") as server:
+        entry = {"id": "me/Llama-3", "gated": "manual", "safetensors": {"parameters": {}, "total": 8 * 10**9}}
+        add_accounts(server, [entry, {"id": "me/other"}])
+        monkeypatch.setattr(constants, "ENDPOINT", server.url)
+        monkeypatch.setattr(constants, "HF_TOKEN_PATH", str(tmp_path / "token"))
+        monkeypatch.setattr(constants, "HF_HUB_DISABLE_XET", True)
+        monkeypatch.setattr(constants, "HF_HUB_OFFLINE", False)
+        monkeypatch.setattr(constants, "HF_HUB_DISABLE_IMPLICIT_TOKEN", False)
+        for variable in ("HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"):
+            monkeypatch.delenv(variable, raising=False)
+        monkeypatch.setenv("CYXNODE_HOME", str(tmp_path))
+        yield server
+
+
+@pytest.fixture
+def adapter(tmp_path):
+    folder = tmp_path / "adapter"
+    for job, results in enumerate((folder, tmp_path / "requester" / "results")):
+        results.mkdir(parents=True)
+        weights = write_tensors({"q.lora_A.default.weight": np.full((2, 2), job, np.float32)})
+        (results / f"{job}.safetensors").write_bytes(weights)
+        (results / f"{job}.receipt.json").write_text("{}")
+    write_adapter_weights(weights, folder)
+    documents = {
+        "adapter_config.json": {"r": 2, "base_model_name_or_path": "/secret/base"},
+        "tokenizer_config.json": {"name_or_path": "/secret/base"},
+        PROMPTING_FILE: {"tools": [{"name": "secret"}], "template_arguments": {"persona": "secret"}},
+        "train.json": {"text": "secret"},
+    }
+    for name, document in documents.items():
+        (folder / name).write_text(json.dumps(document))
+    return folder
+
+
+def test_a_push_is_private_and_has_its_own_receipt_but_no_paths_or_data(hub, adapter):
+    with pytest.raises(cyxnode.LocalError, match="token: is missing"):
+        cyxnode.push_to_hub(adapter, "sailor")
+    save_token(TOKEN)
+    assert cyxnode.push_to_hub(adapter, "sailor") == f"{hub.url}/me/sailor"
+    files = {path.name: path.read_bytes() for path in (hub.folder / "me/sailor").iterdir()}
+    assert "me/sailor" in hub.private and b"secret" not in b"".join(files.values())
+    assert [name for name in files if "receipt" in name] == ["1.receipt.json"]
+    assert files["adapter_model.safetensors"] == (adapter / "adapter_model.safetensors").read_bytes()
+
+
+def test_a_public_repository_is_written_only_on_request(hub, adapter, tmp_path):
+    save_token(TOKEN)
+    (hub.folder / "me/open").mkdir(parents=True)
+    command = (tmp_path, "export", str(adapter), "--push", "me/open")
+    assert_one_line(in_process(*command), "repository", 2)
+    assert_one_line(in_process(*command, "--format", "gguf"), "push", 2)
+    assert not any((hub.folder / "me/open").iterdir())
+    assert in_process(*command, "--public", "--base", "me/tiny").returncode == 0
+    assert 'base_model: "me/tiny"' in (hub.folder / "me/open/README.md").read_text()
+
+
+def test_a_wrong_token_is_neither_stored_nor_quoted(hub, tmp_path):
+    assert save_token(TOKEN) == "me"
+    for token in ("hf_wrong", "hf_wrong\nline"):
+        with pytest.raises(cyxnode.LocalError) as failure:
+            save_token(token)
+        assert failure.value.field == "token" and "wrong" not in str(failure.value)
+    assert (tmp_path / "token").read_text() == TOKEN
+    assert (tmp_path / "token").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_search_estimates_memory_and_sends_no_path(hub, tmp_path):
+    assert search_models(str(tmp_path)) == hub.requests == []
+    (model,) = search_models("llama 3")
+    assert model.is_gated and model.quantized_memory_mb < 12_000 < 16_000 < model.memory_mb < 24_000
+    assert search_models("other")[0].memory_mb == 0
+
+
+def test_a_model_may_be_given_by_its_address():
+    for suffix in ("", "/", "?library=peft", "/blob/main/config.json"):
+        assert FinetuneSpec(model=f"https://huggingface.co/me/tiny{suffix}") == FinetuneSpec(model="me/tiny")
+    assert FinetuneSpec(model="hf.co/me/tiny/tree/v2") == FinetuneSpec(model="me/tiny", revision="v2")
