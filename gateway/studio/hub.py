@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
+from typing import TypeVar
 
 import trio
 from msgspec import Struct
@@ -41,6 +43,7 @@ class PushedAdapter(Struct, kw_only=True):
     url: str
 
 
+T = TypeVar("T")
 _PUSH = Body(PushFields, max_bytes=4_096)
 _OWNER = OwnerOnly("may not use the owner's Hugging Face account", "use the key that `cyxnode studio` prints")
 _TOKEN = Body(HubTokenFields, max_bytes=4_096)
@@ -49,14 +52,14 @@ _TOKEN = Body(HubTokenFields, max_bytes=4_096)
 @route("GET", "/v1/studio/hub/models", access=_OWNER, private=True)
 async def search_hub(query: ModelQuery) -> FoundModels:
     """Search Hugging Face for language models, and estimate the memory that fine-tuning each needs."""
-    return FoundModels(data=await trio.to_thread.run_sync(search_models, query.search, abandon_on_cancel=True))
+    return FoundModels(data=await _ask_hub(search_models, query.search))
 
 
 @route("PUT", "/v1/studio/hub/token", _TOKEN, access=_OWNER, private=True)
 async def set_hub_token(request: Request) -> HubAccount:
     """Log this machine's user in to Hugging Face. No route returns the token."""
     token = (await _TOKEN.read(request)).token.strip()
-    return HubAccount(user=await trio.to_thread.run_sync(save_token, token, abandon_on_cancel=True))
+    return HubAccount(user=await _ask_hub(save_token, token))
 
 
 @route("POST", "/v1/studio/runs/{name}/push", _PUSH, access=_OWNER, private=True)
@@ -71,4 +74,9 @@ async def push_run(screen: RunsScreen, request: Request) -> PushedAdapter:
     def push() -> str:
         return push_adapter(adapter.adapter_files(), receipts, fields.repository, public=fields.public)
 
-    return PushedAdapter(url=await trio.to_thread.run_sync(push, abandon_on_cancel=True))
+    return PushedAdapter(url=await _ask_hub(push))
+
+
+async def _ask_hub(call: Callable[..., T], *arguments: object) -> T:
+    """Run a call in a thread that is abandoned on cancellation, so that a slow hub does not delay a shutdown."""
+    return await trio.to_thread.run_sync(call, *arguments, abandon_on_cancel=True)  # type: ignore[call-arg]

@@ -14,10 +14,12 @@ import msgspec
 import trio
 
 from ....client.local.processes import ChildFailed, ChildProcess, isolated_environment, last_error, open_child
+from ....client.network.joining import join_network
+from ....client.network.membership import joined_invite
 from ....common.command_failure import logged_failure
 from ....common.files import move_durably, write_atomically
 from ....node.network import local
-from ....node.network.state import NetworkFolder
+from ....node.network.state import CURRENT_INVITE, NetworkFolder
 from ....node.process import NodeProcess
 from ....protocol.errors import CyxError
 from ....protocol.problems import Problem
@@ -123,6 +125,14 @@ class HomeSetup:
             child = await stack.enter_async_context(open_child(role, [*_COMMANDS[role], *options], self.home))
             self._children[role] = (child, stack)
         self._save(self.roles | {role})
+
+    async def create_group(self, *options: str) -> None:
+        await self.start("network", *options)
+        if joined_invite(self.home) is None:  # The history of another network, such as a trial, has kept the home out.
+            await self._end_child("network")
+            invite = NetworkFolder.of(self.home).path / CURRENT_INVITE
+            await trio.to_thread.run_sync(lambda: join_network(self.home, invite, verify=False, switch=True))
+            await self.start("network")
 
     async def stop_sharing(self) -> None:
         self._save(self.roles - {"node"})

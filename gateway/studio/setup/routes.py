@@ -108,7 +108,7 @@ async def create_group(setup: HomeSetup | None, request: Request) -> None:
     _check_printable(fields.host, "host")
     options = [f"--name={fields.name}", *([f"--host={fields.host}"] if fields.host else [])]
     setup = _require(setup, "new")
-    setup.begin("Starting the group", partial(setup.start, "network", *options))
+    setup.begin("Starting the group", partial(setup.create_group, *options))
 
 
 @route("POST", "/v1/studio/setup/trial", _SWITCH, status=204, access=_OWNER, private=True)
