@@ -188,14 +188,11 @@ async def _find_obstacle(account: Account, setup: HomeSetup) -> str:
         return "its network is starting"
     if setup.has_ended_trial and not setup.has_network:  # The peers in its journal are those of the trial.
         return NO_NETWORK
-    is_private_chain = bool(token_of(account.profile.rpc))
-    if setup.is_removed and not is_private_chain:  # Only a private chain tells whether that still holds.
-        return REMOVED
     try:
         await check_network(account)
     except TransientError as error:
-        if isinstance(error, RpcRefused) and error.code == 401 and is_private_chain:
-            setup.is_removed = True
+        if isinstance(error, RpcRefused) and error.code == 401 and token_of(account.profile.rpc):
+            setup.is_removed = True  # A private chain answers only its members.
         return plain(str(error))
     except LocalError as error:
         if error.field != "bootstrap" or account.bootstrap.bootstrap:

@@ -40,7 +40,7 @@ export function ModelCard({ model, preview, error, onChange }: Props) {
           label="Base model"
           placeholder={isOwner ? "Search, or paste a name or an address" : "owner/name"}
           value={model}
-          error={showsResults ? undefined : error}
+          error={showsResults ? undefined : needsToken ? error?.replace("`hf auth login`", "a token below") : error}
           onChange={onChange}
           commitsWhenIdle
         />

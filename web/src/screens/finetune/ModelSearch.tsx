@@ -15,7 +15,9 @@ function describeFit(model: FoundModel, providers: Schemas["MemberRow"][]): stri
         .map((device) => `${name}'s ${device.name}${device.memory_mb < model.memory_mb ? " in 4 bits" : ""}`),
     );
   const others = fits.length > 3 ? ` and ${fits.length - 3} more` : "";
-  const verdict = fits.length ? `fits ${fits.slice(0, 3).join(", ")}${others}` : "no GPU with enough is online";
+  const verdict = fits.length
+    ? `fits ${fits.slice(0, 3).join(", ")}${others}`
+    : "no GPU with that much memory is online";
   return `Estimate: ${formatBytes(model.memory_mb * 1e6)}, ${verdict}`;
 }
 
