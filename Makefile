@@ -48,7 +48,7 @@ help:
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
 	@echo 'make format     rewrite the code in the checked format'
 	@echo 'make page       build the web page from web/, if its sources have changed'
-	@echo 'make bench      run every script of benchmarks/'
+	@echo 'make bench      run every script of benchmarks/ that needs no data file'
 	@echo 'make gpu        check the GPU of this machine, with a real fine-tuning beside PEFT and a completion; writes build/gpu-report.md'
 	@echo 'make sim-soak   the tests that are too costly for CI, then new seeds until one fails (SOAK="--peers 50 --faults harsh" sets the options)'
 	@echo 'make fuzz       fuzz the decoders of untrusted input and the operators of captured graphs (FUZZ_SECONDS=60 for each TARGETS="message dns")'
@@ -178,7 +178,7 @@ bench: export CYXNODE_UPNP = 0
 bench: export DBUS_SYSTEM_BUS_ADDRESS = unix:path=/nonexistent
 bench: export DBUS_SESSION_BUS_ADDRESS = unix:path=/nonexistent
 bench: $(READY) $(RAY_READY) mock-cuda
-	@missed=; for script in benchmarks/*.py; do \
+	@missed=; for script in $(filter-out %/banking77.py %/editor.py,$(sort $(wildcard benchmarks/*.py))); do \
 		echo "== $$script"; $(BIN)/python "$$script" || missed="$$missed $$script"; done; \
 		test -z "$$missed" || { echo "missed a target:$$missed"; exit 1; }
 
