@@ -324,7 +324,7 @@ def test_system_packages_are_installed_with_the_manager_that_is_here(tmp_path, m
 def test_the_hint_for_an_extra_names_this_interpreter_and_the_real_packages():
     words = shlex.split(hints.extra_command("data"))
     assert words[:4] == [sys.executable, "-m", "pip", "install"]
-    assert [install.package_name(word) for word in words[4:7]] == ["pandas", "pillow", "pyarrow"]
+    assert [install.package_name(word) for word in words[4:9]] == ["chardet", "openpyxl", "pandas", "pillow", "pyarrow"]
 
 
 def test_markers_of_an_extra_survive():
