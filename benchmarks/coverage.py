@@ -31,8 +31,8 @@ from torch import Tensor, nn
 
 from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_program
-from cyxnode.frontend.capture.capture import CapturedTraining, capture
-from cyxnode.frontend.capture.index_order import InIndexOrder
+from cyxnode.prepare.capture.capture import CapturedTraining, capture
+from cyxnode.prepare.capture.index_order import InIndexOrder
 from cyxnode.protocol.errors import LocalError
 
 COVERED_MIN = 0.93

@@ -22,8 +22,8 @@ from torch import nn
 import cyxnode
 from cyxnode.client.training.train import run_training
 from cyxnode.client.training.training import Training
-from cyxnode.frontend.jobs.job import prepare
-from cyxnode.frontend.jobs.job_file import read_job
+from cyxnode.prepare.jobs.job import prepare
+from cyxnode.prepare.jobs.job_file import read_job
 from cyxnode.scheduler.buyer.terms import terms_of
 
 EXAMPLES = Path(__file__).resolve().parent.parent / "examples"

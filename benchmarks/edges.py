@@ -27,7 +27,7 @@ from cyxnode.executor.judging.port import State
 from cyxnode.executor.judging.rule import NOISE_MAX
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
-from cyxnode.frontend.jobs.job import Job, prepare
+from cyxnode.prepare.jobs.job import Job, prepare
 
 BATCH = 32
 

@@ -47,7 +47,7 @@ from cyxnode.executor.text.decoder import LOGITS
 from cyxnode.executor.text.draw import Draw
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.executor.worker.runner import open_runner
-from cyxnode.frontend.capture.use import capture_model
+from cyxnode.prepare.capture.use import capture_model
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
 from inference_models import TEXT, Talker, decode_tokens, files, random_model, trained_model
 

@@ -33,7 +33,7 @@ from cyxnode.executor.judging import bf16_tolerance
 from cyxnode.executor.judging.finding import StepFinding
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
-from cyxnode.frontend.jobs.order import Recipe
+from cyxnode.prepare.jobs.order import Recipe
 
 CALIBRATED_FAMILIES = 7
 CHEATED_EVERY = 3

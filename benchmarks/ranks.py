@@ -37,8 +37,8 @@ from cyxnode.executor.device.determinism import configure_environment, pin_torch
 from cyxnode.executor.limits import WORKER_NICENESS
 from cyxnode.executor.local_slots import SlotPlan, open_local_slots
 from cyxnode.executor.worker.runner import ProcessRunner
-from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.prepare.capture.capture import capture
+from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import BatchDone, Order
 from cyxnode.protocol.units import Precision

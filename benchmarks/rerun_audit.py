@@ -38,8 +38,8 @@ from cyxnode.executor.program.document import decode_document
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.delivery import first_weights
 from cyxnode.executor.steps.order import check_order
-from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.prepare.capture.capture import capture
+from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.order import TrainOrder
 from cyxnode.protocol.precision import PRECISIONS
 from cyxnode.protocol.units import Precision

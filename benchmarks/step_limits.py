@@ -39,7 +39,7 @@ from cyxnode.executor.judging.port import State
 from cyxnode.executor.optimizers.rounding import ROUNDINGS_MAX
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
-from cyxnode.frontend.jobs.order import Recipe
+from cyxnode.prepare.jobs.order import Recipe
 from cyxnode.protocol.dead_steps import JUROR_FLOOR, WORKER_FLOOR
 from cyxnode.protocol.errors import OrderAtFault
 

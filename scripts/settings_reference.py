@@ -1,11 +1,11 @@
-"""Writes the reference of the training settings from their declarations in `frontend/spec`."""
+"""Writes the reference of the training settings from their declarations in `prepare/spec`."""
 
 from __future__ import annotations
 
 from cyxnode.common.options import Heading
-from cyxnode.frontend.spec import SPECS
-from cyxnode.frontend.spec.schema import default_text
-from cyxnode.frontend.spec.setting import Setting
+from cyxnode.prepare.spec import SPECS
+from cyxnode.prepare.spec.schema import default_text
+from cyxnode.prepare.spec.setting import Setting
 
 
 def settings_reference() -> str:

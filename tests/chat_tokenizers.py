@@ -47,10 +47,10 @@ def assistant(content, **more):
 
 def tokens_and_notes(source, tokenizer=None, length=4096):
     """Read a source as `finetune` does, and return each sequence's masked tokens and the warnings, one a line."""
-    from cyxnode.frontend.datasets.notes import DataWarning
-    from cyxnode.frontend.finetuning.objectives import ObjectiveChoice
-    from cyxnode.frontend.readers.load import load_tokens
-    from cyxnode.frontend.spec import FinetuneSpec
+    from cyxnode.prepare.datasets.notes import DataWarning
+    from cyxnode.prepare.finetuning.objectives import ObjectiveChoice
+    from cyxnode.prepare.readers.load import load_tokens
+    from cyxnode.prepare.spec import FinetuneSpec
 
     tokenizer = tokenizer_of("qwen2_5") if tokenizer is None else tokenizer
     with warnings.catch_warnings(record=True, action="always", category=DataWarning) as caught:

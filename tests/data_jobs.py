@@ -11,9 +11,9 @@ from torch.nn import functional
 
 from cyxnode.executor.steps.batches import TrainingBatches
 from cyxnode.executor.steps.order import check_order
-from cyxnode.frontend.jobs.job import Job, prepare
-from cyxnode.frontend.jobs.order import Recipe
-from cyxnode.frontend.jobs.settings import job_and_rest
+from cyxnode.prepare.jobs.job import Job, prepare
+from cyxnode.prepare.jobs.order import Recipe
+from cyxnode.prepare.jobs.settings import job_and_rest
 from training_orders import finished
 
 RATE = 0.1

@@ -16,8 +16,8 @@ from cyxnode.executor.predicting.judge import judge
 from cyxnode.executor.predicting.work import PredictionWork
 from cyxnode.executor.steps.predictions import OUTPUTS, BatchPredictor
 from cyxnode.executor.training.case import case_of
-from cyxnode.frontend.jobs.job import load_named
-from cyxnode.frontend.jobs.predictions import model_inputs, prediction_request
+from cyxnode.prepare.jobs.job import load_named
+from cyxnode.prepare.jobs.predictions import model_inputs, prediction_request
 from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.order import encode_order

@@ -19,7 +19,6 @@ from cyxnode.client.record.describing import spec_settings
 from cyxnode.client.requester.adapter import AdapterPlan
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.frontend.datasets.eval_cases import EvalCase
 from cyxnode.gateway.app import GatewayContext, gateway
 from cyxnode.gateway.auth.budgets import Budgets
 from cyxnode.gateway.auth.keys import Keys
@@ -27,6 +26,7 @@ from cyxnode.gateway.capture.messages import CapturedRun, CaptureTask
 from cyxnode.gateway.capture.process import CaptureProcess, ForwardedRounds
 from cyxnode.gateway.routing.market import Market
 from cyxnode.gateway.routing.router import Router
+from cyxnode.prepare.datasets.eval_cases import EvalCase
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.scheduler.buyer.service import open_requester
 from cyxnode.scheduler.wire.supervision import plain_nursery

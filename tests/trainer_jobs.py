@@ -9,9 +9,9 @@ import pytest
 import torch
 
 from chat_tokenizers import assistant, tokenizer_of, user
-from cyxnode.frontend.jobs.job import prepare
-from cyxnode.frontend.jobs.job_file import OTHER_NAMES
-from cyxnode.frontend.jobs.settings import job_and_rest
+from cyxnode.prepare.jobs.job import prepare
+from cyxnode.prepare.jobs.job_file import OTHER_NAMES
+from cyxnode.prepare.jobs.settings import job_and_rest
 from data_jobs import node_result
 
 VOCABULARY = 270

@@ -17,9 +17,9 @@ from cyxnode.executor.device.determinism import pin_torch
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.executor.steps.trainer import Trainer
-from cyxnode.frontend.capture.capture import CapturedTraining, capture
-from cyxnode.frontend.jobs.metrics import accuracy
-from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.prepare.capture.capture import CapturedTraining, capture
+from cyxnode.prepare.jobs.metrics import accuracy
+from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.ports.compute import Order

@@ -18,9 +18,9 @@ from cyxnode.executor.judging.rule import judge_step
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.predictions import BatchPredictor, check_predictions
-from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.jobs.order import Recipe, order_of
-from cyxnode.frontend.jobs.predictions import model_inputs, prediction_request
+from cyxnode.prepare.capture.capture import capture
+from cyxnode.prepare.jobs.order import Recipe, order_of
+from cyxnode.prepare.jobs.predictions import model_inputs, prediction_request
 from cyxnode.protocol.units import Precision
 from cyxnode.scheduler.buyer.terms import JobTerms
 

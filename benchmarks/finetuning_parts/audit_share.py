@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from cyxnode.frontend.readers import chats
-from cyxnode.frontend.readers.audit import RecordAudit
-from cyxnode.frontend.readers.record_decoding import decoded_record
+from cyxnode.prepare.readers import chats
+from cyxnode.prepare.readers.audit import RecordAudit
+from cyxnode.prepare.readers.record_decoding import decoded_record
 
 from .chats import write_arithmetic_chats
 

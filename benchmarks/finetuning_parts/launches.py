@@ -30,9 +30,9 @@ def lora_order() -> CheckedOrder:
     from huggingface_hub import hf_hub_download
 
     from cyxnode.executor.steps.order import check_order
-    from cyxnode.frontend.finetuning.lora import lora_job
-    from cyxnode.frontend.jobs.job import prepare
-    from cyxnode.frontend.spec import FinetuneSpec
+    from cyxnode.prepare.finetuning.lora import lora_job
+    from cyxnode.prepare.jobs.job import prepare
+    from cyxnode.prepare.spec import FinetuneSpec
 
     turns = [{"role": "user", "content": "Go on."}, {"role": "assistant", "content": " go" * WORDS}]
     settings = {"precision": "bf16", "validation": 0, "epochs": 1, "batch_size": ROWS}

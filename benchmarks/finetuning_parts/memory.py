@@ -44,7 +44,7 @@ def orders() -> Iterator[tuple[str, CheckedOrder]]:
     gpt = models.gpt(4, width=768, blocks=6, context=1_024, vocabulary=8_192)
     yield "GPT of 56M, 4 x 1,024, bf16, all weights", order_for(gpt, 4, STEPS, "bf16")
     # The search for parameters without a gradient takes minutes, and does not affect memory.
-    with patch("cyxnode.frontend.capture.capture.find_zero_gradients", lambda *_: ()):
+    with patch("cyxnode.prepare.capture.capture.find_zero_gradients", lambda *_: ()):
         resnet = order_for(models.resnet18(48, side=224), 48, STEPS, "float32")
     yield "ResNet-18, 48 x 224 x 224, float32", resnet
 

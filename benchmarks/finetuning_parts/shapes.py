@@ -14,9 +14,9 @@ import pytest
 from transformers import LlamaConfig, Qwen3Config
 
 from cyxnode.executor.steps.order import CheckedOrder, check_order
-from cyxnode.frontend.finetuning.lora import lora_job
-from cyxnode.frontend.jobs.job import prepare
-from cyxnode.frontend.spec import FinetuneSpec
+from cyxnode.prepare.finetuning.lora import lora_job
+from cyxnode.prepare.jobs.job import prepare
+from cyxnode.prepare.spec import FinetuneSpec
 from hub_server import serving, use_hub
 from tiny_model import save_tiny_model, write_shapes
 

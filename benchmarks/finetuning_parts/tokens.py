@@ -11,8 +11,8 @@ import json
 import math
 from typing import Any
 
-from cyxnode.frontend.jobs.job import Job
-from cyxnode.frontend.jobs.recipe import Recipe
+from cyxnode.prepare.jobs.job import Job
+from cyxnode.prepare.jobs.recipe import Recipe
 
 from .chats import conversations, long_tailed
 
@@ -30,7 +30,7 @@ def ratios_by_dataset(batch_size: int | None = None) -> dict[str, float]:
     """Return the ratio of all tokens to useful tokens for each dataset."""
     from transformers import LlamaConfig
 
-    from cyxnode.frontend.finetuning.batches import plan_batches
+    from cyxnode.prepare.finetuning.batches import plan_batches
 
     config = LlamaConfig(vocab_size=128_256, intermediate_size=14_336)
     ratios = {}

@@ -27,9 +27,9 @@ from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.executor.steps.trainer import Trainer
-from cyxnode.frontend.jobs.job import prepare
-from cyxnode.frontend.spec import FinetuneSpec
-from cyxnode.frontend.spec.finetune import CLIP, LEARNING_RATE, RANK
+from cyxnode.prepare.jobs.job import prepare
+from cyxnode.prepare.spec import FinetuneSpec
+from cyxnode.prepare.spec.finetune import CLIP, LEARNING_RATE, RANK
 
 from .chats import conversations, long_tailed
 
@@ -53,7 +53,7 @@ TRL_SETTINGS: dict[str, dict[str, Any]] = {
 
 def ms_per_useful_token(rounds: int = ROUNDS) -> dict[str, float]:
     """Return the CPU milliseconds per useful token for "cyxnode" and for each of TRL_SETTINGS."""
-    from cyxnode.frontend.finetuning.lora import lora_job
+    from cyxnode.prepare.finetuning.lora import lora_job
 
     lengths = long_tailed(CONVERSATIONS, MEDIAN, LONGEST)
     threads = torch.get_num_threads()

@@ -13,8 +13,8 @@ from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.device.determinism import pin_torch
 from cyxnode.executor.device.transfers import transfers_for
 from cyxnode.executor.steps.order import CheckedOrder, check_order
-from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.prepare.capture.capture import capture
+from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.units import Precision
 
 from .models import Workload

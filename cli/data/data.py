@@ -8,9 +8,9 @@ from pathlib import Path
 import click
 
 from ...common.text import aligned, plain
-from ...frontend.datasets import store
-from ...frontend.readers.load import ReadOptions, pieces
-from ...frontend.readers.text import WINDOW
+from ...prepare.datasets import store
+from ...prepare.readers.load import ReadOptions, pieces
+from ...prepare.readers.text import WINDOW
 from ..options.settings import home_option
 from .look import dataset_entries, dataset_json, first_rows, summary
 
@@ -117,7 +117,7 @@ def show(name: str, home: Path, rows: int, verify: bool, as_json: bool) -> None:
 @json_option
 def get(name: str, file: Path, home: Path, as_json: bool) -> None:
     """Export the dataset NAME to FILE, as .csv, .parquet, .npz or .safetensors."""
-    from ...frontend.datasets.export import export
+    from ...prepare.datasets.export import export
 
     export(store.find(home, name), file)
     size = file.stat().st_size

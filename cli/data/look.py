@@ -10,9 +10,9 @@ import msgspec
 from ...client.json_keys import with_standard_keys
 from ...common.text import aligned, plain
 from ...executor.data.tensors import Array, as_numeric
-from ...frontend.datasets import store
-from ...frontend.datasets.dataset import Dataset
-from ...frontend.datasets.manifest import Column
+from ...prepare.datasets import store
+from ...prepare.datasets.dataset import Dataset
+from ...prepare.datasets.manifest import Column
 from ...protocol.errors import LocalError
 
 _COLUMNS_SHOWN = 24

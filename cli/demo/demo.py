@@ -97,8 +97,8 @@ async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, endpo
     from ...client.compose import Endpoints, open_client
     from ...client.profile import identity
     from ...client.requester.session import JobSession
-    from ...frontend.request import prepare_request
     from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
+    from ...prepare.request import prepare_request
     from ..submit.placing import conclude
     from ..submit.render import JobView
 

@@ -37,7 +37,7 @@ async def prepare_inference(
     from ...client.asking import FIND_REGISTERED_TIMEOUT_S, find_model, inference_request
     from ...executor.serving.models.kinds.captured import draft_torch
     from ...executor.serving.models.record import write_record
-    from ...frontend.jobs.text_model import captured_text_model
+    from ...prepare.jobs.text_model import captured_text_model
     from ..models.text import registry_folder
 
     result = await service.submit(training)

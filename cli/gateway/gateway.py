@@ -91,7 +91,7 @@ def _local_models(options: GatewayOptions) -> list[LocalModel]:
     """Return the models that --local serves, downloading and converting them if necessary."""
     from ...client.local.models import name_of
     from ...executor.gguf.location import FILES, is_server
-    from ...frontend.exporting.export import servable_gguf
+    from ...prepare.exporting.export import servable_gguf
     from .local import LocalModel
 
     models_folder = options.profile.home / FILES

@@ -13,8 +13,8 @@ from click.core import ParameterSource
 
 from ...common.options import Heading, option
 from ...common.text import plain
-from ...frontend.spec import UNSET, FinetuneSpec, GraphSpec, TrainSpec
-from ...frontend.spec.terms import TERM_SETTINGS
+from ...prepare.spec import UNSET, FinetuneSpec, GraphSpec, TrainSpec
+from ...prepare.spec.terms import TERM_SETTINGS
 from ...protocol.errors import LocalError
 from ..options.spec import override_options
 from ..submit.finetune import submit_finetuning
@@ -23,7 +23,7 @@ from ..submit.train import TrainOptions, submit_training, training_options
 
 if TYPE_CHECKING:
     from ...client.record.repeating import Rerun
-    from ...frontend.jobs.job import PreparedJob
+    from ...prepare.jobs.job import PreparedJob
     from ...scheduler.buyer.terms import JobTerms
 
 
@@ -92,8 +92,8 @@ def capture_again(plan: Rerun) -> PreparedJob:
 def _capture_module(plan: Rerun) -> tuple[PreparedJob, JobTerms]:
     """Capture a model graph, or run a job file with the seed and in the directory of the earlier run."""
     with importing("PyTorch"):
-        from ...frontend.jobs import job_file  # noqa: F401 -- a capture imports it only when it is called
-        from ...frontend.request import capture_file, capture_graph
+        from ...prepare.jobs import job_file  # noqa: F401 -- a capture imports it only when it is called
+        from ...prepare.request import capture_file, capture_graph
 
     if isinstance(plan.spec, GraphSpec):
         return capture_graph(plan.spec)

@@ -84,7 +84,7 @@ def _buy(runs: list[PaidRun], options: SubmitOptions) -> Result:
     make_request = _request_maker(runs, options)
 
     async def make_plan(service: BuyerService) -> RunPlan:
-        from ...frontend.jobs.hub_upload import with_weights_uploaded
+        from ...prepare.jobs.hub_upload import with_weights_uploaded
 
         request = await make_request(service)
         await trio.to_thread.run_sync(save_start, options.account.folder, runs[0].order, request.blobs)

@@ -19,7 +19,7 @@ from ...common.options import Heading, option
 from ...common.platforms import is_linux, needs_linux
 from ...common.text import plain
 from ...executor.gguf.location import FILES, QUANTISATIONS, gguf_file, is_hub_file, is_server
-from ...frontend.exporting.export import measurement_json, servable_model
+from ...prepare.exporting.export import measurement_json, servable_model
 from ...protocol.errors import LocalError
 from ...protocol.limits.conversation import CONVERSATIONS_MAX
 from ...protocol.units import parse_cyx
@@ -203,7 +203,7 @@ async def _make_draft(
     from ...executor.serving.models.kinds.table import drafter_for
 
     if options.torch is not None:
-        from ...frontend.jobs.text_model import captured_text_model
+        from ...prepare.jobs.text_model import captured_text_model
 
         return draft_torch(options.model, *captured_text_model(*options.torch), price)
     if options.place is not None and (draft := drafter_for(options.place)):

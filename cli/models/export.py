@@ -9,7 +9,7 @@ from typing import Literal
 import click
 
 from ...common.text import plain
-from ...frontend.exporting import export as exporting
+from ...prepare.exporting import export as exporting
 from ...protocol.errors import LocalError
 
 

@@ -14,13 +14,13 @@ import click
 from click.core import ParameterSource
 
 from ...common.options import Command, Decorator, Heading, grouped, key_of, option, stacked, was_given
-from ...frontend.spec import UNSET, JobSpec
-from ...frontend.spec.aliases import TRANSLATED
-from ...frontend.spec.files import config_values, read_template
-from ...frontend.spec.overrides import overlay
-from ...frontend.spec.schema import default_text
-from ...frontend.spec.setting import Setting
-from ...frontend.spec.value_types import number_or_text
+from ...prepare.spec import UNSET, JobSpec
+from ...prepare.spec.aliases import TRANSLATED
+from ...prepare.spec.files import config_values, read_template
+from ...prepare.spec.overrides import overlay
+from ...prepare.spec.schema import default_text
+from ...prepare.spec.setting import Setting
+from ...prepare.spec.value_types import number_or_text
 from ...protocol.errors import LocalError
 from .wait import WaitOption
 

@@ -12,7 +12,7 @@ from ...common.phases import begin_phase
 from ...common.text import plain_lines, size_text
 from ...executor.device.determinism import choose_device, configure_environment, pin_torch
 from ...executor.worker.programs import open_work
-from ...frontend.jobs.preview import Preview
+from ...prepare.jobs.preview import Preview
 from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.errors import LocalError
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S

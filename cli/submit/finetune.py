@@ -9,14 +9,14 @@ import click
 
 from ...client.training.preflight import check_finetuning, check_validation
 from ...common.garbage import collecting_rarely
-from ...frontend.spec import FinetuneSpec
+from ...prepare.spec import FinetuneSpec
 from ...scheduler.buyer.terms import terms_of
 from ..options.spec import spec_options
 from .startup import importing, show_phases, without_bitsandbytes
 from .train import TrainOptions, submit_training, training_options
 
 if TYPE_CHECKING:
-    from ...frontend.jobs.job import PreparedJob
+    from ...prepare.jobs.job import PreparedJob
 
 
 @click.command()

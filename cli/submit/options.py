@@ -17,8 +17,8 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.options import Heading, option
 from ...common.phases import begin_phase
-from ...frontend.spec import JobSpec
-from ...frontend.spec.terms import TERM_SETTINGS
+from ...prepare.spec import JobSpec
+from ...prepare.spec.terms import TERM_SETTINGS
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.terms import terms_of

@@ -109,7 +109,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     if not options.dry_run:
         options = options.check_network()
     with importing("PyTorch"):
-        from ...frontend.jobs.predictions import read_predictions
+        from ...prepare.jobs.predictions import read_predictions
     begin_phase(f"reading {job} and its data, and capturing the model")
     request = read_predictions(job, options.weights, options.data, options.size, options.terms, options.precision)
     if options.dry_run:

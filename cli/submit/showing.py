@@ -12,7 +12,7 @@ from ...common.files import write_output
 from ...common.text import plain, unmarked
 from ...executor.program.check import read_program
 from ...executor.program.outline import Layer, outline
-from ...frontend.jobs.job import PreparedJob
+from ...prepare.jobs.job import PreparedJob
 from ...protocol.errors import LocalError
 from .picture import draw, operations_text, shape_text
 

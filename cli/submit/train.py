@@ -13,7 +13,7 @@ import click
 from ...client.training.preflight import check_data, check_path
 from ...common.options import Heading, option, stacked, was_given
 from ...common.phases import begin_phase
-from ...frontend.spec import JobSpec, TrainSpec
+from ...prepare.spec import JobSpec, TrainSpec
 from ...protocol.errors import LocalError
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import Command, bundled, faucet_option, profile_options
@@ -25,7 +25,7 @@ from .predict import submit_predict
 from .startup import importing, show_phases
 
 if TYPE_CHECKING:
-    from ...frontend.jobs.job import PreparedJob
+    from ...prepare.jobs.job import PreparedJob
     from ...scheduler.buyer.terms import JobTerms
     from .placing import Advise
 
@@ -161,8 +161,8 @@ def submit_job_file(spec: TrainSpec, options: TrainOptions) -> int:
     show_phases()
     options = options.check()
     with importing("PyTorch"):
-        from ...frontend.jobs import job_file  # noqa: F401 -- `read_training` imports it only when it is called
-        from ...frontend.request import read_training
+        from ...prepare.jobs import job_file  # noqa: F401 -- `read_training` imports it only when it is called
+        from ...prepare.request import read_training
     begin_phase(f"reading {job}")
     prepared, terms = read_training(job, spec)
     if options.detach and prepared.trainer is not None:

@@ -48,8 +48,8 @@ def decoy(job: Path, worker: str, options: BuyerOptions) -> int:
 
     A known buyer gives the decoy away, so use a new --name each time, with funds that cannot be traced to you.
     """
-    from ...frontend.request import prepare_request
     from ...node.decoys import marked_as_decoy
+    from ...prepare.request import prepare_request
     from ...scheduler.buyer.auction.auction import Unsold
 
     request = prepare_request(job, budget=options.budget)

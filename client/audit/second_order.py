@@ -15,8 +15,8 @@ from msgspec import structs
 
 from ...executor.steps.optimizer import table_of
 from ...executor.steps.order import check_order
-from ...frontend.jobs.order import request_of
 from ...p2p.store.store import file_store
+from ...prepare.jobs.order import request_of
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError

@@ -13,8 +13,8 @@ import msgspec
 
 from ...common.files import read_or_map
 from ...common.text import plain, size_text
-from ...frontend.finetuning.saved_adapter import PICKLED_WEIGHTS, SavedAdapter, adapter_error
-from ...frontend.finetuning.settings import CONFIG, WEIGHTS, Limitations
+from ...prepare.finetuning.saved_adapter import PICKLED_WEIGHTS, SavedAdapter, adapter_error
+from ...prepare.finetuning.settings import CONFIG, WEIGHTS, Limitations
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.hub import REPOSITORY_PATTERN

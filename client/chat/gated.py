@@ -7,6 +7,6 @@ from ...protocol.messages.hosting import HubModel, config_proof
 
 def access_proof(model: HubModel, buyer: bytes) -> bytes:
     """Read the model's configuration from the hub, and return the proof. Raises LocalError or TransientError."""
-    from ...frontend.jobs.hub_index import read_config  # Only gated models need huggingface_hub.
+    from ...prepare.jobs.hub_index import read_config  # Only gated models need huggingface_hub.
 
     return config_proof(read_config(model.repository, model.revision), buyer)

@@ -11,7 +11,7 @@ import trio
 from ...common.screen import print_notes
 from ...common.text import plain
 from ...executor.gguf.published import parse_published
-from ...frontend.finetuning.settings import CONFIG
+from ...prepare.finetuning.settings import CONFIG
 from ...protocol.errors import LocalError
 from ...protocol.hub import REPOSITORY_PATTERN
 from ...protocol.messages.hosting import HubModel

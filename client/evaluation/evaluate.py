@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
-from ...frontend.datasets.eval_cases import CASES_DEFAULT
-from ...frontend.finetuning.eval_data import read_cases
+from ...prepare.datasets.eval_cases import CASES_DEFAULT
+from ...prepare.finetuning.eval_data import read_cases
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import terms_of
 from ..chat.naming import is_path, read_folder

@@ -11,8 +11,8 @@ import msgspec
 from msgspec import Meta
 
 from ...executor.text.model import check_task
-from ...frontend.datasets.eval_cases import CASES_DEFAULT, EvalCase
-from ...frontend.spec import FinetuneSpec
+from ...prepare.datasets.eval_cases import CASES_DEFAULT, EvalCase
+from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError, PromptError
 from ...protocol.inference import InferTask, Turn
 from ...protocol.limits.compute import PREDICT_MAX

@@ -6,8 +6,8 @@ import json
 from pathlib import Path
 
 from ...common.files import write_atomically
-from ...frontend.spec import SPECS
-from ...frontend.spec.files import to_toml
+from ...prepare.spec import SPECS
+from ...prepare.spec.files import to_toml
 from ...protocol.errors import LocalError
 from .entries import RunSettings
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from ... import __version__
-from ...frontend.spec import JobSpec
+from ...prepare.spec import JobSpec
 from ...protocol.limits.shared import MICRO
 from ...protocol.order import TrainOrder
 from ...protocol.units import format_cyx
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 if TYPE_CHECKING:
-    from ...frontend.jobs.job import PreparedJob
+    from ...prepare.jobs.job import PreparedJob
 
 _DATA_SETTINGS = ("data", "dataset_uri", "validation")
 

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ...frontend.spec import SPECS, JobSpec
-from ...frontend.spec.terms import TERM_SETTINGS
+from ...prepare.spec import SPECS, JobSpec
+from ...prepare.spec.terms import TERM_SETTINGS
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from .describing import captured_inputs

@@ -16,15 +16,15 @@ from .store import RUNS_FOLDER
 
 def current_hash(source: str) -> str:
     """Return the hash of a path, a stored dataset or a hub dataset. It is empty for a pipe. Raises CyxError."""
-    from ...frontend.datasets.store import source_of  # These modules import NumPy.
-    from ...frontend.readers.sources import source_hash
+    from ...prepare.datasets.store import source_of  # These modules import NumPy.
+    from ...prepare.readers.sources import source_hash
 
     return source_hash(source_of(default_home(), source)) or ""
 
 
 def hashed_source(source: str) -> DataSource:
     """Describe a source that a capture has read. If it cannot be read again, it gets no hash."""
-    from ...frontend.readers.sources import source_name
+    from ...prepare.readers.sources import source_name
 
     name = source_name(source) or source
     try:
@@ -39,8 +39,8 @@ def copy_records(name: str, dataset: object, identity: Path) -> dict[str, str]:
     A dataset's own validation split gets a second file. Files are named by their hash, so runs on the same data share
     them. Nothing is returned for a stream, or for records that are too large or not JSON.
     """
-    from ...frontend.readers.chat_records import read_records
-    from ...frontend.readers.record import plain_value
+    from ...prepare.readers.chat_records import read_records
+    from ...prepare.readers.record import plain_value
 
     if not isinstance(dataset, Sized):
         return {}

@@ -17,8 +17,8 @@ from typing import Any
 import msgspec
 
 from ...common.files import read_or_map, write_atomically
-from ...frontend.datasets.notes import summarize_names
-from ...frontend.finetuning.adapter_files import (
+from ...prepare.datasets.notes import summarize_names
+from ...prepare.finetuning.adapter_files import (
     DOCUMENTS_KEY,
     SOURCE_KEY,
     TOKENIZER_CONFIG,
@@ -26,8 +26,8 @@ from ...frontend.finetuning.adapter_files import (
     tokenizer_folder,
     write_files,
 )
-from ...frontend.finetuning.settings import LIMITATIONS_FILE, QUANTIZATION_FILE, QUANTIZATION_KEY, TEMPLATE_KEY
-from ...frontend.readers.prompting import PROMPTING_FILE
+from ...prepare.finetuning.settings import LIMITATIONS_FILE, QUANTIZATION_FILE, QUANTIZATION_KEY, TEMPLATE_KEY
+from ...prepare.readers.prompting import PROMPTING_FILE
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.log.job_log import JobLog
 from .delivery import deliver, has_content, keep_previous

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 import trio
 
 from ...common.phases import begin_phase
-from ...frontend.request import capture_request, prepare_request
+from ...prepare.request import capture_request, prepare_request
 from ...protocol.evidence.verification import NOT_VERIFIED
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 from ...scheduler.buyer.request import JobRequest, JobUpdate
@@ -39,7 +39,7 @@ from .session import Balance, JobSession, open_session
 from .summary import JobSummary
 
 if TYPE_CHECKING:
-    from ...frontend.request import Orderable
+    from ...prepare.request import Orderable
 
 P = ParamSpec("P")
 T = TypeVar("T")

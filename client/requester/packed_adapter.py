@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from ...common.files import read_or_map
-from ...frontend.finetuning.adapter_files import is_adapter_file, write_files
+from ...prepare.finetuning.adapter_files import is_adapter_file, write_files
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.order import TrainOrder
 from ...scheduler.buyer.request import JobRequest

@@ -10,14 +10,14 @@ ANSWERS_FIX = "inference results are pinned as they arrive, by `cyxnode submit i
 def check_pin(pin: bool) -> None:
     """Raise LocalError if pinning is requested and Kubo does not answer. Call this before paying."""
     if pin:
-        from ...frontend.ipfs.servers import reachable_kubo
+        from ...prepare.ipfs.servers import reachable_kubo
 
         reachable_kubo()
 
 
 def pin_result(job: str, result: bytes | memoryview) -> str:
     """Pin a result and return its `ipfs://` URI. Raises LocalError if Kubo fails."""
-    from ...frontend.ipfs.servers import reachable_kubo
+    from ...prepare.ipfs.servers import reachable_kubo
 
     try:
         return reachable_kubo().pin(result)

@@ -13,7 +13,7 @@ from inspect import isawaitable
 import trio
 
 from ...common.text import size_text
-from ...frontend.spec import FinetuneSpec, JobSpec
+from ...prepare.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.messages.trade import Reason
 from ...protocol.problems import Problem

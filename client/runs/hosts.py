@@ -13,7 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 import trio
 
-from ...frontend.spec import JobSpec
+from ...prepare.spec import JobSpec
 from ...protocol.errors import ExecutionFailed
 from ...scheduler.buyer.request import JobRequest, JobUpdate
 from ..requester.client import Client

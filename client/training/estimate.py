@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...common.phases import begin_phase
 from ...common.screen import showing_phases
-from ...frontend.spec import FinetuneSpec
+from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import terms_of
 from ..requester.client import Client, check_reachable, in_session
@@ -65,9 +65,9 @@ def _prepare(
 
 
 def _prepare_module(module: nn.Module, data: Any, settings: dict[str, Any], client: Client) -> Training:
-    from ...frontend.jobs.job import prepare
-    from ...frontend.jobs.job_file import OTHER_NAMES
-    from ...frontend.jobs.settings import job_and_rest
+    from ...prepare.jobs.job import prepare
+    from ...prepare.jobs.job_file import OTHER_NAMES
+    from ...prepare.jobs.settings import job_and_rest
     from .training import Training
 
     check_settings(settings)

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 from ...common.phases import begin_phase
 from ...common.screen import elapsed_s, log_line, showing_phases
-from ...frontend.spec import FinetuneSpec
-from ...frontend.spec.finetune import ALL_LINEAR, RANK
-from ...frontend.spec.setting import default
+from ...prepare.spec import FinetuneSpec
+from ...prepare.spec.finetune import ALL_LINEAR, RANK
+from ...prepare.spec.setting import default
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.request import JobUpdate
 from ...scheduler.buyer.terms import terms_of

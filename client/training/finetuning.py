@@ -11,13 +11,13 @@ from typing import Any
 
 from ...common.phases import reporting_phases
 from ...executor.steps.order import check_order
-from ...frontend.finetuning.lora import lora_job
-from ...frontend.finetuning.precision import GpuPrecision
-from ...frontend.finetuning.resolving import resolved_spec
-from ...frontend.jobs.job import Job, PreparedJob, prepare
-from ...frontend.jobs.origin import Origin, describe_objects
-from ...frontend.request import training_request
-from ...frontend.spec import FinetuneSpec
+from ...prepare.finetuning.lora import lora_job
+from ...prepare.finetuning.precision import GpuPrecision
+from ...prepare.finetuning.resolving import resolved_spec
+from ...prepare.jobs.job import Job, PreparedJob, prepare
+from ...prepare.jobs.origin import Origin, describe_objects
+from ...prepare.request import training_request
+from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError, first_error
 from ...protocol.units import Precision
 from ...scheduler.buyer.capacity import NoNodeFits

@@ -14,10 +14,10 @@ from typing import Any
 import msgspec
 
 from ...common.files import default_home, read_or_map
-from ...frontend.finetuning.adapter_files import GENERATION_CONFIG, TOKENIZER_CONFIG, adapter_files
-from ...frontend.finetuning.settings import CONFIG, LIMITATIONS_FILE, WEIGHTS
-from ...frontend.hub_account import hub_api
-from ...frontend.readers.prompting import PROMPTING_FILE
+from ...prepare.finetuning.adapter_files import GENERATION_CONFIG, TOKENIZER_CONFIG, adapter_files
+from ...prepare.finetuning.settings import CONFIG, LIMITATIONS_FILE, WEIGHTS
+from ...prepare.hub_account import hub_api
+from ...prepare.readers.prompting import PROMPTING_FILE
 from ...protocol.errors import LocalError
 from ...protocol.hub import REPOSITORY_PATTERN
 from ..requester.adapter import peft_weights

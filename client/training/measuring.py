@@ -13,14 +13,14 @@ from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array, read_tensors
 from ...executor.data.token_stream import TokenBatches
 from ...executor.program.check import LOSS_ITEMS, METRIC_ITEMS
-from ...frontend.capture.placeholders import is_shapes_only
-from ...frontend.capture.untouched import preserve_state
-from ...frontend.jobs.class_loss import counting_items
-from ...frontend.jobs.fitting import Step, tensors_of
-from ...frontend.jobs.job import PreparedJob
-from ...frontend.jobs.metrics import PERPLEXITY
-from ...frontend.jobs.module import mixing_types, on_model_device, using_weights
-from ...frontend.jobs.predictions import model_inputs
+from ...prepare.capture.placeholders import is_shapes_only
+from ...prepare.capture.untouched import preserve_state
+from ...prepare.jobs.class_loss import counting_items
+from ...prepare.jobs.fitting import Step, tensors_of
+from ...prepare.jobs.job import PreparedJob
+from ...prepare.jobs.metrics import PERPLEXITY
+from ...prepare.jobs.module import mixing_types, on_model_device, using_weights
+from ...prepare.jobs.predictions import model_inputs
 from ..limits import EVALUATION_BATCH
 from .predict import outputs
 

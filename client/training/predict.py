@@ -13,11 +13,11 @@ from torch import Tensor, nn
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.layout import aligned_copy
 from ...executor.steps.predictions import OUTPUTS
-from ...frontend.capture.untouched import preserve_state
-from ...frontend.jobs.data import load_named
-from ...frontend.jobs.fitting import tensors_of
-from ...frontend.jobs.module import mixing_types, on_model_device
-from ...frontend.jobs.predictions import BATCH, ModelInputs, model_inputs, prediction_request
+from ...prepare.capture.untouched import preserve_state
+from ...prepare.jobs.data import load_named
+from ...prepare.jobs.fitting import tensors_of
+from ...prepare.jobs.module import mixing_types, on_model_device
+from ...prepare.jobs.predictions import BATCH, ModelInputs, model_inputs, prediction_request
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.buyer.request import JobRequest, JobUpdate

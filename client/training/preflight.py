@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...common.files import default_home
-from ...frontend.ipfs.uri import is_ipfs
-from ...frontend.spec import FinetuneSpec, JobSpec
+from ...prepare.ipfs.uri import is_ipfs
+from ...prepare.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import LocalError
 
 
@@ -25,8 +25,8 @@ def check_data(source: object) -> None:
     """Raise LocalError if `source` is a name that is neither a file nor a dataset."""
     if not isinstance(source, str | os.PathLike) or source == "digits" or is_ipfs(source) or os.path.exists(source):
         return
-    from ...frontend.datasets.store import names
-    from ...frontend.readers.sources import is_hub_dataset
+    from ...prepare.datasets.store import names
+    from ...prepare.readers.sources import is_hub_dataset
 
     if not is_hub_dataset(source) and source not in names(default_home()):
         fix = "check the path; `cyxnode data ls` shows the stored datasets"

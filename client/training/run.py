@@ -17,15 +17,15 @@ from ...common.files import move_durably, write_atomically
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.frozen import shared_tensor
-from ...frontend.capture.placeholders import has_values
-from ...frontend.capture.step import LOSS_PREFIXES
-from ...frontend.datasets.encoding import encoding_of
-from ...frontend.datasets.notes import summarize_names
-from ...frontend.datasets.preprocessing import RECORD, Preprocessing
-from ...frontend.jobs.data import load_like, load_named
-from ...frontend.jobs.hub_weights import pin_base_revision
-from ...frontend.jobs.module import set_unsaved, unsaved_tensors, using_weights
-from ...frontend.jobs.predictions import load_raw, model_inputs, preprocessed_inputs
+from ...prepare.capture.placeholders import has_values
+from ...prepare.capture.step import LOSS_PREFIXES
+from ...prepare.datasets.encoding import encoding_of
+from ...prepare.datasets.notes import summarize_names
+from ...prepare.datasets.preprocessing import RECORD, Preprocessing
+from ...prepare.jobs.data import load_like, load_named
+from ...prepare.jobs.hub_weights import pin_base_revision
+from ...prepare.jobs.module import set_unsaved, unsaved_tensors, using_weights
+from ...prepare.jobs.predictions import load_raw, model_inputs, preprocessed_inputs
 from ...protocol.loss_curve import metric_text
 from ..record.reader import RecordedRun
 from ..requester.result import Result

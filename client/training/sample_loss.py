@@ -14,11 +14,11 @@ from ...executor.data.token_stream import TokenBatches
 from ...executor.program.check import CheckedGraph
 from ...executor.program.work import pass_mflop
 from ...executor.steps.layout import array_of
-from ...frontend.capture.placeholders import is_shapes_only
-from ...frontend.capture.untouched import preserve_state
-from ...frontend.jobs.fitting import tensors_of
-from ...frontend.jobs.job import PreparedJob
-from ...frontend.jobs.module import mixing_types, on_model_device, using_weights
+from ...prepare.capture.placeholders import is_shapes_only
+from ...prepare.capture.untouched import preserve_state
+from ...prepare.jobs.fitting import tensors_of
+from ...prepare.jobs.job import PreparedJob
+from ...prepare.jobs.module import mixing_types, on_model_device, using_weights
 from .measuring import mean_metrics
 from .outer_step import TryWeights, Weights
 

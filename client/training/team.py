@@ -26,9 +26,9 @@ from ...executor.steps.delivery import OPTIMIZER_STATE, first_weights, split_res
 from ...executor.steps.optimizer import table_of
 from ...executor.steps.optimizer_table import OptimizerTable, read_table
 from ...executor.steps.order import check_order, steps_of
-from ...frontend.capture.placeholders import stays_shapes_only
-from ...frontend.jobs.job import PreparedJob
-from ...frontend.jobs.order import request_of
+from ...prepare.capture.placeholders import stays_shapes_only
+from ...prepare.jobs.job import PreparedJob
+from ...prepare.jobs.order import request_of
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder

@@ -16,14 +16,14 @@ from torch import nn
 from torch.optim import Optimizer
 
 from ...common.screen import showing_phases
-from ...frontend.jobs.aliases import TrainerNames, resolve_aliases
-from ...frontend.jobs.fitting import Step
-from ...frontend.jobs.job_file import OTHER_NAMES
-from ...frontend.jobs.metrics import Measure
-from ...frontend.jobs.recipe import OptimizerName, Recipe, Scheduler
-from ...frontend.jobs.settings import default, job_and_rest, only_given
-from ...frontend.readers.chats import ChatTokenizer
-from ...frontend.request import capture_job
+from ...prepare.jobs.aliases import TrainerNames, resolve_aliases
+from ...prepare.jobs.fitting import Step
+from ...prepare.jobs.job_file import OTHER_NAMES
+from ...prepare.jobs.metrics import Measure
+from ...prepare.jobs.recipe import OptimizerName, Recipe, Scheduler
+from ...prepare.jobs.settings import default, job_and_rest, only_given
+from ...prepare.readers.chats import ChatTokenizer
+from ...prepare.request import capture_job
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.buyer.request import JobUpdate

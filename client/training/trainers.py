@@ -14,11 +14,11 @@ import torch
 from ...common.files import write_atomically
 from ...common.screen import print_notes
 from ...executor.data.tensors import read_tensors
-from ...frontend.capture.step import LOSS_PREFIXES
-from ...frontend.finetuning.settings import QUANTIZATION_FILE
-from ...frontend.jobs.job import PreparedJob
-from ...frontend.jobs.quantization import nf4_record
-from ...frontend.trainers.results import save_model, update_state
+from ...prepare.capture.step import LOSS_PREFIXES
+from ...prepare.finetuning.settings import QUANTIZATION_FILE
+from ...prepare.jobs.job import PreparedJob
+from ...prepare.jobs.quantization import nf4_record
+from ...prepare.trainers.results import save_model, update_state
 from ...protocol.errors import LocalError
 from ..requester.result import Result
 from .run import Run

@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 from ...executor.steps.order import check_order
-from ...frontend.capture.placeholders import weights_follow
-from ...frontend.capture.tracing import quietly_exporting
-from ...frontend.jobs.hub_upload import with_weights_uploaded
-from ...frontend.jobs.hub_weights import check_upload_size
-from ...frontend.jobs.job import Job, PreparedJob, prepare
-from ...frontend.jobs.recipe import flag, warn
-from ...frontend.request import training_request
+from ...prepare.capture.placeholders import weights_follow
+from ...prepare.capture.tracing import quietly_exporting
+from ...prepare.jobs.hub_upload import with_weights_uploaded
+from ...prepare.jobs.hub_weights import check_upload_size
+from ...prepare.jobs.job import Job, PreparedJob, prepare
+from ...prepare.jobs.recipe import flag, warn
+from ...prepare.request import training_request
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import JobTerms, terms_of
 from ..record.describing import prepared_settings
@@ -94,7 +94,7 @@ def check_by_shapes(job: Job, settings: Mapping[str, Any]) -> None:
 
     It raises the same LocalError as the real weights would, except for problems that depend on their values.
     """
-    from ...frontend.finetuning.loss import with_chunked_loss  # needs the `finetune` extra
+    from ...prepare.finetuning.loss import with_chunked_loss  # needs the `finetune` extra
 
     terms = checked_terms(settings)
     # During an export, libraries skip the checks that would read tensor values.

@@ -24,10 +24,10 @@ from ...client.requester.adapter import AdapterPlan
 from ...common.garbage import collecting_rarely
 from ...common.phases import begin_phase, reporting_phases
 from ...common.platforms import is_linux
-from ...frontend.datasets.eval_cases import EvalCase
-from ...frontend.editor.reports import GraphData, ModelTrial
-from ...frontend.ipfs.uri import is_ipfs
-from ...frontend.spec import FinetuneSpec, GraphSpec, JobSpec
+from ...prepare.datasets.eval_cases import EvalCase
+from ...prepare.editor.reports import GraphData, ModelTrial
+from ...prepare.ipfs.uri import is_ipfs
+from ...prepare.spec import FinetuneSpec, GraphSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.terms import terms_of
@@ -36,7 +36,7 @@ from .messages import CapturedRun, CaptureTask, Reply, read_message, write_messa
 from .progress import IMPORTING, LOADING_TOKENIZER, ProgressWriter
 
 if TYPE_CHECKING:
-    from ...frontend.finetuning.inspection import Inspector
+    from ...prepare.finetuning.inspection import Inspector
 
 GRAPH_JOB_MEMORY_BYTES = 8 * 1024**3
 GRAPH_JOB_FILE_MAX_BYTES = 2 * 1024**3  # per written file, since an upload may unpack to far more than its size
@@ -53,7 +53,7 @@ class ModelService:
     def preview(self, task: CaptureTask) -> dict[str, Any]:
         """Load the tokenizer unless the last call has, and check the data if there is any. Returns a `DataReport`."""
         begin_phase(IMPORTING)
-        from ...frontend.finetuning.inspection import Inspector
+        from ...prepare.finetuning.inspection import Inspector
         from .hub_access import check_hub_access
 
         spec = task.spec
@@ -72,20 +72,20 @@ class ModelService:
         return report
 
     def describe_data(self, spec: GraphSpec) -> GraphData:
-        from ...frontend.editor.describing import describe_data
+        from ...prepare.editor.describing import describe_data
 
         _download_from_ipfs(spec)
         return describe_data(spec)
 
     def try_model(self, spec: GraphSpec, weights: Path, row: Mapping[str, str]) -> ModelTrial:
         """Run a trained graph on the spec's data, or else on `row`."""
-        from ...frontend.editor.trying import try_model
+        from ...prepare.editor.trying import try_model
 
         _download_from_ipfs(spec)
         return try_model(spec.value("model_definition"), weights, spec.dataset_uri or row)
 
     def read_cases(self, spec: FinetuneSpec, limit: int) -> tuple[list[EvalCase], list[str]]:
-        from ...frontend.finetuning.eval_data import read_cases
+        from ...prepare.finetuning.eval_data import read_cases
 
         _download_from_ipfs(spec)
         return read_cases(spec.value("data"), spec, limit)
@@ -93,10 +93,10 @@ class ModelService:
     def capture(self, task: CaptureTask) -> CapturedRun:
         begin_phase(IMPORTING)
         from ...client.training.training import Training
-        from ...frontend.datasets.guessing import guessing_metrics
-        from ...frontend.jobs.graph_job import graph_job
-        from ...frontend.jobs.job import prepare
-        from ...frontend.jobs.recipe import warn
+        from ...prepare.datasets.guessing import guessing_metrics
+        from ...prepare.jobs.graph_job import graph_job
+        from ...prepare.jobs.job import prepare
+        from ...prepare.jobs.recipe import warn
 
         spec = task.spec
         _download_from_ipfs(spec)
@@ -164,7 +164,7 @@ def _plain_refusal(error: LocalError) -> LocalError:
 
 def _download_from_ipfs(spec: JobSpec) -> None:
     """Fetch data within the size limit of an upload. The readers then find these copies."""
-    from ...frontend.readers.ipfs import download
+    from ...prepare.readers.ipfs import download
 
     for name, value in spec.given().items():
         if spec.settings()[name].is_path and is_ipfs(value):

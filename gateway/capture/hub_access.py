@@ -13,8 +13,8 @@ import huggingface_hub as hf
 from huggingface_hub import errors
 
 from ...common.proxies import route_hugging_face
-from ...frontend.finetuning.settings import CONFIG
-from ...frontend.spec import FinetuneSpec
+from ...prepare.finetuning.settings import CONFIG
+from ...prepare.spec import FinetuneSpec
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from ...client.record.entries import RunSettings
-from ...frontend.datasets.eval_cases import EvalCase
-from ...frontend.spec import JobSpec
+from ...prepare.datasets.eval_cases import EvalCase
+from ...prepare.spec import JobSpec
 from ...protocol.errors import CyxError
 from ...protocol.units import Precision
 from ...scheduler.buyer.request import JobRequest

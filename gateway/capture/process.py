@@ -14,7 +14,7 @@ from typing import Any, cast
 import trio
 
 from ...client.requester.result import Result
-from ...frontend.spec import GraphSpec, JobSpec
+from ...prepare.spec import GraphSpec, JobSpec
 from ...protocol.causes import cause_of, cause_of_exit
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...scheduler.buyer.request import JobRequest

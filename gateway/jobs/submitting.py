@@ -12,7 +12,7 @@ from starlette.requests import Request
 
 from ...client.asking import ModelProviders, absence_after_wait, inference_request, restrict_to
 from ...client.requester.packed import read_packed
-from ...frontend.spec.graph_request import graph_request_schema, graph_spec
+from ...prepare.spec.graph_request import graph_request_schema, graph_spec
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
 from ...protocol.limits.job import PROVIDER_POLL_S

@@ -24,7 +24,7 @@ from ...client.runs.driver import Driver, RunOutcome
 from ...client.runs.events import RunEvent, Submitted
 from ...client.runs.hosts import SessionHost
 from ...client.runs.plan import RunPlan
-from ...frontend.spec import SPECS, FinetuneSpec, JobSpec
+from ...prepare.spec import SPECS, FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobPaused

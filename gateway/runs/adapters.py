@@ -7,9 +7,9 @@ import zipfile
 from pathlib import Path
 
 from ...client.local.models import name_of
-from ...frontend.finetuning.adapter_files import adapter_files, is_adapter_file, write_files
-from ...frontend.spec import FinetuneSpec
-from ...frontend.spec.files import to_toml
+from ...prepare.finetuning.adapter_files import adapter_files, is_adapter_file, write_files
+from ...prepare.spec import FinetuneSpec
+from ...prepare.spec.files import to_toml
 from ...protocol.errors import LocalError
 from ..files.files import File, Files
 from ..refusals import Refused

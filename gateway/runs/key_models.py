@@ -13,7 +13,7 @@ from ...client.chat.hosts import Hosts
 from ...client.chat.job_adapter import AdapterName, find_job, job_adapter, with_origin
 from ...client.limits import ADAPTER_STORED_S, HOSTED_MODELS_MAX, JOB_PREFIX_MIN_CHARS
 from ...client.requester.session import JobSession
-from ...frontend.spec import FinetuneSpec
+from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError, TransientError
 from ..files.files import File
 from ..refusals import Refused

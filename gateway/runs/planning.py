@@ -11,7 +11,7 @@ from typing import Any
 import trio
 
 from ...client.runs.plan import RunPlan
-from ...frontend.spec import FinetuneSpec, JobSpec
+from ...prepare.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError
 from ...scheduler.buyer.capacity import NoNodeFits
 from ..capture.messages import CapturedRun, CaptureTask

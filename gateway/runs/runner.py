@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ...client.record.run_view import RunView
 from ...client.record.store import RunRecord
-from ...frontend.spec import FinetuneSpec, JobSpec
+from ...prepare.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.units import JobId
 from ...scheduler.wire.supervision import supervised

@@ -13,8 +13,8 @@ from starlette.requests import Request
 from ...client.record.entries import RunEvent, RunSettings
 from ...client.record.repeating import Rerun
 from ...client.record.store import RunRecord
-from ...frontend.spec import FinetuneSpec, GraphSpec, JobSpec
-from ...frontend.spec.schema import json_schema
+from ...prepare.spec import FinetuneSpec, GraphSpec, JobSpec
+from ...prepare.spec.schema import json_schema
 from ...protocol.errors import LocalError
 from ..files.pages import Page, PageQuery, paginate
 from ..limits import PAGE_MAX

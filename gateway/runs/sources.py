@@ -13,10 +13,10 @@ from pathlib import Path
 from threading import Lock
 
 from ...common.files import link_or_copy
-from ...frontend.graphs.reader import parse_graph
-from ...frontend.ipfs.uri import is_ipfs, parse_uri
-from ...frontend.readers.sources import JSON_SUFFIXES, data_suffix
-from ...frontend.spec import FinetuneSpec, GraphSpec, JobSpec
+from ...prepare.graphs.reader import parse_graph
+from ...prepare.ipfs.uri import is_ipfs, parse_uri
+from ...prepare.readers.sources import JSON_SUFFIXES, data_suffix
+from ...prepare.spec import FinetuneSpec, GraphSpec, JobSpec
 from ...protocol.errors import LocalError
 from ...protocol.hub import REPOSITORY_PATTERN
 from ..files.files import File, Files

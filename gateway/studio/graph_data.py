@@ -14,11 +14,11 @@ from msgspec import Struct, convert
 from starlette.requests import Request
 
 from ...common.files import read_or_map
-from ...frontend.editor.reports import GraphData, ModelTrial
-from ...frontend.graphs.code import pytorch_code
-from ...frontend.graphs.reader import parse_graph
-from ...frontend.limits import JOB_DOCUMENT_MAX_BYTES
-from ...frontend.spec import GraphSpec
+from ...prepare.editor.reports import GraphData, ModelTrial
+from ...prepare.graphs.code import pytorch_code
+from ...prepare.graphs.reader import parse_graph
+from ...prepare.limits import JOB_DOCUMENT_MAX_BYTES
+from ...prepare.spec import GraphSpec
 from ...protocol.errors import LocalError
 from ..capture.process import CaptureProcess
 from ..limits import PREVIEW_PROCESSES_MAX
@@ -132,7 +132,7 @@ async def _trained_graph(training: Training) -> tuple[str, Path, TrainedPreproce
     """Return a run's graph, the path of its weights and their preprocessing. Raises LocalError."""
     # An idle gateway does not load NumPy.
     from ...executor.data.tensors import BadTensors, read_tensors
-    from ...frontend.datasets.preprocessing import recorded_preprocessing
+    from ...prepare.datasets.preprocessing import recorded_preprocessing
 
     definition = training.settings.spec.get("model_definition") if training.settings else None
     if definition:

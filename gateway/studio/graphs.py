@@ -14,13 +14,13 @@ from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
 from starlette.requests import Request
 
-from ...frontend.graphs.catalogue import GraphOperation, describe_operations
-from ...frontend.graphs.code import pytorch_code
-from ...frontend.graphs.inspection import GraphReport, inspect_graph
-from ...frontend.graphs.reader import ID_PATTERN, parse_graph
-from ...frontend.graphs.templates import EXAMPLES, TEMPLATES, Template
-from ...frontend.limits import JOB_DOCUMENT_MAX_BYTES
-from ...frontend.spec.graph_draft import GraphDraft, read_draft, write_draft
+from ...prepare.graphs.catalogue import GraphOperation, describe_operations
+from ...prepare.graphs.code import pytorch_code
+from ...prepare.graphs.inspection import GraphReport, inspect_graph
+from ...prepare.graphs.reader import ID_PATTERN, parse_graph
+from ...prepare.graphs.templates import EXAMPLES, TEMPLATES, Template
+from ...prepare.limits import JOB_DOCUMENT_MAX_BYTES
+from ...prepare.spec.graph_draft import GraphDraft, read_draft, write_draft
 from ...protocol.errors import LocalError
 from ..files.files import File, Files
 from ..refusals import Refused

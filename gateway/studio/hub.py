@@ -11,7 +11,7 @@ from msgspec import Struct
 from starlette.requests import Request
 
 from ...client.training.hub_push import push_adapter
-from ...frontend.hub_account import FoundModel, save_token, search_models
+from ...prepare.hub_account import FoundModel, save_token, search_models
 from ..routes.body import Body
 from ..routes.declaration import OwnerOnly, route
 from .runs.outputs import find_output

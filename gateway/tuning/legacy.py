@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import structlog
 
-from ...frontend.spec import FinetuneSpec
+from ...prepare.spec import FinetuneSpec
 from ..auth.keys import Keys
 from ..files.record_store import RecordStore
 from ..runs.stored import Checkpoint, KeyRuns, StoredRun

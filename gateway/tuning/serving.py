@@ -9,7 +9,7 @@ import msgspec
 import trio
 from starlette.requests import Request
 
-from ...frontend.spec import UNSET, FinetuneSpec
+from ...prepare.spec import UNSET, FinetuneSpec
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import TERMS
 from ..auth.keys import Key

@@ -10,9 +10,9 @@ from typing import Any, Literal
 
 import msgspec
 
-from ...frontend.spec import FinetuneSpec
-from ...frontend.spec.finetune import DPO_LEARNING_RATE, LEARNING_RATE
-from ...frontend.spec.schema import json_schema
+from ...prepare.spec import FinetuneSpec
+from ...prepare.spec.finetune import DPO_LEARNING_RATE, LEARNING_RATE
+from ...prepare.spec.schema import json_schema
 from ...protocol.errors import LocalError
 from ..routes.body import Body
 from ..routes.schemas import reference

@@ -17,7 +17,7 @@ from ...executor.steps.computation import Computation
 from ...executor.steps.cuda_graphs import STEPS_MIN
 from ...executor.steps.model import State
 from ...executor.steps.order import CheckedOrder, check_order
-from ...frontend.jobs.hub_weights import verified_file
+from ...prepare.jobs.hub_weights import verified_file
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ...protocol.tree import Part

@@ -18,14 +18,14 @@ from peft import get_peft_model
 from ...executor.program.nf4 import quantize
 from ...executor.steps.computation import Computation
 from ...executor.steps.order import CheckedOrder, check_order
-from ...frontend.capture.capture import SHAPES_ONLY_WARNING
-from ...frontend.finetuning.base_model import BaseModel
-from ...frontend.finetuning.lora import lora_job
-from ...frontend.jobs.hub_weights import verified_file
-from ...frontend.jobs.job import prepare
-from ...frontend.jobs.quantization import nf4_layers
-from ...frontend.spec import FinetuneSpec
 from ...install import HERE
+from ...prepare.capture.capture import SHAPES_ONLY_WARNING
+from ...prepare.finetuning.base_model import BaseModel
+from ...prepare.finetuning.lora import lora_job
+from ...prepare.jobs.hub_weights import verified_file
+from ...prepare.jobs.job import prepare
+from ...prepare.jobs.quantization import nf4_layers
+from ...prepare.spec import FinetuneSpec
 from ...protocol.limits.shared import MICRO
 from ...protocol.order import encode_order
 from ...protocol.ports.compute import Order

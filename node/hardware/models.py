@@ -11,8 +11,8 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from ...executor.data.columns import Columns
-from ...frontend.capture.capture import CapturedTraining, capture
-from ...frontend.jobs.order import Recipe, order_of
+from ...prepare.capture.capture import CapturedTraining, capture
+from ...prepare.jobs.order import Recipe, order_of
 from ...protocol.order import TrainOrder
 from ...protocol.units import Precision
 from .qlora import capture_qlora

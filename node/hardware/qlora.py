@@ -15,8 +15,8 @@ from torch.nn import functional
 from ...executor.data.columns import Columns
 from ...executor.program.fused import IGNORED
 from ...executor.program.operators import fused_linear_cross_entropy, fused_packed_attention
-from ...frontend.capture.capture import CapturedTraining, capture
-from ...frontend.jobs.quantization import mark_nf4, with_quantization
+from ...prepare.capture.capture import CapturedTraining, capture
+from ...prepare.jobs.quantization import mark_nf4, with_quantization
 from ...protocol.units import Precision
 
 _VOCABULARY = 256

@@ -25,9 +25,9 @@ from ...executor.program.document import (
 from ...executor.steps.computation import Computation
 from ...executor.steps.order import CheckedOrder, check_order, work_mflop
 from ...executor.training.trial import first_leaf, time_unit
-from ...frontend.capture.capture import CapturedTraining
-from ...frontend.capture.casting import with_casts
-from ...frontend.jobs.order import Recipe, order_of
+from ...prepare.capture.capture import CapturedTraining
+from ...prepare.capture.casting import with_casts
+from ...prepare.jobs.order import Recipe, order_of
 from ...protocol.units import Precision
 from .driving import result_of
 

@@ -103,7 +103,7 @@ def _convert_graph(manifest: ModelManifest, graph: Path, weights: Path) -> tuple
 
 
 if __name__ == "__main__":
-    from ...frontend.jobs.text_model import capture_graph
+    from ...prepare.jobs.text_model import capture_graph
 
     try:
         sys.stdout.buffer.write(capture_graph(Path(sys.argv[1]), Path(sys.argv[2])))

@@ -26,7 +26,7 @@ SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 def run_example(name: str, repository: str, home: Path) -> str:
     """What the script prints. Skips the test where there is no hub."""
     pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
-    from cyxnode.frontend.jobs.hub_index import read_index
+    from cyxnode.prepare.jobs.hub_index import read_index
     from cyxnode.protocol.errors import TransientError
 
     try:
@@ -74,8 +74,8 @@ def test_a_lora_of_smollm2_is_trained_in_bf16_on_weights_from_the_hub(tmp_path: 
     from peft import PeftModel
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
-    from cyxnode.frontend.jobs.fitting import tensors_of
-    from cyxnode.frontend.jobs.job import load_named
+    from cyxnode.prepare.jobs.fitting import tensors_of
+    from cyxnode.prepare.jobs.job import load_named
 
     batch = tensors_of(
         load_named(EXAMPLES / "lora.jsonl", tokenizer=AutoTokenizer.from_pretrained(SMOLLM2)), slice(None)

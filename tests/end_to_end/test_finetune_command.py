@@ -29,8 +29,8 @@ def network():
 def test_smollm2_learns_in_nf4_and_has_the_reported_loss_in_peft(network, tmp_path):
     from transformers import AutoModelForCausalLM, AutoTokenizer, BitsAndBytesConfig
 
-    from cyxnode.frontend.jobs.hub_index import read_index
-    from cyxnode.frontend.jobs.job import load_named
+    from cyxnode.prepare.jobs.hub_index import read_index
+    from cyxnode.prepare.jobs.job import load_named
 
     try:
         read_index(SMOLLM2)
@@ -79,7 +79,7 @@ def test_a_folder_is_fine_tuned_from_python(network, tmp_path):
 def test_the_best_checkpoint_is_the_adapter_and_has_the_reported_loss(network, tmp_path, detach):
     from transformers import AutoModelForCausalLM
 
-    from cyxnode.frontend.jobs.job import load_named
+    from cyxnode.prepare.jobs.job import load_named
 
     folder, data, adapter = save_tiny_model(tmp_path / "tiny"), tmp_path / "chats.jsonl", tmp_path / "adapter"
     data.write_bytes(conversations(4))

@@ -158,7 +158,7 @@ def test_a_model_is_fine_tuned_and_improved_by_dpo_by_openais_client(gateway: di
     from safetensors.torch import load_file
     from transformers import AutoModelForCausalLM
 
-    from cyxnode.frontend.jobs.job import load_named
+    from cyxnode.prepare.jobs.job import load_named
     from tiny_model import conversations, save_tiny_model
 
     base, asked = str(save_tiny_model(tmp_path / "tiny")), [{"role": "user", "content": "Say 3"}]

@@ -19,9 +19,9 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.trial import try_training
-from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.jobs.order import Recipe, order_of
 from cyxnode.node.hardware.comparison import judge_steps
+from cyxnode.prepare.capture.capture import capture
+from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.errors import LocalError
 from training_orders import CPU, result_of
 

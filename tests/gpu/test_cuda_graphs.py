@@ -22,10 +22,10 @@ from cyxnode.executor.steps.model import Model
 from cyxnode.executor.steps.order import activation_budget, check_order
 from cyxnode.executor.steps.packing import copy_into
 from cyxnode.executor.steps.trainer import Trainer
-from cyxnode.frontend.finetuning.lora import lora_job
-from cyxnode.frontend.jobs.job import prepare
-from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.node.hardware import graphs as hardware_graphs
+from cyxnode.prepare.finetuning.lora import lora_job
+from cyxnode.prepare.jobs.job import prepare
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.tree import Part
 from data_jobs import prepared
 from hub_server import serving, use_hub

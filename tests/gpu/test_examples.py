@@ -16,9 +16,9 @@ from cyxnode.executor.predicting.work import PredictionWork
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.frontend.jobs.job import prepare
-from cyxnode.frontend.jobs.job_file import read_job
 from cyxnode.node.hardware.comparison import judge_steps
+from cyxnode.prepare.jobs.job import prepare
+from cyxnode.prepare.jobs.job_file import read_job
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from predict_orders import asked, assert_outputs, posted

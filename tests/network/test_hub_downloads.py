@@ -290,7 +290,7 @@ async def test_a_busy_hub_is_waited_for_only_if_no_peer_has_the_file(hub, pauses
 
 def test_a_buyer_reads_headers_and_tensors_through_the_same_faults(hub, pauses, tmp_path, monkeypatch) -> None:
     hf = pytest.importorskip("huggingface_hub")
-    from cyxnode.frontend.jobs import hub_index
+    from cyxnode.prepare.jobs import hub_index
 
     header = b'{"w":{"dtype":"U8","shape":[999],"data_offsets":[0,999]}}'
     (tmp_path / "me/model/model.safetensors").write_bytes(len(header).to_bytes(8, "little") + header + DATA[:999])

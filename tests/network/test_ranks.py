@@ -13,7 +13,7 @@ from torch import nn
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.data.shuffle import permutation
 from cyxnode.executor.program import interruption
-from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.errors import DeviceFailed, ExecutionFailed
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, Order

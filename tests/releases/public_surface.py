@@ -20,9 +20,9 @@ import cyxnode
 from cyxnode.cli.main import cli
 from cyxnode.dashboard.status import Status
 from cyxnode.dashboard.web import dashboard_routes
-from cyxnode.frontend.jobs.aliases import SYNONYMS
 from cyxnode.gateway.app import gateway
 from cyxnode.node.metric_table import METRICS
+from cyxnode.prepare.jobs.aliases import SYNONYMS
 
 Parameter = inspect.Parameter
 PUBLIC_DUNDERS = {f"__{name}__" for name in ("enter", "exit", "aenter", "aexit", "iter", "aiter", "call", "getitem")}

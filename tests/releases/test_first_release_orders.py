@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from cyxnode.frontend.request import prepare_request
+from cyxnode.prepare.request import prepare_request
 from releases.stored_home import unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::UserWarning")]

@@ -11,11 +11,11 @@ from commands import assert_one_line, in_process
 from cyxnode.client.requester.packed import read_packed
 from cyxnode.client.requester.result import read_result
 from cyxnode.client.requester.summary import summarise
-from cyxnode.frontend.datasets.manifest import decode_manifest
 from cyxnode.gateway.auth.budgets import Budgets
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.refusals import status_of
 from cyxnode.ledger.journal import MemoryJournal
+from cyxnode.prepare.datasets.manifest import decode_manifest
 from cyxnode.protocol import stored
 from cyxnode.protocol.errors import DamagedRecord, LocalError
 from cyxnode.scheduler.buyer.log.job_log import RECORDS, read_job_log

@@ -10,9 +10,9 @@ from safetensors.torch import load
 
 from browsers import assert_readable
 from commands import until
-from cyxnode.frontend.graphs.operations import OPS
-from cyxnode.frontend.readers.arrays import digits
-from cyxnode.frontend.spec.graph_request import read_request
+from cyxnode.prepare.graphs.operations import OPS
+from cyxnode.prepare.readers.arrays import digits
+from cyxnode.prepare.spec.graph_request import read_request
 from patience import HANG_S
 from studio_world import start_quoted_run
 

@@ -16,7 +16,7 @@ from ....client.record.run_view import run_name
 from ....client.requester.adapter import AdapterPlan
 from ....client.requester.offline import Offline
 from ....client.requester.session import JobSession
-from ....frontend.spec import FinetuneSpec
+from ....prepare.spec import FinetuneSpec
 from ....scheduler.buyer.log.job_log import JobLog, read_job_log, read_submissions
 from ...routing.market import Market
 from ...runs.adapters import PREFIX, model_name

@@ -7,7 +7,7 @@ from typing import Any, Literal
 from msgspec import UNSET, Struct, UnsetType
 
 from ....client.requester.estimate import Estimate
-from ....frontend.finetuning.data_report import DataReport
+from ....prepare.finetuning.data_report import DataReport
 from .providers import ProviderFit
 from .suggestions import SuggestedModel
 

@@ -10,7 +10,7 @@ from typing import Any
 import trio
 from msgspec import convert
 
-from ....frontend.spec import FinetuneSpec
+from ....prepare.spec import FinetuneSpec
 from ...capture.messages import CaptureTask
 from ...capture.process import CaptureProcess
 from ...limits import FORM_IDLE_S, PREVIEW_PROCESSES_MAX

@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import convert, structs
 
 from ....client.requester.estimate import Estimate, scale_estimate
-from ....frontend.spec import JobSpec
+from ....prepare.spec import JobSpec
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.limits.job import DEFAULT_BUDGET_PRICES

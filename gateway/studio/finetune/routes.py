@@ -8,7 +8,7 @@ import trio
 from msgspec import Struct
 from starlette.requests import Request
 
-from ....frontend.spec import FinetuneSpec
+from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ...files.files import File
 from ...limits import FILE_MAX_BYTES

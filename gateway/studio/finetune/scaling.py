@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from msgspec import structs
 
-from ....frontend.spec import JobSpec
+from ....prepare.spec import JobSpec
 from ....protocol.limits.compute import STEPS_MAX
 from ....protocol.order import TrainOrder
 from ...capture.messages import CapturedRun

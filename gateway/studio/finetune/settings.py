@@ -6,9 +6,9 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from ....frontend.readers.sources import data_suffix
-from ....frontend.spec import JobSpec
-from ....frontend.spec.command import command_of
+from ....prepare.readers.sources import data_suffix
+from ....prepare.spec import JobSpec
+from ....prepare.spec.command import command_of
 from ....protocol.errors import LocalError
 from ...runs.serving import spec_of_run
 from ...runs.sources import MODEL_SETTINGS, check_sources, check_spec, upload_suffix

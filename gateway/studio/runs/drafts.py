@@ -13,7 +13,7 @@ from ....client.record.entries import DataSource
 from ....client.record.sources import hashed_source
 from ....client.record.views import NOT_RECORDED
 from ....client.requester.adapter import CONFIG
-from ....frontend.spec import FinetuneSpec
+from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ...files.files import Files, Purpose
 from ...limits import FILE_MAX_BYTES

@@ -14,7 +14,7 @@ from ....client.evaluation.scoring import is_free_text, metric_for
 from ....client.limits import JOBS_LISTED_MAX
 from ....client.record.store import CASES_DOCUMENT, RunRecord
 from ....client.requester.offline import Offline
-from ....frontend.datasets.eval_cases import EvalCase
+from ....prepare.datasets.eval_cases import EvalCase
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask

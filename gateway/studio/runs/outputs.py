@@ -12,8 +12,8 @@ import msgspec
 
 from ....client.requester.adapter import AdapterPlan, plan_of_job, write_adapter_config, write_adapter_weights
 from ....common.files import read_or_map
-from ....frontend.finetuning.adapter_files import adapter_files, is_adapter_file
-from ....frontend.spec import FinetuneSpec
+from ....prepare.finetuning.adapter_files import adapter_files, is_adapter_file
+from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ...refusals import Refused
 from ...runs.adapters import model_name

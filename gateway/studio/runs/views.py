@@ -18,7 +18,7 @@ from ....client.record.states import JobState
 from ....client.requester.progress import MONEY_STAGES, stage_text
 from ....client.requester.summary import JobSummary
 from ....dashboard.bought import bought_row, with_history
-from ....frontend.spec import FinetuneSpec
+from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ....protocol.evidence.verification import Verification, combined_verification
 from ....protocol.limits.shared import MICRO

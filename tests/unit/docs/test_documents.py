@@ -20,7 +20,7 @@ ROOT = Path(__file__).resolve().parents[3]
 SCRIPTS = ROOT / "scripts"
 DOCUMENTS = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
 FOLDERS = (
-    "common|frontend|node|protocol|scheduler|p2p|executor|ledger|bootstrap|client|gateway|cli|simulation|dashboard|"
+    "common|prepare|node|protocol|scheduler|p2p|executor|ledger|bootstrap|client|gateway|cli|simulation|dashboard|"
     "scripts|benchmarks|examples|tests|docs|packaging|web/src"
 )
 
@@ -53,7 +53,7 @@ def test_every_generated_part_stands_in_a_document(writer: ModuleType) -> None:
 @pytest.mark.slow
 def test_the_python_reference_has_every_default_and_describes_every_parameter(writer: ModuleType) -> None:
     from cyxnode.client.training.train import TrainOptions
-    from cyxnode.frontend.jobs.aliases import TrainerNames
+    from cyxnode.prepare.jobs.aliases import TrainerNames
     from cyxnode.scheduler.buyer.terms import TERMS
 
     reference = importlib.import_module("api_reference").api_reference()

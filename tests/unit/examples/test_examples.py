@@ -14,8 +14,8 @@ from cyxnode.client.training.measuring import dataset_metrics
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.steps.order import check_order
-from cyxnode.frontend.jobs.job import prepare
-from cyxnode.frontend.jobs.job_file import read_job
+from cyxnode.prepare.jobs.job import prepare
+from cyxnode.prepare.jobs.job_file import read_job
 from training_orders import finished
 
 EXAMPLES = Path(__file__).parents[3] / "examples"

@@ -15,8 +15,8 @@ from cyxnode.cli.submit.placing import conclude
 from cyxnode.cli.submit.render import JobView
 from cyxnode.client.requester.finishing import finish
 from cyxnode.client.requester.result import Result
-from cyxnode.frontend.readers import ipfs
-from cyxnode.frontend.readers.load import load
+from cyxnode.prepare.readers import ipfs
+from cyxnode.prepare.readers.load import load
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of
 from cyxnode.protocol.errors import LocalError
 from kubo_daemon import running_kubo

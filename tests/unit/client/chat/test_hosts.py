@@ -108,7 +108,7 @@ async def test_busy_nodes_are_tried_in_turn_and_the_earliest_end_is_reported(aut
 
 async def test_a_gated_model_gets_the_proof_of_access(autojump_clock, tmp_path, monkeypatch):
     run_threads_inline(monkeypatch)
-    monkeypatch.setattr("cyxnode.frontend.jobs.hub_index.read_config", lambda *source: repr(source).encode())
+    monkeypatch.setattr("cyxnode.prepare.jobs.hub_index.read_config", lambda *source: repr(source).encode())
     async with network(tmp_path, 1) as (hosts, model, (host,)):
         host.steps = iter([HostStatus(state="gated"), HostStatus(state="loading")])
         await hosts.prepare(model, ANYBODY)

@@ -13,12 +13,12 @@ from cyxnode.client.record.entries import RunSettings
 from cyxnode.client.record.repeating import Rerun
 from cyxnode.client.record.sources import copy_records
 from cyxnode.client.record.store import RunRecord
-from cyxnode.frontend.jobs.job import Job
-from cyxnode.frontend.jobs.recipe import Recipe
-from cyxnode.frontend.request import capture_file, capture_job
-from cyxnode.frontend.spec import FinetuneSpec, TrainSpec
-from cyxnode.frontend.spec.files import config_values
-from cyxnode.frontend.spec.graph_request import read_request
+from cyxnode.prepare.jobs.job import Job
+from cyxnode.prepare.jobs.recipe import Recipe
+from cyxnode.prepare.request import capture_file, capture_job
+from cyxnode.prepare.spec import FinetuneSpec, TrainSpec
+from cyxnode.prepare.spec.files import config_values
+from cyxnode.prepare.spec.graph_request import read_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.terms import terms_of
 

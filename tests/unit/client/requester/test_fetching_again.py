@@ -11,7 +11,7 @@ from cyxnode.client.requester.adapter import CONFIG, WEIGHTS, AdapterPlan, expor
 from cyxnode.client.requester.integrity import set_aside_damaged
 from cyxnode.client.requester.results import save_result
 from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.frontend.finetuning.adapter_files import SOURCE_KEY, TOKENIZER_CONFIG, tokenizer_folder, write_files
+from cyxnode.prepare.finetuning.adapter_files import SOURCE_KEY, TOKENIZER_CONFIG, tokenizer_folder, write_files
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.request import JobResult
 

@@ -15,8 +15,8 @@ from cyxnode.client.requester.saved_checkpoints import read_index
 from cyxnode.client.training.following import ProgressTracker, end_metrics
 from cyxnode.client.training.team import Team
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.frontend.jobs.job import load_named, prepare
-from cyxnode.frontend.spec import FinetuneSpec
+from cyxnode.prepare.jobs.job import load_named, prepare
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import encode_order
@@ -38,7 +38,7 @@ HELD_OUT = [{"prompt": "Say 1", "completion": "2 or QRS"}]
 def test_checkpoints_and_losses_are_those_of_a_plain_loop_and_the_best_is_the_result(tmp_path):
     from transformers import AutoModelForCausalLM
 
-    from cyxnode.frontend.finetuning.lora import lora_job
+    from cyxnode.prepare.finetuning.lora import lora_job
 
     base = save_tiny_model(tmp_path / "base")
     given = {"lr": 0.05, "validation": HELD_OUT, "max_steps": 7, "save_steps": 2, "load_best_model_at_end": True}

@@ -11,7 +11,7 @@ from commands import in_process
 from cyxnode.cli.submit.capturing import dry_run_job
 from cyxnode.client.requester.packed import read_packed, write_packed
 from cyxnode.client.training.train import TrainOptions, train
-from cyxnode.frontend.request import prepare_request
+from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.terms import TERMS, JobTerms, TermKeywords

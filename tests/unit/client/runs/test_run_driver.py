@@ -16,7 +16,7 @@ from cyxnode.client.runs.hosts import RunCancelled, SessionHost
 from cyxnode.client.runs.plan import RunPlan
 from cyxnode.executor.inprocess.hash_chain import Misbehavior
 from cyxnode.executor.inprocess.simulated import SimulatedWork
-from cyxnode.frontend.spec import FinetuneSpec
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.messages.trade import Reason
 from cyxnode.protocol.units import base58

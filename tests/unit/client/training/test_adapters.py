@@ -12,8 +12,8 @@ import torch
 from cyxnode.client.requester.result import Result
 from cyxnode.client.training.run import Run
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.frontend.jobs.job import Job, prepare
-from cyxnode.frontend.jobs.order import Recipe
+from cyxnode.prepare.jobs.job import Job, prepare
+from cyxnode.prepare.jobs.order import Recipe
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from training_orders import CPU, result_of

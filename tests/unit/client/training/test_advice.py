@@ -4,8 +4,8 @@ import pytest
 
 from commands import in_process
 from cyxnode.client.training.advice import Candidate, add_advice
-from cyxnode.frontend.request import training_request
-from cyxnode.frontend.spec import FinetuneSpec
+from cyxnode.prepare.request import training_request
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.capacity import shortfall
 from cyxnode.scheduler.buyer.terms import terms_of
@@ -72,7 +72,7 @@ def test_short_examples_are_advised_with_a_batch_size_since_packing_would_undo_t
 
 @pytest.mark.parametrize("precision", ["float32", "bf16"])
 def test_a_job_for_gpus_takes_the_precision_of_the_network(wide_model, precision):
-    from cyxnode.frontend.finetuning.lora import lora_job
+    from cyxnode.prepare.finetuning.lora import lora_job
 
     job = lora_job(wide_model, chats(100), FinetuneSpec(), {}, gpu_precision=lambda: precision)[0]
     assert (job.recipe.precision or "float32") == precision

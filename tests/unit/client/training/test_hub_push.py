@@ -9,9 +9,9 @@ import cyxnode
 from commands import assert_one_line, in_process
 from cyxnode.client.requester.adapter import write_adapter_weights
 from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.frontend.hub_account import save_token, search_models
-from cyxnode.frontend.readers.prompting import PROMPTING_FILE
-from cyxnode.frontend.spec import FinetuneSpec
+from cyxnode.prepare.hub_account import save_token, search_models
+from cyxnode.prepare.readers.prompting import PROMPTING_FILE
+from cyxnode.prepare.spec import FinetuneSpec
 from hub_accounts import TOKEN, add_accounts
 from hub_server import serving
 

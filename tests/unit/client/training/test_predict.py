@@ -19,9 +19,9 @@ from cyxnode.client.training.measuring import dataset_metrics
 from cyxnode.client.training.run import Run
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.predicting.work import PredictionWork
-from cyxnode.frontend.jobs.job import Job, load_named, prepare
-from cyxnode.frontend.jobs.predictions import PredictJob
-from cyxnode.frontend.request import prepare_request
+from cyxnode.prepare.jobs.job import Job, load_named, prepare
+from cyxnode.prepare.jobs.predictions import PredictJob
+from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order

@@ -28,8 +28,8 @@ from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.frontend.jobs.job import Job, prepare
-from cyxnode.frontend.jobs.order import Recipe
+from cyxnode.prepare.jobs.job import Job, prepare
+from cyxnode.prepare.jobs.order import Recipe
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.ports.compute import Order, WorkDone

@@ -12,7 +12,7 @@ from hypothesis.extra import numpy as arrays
 
 from cyxnode.executor.data.columns import Columns, blob, read, split
 from cyxnode.executor.data.tensors import TYPES
-from cyxnode.frontend.datasets.joining import join
+from cyxnode.prepare.datasets.joining import join
 from cyxnode.protocol.errors import LocalError
 
 KINDS = [kind for name, kind in TYPES.items() if name not in ("bfloat16", "complex64")]

@@ -13,9 +13,9 @@ from cyxnode.executor.data import columns as columns_module
 from cyxnode.executor.data import scratch
 from cyxnode.executor.data.columns import blob, split
 from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.frontend.datasets import joining
-from cyxnode.frontend.readers import npz
-from cyxnode.frontend.readers.load import load
+from cyxnode.prepare.datasets import joining
+from cyxnode.prepare.readers import npz
+from cyxnode.prepare.readers.load import load
 from cyxnode.protocol.errors import LocalError
 
 

@@ -11,7 +11,7 @@ from cyxnode.executor.data.tensors import read_tensors, write_tensors
 from cyxnode.executor.data.token_blob import TokenBlob, write_token_blob
 from cyxnode.executor.data.token_stream import INPUT_NAMES, TokenBatches, TokenStream, batch_entries, build_batch
 from cyxnode.executor.program.check import read_program
-from cyxnode.frontend.capture.capture import capture
+from cyxnode.prepare.capture.capture import capture
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES
 from cyxnode.protocol.errors import LocalError
 

@@ -21,8 +21,8 @@ from small_model import loaded_gguf
 
 torch = pytest.importorskip("torch")
 convert = pytest.importorskip("cyxnode.executor.gguf.conversion_process").convert
-quantization = pytest.importorskip("cyxnode.frontend.jobs.quantization")
-targets = pytest.importorskip("cyxnode.frontend.finetuning.targets")
+quantization = pytest.importorskip("cyxnode.prepare.jobs.quantization")
+targets = pytest.importorskip("cyxnode.prepare.finetuning.targets")
 pytestmark = pytest.mark.slow
 ALL_EXPERTS = {"num_experts_per_tok": 12}  # or rounding could decide between two experts
 LAYER = "base_model.model.model.layers.0.self_attn.q_proj"

@@ -24,11 +24,11 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.predictions import BatchPredictor, check_predictions
 from cyxnode.executor.training.trial import try_training
-from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.jobs.job import Job, prepare
-from cyxnode.frontend.jobs.order import Recipe, order_of
-from cyxnode.frontend.jobs.predictions import PredictJob
-from cyxnode.frontend.request import prepare_request
+from cyxnode.prepare.capture.capture import capture
+from cyxnode.prepare.jobs.job import Job, prepare
+from cyxnode.prepare.jobs.order import Recipe, order_of
+from cyxnode.prepare.jobs.predictions import PredictJob
+from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.errors import LocalError, OrderAtFault
 from cyxnode.protocol.order import mixed_precision_of
 from training_orders import CPU, TRAIN, classified, result_of, small_module

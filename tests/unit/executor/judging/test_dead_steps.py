@@ -16,8 +16,8 @@ from cyxnode.executor.steps.computation import Computation, StepGradient
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.training.trial import try_training
-from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.prepare.capture.capture import capture
+from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import TEXT_MAX_CHARS
 from cyxnode.protocol.tree import STATE

@@ -21,8 +21,8 @@ from cyxnode.executor.steps import optimizer_table
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.optimizer_table import RATE_MIN, OptimizerTable, read_table
 from cyxnode.executor.steps.order import check_order, judged_bytes, work_mflop
-from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.prepare.capture.capture import capture
+from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import decode_order, encode_order

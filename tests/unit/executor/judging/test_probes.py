@@ -19,8 +19,8 @@ from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.projection import project
 from cyxnode.executor.training.case import case_of
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.frontend.jobs.predictions import PredictJob
-from cyxnode.frontend.request import prepare_request
+from cyxnode.prepare.jobs.predictions import PredictJob
+from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.probe import DISTANCE_MAX, PROBE_BYTES
 from cyxnode.protocol.tree import STATE
 from data_jobs import prepared

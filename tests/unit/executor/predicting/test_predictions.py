@@ -16,8 +16,8 @@ from cyxnode.executor.predicting.judge import judge
 from cyxnode.executor.predicting.work import PredictionWork
 from cyxnode.executor.steps.predictions import OUTPUTS
 from cyxnode.executor.training.case import case_of
-from cyxnode.frontend.jobs.predictions import PredictJob
-from cyxnode.frontend.request import prepare_request
+from cyxnode.prepare.jobs.predictions import PredictJob
+from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import PredictOrder

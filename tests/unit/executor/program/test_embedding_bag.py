@@ -7,7 +7,7 @@ from torch import nn
 from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.document import GraphNode, TensorSpec, decode_document
 from cyxnode.executor.program.embedding_bag import EMBEDDING_BAG, embedding_bag
-from cyxnode.frontend.capture.capture import capture
+from cyxnode.prepare.capture.capture import capture
 
 MODES = ["sum", "mean", "max"]
 CPU = torch.device("cpu")

@@ -13,8 +13,8 @@ from cyxnode.executor.program.linear_cross_entropy import _Head, linear_cross_en
 from cyxnode.executor.program.operators import fused_linear_cross_entropy
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
-from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.prepare.capture.capture import capture
+from cyxnode.prepare.jobs.order import Recipe, order_of
 from packed_references import with_gradients
 from training_orders import CPU
 

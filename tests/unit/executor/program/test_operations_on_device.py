@@ -14,7 +14,7 @@ from cyxnode.executor.program.document import decode_document
 from cyxnode.executor.program.draws import RandomStream
 from cyxnode.executor.program.operations import operations
 from cyxnode.executor.steps.model import TORCH_ERRORS
-from cyxnode.frontend.capture.decompositions import BACKWARD, FORWARD
+from cyxnode.prepare.capture.decompositions import BACKWARD, FORWARD
 from fuzz.operation_calls import document_of, valid_calls
 from small_programs import graph, node, packed, value
 

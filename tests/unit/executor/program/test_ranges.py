@@ -9,8 +9,8 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from cyxnode.frontend.jobs.job import Job, prepare
-from cyxnode.frontend.jobs.order import request_of
+from cyxnode.prepare.jobs.job import Job, prepare
+from cyxnode.prepare.jobs.order import request_of
 from cyxnode.protocol.errors import LocalError
 
 TABLE = np.array([[3, 70, 1, -5], [0, 99, 1, 8]] * 8)  # a town of 4, a street of 100, and two numbers

@@ -17,7 +17,7 @@ from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.draws import RandomStream
 from cyxnode.executor.program.edges import SideRecorder, Sides
 from cyxnode.executor.program.peak import ActivationBudget, recompute_plans
-from cyxnode.frontend.capture.capture import capture
+from cyxnode.prepare.capture.capture import capture
 from cyxnode.protocol.errors import DeviceFailed
 from tensor_meter import TensorMeter
 from training_orders import CPU

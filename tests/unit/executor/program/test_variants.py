@@ -15,7 +15,7 @@ from cyxnode.executor.program import upcasting
 from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.variants import variant_of
-from cyxnode.frontend.capture.capture import capture
+from cyxnode.prepare.capture.capture import capture
 
 CPU, WIDTH = torch.device("cpu"), 24
 

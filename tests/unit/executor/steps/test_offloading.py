@@ -12,8 +12,8 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.offloading import WorkerMemory, choose_offloading, offloading_options
 from cyxnode.executor.steps.order import check_order, memory_bytes
 from cyxnode.executor.steps.validation import batch_metrics
-from cyxnode.frontend.jobs.job import prepare
-from cyxnode.frontend.spec import FinetuneSpec
+from cyxnode.prepare.jobs.job import prepare
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import DeviceFailed
 from hub_server import serving, use_hub
 from tiny_model import conversations, save_tiny_model
@@ -28,7 +28,7 @@ AMPLE = 10**12
 def checked(tmp_path_factory):
     from transformers import AutoConfig, AutoModelForCausalLM
 
-    from cyxnode.frontend.finetuning.lora import lora_job
+    from cyxnode.prepare.finetuning.lora import lora_job
 
     root = tmp_path_factory.mktemp("hub")
     folder = save_tiny_model(root / "me/tiny")

@@ -15,10 +15,10 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order, step_mflop, work_mflop
 from cyxnode.executor.steps.validation import evaluate
 from cyxnode.executor.training import trial
-from cyxnode.frontend.jobs.job import prepare
-from cyxnode.frontend.jobs.order import Recipe, order_of, request_of
-from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.node.hardware.comparison import judge_steps
+from cyxnode.prepare.jobs.job import prepare
+from cyxnode.prepare.jobs.order import Recipe, order_of, request_of
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.worker.overrun import wait_for_overrun
 from tiny_families import tiny_config
@@ -33,7 +33,7 @@ def prepared(tmp_path_factory):
     pytest.importorskip("peft")
     from transformers import AutoModelForCausalLM
 
-    from cyxnode.frontend.finetuning.lora import lora_job
+    from cyxnode.prepare.finetuning.lora import lora_job
 
     folder = save_tiny_model(tmp_path_factory.mktemp("model"))
     config = tiny_config("llama", vocab_size=300, num_hidden_layers=1, max_position_embeddings=16_384)

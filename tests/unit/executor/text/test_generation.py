@@ -21,7 +21,7 @@ from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.text.decoder import LOGITS, Decoder, check_model
 from cyxnode.executor.text.model import Inference, ModelFiles, model_id
 from cyxnode.executor.text.writing import TokenBuffer
-from cyxnode.frontend.capture.use import capture_model
+from cyxnode.prepare.capture.use import capture_model
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.inference import Generated, TokensGenerated
 from cyxnode.protocol.limits.compute import MODELS_OFFERED_MAX

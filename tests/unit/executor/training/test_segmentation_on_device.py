@@ -11,8 +11,8 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.training.trial import try_training
-from cyxnode.frontend.capture import capture as capturing
-from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.prepare.capture import capture as capturing
+from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.errors import DeviceFailed
 from training_orders import CPU, result_of
 

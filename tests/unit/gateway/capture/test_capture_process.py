@@ -6,9 +6,9 @@ import sys
 import pytest
 import trio
 
-from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.gateway.capture.messages import CaptureTask, read_message, write_message
 from cyxnode.gateway.capture.process import CaptureProcess
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.capacity import NoNodeFits

@@ -7,10 +7,10 @@ from io import BytesIO
 import httpx
 import pytest
 
-from cyxnode.frontend.spec import GraphSpec
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.runs.planning import ModelSlots, Planner
 from cyxnode.gateway.runs.stored import KeyRuns
+from cyxnode.prepare.spec import GraphSpec
 from gateway_world import opened
 
 HEAD = {"id": "head", "op": "Linear", "in": ["input"], "args": {"in_features": 2, "out_features": 2}}

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.runs.serving import spec_of_run
 from cyxnode.gateway.runs.sources import check_spec, with_local_paths
 from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 
 RECORD = b'{"text": "a"}\n'

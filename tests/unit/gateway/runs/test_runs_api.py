@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from cyxnode.client.requester.adapter import WEIGHTS
-from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.gateway.auth.budgets import Budgets
+from cyxnode.prepare.spec import FinetuneSpec
 from runs_world import run_with, runs_world, start_run
 
 pytestmark = pytest.mark.slow

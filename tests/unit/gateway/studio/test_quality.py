@@ -8,13 +8,13 @@ import pytest
 import trio
 
 from cyxnode.executor.data.columns import Columns
-from cyxnode.frontend.datasets.guessing import guessing_metrics
 from cyxnode.gateway.app import GatewayContext
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.runs.adapters import store_adapter
 from cyxnode.gateway.runs.key_models import KeyModels, StoredAdapters
 from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
 from cyxnode.gateway.studio.runs.quality import validation_quality
+from cyxnode.prepare.datasets.guessing import guessing_metrics
 from runs_world import run_with, runs_world, start_run
 from scripted_hosts import save_adapter
 

@@ -12,9 +12,9 @@ from cyxnode.client.record.describing import spec_settings
 from cyxnode.client.record.store import RunRecord
 from cyxnode.client.requester.adapter import WEIGHTS, AdapterPlan
 from cyxnode.executor.inprocess.hash_chain import Misbehavior
-from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.gateway.routes.declaration import declared_in
 from cyxnode.gateway.studio.runs import routes
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.juror import verification

@@ -3,10 +3,10 @@
 import pytest
 
 from cyxnode.client.record.store import RunRecord
-from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.gateway.runs.stored import StoredRun
 from cyxnode.gateway.tuning.translation import spec_of_request
 from cyxnode.gateway.tuning.views import events_of
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.scheduler.contract.stage_facts import StageFacts
 from gateway_world import opened

@@ -7,7 +7,7 @@ import pytest
 import predict_orders
 from cyxnode.executor.predicting.work import PredictionWork
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.frontend.jobs.order import request_of
+from cyxnode.prepare.jobs.order import request_of
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.scheduler.buyer.terms import JobTerms
 from sale_world import assert_fits

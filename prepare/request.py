@@ -1,0 +1,130 @@
+"""This package's entry point, which turns a job or a job file into a request for the market.
+
+It imports torch only when there is something to capture.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from os import PathLike
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from ..common.screen import print_notes
+from ..common.text import plain
+from ..protocol.errors import LocalError
+from ..scheduler.buyer.request import JobRequest
+from ..scheduler.buyer.terms import JobTerms, terms_of
+from .spec import GraphSpec, TrainSpec
+
+if TYPE_CHECKING:
+    from .jobs.job import Job, PreparedJob
+    from .jobs.predictions import PredictJob
+
+    Orderable = JobRequest | Job | PredictJob | str | PathLike[str]
+
+
+def prepare_request(job: Orderable, **overrides: Any) -> JobRequest:
+    """Capture and check a job. `overrides` replaces the job's own terms. Raises LocalError if nodes would reject it."""
+    return capture_request(job, **overrides)[0]
+
+
+def capture_request(job: Orderable, **overrides: Any) -> tuple[JobRequest, PreparedJob | None]:
+    """Return the request like `prepare_request`, and the prepared job if a training was captured for it."""
+    if isinstance(job, JobRequest):
+        return replace(job, terms=job.terms.updated(overrides)), None
+    terms = terms_of(overrides)
+    if isinstance(job, str | PathLike):
+        prepared, terms = read_training(Path(job))
+        terms = terms.updated(overrides)
+        if terms.nodes is not None:
+            fix = f"run cyxnode submit train {job}, or call cyxnode.train"
+            raise LocalError(
+                "splits training into several jobs, but this call submits only one", field="nodes", fix=fix
+            )
+        return training_request(prepared, terms), prepared
+
+    from .jobs.job import load_named
+    from .jobs.predictions import PredictJob, model_inputs, prediction_request
+
+    if isinstance(job, PredictJob):
+        examples = model_inputs(job.model, load_named(job.data, size=job.size))
+        return prediction_request(job.model, examples, job.batch_size, terms, job.precision), None
+    prepared = capture_job(job)
+    return training_request(prepared, terms), prepared
+
+
+def capture_job(job: Job) -> PreparedJob:
+    """Capture a job of Python objects, and note those of its settings that can be written down."""
+    from .jobs.job import prepare
+    from .jobs.origin import Origin, job_objects
+    from .jobs.resolving import spec_of
+
+    prepared = prepare(job)
+    try:
+        return replace(prepared, origin=Origin(TrainSpec(), spec_of(job), job_objects(job)))
+    except LocalError:  # A `Job` may hold a value that no spec allows, which is no reason to refuse it.
+        return replace(prepared, origin=Origin(TrainSpec(), TrainSpec(), job_objects(job)))
+
+
+def capture_graph(spec: GraphSpec) -> tuple[PreparedJob, JobTerms]:
+    """Build and capture a model graph. The caller must have checked that its `dataset_uri` is safe to read."""
+    from .jobs.graph_job import graph_job
+    from .jobs.job import prepare
+    from .jobs.origin import Origin
+
+    job, terms = graph_job(spec)
+    return replace(prepare(job), origin=Origin(spec, spec.resolved())), terms_of(terms)
+
+
+def read_training(path: Path, spec: TrainSpec | None = None) -> tuple[PreparedJob, JobTerms]:
+    """Run a job file and capture its training step. The settings of `spec` replace the file's values."""
+    prepared, terms, _ = capture_file((spec or TrainSpec()).updated({"job": path}))
+    return prepared, terms
+
+
+def capture_file(spec: TrainSpec, seed: int | None = None) -> tuple[PreparedJob, JobTerms, TrainSpec]:
+    """Capture the job file that `spec` names. Return it with its terms and its resolved settings.
+
+    The file runs with `seed`, or else with a random one.
+    """
+    import torch
+
+    from .capture.placeholders import NeedsWeights
+    from .jobs.frozen_record import FrozenRecord, new_seed, seeded
+    from .jobs.job import prepare
+    from .jobs.job_file import read_job
+    from .jobs.origin import Origin, job_objects
+    from .jobs.resolving import spec_of
+    from .spec.graph_request import SUFFIXES
+    from .trainers.deferred_weights import has_deferred_weights, load_deferred
+    from .trainers.settings import TrainerData
+
+    spec.check_complete()
+    path = Path(spec.value("job"))
+    seed = new_seed() if seed is None else seed
+    with seeded(seed):
+        job, terms = read_job(path, spec.keywords())
+        record = FrozenRecord(job.model, seed, has_own_seed=torch.initial_seed() != seed)
+        # A graph has its own seed, and a Trainer saves its frozen weights itself.
+        attach = None if path.suffix.lower() in SUFFIXES or isinstance(job.data, TrainerData) else record
+        try:
+            prepared = prepare(job, attach)
+        except NeedsWeights:
+            if not has_deferred_weights(job.model):
+                raise
+            load_deferred(job.model.parameters())
+            prepared = prepare(job, attach)
+    resolved = spec_of(job, spec.given())
+    return replace(prepared, origin=Origin(spec, resolved, job_objects(job), script_seed=seed)), terms, resolved
+
+
+def training_request(prepared: PreparedJob, terms: JobTerms, *, quiet: bool = False) -> JobRequest:
+    """Build the request for a prepared job, and show its notes about the data unless `quiet` is set."""
+    from .jobs.order import request_of
+
+    terms = replace(terms, name=terms.name or type(prepared.model).__name__)
+    request = request_of(prepared.order, prepared.blobs, terms)
+    if not quiet:
+        print_notes(map(plain, prepared.notes))
+    return request

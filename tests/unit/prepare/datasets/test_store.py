@@ -1,0 +1,46 @@
+"""Datasets under names, and a name as a source."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from cyxnode.executor.data.columns import Columns
+from cyxnode.prepare.datasets import store as shelf
+from cyxnode.prepare.readers.load import load
+from cyxnode.protocol.errors import LocalError
+
+COLUMNS = Columns({"x": np.arange(4)})
+
+
+def test_a_kept_name_is_a_source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    shelf.keep(tmp_path, "owls", [COLUMNS])
+    assert load(shelf.source_of(tmp_path, "owls")) == COLUMNS
+    for other in ("digits", "../owls", "", "bees", COLUMNS, tmp_path):
+        assert shelf.source_of(tmp_path, other) is other
+    (tmp_path / "owls").mkdir()
+    assert shelf.source_of(tmp_path, "owls") == "owls"
+
+
+@pytest.mark.parametrize(
+    ("source", "name"),
+    [
+        ("homes.csv", "homes"),
+        ("/a/My photos/", "My-photos"),
+        ("digits", "digits"),
+        ("a/.hidden", "hidden"),
+        ("ü.b.csv", "ü.b"),
+    ],
+)
+def test_names_follow_from_sources(source: str, name: str) -> None:
+    assert shelf.name_for(source) == name
+
+
+def test_a_shelf_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shelf, "DATASETS_STORED_MAX", 1)
+    shelf.keep(tmp_path, "one", [COLUMNS])
+    with pytest.raises(LocalError, match="the dataset store is full: it has 1 datasets"):
+        shelf.keep(tmp_path, "two", [COLUMNS])

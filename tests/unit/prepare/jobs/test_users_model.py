@@ -1,0 +1,187 @@
+"""A job trains the model that a plain loop would, leaves it alone, and its result rebuilds it."""
+
+import copy
+import sys
+
+import pytest
+import torch
+from safetensors.torch import load
+from torch import nn
+from torch.nn import functional
+
+from cyxnode.client.requester.result import Result
+from cyxnode.client.training.run import Run
+from cyxnode.executor.steps.order import check_order
+from cyxnode.prepare.jobs.job import prepare
+from cyxnode.prepare.jobs.job_file import read_job, read_trained_job
+from cyxnode.prepare.jobs.predictions import read_predictions
+from cyxnode.prepare.request import read_training
+from cyxnode.protocol.errors import LocalError
+from data_jobs import job_from_settings
+from training_orders import finished
+
+X, Y = torch.linspace(-1, 1, 32).reshape(8, 4).sin(), torch.arange(8) % 2
+
+
+def prepared(model, data=(X, Y), **names):
+    settings = {"validation": 0, "optimizer": "sgd", "lr": 0.1, "epochs": 3} | names
+    return prepare(job_from_settings({"model": model, "data": data, **settings}))
+
+
+def weights_of(ready):
+    return bytes(finished(check_order(ready.order, ready.blobs))[2].weights)
+
+
+def run_of(ready):
+    return Run(ready.model, Result("job", "settled", "", 0, weights_of(ready), (), None), [])
+
+
+def plain_loop(model):
+    optimizer = torch.optim.SGD(model.train().parameters(), 0.1)
+    for _ in range(3):
+        optimizer.zero_grad()
+        functional.cross_entropy(model(X), Y).backward()
+        optimizer.step()
+    return model
+
+
+class FrozenNorm(nn.Sequential):
+    def __init__(self):
+        super().__init__(nn.Linear(4, 2), nn.BatchNorm1d(2))
+
+    def train(self, mode=True):
+        super().train(mode)
+        self[1].requires_grad_(False).eval()
+        return self
+
+
+class Unsaved(nn.Linear):
+    def __init__(self):
+        super().__init__(4, 2)
+        self.mix, self.shift = torch.randn(4, 4), nn.Buffer(torch.randn(4), persistent=False)
+        self.steps = nn.Buffer(torch.zeros(()), persistent=False)
+
+    def forward(self, x):
+        self.steps += self.training
+        return super().forward(x @ self.mix + self.shift) * self.steps
+
+
+@pytest.mark.parametrize("kind", [FrozenNorm, Unsaved])
+def test_a_new_model_computes_with_the_result_as_after_a_plain_loop(kind):
+    model = kind()
+    wanted = plain_loop(copy.deepcopy(model)).eval()(X)
+    run = run_of(prepared(model))
+    assert all(one.requires_grad for one in model.parameters()) and all(one.training for one in model.modules())
+    torch.testing.assert_close(run.load_into(kind()).eval()(X), wanted)
+    torch.testing.assert_close(run.predict(X), wanted)
+    assert getattr(model, "steps", 0) == 0
+
+
+def test_trying_a_loss_changes_nothing():
+    model, seen = nn.Sequential(nn.Linear(4, 1), nn.BatchNorm1d(1)), []
+    before = copy.deepcopy(model.state_dict())
+    prepared(model, (X, Y.float()), loss=lambda output, target: seen.append(1) or (output - target).abs().mean())
+    torch.testing.assert_close(model.state_dict(), before, rtol=0, atol=0)
+    assert not seen
+
+
+@pytest.mark.filterwarnings("ignore:.*torch.jit.script_method")
+def test_torch_compile_changes_nothing():
+    def backend(*_):
+        raise AssertionError("nothing is compiled")
+
+    model = nn.Sequential(nn.Linear(4, 2))
+    wanted = plain_loop(copy.deepcopy(model))(X)
+    model[0].compile(backend=backend)
+    compiled = torch.compile(model, backend=backend)
+    loss = torch.compile(lambda output, target: functional.cross_entropy(output, target), backend=backend)
+    run_of(prepared(compiled, loss=loss)).load_into(compiled)
+    torch.testing.assert_close(model[0].forward(X), wanted)
+
+
+@pytest.mark.parametrize("part", [nn.Dropout(0.5), nn.Dropout(0.0), nn.BatchNorm1d(2), nn.Tanh()], ids=repr)
+def test_a_part_in_eval_mode_is_named_if_that_matters(part):
+    matters = not torch.equal(copy.deepcopy(part).train()(X[:, :2]), part.eval()(X[:, :2]))
+    notes = prepared(nn.Sequential(nn.Linear(4, 2), part)).notes
+    assert any("eval mode is kept for 1," in note for note in notes) == matters
+
+
+class LightningModule(nn.Linear):
+    __module__ = "lightning.pytorch.core.module"
+    global_step = 0
+
+
+class Lit(LightningModule):
+    def training_step(self, batch, _):
+        x, y = batch
+        return functional.cross_entropy(self(x), y) + self.global_step
+
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), 0.1)
+
+    def on_train_epoch_end(self):
+        self.weight.data.clamp_(0)
+
+
+def test_what_lightning_would_call_is_named_and_the_advice_works(recwarn):
+    model = Lit(4, 2)
+    prepared(model)
+    named = "training_step", "configure_optimizers", "on_train_epoch_end", "global_step"
+    assert all(name in str(one.message) for name, one in zip(named, recwarn, strict=True))
+    recwarn.clear()
+    advised = {"loss": lambda module, batch: module.training_step(batch, 0), "optimizer": model.configure_optimizers()}
+    weights = load(weights_of(prepared(model, **advised)))
+    torch.testing.assert_close(weights, dict(plain_loop(model).state_dict()))
+    assert len(recwarn) == 2
+
+
+JOB = """
+import argparse, random
+import numpy as np, torch
+from torch import nn
+
+class Features(nn.Linear):
+    def forward(self, x):
+        return super().forward(x @ self.features)
+
+model = Features(4, 2)
+model.features = {}
+data, validation = (torch.eye(4), torch.arange(4) % 2), 0
+argparse.ArgumentParser().parse_args()
+"""
+
+
+def trained_file(folder, features):
+    (folder / "job.py").write_text(JOB.format(features))
+    ready = read_training(folder / "job.py")[0]
+    (folder / "weights").write_bytes(weights_of(ready))
+    return run_of(ready).load_into(ready.model)
+
+
+@pytest.mark.parametrize(
+    "features",
+    [
+        "nn.Buffer(torch.randn(4, 4))",
+        "nn.Buffer(torch.randn(4, 4) * random.random(), persistent=False)",
+        "nn.Parameter(torch.tensor(np.random.rand(4, 4)).float(), requires_grad=False)",
+        "torch.randn(4, 4)",
+    ],
+)
+def test_a_job_file_rebuilds_its_random_frozen_tensors(tmp_path, features):
+    wanted = trained_file(tmp_path, features)(X)
+    assert torch.equal(read_trained_job(tmp_path / "job.py", tmp_path / "weights")[0].model(X), wanted)
+
+
+def test_frozen_tensors_that_cannot_be_rebuilt_are_refused(tmp_path):
+    trained_file(tmp_path, "nn.Buffer(torch.tensor(np.random.default_rng().random((4, 4))).float())")
+    with pytest.raises(LocalError, match=r"model\.features: is frozen.*other values than in the training"):
+        read_predictions(tmp_path / "job.py", tmp_path / "weights", None, None, {})
+
+
+def test_a_job_file_gets_no_arguments_and_needs_no_batch_size(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "argv", ["cyxnode", "submit"])
+    (job := tmp_path / "job.py").write_text(JOB.format("torch.eye(4)"))
+    assert read_predictions(job, None, None, None, {}).units == 1 and sys.argv == ["cyxnode", "submit"]
+    job.write_text("import argparse\np = argparse.ArgumentParser()\np.add_argument('path')\np.parse_args()")
+    with pytest.raises(LocalError, match=r"job\.py:4: .*command line arguments after --"):
+        read_job(job)

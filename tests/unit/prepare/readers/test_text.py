@@ -1,0 +1,58 @@
+"""Plain text as examples: windows of bytes, shifted by one."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from cyxnode.executor.data.tokens import END
+from cyxnode.prepare.readers.load import load
+from cyxnode.prepare.readers.text import WINDOW
+from cyxnode.protocol.errors import LocalError
+
+TEXT = Path(__file__).parents[4] / "examples" / "tiny_lm.txt"
+
+
+def test_windows_cover_the_text_and_targets_are_one_token_later() -> None:
+    columns = load(TEXT)
+    text = np.array([*TEXT.read_bytes(), END])
+    windows = np.lib.stride_tricks.sliding_window_view(text, WINDOW + 1)
+    seen: set[int] = set()
+    for x, y in zip(columns["x"], columns["y"], strict=True):
+        (starts,) = np.nonzero((windows == [*x, y[-1]]).all(axis=1))
+        assert np.array_equal(y[:-1], x[1:])
+        seen.update(range(starts[0], starts[0] + WINDOW + 1))
+    assert seen == set(range(len(text)))
+
+
+def test_the_window_is_a_choice_and_a_mark_is_no_text(tmp_path: Path) -> None:
+    path = tmp_path / "short.txt"
+    path.write_text("Größe zählt nicht.")
+    columns = load(path, window=8)
+    assert columns["x"].shape[1:] == (8,)
+    assert bytes(columns["x"][0].astype(np.uint8)) == "Größe ".encode()
+    assert columns["y"].max() == END
+    for encoding in ("utf-8-sig", "utf-16"):
+        path.write_text("Größe zählt nicht.", encoding=encoding)
+        assert load(path, window=8) == columns
+
+
+@pytest.mark.parametrize("content", [b"too short", b"", b"\xfc\0\x01" * 30, None])
+def test_what_is_no_text_is_refused(tmp_path: Path, content: bytes | None) -> None:
+    path = tmp_path / "bad.txt"
+    if content is not None:
+        path.write_bytes(content)
+    with pytest.raises(LocalError) as caught:
+        load(path)
+    assert (caught.value.field, bool(caught.value.fix)) == (str(path), True)
+
+
+def test_a_text_that_would_become_too_large_is_refused_unread(tmp_path: Path) -> None:
+    path = tmp_path / "large.txt"
+    path.write_bytes(b"")
+    with path.open("r+b") as file:
+        file.truncate(1 << 33)
+    with pytest.raises(LocalError, match="too large"):
+        load(path)
