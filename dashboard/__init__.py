@@ -1,1 +1,1 @@
-"""The dashboard: what the nodes and buyers of one home are doing, as data and as a web page."""
+"""Forwards the names that `cyxnode.status` had until 0.5.0, for scripts that use them."""

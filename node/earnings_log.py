@@ -9,13 +9,13 @@ import trio
 
 from ..client.network.display import Display
 from ..common.text import plain
-from ..dashboard.diagnosis import OtherJurors, missing_jurors
-from ..dashboard.node import NodeObserver, registered_jurors
 from ..protocol.units import format_cyx
+from ..status.diagnosis import OtherJurors, missing_jurors
+from ..status.node import NodeObserver, registered_jurors
 
 if TYPE_CHECKING:
-    from ..dashboard.status import Earnings
     from ..scheduler.node import Node
+    from ..status.status import Earnings
 
 JURORS_POLL_S = 10.0
 IDLE_REPORT_S = 120.0

@@ -14,10 +14,10 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
 from ..common.http_server import open_listeners, serve_asgi, url_of
-from ..dashboard.web import LIMITS, loopback_app
 from ..protocol.callers import is_loopback
 from ..protocol.errors import LocalError
 from ..scheduler.wire.supervision import plain_nursery
+from ..status.page.web import LIMITS, loopback_app
 from .metrics import Gauges
 
 _PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"

@@ -15,7 +15,6 @@ from ..client.network.following import AddressFollower
 from ..client.profile import program_id
 from ..client.seeds import seeds
 from ..common.options import filled_from
-from ..dashboard.node import NodeObserver
 from ..executor.compute import NodeCompute
 from ..executor.device.determinism import CpuSettings, choose_instructions
 from ..executor.device.sensors import Sensors
@@ -33,6 +32,7 @@ from ..protocol.limits.shared import MICRO
 from ..protocol.ports.compute import Compute
 from ..scheduler.node import Node, NodeSettings, Ports, open_node
 from ..scheduler.wire.supervision import plain_nursery
+from ..status.node import NodeObserver
 from .config import ProviderConfig
 from .decoys import DecoyCompute, is_marked
 from .desktop import Desktop, Devices

@@ -7,11 +7,11 @@ from unittest.mock import patch
 
 import trio
 
-from cyxnode.dashboard.earnings import EarningsSync
-from cyxnode.dashboard.node import NodeObserver
-from cyxnode.dashboard.record import EarningsRecord
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.scheduler.wire.supervision import plain_nursery
+from cyxnode.status.earnings import EarningsSync
+from cyxnode.status.node import NodeObserver
+from cyxnode.status.record import EarningsRecord
 
 
 async def inline(call, *arguments, **_):

@@ -11,10 +11,10 @@ from functools import reduce
 from operator import add
 
 from ...common.text import aligned, plain
-from ...dashboard.status import Amounts, Earnings, IdentityStatus, JobRow, SlotRow, Status
 from ...protocol.evidence.verification import NOT_VERIFIED
 from ...protocol.loss_curve import metric_text
 from ...protocol.units import format_cyx, format_sol
+from ...status.status import Amounts, Earnings, IdentityStatus, JobRow, SlotRow, Status
 
 BARS = "▁▂▃▄▅▆▇█"
 CURVE_WIDTH = 10

@@ -131,8 +131,8 @@ async def _why_no_sales(node: Node) -> str:
 
     All registered jurors count as online, since the node has not discovered its peers yet.
     """
-    from ...dashboard.diagnosis import OtherJurors, missing_jurors
-    from ...dashboard.node import registered_jurors
+    from ...status.diagnosis import OtherJurors, missing_jurors
+    from ...status.node import registered_jurors
 
     min_jurors = node.settings.judges_least if node.settings.provider else 0
     if not min_jurors or (jurors := await registered_jurors(node)) is None:

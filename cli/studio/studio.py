@@ -52,7 +52,7 @@ def studio(options: StudioOptions) -> None:
         _check_local(click.get_current_context(), options)
         home = options.profile.home.absolute() / LOCAL_HOME
         options = replace(options, profile=replace(options.profile, home=home, key=None))
-    from ...dashboard.web import require_page
+    from ...status.page.web import require_page
     from .server import serve
 
     require_page()

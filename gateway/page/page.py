@@ -10,12 +10,12 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
 from ...common.records import known_damage
-from ...dashboard.bought import bought_row
-from ...dashboard.earnings import now_ms
-from ...dashboard.home import HomeReader
-from ...dashboard.limits import JOBS_SHOWN, JOBS_SHOWN_MAX
-from ...dashboard.status import Status
-from ...dashboard.web import (
+from ...protocol.problems import Problem, fixes_by_text
+from ...status.bought import bought_row
+from ...status.earnings import now_ms
+from ...status.home import HomeReader
+from ...status.limits import JOBS_SHOWN, JOBS_SHOWN_MAX
+from ...status.page.web import (
     ASSETS_PREFIX,
     HEADERS,
     LICENSES_PATH,
@@ -24,7 +24,7 @@ from ...dashboard.web import (
     index,
     licenses,
 )
-from ...protocol.problems import Problem, fixes_by_text
+from ...status.status import Status
 from ..jobs.looking import VisibleJobs
 from ..routes.declaration import route
 

@@ -14,7 +14,7 @@ from ...protocol.members.member_list import Home
 from ...protocol.units import base58
 
 if TYPE_CHECKING:
-    from ...dashboard.status import MemberRow
+    from ...status.status import MemberRow
 
 
 class HomeRow(Struct, frozen=True, kw_only=True):

@@ -34,8 +34,8 @@ from commands import (
     started,
     until,
 )
-from cyxnode.dashboard.running import node_url
 from cyxnode.executor.data.tensors import write_tensors
+from cyxnode.status.running import node_url
 from gates import Gate, Gates
 from installed_programs import installed_program
 from other_platforms import LIKE_WINDOWS, install_without_torch, running_as

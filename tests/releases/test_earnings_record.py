@@ -8,9 +8,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from cyxnode.dashboard.earnings import EarningsSync
-from cyxnode.dashboard.record import EarningsRecord
-from cyxnode.dashboard.status import OPEN_STATUSES
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.deployment.network import deploy_network
 from cyxnode.ledger.local.chain import LocalChain
@@ -18,6 +15,9 @@ from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.node.network.deployment import deployment_plan
 from cyxnode.node.network.state import NetworkFolder
 from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.status.earnings import EarningsSync
+from cyxnode.status.record import EarningsRecord
+from cyxnode.status.status import OPEN_STATUSES
 from releases.stored_home import unpack
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from api_contract import check_httpx_response
 from browsers import open_browser, strict_page
-from cyxnode.dashboard.web import require_page
+from cyxnode.status.page.web import require_page
 from studio_world import local_studio
 
 

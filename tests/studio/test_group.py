@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from commands import cyxnode, until
-from cyxnode.dashboard.running import node_url
+from cyxnode.status.running import node_url
 from patience import HANG_S
 
 pytestmark = pytest.mark.long

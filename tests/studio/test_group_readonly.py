@@ -10,7 +10,7 @@ from commands import ready_line, started
 from cyxnode.client.network.roster import DeviceRow
 from cyxnode.client.record.activity import JobActivity
 from cyxnode.client.requester.queue import ProviderQueue, QueuedJob
-from cyxnode.dashboard.status import (
+from cyxnode.status.status import (
     Amounts,
     Balances,
     Diagnosis,

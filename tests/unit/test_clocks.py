@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 from clocks import IdleClock
-from cyxnode.dashboard import earnings
+from cyxnode.status import earnings
 
 
 def test_a_process_that_is_held_up_misses_no_deadline_and_one_that_waits_does():

@@ -17,13 +17,13 @@ from ....client.record.entries import RunEvent
 from ....client.record.states import JobState
 from ....client.requester.progress import MONEY_STAGES, stage_text
 from ....client.requester.summary import JobSummary
-from ....dashboard.bought import bought_row, with_history
 from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ....protocol.evidence.verification import Verification, combined_verification
 from ....protocol.limits.shared import MICRO
 from ....scheduler.buyer.log.phases import Outcome
 from ....scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED
+from ....status.bought import bought_row, with_history
 from ...refusals import Refused
 from ...runs.serving import KINDS
 from ...runs.verdicts import with_verdict

@@ -18,7 +18,7 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 REQUIRED = {package_name(text) for text in PROJECT["dependencies"]}
 EXTRAS = {extra: {package_name(text) for text in texts} for extra, texts in PROJECT["optional-dependencies"].items()}
 IMPORTED_BY_OTHERS = {"python-multipart"}  # Starlette parses uploads with it
-MAY_NEED_DEV = {"dashboard/bundle.py", "ledger/program/build.py"}
+MAY_NEED_DEV = {"status/page/bundle.py", "ledger/program/build.py"}
 
 
 def imports(node):

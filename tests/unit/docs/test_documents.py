@@ -20,7 +20,7 @@ ROOT = Path(__file__).resolve().parents[3]
 SCRIPTS = ROOT / "scripts"
 DOCUMENTS = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
 FOLDERS = (
-    "common|prepare|node|protocol|scheduler|p2p|executor|ledger|bootstrap|client|gateway|cli|simulation|dashboard|"
+    "common|prepare|node|protocol|scheduler|p2p|executor|ledger|bootstrap|client|gateway|cli|simulation|status|"
     "scripts|benchmarks|examples|tests|docs|packaging|web/src"
 )
 

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from cyxnode.dashboard.record import EarningsRecord
 from cyxnode.node.earnings_log import report_earnings, report_enough_jurors
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import format_cyx
 from cyxnode.simulation.world.world import BALANCE, open_world
+from cyxnode.status.record import EarningsRecord
 from node_world import PLAN, add_nodes, wish
 from observed_nodes import observed
 
@@ -20,7 +20,7 @@ from observed_nodes import observed
 @pytest.mark.slow
 async def test_what_arrived_unobserved_and_why_there_is_no_work_are_said_once(autojump_clock, tmp_path, monkeypatch):
     monkeypatch.setattr("cyxnode.node.earnings_log.IDLE_REPORT_S", 8.0)
-    monkeypatch.setattr("cyxnode.dashboard.node.SYNC_INTERVAL_S", 1.0)
+    monkeypatch.setattr("cyxnode.status.node.SYNC_INTERVAL_S", 1.0)
     async with open_world(PLAN) as world:
         nodes = await add_nodes(world, 6)
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from cyxnode.client.network.roster import ROSTER_FILE, load_roster
-from cyxnode.dashboard.network import NetworkWatcher
 from cyxnode.ledger.client import ledger as ledger_client
 from cyxnode.simulation.world.world import open_world
+from cyxnode.status.network import NetworkWatcher
 from node_world import PLAN, add_nodes
 from observed_nodes import observed
 

@@ -15,7 +15,6 @@ from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
 from commands import in_process
-from cyxnode.dashboard.status import SlotRow
 from cyxnode.node.metric_table import RENAMED
 from cyxnode.node.metrics import METRICS, Gauges, slot_samples
 from cyxnode.node.metrics_server import open_metrics
@@ -26,6 +25,7 @@ from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.peers.service import PresenceService
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
+from cyxnode.status.status import SlotRow
 from node_world import PLAN, add_nodes, wish
 from observed_nodes import observed
 

@@ -12,11 +12,11 @@ from cyxnode.cli.submit.render import last_lines
 from cyxnode.client.record.run_view import stored_contract
 from cyxnode.client.requester.result import read_result
 from cyxnode.client.requester.session import JobSession
-from cyxnode.dashboard.members import with_activity
-from cyxnode.dashboard.status import JobRow
 from cyxnode.gateway.jobs.looking import VisibleJobs, show_queue
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.simulation.world.world import BALANCE
+from cyxnode.status.members import with_activity
+from cyxnode.status.status import JobRow
 from laptop_world import open_laptop
 from node_world import wish
 

@@ -4,12 +4,12 @@ import pytest
 import trio
 
 from cyxnode.client.requester.progress import JobProgress
-from cyxnode.dashboard.web import STATUS_PATH
 from cyxnode.executor.inprocess.hash_chain import broken_data
 from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.scheduler.buyer.log import checks
 from cyxnode.scheduler.buyer.request import JobRequest, Stage
+from cyxnode.status.page.web import STATUS_PATH
 from runs_world import run_with, runs_world, simulated_request, start_run, upload
 
 pytestmark = pytest.mark.slow

@@ -12,7 +12,6 @@ from chronicles import AT_MS, NAMED, PLACED, told
 from cyxnode.cli.job.text import explanation_json, explanation_lines
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
-from cyxnode.dashboard.diagnosis import NodeFacts, diagnose
 from cyxnode.protocol.errors import with_fix
 from cyxnode.protocol.legacy.hints import PHRASES
 from cyxnode.protocol.limits.shared import TEXT_MAX_CHARS
@@ -23,6 +22,7 @@ from cyxnode.scheduler.contract.decline_text import DECLINES, PASSED_OVER, decli
 from cyxnode.scheduler.contract.events import Declined, Reached
 from cyxnode.scheduler.worker.bid_log import BidOutcome
 from cyxnode.scheduler.worker.quoting import Unfit
+from cyxnode.status.diagnosis import NodeFacts, diagnose
 
 CODE = re.compile(rf"\b({'|'.join([*Reason.__members__, PASSED_OVER, 'UNSOLD'])})\b")
 CASES = [*((reason, "its own words") for reason in Reason), *PHRASES.values()]

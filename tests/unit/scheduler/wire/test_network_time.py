@@ -9,7 +9,6 @@ import trio
 from structlog.testing import capture_logs
 
 from cyxnode.cli.network.status import network_lines
-from cyxnode.dashboard.network import NetworkWatcher
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.peers.service import PresenceService
@@ -18,6 +17,7 @@ from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.simulation.plan import Plan
 from cyxnode.simulation.world.clock import VirtualClock
 from cyxnode.simulation.world.world import BALANCE, open_world, stake_of
+from cyxnode.status.network import NetworkWatcher
 from node_world import MACHINE, wish
 from observed_nodes import inline
 

@@ -10,18 +10,18 @@ import pytest
 from commands import in_process
 from cyxnode.client.profile import identity
 from cyxnode.client.requester.summary import summarise
-from cyxnode.dashboard.bought import BoughtJobs, bought_row
-from cyxnode.dashboard.home import HomeReader
-from cyxnode.dashboard.record import Booking, EarningsRecord
-from cyxnode.dashboard.running import node_url, publish_url
-from cyxnode.dashboard.slots import gpus_by_id, slot_rows
-from cyxnode.dashboard.status import Balances, JobRow
-from cyxnode.dashboard.web import dashboard_routes, loopback_app
 from cyxnode.executor.device.gpus import GpuReading
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.slots import SlotStatus
 from cyxnode.scheduler.buyer.log.job_log import _submission_key, begin_job_log
 from cyxnode.scheduler.contract.events import Bound, Kept, Named, Placed, Reached
+from cyxnode.status.bought import BoughtJobs, bought_row
+from cyxnode.status.home import HomeReader
+from cyxnode.status.page.web import dashboard_routes, loopback_app
+from cyxnode.status.record import Booking, EarningsRecord
+from cyxnode.status.running import node_url, publish_url
+from cyxnode.status.slots import gpus_by_id, slot_rows
+from cyxnode.status.status import Balances, JobRow
 
 HOSTILE = "\x1b[2J\x9b<img src=x>[red]"
 
@@ -93,8 +93,8 @@ def test_a_url_counts_only_while_its_node_lives(tmp_path):
 
 def test_a_gpu_slot_gets_the_sensors_of_its_own_gpu(monkeypatch):
     gpus = (GpuReading("A", 8 * 10**9, 10**9, 0.1, 40, 20), GpuReading("B", 24 * 10**9, 9 * 10**9, 0.9, 71, 310))
-    monkeypatch.setattr("cyxnode.dashboard.slots.read_gpus", lambda: gpus)
-    monkeypatch.setattr("cyxnode.dashboard.slots.gpu_minors", lambda: {"GPU-a": 0, "GPU-b": 1})
+    monkeypatch.setattr("cyxnode.status.slots.read_gpus", lambda: gpus)
+    monkeypatch.setattr("cyxnode.status.slots.gpu_minors", lambda: {"GPU-a": 0, "GPU-b": 1})
     own, remote = slot_rows(
         [SlotStatus("gpu1", "cuda", "B", "GPU-b", (), host, 0, 0, 3, 1, 10**7, (), None, "") for host in ("", "far")]
     )

@@ -7,11 +7,11 @@ import trio
 
 from cyxnode.cli.dashboard.text import status_lines
 from cyxnode.cli.node.run import _why_no_sales
-from cyxnode.dashboard import node as observing
-from cyxnode.dashboard.home import HomeReader
 from cyxnode.protocol.contract.instructions import CheckIn
 from cyxnode.protocol.contract.money import largest_deposit
 from cyxnode.simulation.world.world import BALANCE, open_world
+from cyxnode.status import node as observing
+from cyxnode.status.home import HomeReader
 from laptop_world import open_laptop
 from node_world import PLAN, POOL, add_nodes, wish
 from observed_nodes import observed

@@ -10,9 +10,6 @@ from random import Random
 import pytest
 import trio
 
-from cyxnode.dashboard.earnings import EarningsSync
-from cyxnode.dashboard.record import Booking, EarningsRecord
-from cyxnode.dashboard.status import JobRow
 from cyxnode.ledger.local.history import TransactionHistory
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.contract import instructions as ix
@@ -20,6 +17,9 @@ from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.units import base58
+from cyxnode.status.earnings import EarningsSync
+from cyxnode.status.record import Booking, EarningsRecord
+from cyxnode.status.status import JobRow
 from ledger_town import BUYER, KEYS, TERMS, WORKER, Town
 from ledger_world import CYX, founded
 
@@ -72,7 +72,7 @@ class Market:
 
 @pytest.fixture(autouse=True)
 def _no_lag(monkeypatch):
-    monkeypatch.setattr("cyxnode.dashboard.earnings.HISTORY_LAG_S", -(10**9))  # the chain's clock is not this one's
+    monkeypatch.setattr("cyxnode.status.earnings.HISTORY_LAG_S", -(10**9))  # the chain's clock is not this one's
 
 
 async def test_earnings_less_losses_equal_the_change_on_the_chain(tmp_path):
@@ -139,7 +139,7 @@ def test_a_restarted_node_keeps_what_the_chain_has_said_of_its_job(tmp_path):
 
 
 def test_charts_continue_after_a_restart_and_go_when_their_job_cannot_be_listed(tmp_path, monkeypatch):
-    monkeypatch.setattr("cyxnode.dashboard.record.JOBS_SHOWN_MAX", 2)
+    monkeypatch.setattr("cyxnode.status.record.JOBS_SHOWN_MAX", 2)
     record = EarningsRecord(tmp_path)
     account = record.account((b"genesis", b"program"), b"owner")
     for job, step in ((1, 1), (2, 1), (2, 5), (3, 1)):
@@ -190,7 +190,7 @@ async def test_an_idle_node_reads_only_its_escrow_account(tmp_path, monkeypatch)
 
 
 def test_old_jobs_and_transactions_are_pruned_and_their_sums_stay(tmp_path, monkeypatch):
-    monkeypatch.setattr("cyxnode.dashboard.record.JOBS_KEPT", 100)
+    monkeypatch.setattr("cyxnode.status.record.JOBS_KEPT", 100)
     record, day_s = EarningsRecord(tmp_path), 1_800_000_000
     account = record.account((b"genesis", b"program"), b"owner")
     listed = [(f"tx{n}", n, day_s + 86_400 * (n % 2)) for n in range(1_000)]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from cyxnode.dashboard.diagnosis import NodeFacts, OtherJurors, diagnose
-from cyxnode.dashboard.status import Balances
 from cyxnode.protocol.messages.trade import Reason
 from cyxnode.scheduler.worker.bid_log import BidOutcome
+from cyxnode.status.diagnosis import NodeFacts, OtherJurors, diagnose
+from cyxnode.status.status import Balances
 
 NOW, BUYER = 10**12, bytes(32)
 OUTBID = BidOutcome(NOW, BUYER, "outbid", price=400_000, winning_price=300_000)

@@ -1,0 +1,1 @@
+"""Builds the web app, and serves it with the status that it shows."""
