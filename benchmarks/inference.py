@@ -41,12 +41,12 @@ import trio
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
 from cyxnode.executor.data.tokens import END
 from cyxnode.executor.device.determinism import ENVIRONMENT, pin_torch
+from cyxnode.executor.sandbox.runner import open_runner
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.text import generation
 from cyxnode.executor.text.decoder import LOGITS
 from cyxnode.executor.text.draw import Draw
 from cyxnode.executor.text.model import ModelFiles
-from cyxnode.executor.worker.runner import open_runner
 from cyxnode.prepare.capture.use import capture_model
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
 from inference_models import TEXT, Talker, decode_tokens, files, random_model, trained_model

@@ -36,7 +36,7 @@ from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.device.determinism import configure_environment, pin_torch
 from cyxnode.executor.limits import WORKER_NICENESS
 from cyxnode.executor.local_slots import SlotPlan, open_local_slots
-from cyxnode.executor.worker.runner import ProcessRunner
+from cyxnode.executor.sandbox.runner import ProcessRunner
 from cyxnode.prepare.capture.capture import capture
 from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.order import encode_order

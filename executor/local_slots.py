@@ -16,13 +16,13 @@ from ..protocol.limits.shared import MICRO
 from ..protocol.slots import SLOT_MEMORY_MIN_MB, DeviceSlot
 from .device.cores import CoreGroups, default_threads, split_cores
 from .device.determinism import CpuSettings, DeviceChoice, InstructionsChoice, choose_instructions
+from .sandbox.budget import HostBudget
+from .sandbox.capacity import default_memory_bytes
+from .sandbox.launch import WorkerSettings, gpus_to_try, no_gpu
+from .sandbox.runner import ProcessRunner, open_slot_runner
+from .sandbox.sandbox import SandboxChoice, choose_sandbox
+from .sandbox.sandbox_layers import SandboxLayer
 from .slot_set import SlotSet
-from .worker.budget import HostBudget
-from .worker.capacity import default_memory_bytes
-from .worker.launch import WorkerSettings, gpus_to_try, no_gpu
-from .worker.runner import ProcessRunner, open_slot_runner
-from .worker.sandbox import SandboxChoice, choose_sandbox
-from .worker.sandbox_layers import SandboxLayer
 
 log = structlog.get_logger()
 

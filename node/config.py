@@ -22,7 +22,7 @@ from ..common.options import Heading, section, setting
 from ..common.text import plain_name
 from ..executor.limits import SLOT_THREADS_MAX
 from ..executor.ray_cluster.address import checked_ray_address
-from ..executor.worker.sandbox_layers import LAYER_RISKS, SandboxLayer
+from ..executor.sandbox.sandbox_layers import LAYER_RISKS, SandboxLayer
 from ..p2p.admission.deny_list import DenyList
 from ..protocol.contract.footprint import mbit_text
 from ..protocol.errors import LocalError
@@ -36,7 +36,7 @@ from .uplink import checked_uplink
 
 if TYPE_CHECKING:
     from ..executor.device.determinism import DeviceChoice, InstructionsChoice
-    from ..executor.worker.sandbox import SandboxChoice
+    from ..executor.sandbox.sandbox import SandboxChoice
 
 
 OnDemand = Literal["auto", "all", "adapters", "none"]

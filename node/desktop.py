@@ -8,10 +8,10 @@ from functools import partial
 
 import trio
 
+from ..executor.sandbox.runner import ProcessRunner
 from ..executor.serving.models.registry import ModelRegistry
 from ..executor.serving.models.slot import ModelSlot
 from ..executor.slot_set import SlotSet
-from ..executor.worker.runner import ProcessRunner
 from ..protocol.slots import main_slot
 from ..scheduler.node import Node
 from ..scheduler.wire.supervision import plain_nursery

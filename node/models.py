@@ -12,14 +12,14 @@ import trio
 from ..executor.device.cores import default_threads
 from ..executor.device.memory import host_memory
 from ..executor.local_slots import SlotPlan
+from ..executor.sandbox.runner import ProcessRunner
+from ..executor.sandbox.sandbox import SandboxChoice
 from ..executor.serving.backends.llama_cpp.options import ANY_GPU
 from ..executor.serving.backends.placement import ModelPlacement
 from ..executor.serving.models.kinds.table import BACKENDS
 from ..executor.serving.models.registry import ModelRegistry, open_registry
 from ..executor.serving.models.served import ServedModel
 from ..executor.serving.models.slot import ModelSlot
-from ..executor.worker.runner import ProcessRunner
-from ..executor.worker.sandbox import SandboxChoice
 from ..protocol.limits.shared import MICRO
 from .legacy.models import migrate_models
 

@@ -20,10 +20,10 @@ from ..executor.device.determinism import CpuSettings, choose_instructions
 from ..executor.device.sensors import Sensors
 from ..executor.inprocess.simulated import SimulatedCompute
 from ..executor.local_slots import SlotPlan, open_local_slots
+from ..executor.sandbox.capacity import default_memory_bytes
+from ..executor.sandbox.sandbox_layers import LAYER_RISKS
 from ..executor.serving.models.registry import ModelRegistry
 from ..executor.slot_set import SlotSet
-from ..executor.worker.capacity import default_memory_bytes
-from ..executor.worker.sandbox_layers import LAYER_RISKS
 from ..ledger.client.policy import SendPolicy
 from ..ledger.legacy.journal_migration import FIRST_RELEASE_KEY
 from ..p2p.upnp import PortForwarding

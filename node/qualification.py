@@ -16,10 +16,10 @@ import trio
 from .. import __version__
 from ..executor.device.determinism import CpuSettings
 from ..executor.device.failures import reports_no_memory
-from ..executor.worker.capacity import SlotCapacity
-from ..executor.worker.defects import Defect
-from ..executor.worker.runner import ProcessRunner
-from ..executor.worker.wire import NO_OWN_KERNELS
+from ..executor.sandbox.capacity import SlotCapacity
+from ..executor.sandbox.defects import Defect
+from ..executor.sandbox.runner import ProcessRunner
+from ..executor.sandbox.wire import NO_OWN_KERNELS
 from ..protocol.causes import cause_of_exit
 from ..protocol.errors import DeviceFailed, ExecutionFailed, LocalError, TransientError
 from ..protocol.precision import parse_precision

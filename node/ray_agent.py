@@ -29,7 +29,7 @@ from ..executor.local_slots import SlotPlan, open_local_slots
 from ..executor.ray_cluster.agent import MachineAgent
 from ..executor.ray_cluster.blob_cache import BlobCache
 from ..executor.ray_cluster.channel import wait_for_hangup
-from ..executor.worker.runner import ProcessRunner
+from ..executor.sandbox.runner import ProcessRunner
 from ..protocol.errors import CyxError, DeviceFailed, LocalError, TransientError
 from ..scheduler.wire.supervision import plain_nursery
 from .qualification import measure_slot, qualify_gpus

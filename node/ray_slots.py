@@ -11,8 +11,8 @@ from ..executor.local_slots import SlotPlan, open_local_slots
 from ..executor.ray_cluster.cluster_slots import ClusterSlots
 from ..executor.ray_cluster.ray_cluster import ClusterSettings, open_ray_cluster
 from ..executor.ray_cluster.reservation import MachineLimits, RayReservation
+from ..executor.sandbox.runner import ProcessRunner
 from ..executor.slot_set import SlotSet
-from ..executor.worker.runner import ProcessRunner
 from ..protocol.errors import LocalError
 from ..protocol.limits.shared import MICRO
 from .config import ProviderConfig

@@ -8,12 +8,12 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 from cyxnode.executor.device.memory import GpuMemory, Memory
+from cyxnode.executor.sandbox import capacity
+from cyxnode.executor.sandbox.budget import HostBudget
+from cyxnode.executor.sandbox.wire import MemoryLease, Ready
 from cyxnode.executor.serving.backends.placement import ModelPlacement
 from cyxnode.executor.serving.models.registry import open_registry
 from cyxnode.executor.serving.models.slot import ModelSlot
-from cyxnode.executor.worker import capacity
-from cyxnode.executor.worker.budget import HostBudget
-from cyxnode.executor.worker.wire import MemoryLease, Ready
 from cyxnode.protocol.slots import JobDemand
 from model_registries import CountingSource, register_models
 

@@ -8,7 +8,7 @@ from multiprocessing import resource_tracker
 
 import psutil
 
-from cyxnode.executor.worker.runner import ProcessRunner, open_runner
+from cyxnode.executor.sandbox.runner import ProcessRunner, open_runner
 from cyxnode.protocol.ports.compute import BatchDone
 from patience import until
 

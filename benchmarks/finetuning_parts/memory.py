@@ -81,8 +81,8 @@ def measure() -> dict[str, object]:
 
 def cards() -> dict[str, str]:
     """Return each default LoRA's announced memory, and the smallest GPU on which a juror offers that much."""
+    from cyxnode.executor.sandbox.capacity import JUDGING_VRAM_SHARE, _rounded
     from cyxnode.executor.steps.order import memory_bytes
-    from cyxnode.executor.worker.capacity import JUDGING_VRAM_SHARE, _rounded
 
     from .shapes import MODELS, lora_order, unquantized
 

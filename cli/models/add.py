@@ -242,7 +242,7 @@ async def _test_model(draft: ModelDraft, options: AddOptions, on_text: Callable[
 
     if not is_linux():
         raise needs_linux("running a model")
-    from ...executor.worker.runner import open_runner
+    from ...executor.sandbox.runner import open_runner
     from ...node.hardware.configured import configured_plan
     from .devices import find_device
 

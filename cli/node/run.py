@@ -144,7 +144,7 @@ async def _why_no_sales(node: Node) -> str:
 def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "") -> None:
     """Print the node's id, hardware, price and addresses, and mark its process as ready."""
     from ...client.compose import as_measured_transport
-    from ...executor.worker.sandbox import NO_SANDBOX
+    from ...executor.sandbox.sandbox import NO_SANDBOX
     from ...node.qualification import slot_lines
     from ..models.text import registry_json, registry_lines
 

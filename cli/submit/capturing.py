@@ -11,7 +11,7 @@ from ...client.requester.packed import write_packed
 from ...common.phases import begin_phase
 from ...common.text import plain_lines, size_text
 from ...executor.device.determinism import choose_device, configure_environment, pin_torch
-from ...executor.worker.programs import open_work
+from ...executor.sandbox.programs import open_work
 from ...prepare.jobs.preview import Preview
 from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.errors import LocalError

@@ -25,8 +25,8 @@ from ...protocol.messages.hosting import LoraAdapter
 from ...protocol.units import Precision
 from ..device.determinism import ENVIRONMENT
 from ..limits import WORKER_EXIT_TIMEOUT_S, WORKER_FILE_BYTES_MAX, WORKER_HEARTBEAT_TIMEOUT_S, WORKER_READ_BYTES
-from ..worker.process import StartedProcess
-from ..worker.sandbox import Sandbox, SandboxChoice, choose_sandbox, worker_command
+from ..sandbox.process import StartedProcess
+from ..sandbox.sandbox import Sandbox, SandboxChoice, choose_sandbox, worker_command
 from .errors import NeedsGgufFile
 from .location import K_QUANTS
 

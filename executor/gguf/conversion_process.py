@@ -17,8 +17,8 @@ import msgspec
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.limits.data import HUB_FILES_MAX
 from ..limits import CONVERSION_MEMORY_MAX_BYTES, CONVERSION_MIN_BYTES_PER_S, CONVERSION_SETUP_MAX_S
-from ..worker import landlock, seccomp
-from ..worker.sandbox import allow_mapped, limit_memory, limit_self, limit_threads
+from ..sandbox import landlock, seccomp
+from ..sandbox.sandbox import allow_mapped, limit_memory, limit_self, limit_threads
 from .chat_settings import chat_settings
 from .configuration import read_architecture, stored_quantization
 from .conversion import SERVED_QUANTISATIONS, ConversionJob, ConversionReport

@@ -15,7 +15,7 @@ from ...protocol.errors import DeviceBusy, DeviceFailed, DiskFull, ExecutionFail
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.compute import ComputeMode
 from ...protocol.slots import DeviceSlot
-from ..worker.spare_memory import SpareMemory
+from ..sandbox.spare_memory import SpareMemory
 
 DEVICE_ERROR = "CUDA error: an illegal memory access was encountered"
 

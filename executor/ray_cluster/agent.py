@@ -20,10 +20,10 @@ from ...protocol.ports.machine import Blob, BlobFile
 from ...protocol.tree import Part, ShownState
 from ...scheduler.wire.supervision import plain_nursery
 from ..device.failures import write_failure
+from ..sandbox.kept_checkpoints import KeptCheckpoints
+from ..sandbox.wire import Probed, Rechecked, ShownParts, to_failure
 from ..slot_set import SlotSet
 from ..training.case import StateRequest, WantedChunks
-from ..worker.kept_checkpoints import KeptCheckpoints
-from ..worker.wire import Probed, Rechecked, ShownParts, to_failure
 from .blob_cache import BlobCache
 from .channel import SlotChannel, without_parts
 from .limits import HEARTBEAT_S, ORPHANED_S

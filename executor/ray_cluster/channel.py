@@ -20,8 +20,8 @@ from ...protocol.tree import ShownState
 from ...protocol.units import Buffer
 from ..device.failures import write_failure
 from ..limits import WORKER_FRAME_MAX_BYTES
-from ..worker.large import scratch_file
-from ..worker.wire import HEADER, WorkerFailure, decode_frame, encode_frame, frame_length, from_failure
+from ..sandbox.large import scratch_file
+from ..sandbox.wire import HEADER, WorkerFailure, decode_frame, encode_frame, frame_length, from_failure
 from .messages import KINDS, Extent
 
 Range = tuple[int, int]  # offset and size

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from ...protocol.ports.compute import BatchDone, ComputeMode, Finding, JudgingTask, TrialResult, WorkDone
 from ...protocol.slots import DeviceSlot, Placement
 from ...protocol.tree import Part, ShownState
+from ..sandbox.wire import Probed, Rechecked, ShownParts, WorkerFailure
 from ..training.case import StateRequest, WantedChunks
-from ..worker.wire import Probed, Rechecked, ShownParts, WorkerFailure
 
 
 @dataclass(frozen=True, slots=True)

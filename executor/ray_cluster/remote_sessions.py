@@ -18,10 +18,10 @@ from ...protocol.ports.machine import Blob, BlobFile
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer, base58
 from ...scheduler.wire.supervision import plain_nursery
+from ..sandbox.files import open_blobs
+from ..sandbox.kept_checkpoints import KeptCheckpoints
+from ..sandbox.wire import Probed, Rechecked, ShownParts
 from ..training.case import StateRequest, WantedChunks
-from ..worker.files import open_blobs
-from ..worker.kept_checkpoints import KeptCheckpoints
-from ..worker.wire import Probed, Rechecked, ShownParts
 from .channel import SlotChannel, data_ranges, without_parts
 from .machine_link import MachineLink
 from .messages import (

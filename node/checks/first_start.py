@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...executor.worker.sandbox import choose_sandbox
+from ...executor.sandbox.sandbox import choose_sandbox
 from ...ledger.client.policy import SendPolicy
 from ..config import ProviderConfig
 from ..uplink import is_on_loopback

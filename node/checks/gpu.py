@@ -8,7 +8,7 @@ import trio
 
 from ...common.commands import cyxnode_command
 from ...executor.device.availability import find_gpu
-from ...executor.worker.runner import open_runner
+from ...executor.sandbox.runner import open_runner
 from ...protocol.errors import LocalError
 from ..qualification import WITHOUT_KERNELS
 from .checkup import CheckResult, success, warning

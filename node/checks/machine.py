@@ -25,8 +25,8 @@ from ...common import wsl
 from ...common.commands import cyxnode_command
 from ...common.hints import bubblewrap_fix, installer_command, pip_command
 from ...common.records import read_json
-from ...executor.worker import landlock
-from ...executor.worker.sandbox import NO_SANDBOX, choose_sandbox
+from ...executor.sandbox import landlock
+from ...executor.sandbox.sandbox import NO_SANDBOX, choose_sandbox
 from ...install import HERE, PYTHON_MIN, package_name, pinned_versions
 from ...ledger.identity_journal import open_node_journal
 from ...ledger.journal import JournalInUse
@@ -136,7 +136,7 @@ def check_key(path: Path) -> Sequence[CheckResult]:
 
 def seccomp_works() -> bool:
     """Return whether a child process can install the workers' seccomp filter."""
-    code = "import sys; from cyxnode.executor.worker.seccomp import confine; sys.exit(not confine())"
+    code = "import sys; from cyxnode.executor.sandbox.seccomp import confine; sys.exit(not confine())"
     process = subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=CHECK_TIMEOUT_S, check=False)
     return process.returncode == 0
 

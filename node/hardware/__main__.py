@@ -21,7 +21,7 @@ from ...executor.device.determinism import (
     pin_torch,
 )
 from ...executor.limits import WORKER_NICENESS
-from ...executor.worker.wire import NO_OWN_KERNELS
+from ...executor.sandbox.wire import NO_OWN_KERNELS
 from ...protocol.ports.compute import ComputeMode
 from ...protocol.precision import parse_precision
 

@@ -11,7 +11,7 @@ import numpy as np
 import torch
 
 from ...executor.device.description import CPU
-from ...executor.worker.runner import ProcessRunner
+from ...executor.sandbox.runner import ProcessRunner
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.ports.compute import Order
 from ...protocol.problems import Problem

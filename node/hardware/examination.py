@@ -14,9 +14,9 @@ from ... import __version__
 from ...common.hints import extra_command
 from ...executor.device.determinism import DeviceChoice, choose_device
 from ...executor.local_slots import SlotPlan, open_local_slots
-from ...executor.worker import landlock
-from ...executor.worker.launch import gpus_to_try
-from ...executor.worker.runner import ProcessRunner
+from ...executor.sandbox import landlock
+from ...executor.sandbox.launch import gpus_to_try
+from ...executor.sandbox.runner import ProcessRunner
 from ...protocol.errors import CyxError
 from ...protocol.ports.compute import Order
 from ...protocol.precision import PRECISIONS

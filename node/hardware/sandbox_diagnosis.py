@@ -7,9 +7,9 @@ from contextlib import AbstractAsyncContextManager
 
 from ...executor.device.determinism import DeviceChoice
 from ...executor.local_slots import SlotPlan
+from ...executor.sandbox.runner import ProcessRunner, open_runner
+from ...executor.sandbox.sandbox_layers import LAYER_RISKS, SandboxLayer
 from ...executor.steps.cuda_graphs import STEPS_MIN
-from ...executor.worker.runner import ProcessRunner, open_runner
-from ...executor.worker.sandbox_layers import LAYER_RISKS, SandboxLayer
 from ...protocol.errors import CyxError
 from ...protocol.ports.compute import Order
 from .checks import steps_in

@@ -18,10 +18,10 @@ from msgspec.structs import replace
 from ...executor.gguf.conversion import SERVED_QUANTISATIONS, Conversion, ConversionJob, ConversionReport
 from ...executor.gguf.folder import CONVERTER_VERSION
 from ...executor.limits import GGUF_HEADER_MAX_BYTES
+from ...executor.sandbox.sandbox import SandboxChoice
 from ...executor.serving.models.hosted import HostedFiles, fit_model
 from ...executor.serving.models.registry import ModelRegistry
 from ...executor.serving.models.sizing import ModelSize
-from ...executor.worker.sandbox import SandboxChoice
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError, TransientError

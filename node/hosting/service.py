@@ -18,11 +18,11 @@ import trio
 from msgspec.structs import replace
 
 from ...executor.gguf.errors import NeedsGgufFile
+from ...executor.sandbox.sandbox import SandboxChoice
 from ...executor.serving.models.hosted import warm_up
 from ...executor.serving.models.registry import ModelRegistry
 from ...executor.serving.models.served import ServedModel
 from ...executor.serving.models.sharing import SharedProcesses
-from ...executor.worker.sandbox import SandboxChoice
 from ...protocol.causes import shortened
 from ...protocol.envelope import codec
 from ...protocol.envelope.envelope import Signed

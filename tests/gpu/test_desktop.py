@@ -4,7 +4,7 @@ import psutil
 import pytest
 import trio
 
-from cyxnode.executor.worker.runner import open_runner
+from cyxnode.executor.sandbox.runner import open_runner
 from cyxnode.protocol.contract.pools import ProgramPool
 from cyxnode.protocol.errors import DeviceBusy
 from cyxnode.protocol.ports.compute import ClaimStatus

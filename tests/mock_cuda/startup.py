@@ -121,7 +121,7 @@ _HOOKS = {
     "cyxnode.executor.device.startup": _need_what_the_sandbox_forbids,
     "torch": _give_numbers,
     "cyxnode.executor.device.availability": _find_device_files,
-    "cyxnode.executor.worker.sandbox": _pass_settings_on,
+    "cyxnode.executor.sandbox.sandbox": _pass_settings_on,
     "cyxnode.executor.kernels.nvrtc": reuse_images,
     "cyxnode.executor.kernels.selftest": _skip_test_of_numbers,
     "cyxnode.node.hardware.throughput": _measure_small_layers,

@@ -11,8 +11,8 @@ import pytest
 from click.testing import CliRunner
 
 from cyxnode.cli.doctor.doctor import DOCTOR_FOUND_FAILURES, doctor
-from cyxnode.executor.worker import landlock
-from cyxnode.executor.worker.launch import WorkerSettings
+from cyxnode.executor.sandbox import landlock
+from cyxnode.executor.sandbox.launch import WorkerSettings
 from cyxnode.node.hardware import beside_peft, checks, examination, models, sandbox_diagnosis
 from hub_server import serving, use_hub
 from tiny_model import conversations, save_tiny_model

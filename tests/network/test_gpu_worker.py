@@ -14,7 +14,7 @@ import mock_cuda
 from cyxnode.executor.device import startup
 from cyxnode.executor.kernels.registry import kernels_for
 from cyxnode.executor.kernels.selftest import self_test
-from cyxnode.executor.worker import landlock, launch
+from cyxnode.executor.sandbox import landlock, launch
 from cyxnode.node.checks import gpu as doctor
 from cyxnode.node.checks.checkup import Level
 from cyxnode.node.decoys import falsify_order
@@ -141,7 +141,7 @@ async def test_a_gpu_that_is_demanded_is_never_replaced(monkeypatch):
 
 DRIVER = """
 import os, sys, threading
-from cyxnode.executor.worker import landlock, sandbox, seccomp
+from cyxnode.executor.sandbox import landlock, sandbox, seccomp
 device, secret = sys.argv[1:]
 sandbox.limit_self(memory_bytes=None, gpu=True)
 assert landlock.restrict_to_libraries(gpu_files=[device])
@@ -160,7 +160,7 @@ def attempt(name, action):
 thread = threading.Thread(target=attempt, args=("names its threads", name_thread))
 thread.start(), thread.join()
 attempt("opens the device", lambda: open(device, "r+b"))
-from cyxnode.executor.worker.descriptors import memfd_create
+from cyxnode.executor.sandbox.descriptors import memfd_create
 attempt("shares memory", lambda: os.ftruncate(memfd_create("driver"), 32 << 20))
 attempt("reserves addresses", lambda: mmap.mmap(-1, 1 << 40, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, prot=0))
 attempt("exceeds its memory", lambda: bytearray(1 << 29))

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from cyxnode.executor.worker.runner import open_runner
+from cyxnode.executor.sandbox.runner import open_runner
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.inference import TokensGenerated
 from inference_models import Heard, ask, random_model

@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from cyxnode.executor.limits import MODEL_CONTEXT_DEFAULT, MODEL_IDLE_MAX_S
+from cyxnode.executor.sandbox.runner import open_runner
 from cyxnode.executor.serving.models.adding import ModelDraft, try_draft
 from cyxnode.executor.serving.models.gguf import read_gguf_header
 from cyxnode.executor.serving.models.kinds.captured import TorchSource, draft_torch
@@ -20,7 +21,6 @@ from cyxnode.executor.serving.models.kinds.ollama import OllamaSource, draft_oll
 from cyxnode.executor.serving.models.record import RegisteredModel, write_record
 from cyxnode.executor.serving.models.registry import ModelRegistry, open_registry
 from cyxnode.executor.serving.models.sources import ModelSource
-from cyxnode.executor.worker.runner import open_runner
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.inference import Generated, InferTask, ModelKind, TokensGenerated
 from inference_models import EXAMPLES, Heard, ask, random_model, trained_model

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from cyxnode.executor.worker.defects import Defect
-from cyxnode.executor.worker.pipes import WorkerPipe
+from cyxnode.executor.sandbox.defects import Defect
+from cyxnode.executor.sandbox.pipes import WorkerPipe
 from cyxnode.protocol.errors import DeviceFailed, DiskFull, ExecutionFailed
 from cyxnode.protocol.ports.compute import ComputeMode
 from patience import HANG_S

@@ -15,9 +15,9 @@ import trio
 from cyxnode.executor.device import gpus
 from cyxnode.executor.device.determinism import supported_instructions
 from cyxnode.executor.local_slots import SlotPlan, open_local_slots
-from cyxnode.executor.worker import launch, pool, sandbox
-from cyxnode.executor.worker.budget import HostBudget
-from cyxnode.executor.worker.wire import MemoryLease
+from cyxnode.executor.sandbox import launch, pool, sandbox
+from cyxnode.executor.sandbox.budget import HostBudget
+from cyxnode.executor.sandbox.wire import MemoryLease
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.slots import Placement
 from cyxnode.protocol.tree import Part
@@ -116,7 +116,7 @@ async def test_each_gpu_is_a_slot_and_one_that_fails_takes_only_its_own_out(monk
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "GPU-a,GPU-b,GPU-c")
     monkeypatch.setattr(launch, "gpu_minors", dict)  # or all three would be recognised as the mock's one GPU
     monkeypatch.setattr(launch, "start_worker", start_unless_broken)
-    monkeypatch.setattr("cyxnode.executor.worker.runner.start_worker", start_unless_broken)
+    monkeypatch.setattr("cyxnode.executor.sandbox.runner.start_worker", start_unless_broken)
     monkeypatch.setattr(pool, "GPU_RETRY_S", 0.1)
     async with open_local_slots(SlotPlan("cuda")) as (slots, runners):
 
@@ -178,7 +178,7 @@ def test_a_verified_instalment_leaves_disk_space_for_the_next_one_also_after_a_p
 
 FREEZER = """
 import subprocess, sys
-from cyxnode.executor.worker.family import ProcessFamily
+from cyxnode.executor.sandbox.family import ProcessFamily
 child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True)
 (family := ProcessFamily(child.pid)).suspend(True)
 print(child.pid, flush=True)

@@ -11,7 +11,7 @@ pytest.importorskip("xllamacpp")
 
 from byte_gguf import byte_model, respond, serving
 from cyxnode.executor.local_slots import SlotPlan
-from cyxnode.executor.worker.sandbox import choose_sandbox
+from cyxnode.executor.sandbox.sandbox import choose_sandbox
 from cyxnode.node.hardware import completion
 from cyxnode.node.hardware.model_device import find_model_device
 from vulkan import BACKEND, vulkan_environment

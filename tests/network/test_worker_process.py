@@ -21,10 +21,10 @@ from msgspec.structs import replace
 
 from cyxnode.executor.data.mapped import bytes_of
 from cyxnode.executor.device.determinism import CpuSettings
-from cyxnode.executor.worker import landlock
-from cyxnode.executor.worker.pipes import WorkerPipe
-from cyxnode.executor.worker.runner import ProcessRunner, open_runner
-from cyxnode.executor.worker.sandbox import Sandbox, bubblewrap, choose_sandbox, worker_command
+from cyxnode.executor.sandbox import landlock
+from cyxnode.executor.sandbox.pipes import WorkerPipe
+from cyxnode.executor.sandbox.runner import ProcessRunner, open_runner
+from cyxnode.executor.sandbox.sandbox import Sandbox, bubblewrap, choose_sandbox, worker_command
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.order import encode_order
@@ -66,7 +66,7 @@ async def test_fresh_processes_compute_the_same_bits() -> None:
 
 @pytest.mark.long
 async def test_a_warm_worker_is_kept_while_somebody_holds_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cyxnode.executor.worker.pool.WARM_IDLE_MAX_S", 0.2)
+    monkeypatch.setattr("cyxnode.executor.sandbox.pool.WARM_IDLE_MAX_S", 0.2)
     async with runner_without_leaks() as runner:
         await runner.hold()
         assert descendants()
@@ -122,7 +122,7 @@ async def test_a_hung_parent_is_replaced(monkeypatch: pytest.MonkeyPatch) -> Non
     async with runner_without_leaks() as runner:
         parent = warm_parent()
         parent.suspend()
-        monkeypatch.setattr("cyxnode.executor.worker.pool.WORKER_FORK_TIMEOUT_S", 5.0)
+        monkeypatch.setattr("cyxnode.executor.sandbox.pool.WORKER_FORK_TIMEOUT_S", 5.0)
         assert await worked(runner, posted())
         await gone([parent])
 
@@ -134,7 +134,7 @@ async def test_without_walls_between_workers_each_is_started_anew(monkeypatch: p
         command, environment = worker_command(*arguments, **options)
         return [command[0], "--unshare-user", "--disable-userns", *command[1:]], environment
 
-    monkeypatch.setattr("cyxnode.executor.worker.launch.worker_command", forbidding)
+    monkeypatch.setattr("cyxnode.executor.sandbox.launch.worker_command", forbidding)
     order = posted()
     async with runner_without_leaks() as runner:
         assert (runner.description["workers"], runner.description["seccomp"]) == ("started", "yes")
@@ -238,7 +238,7 @@ def _after(slot: int, first: int) -> int:
 
 PARENT = """
 import pathlib, pickle, trio
-from cyxnode.executor.worker.runner import open_runner
+from cyxnode.executor.sandbox.runner import open_runner
 
 async def emit(event):
     print("training", flush=True)
@@ -311,7 +311,7 @@ def command_line(process: psutil.Process) -> str:
 
 
 async def test_parent_of_workers_does_not_load_torch() -> None:
-    script = "import sys, cyxnode.executor.worker.runner; sys.exit('torch' in sys.modules or 'numpy' in sys.modules)"
+    script = "import sys, cyxnode.executor.sandbox.runner; sys.exit('torch' in sys.modules or 'numpy' in sys.modules)"
     assert (await trio.run_process([sys.executable, "-c", script], check=False)).returncode == 0
 
 

@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from cyxnode.executor.worker import landlock
-from cyxnode.executor.worker.pipes import WorkerPipe
-from cyxnode.executor.worker.pool import first_frame
-from cyxnode.executor.worker.sandbox import bubblewrap, choose_sandbox
-from cyxnode.executor.worker.wire import LoadOrder
+from cyxnode.executor.sandbox import landlock
+from cyxnode.executor.sandbox.pipes import WorkerPipe
+from cyxnode.executor.sandbox.pool import first_frame
+from cyxnode.executor.sandbox.sandbox import bubblewrap, choose_sandbox
+from cyxnode.executor.sandbox.wire import LoadOrder
 from cyxnode.protocol.tree import Part, ShownState
 from patience import HANG_S
 from worker_processes import descendants, gone, only_worker
@@ -29,8 +29,8 @@ SANDBOX = choose_sandbox("auto")
 needs_bubblewrap = pytest.mark.skipif(SANDBOX != "bubblewrap", reason="NO SANDBOX HERE: bubblewrap does not run")
 PROGRAM = """
 import os, sys
-from cyxnode.executor.worker import parent, seccomp
-from cyxnode.executor.worker.wire import *
+from cyxnode.executor.sandbox import parent, seccomp
+from cyxnode.executor.sandbox.wire import *
 from cyxnode.protocol.tree import Part, single
 
 def say(message):
@@ -168,7 +168,7 @@ async def test_no_memory_is_had_that_counts_for_no_process() -> None:
 
 ROBBERY = """
 import ctypes, os, sys
-from cyxnode.executor.worker import landlock, seccomp
+from cyxnode.executor.sandbox import landlock, seccomp
 assert landlock.restrict_to_libraries() and seccomp.confine()
 import wave  # comes from the libraries, which stay open
 libc, (home, node) = ctypes.CDLL(None), sys.argv[1:]
@@ -219,7 +219,7 @@ async def test_a_worker_that_hangs_in_native_code_is_killed_all_the_same() -> No
 
 READER = """
 import sys
-from cyxnode.executor.worker import landlock
+from cyxnode.executor.sandbox import landlock
 model, key, landlocked = sys.argv[1:]
 assert not landlocked or landlock.restrict_to_libraries(model)
 assert open(model).read() == "weights"

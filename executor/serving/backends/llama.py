@@ -27,10 +27,10 @@ from ....protocol.inference import Generated, InferenceCheck, InferTask, TokensG
 from ....protocol.tool_text import needs_text_tools, task_with_text_tools
 from ...device.class_digest import class_digest
 from ...limits import MODEL_FILE_MAX_BYTES, MODEL_RESUMES_MAX
+from ...sandbox import landlock
+from ...sandbox.sandbox import NO_SANDBOX, SandboxChoice, choose_sandbox
 from ...text.grammar import check_schema
 from ...text.model import ModelFiles, check_manifest, check_task
-from ...worker import landlock
-from ...worker.sandbox import NO_SANDBOX, SandboxChoice, choose_sandbox
 from .llama_cpp.connection import Emit, ModelConnection, ProcessLost, start_process
 from .llama_cpp.messages import DeviceList, MemoryQuery, MemoryReport, ModelRequest, RequestDone, StartServer
 from .llama_cpp.options import (

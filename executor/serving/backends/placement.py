@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ...worker.sandbox_layers import SandboxLayer
+from ...sandbox.sandbox_layers import SandboxLayer
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from ....protocol.errors import CyxError, DeviceBusy, ExecutionFailed, Transient
 from ....protocol.inference import ModelKind
 from ....protocol.limits.shared import MICRO
 from ... import limits
-from ...worker.resident_models import ModelVram
+from ...sandbox.resident_models import ModelVram
 from ..backends.llama import LlamaModel
 from ..backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from .memory import LoadedModel, check_fits_budget, choose_evictions, idle, mebibytes, vram_share

@@ -18,7 +18,7 @@ from ...limits import (
     JUROR_RESERVATION_S,
     MODEL_VRAM_HEADROOM_BYTES,
 )
-from ...worker.capacity import SlotCapacity
+from ...sandbox.capacity import SlotCapacity
 from ..backends.placement import ModelPlacement
 
 

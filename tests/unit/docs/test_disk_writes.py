@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from cyxnode.executor.sandbox.budget import HostBudget
 from cyxnode.executor.steps.checkpoints import Checkpoints, Scratch
 from cyxnode.executor.steps.restart_checkpoints import RestartCheckpoints
-from cyxnode.executor.worker.budget import HostBudget
 
 PAGE = Path(__file__).parents[3] / "docs" / "disk.md"
 STATE_BYTES = 252_000_000

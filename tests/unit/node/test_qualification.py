@@ -9,9 +9,9 @@ import trio
 
 from cyxnode.executor.device.determinism import DEFAULT_CPU_SETTINGS
 from cyxnode.executor.device.memory import GpuMemory
-from cyxnode.executor.worker.budget import HostBudget
-from cyxnode.executor.worker.capacity import SlotCapacity
-from cyxnode.executor.worker.wire import Ready
+from cyxnode.executor.sandbox.budget import HostBudget
+from cyxnode.executor.sandbox.capacity import SlotCapacity
+from cyxnode.executor.sandbox.wire import Ready
 from cyxnode.node import qualification as hardware
 from cyxnode.protocol.errors import DeviceFailed, LocalError
 from cyxnode.protocol.slots import DeviceSlot

@@ -17,9 +17,9 @@ from .....protocol.errors import CyxError, ExecutionFailed
 from .....protocol.inference import TokensGenerated
 from .....protocol.limits.compute import CALLS_MAX
 from ....limits import MODEL_SILENCE_MAX_S, TOKEN_MAX_BYTES, WORKER_FORK_TIMEOUT_S
-from ....worker.pipes import WorkerPipe
-from ....worker.sandbox import Sandbox, worker_command
-from ....worker.wire import from_failure
+from ....sandbox.pipes import WorkerPipe
+from ....sandbox.sandbox import Sandbox, worker_command
+from ....sandbox.wire import from_failure
 from .drivers import DRIVER_DEVICES, driver_paths, process_environment
 from .messages import REPORTS, CancelRequest, ModelRequest, RequestChunk, RequestDone, RunRequest, StartServer
 from .options import Placement

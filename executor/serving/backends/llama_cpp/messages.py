@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from .....protocol.inference import Generated, InferenceCheck, InferTask, Tokens, TokensGenerated
-from ....worker.wire import WorkerFailure
+from ....sandbox.wire import WorkerFailure
 from .options import BASE_VARIANT, GpuDevice, LoadOptions, MemoryNeed, Placement, Variant
 
 

@@ -17,8 +17,8 @@ from typing import Any, cast
 from .....protocol.causes import shortened
 from .....protocol.errors import CyxError, ExecutionFailed
 from ....limits import MODEL_CANCEL_TIMEOUT_S, THREADS_PER_CORE, WORKER_MEMORY_MAX_BYTES
-from ....worker import landlock, sandbox, seccomp
-from ....worker.wire import HEADER, decode_frame, encode_frame, frame_length, to_failure
+from ....sandbox import landlock, sandbox, seccomp
+from ....sandbox.wire import HEADER, decode_frame, encode_frame, frame_length, to_failure
 from ..sampler_hook import install_hook
 from .drivers import DRIVER_DEVICES, driver_paths
 from .embedding import EmbeddingEngine, embedding_size

@@ -10,9 +10,9 @@ import trio
 from .....protocol.bounded_dict import BoundedDict
 from .....protocol.errors import ExecutionFailed, LocalError
 from ....limits import MODEL_FILE_MAX_BYTES, MODEL_RETRY_S, REGISTERED_MODELS_MAX
+from ....sandbox.sandbox import SandboxChoice
 from ....text.engine_names import llama_engine
 from ....text.model import ModelFiles, ModelManifest
-from ....worker.sandbox import SandboxChoice
 from ...backends.llama import LlamaInference, LlamaModel
 from ...backends.llama_cpp.options import SEQUENCES_MAX, GpuDevice, LoadOptions, files_digest
 from ...backends.llama_cpp.template import reasoning_tags

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from .....protocol.inference import ModelKind
 from ....gguf.location import is_server
-from ....worker.sandbox import SandboxChoice
+from ....sandbox.sandbox import SandboxChoice
 from ..adding import ModelDraft
 from ..sources import ModelSource, TorchRunner
 from .captured import TorchSource

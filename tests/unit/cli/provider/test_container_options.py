@@ -3,8 +3,8 @@
 import pytest
 
 from command_line import refused
-from cyxnode.executor.worker import landlock
-from cyxnode.executor.worker.sandbox import choose_sandbox
+from cyxnode.executor.sandbox import landlock
+from cyxnode.executor.sandbox.sandbox import choose_sandbox
 from cyxnode.node.reachability import forward_port, parse_public_address
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair

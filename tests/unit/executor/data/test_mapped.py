@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cyxnode.executor.data.mapped import bytes_of, map_file
-from cyxnode.executor.worker.files import open_blobs
+from cyxnode.executor.sandbox.files import open_blobs
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.ports.machine import BlobFile
 

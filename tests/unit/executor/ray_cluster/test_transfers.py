@@ -13,7 +13,7 @@ import trio
 from cyxnode.executor.ray_cluster.blob_cache import BlobCache
 from cyxnode.executor.ray_cluster.channel import SlotChannel, data_ranges
 from cyxnode.executor.ray_cluster.mirror import CheckpointMirror, choose_position
-from cyxnode.executor.worker.kept_checkpoints import KeptCheckpoints
+from cyxnode.executor.sandbox.kept_checkpoints import KeptCheckpoints
 from cyxnode.protocol.errors import DiskFull, ExecutionFailed
 from cyxnode.protocol.limits.verification import PIECE_BYTES
 from cyxnode.protocol.ports.compute import SavedCheckpoint

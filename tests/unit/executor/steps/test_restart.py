@@ -7,11 +7,11 @@ from zlib import crc32
 
 import pytest
 
+from cyxnode.executor.sandbox.kept_checkpoints import KeptCheckpoints
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.events import Leaves, StepProgress
 from cyxnode.executor.steps.step_journal import StepJournal, journal_bytes
 from cyxnode.executor.steps.trainer import Trainer
-from cyxnode.executor.worker.kept_checkpoints import KeptCheckpoints
 from cyxnode.protocol.evidence.frozen.receipt4 import is_leaf
 from cyxnode.protocol.tree import HASHED, STATE, state_hash
 from training_orders import CPU, finished, result_of, small_order

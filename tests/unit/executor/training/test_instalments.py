@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from cyxnode.executor.predicting.work import PredictionWork
+from cyxnode.executor.sandbox.kept_checkpoints import KeptCheckpoints
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.predictions import BatchPredictor
 from cyxnode.executor.training import work as work_module
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.executor.worker.kept_checkpoints import KeptCheckpoints
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.order import continued, decode_order, encode_order
 from cyxnode.protocol.ports.compute import Order

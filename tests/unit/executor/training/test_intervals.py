@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from cyxnode.executor.sandbox.kept_checkpoints import KeptCheckpoints
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.delivery import saved_weights
 from cyxnode.executor.steps.order import checkpoint_bytes, evaluation_mflop, memory_bytes, work_mflop
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.executor.worker.kept_checkpoints import KeptCheckpoints
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError, RemoteError

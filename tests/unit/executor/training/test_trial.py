@@ -13,10 +13,10 @@ import trio
 
 import mock_cuda
 from cyxnode.executor.judging import perturbation as shaking
+from cyxnode.executor.sandbox.sessions import ProcessWork
+from cyxnode.executor.sandbox.wire import COMMANDS, decode_frame, encode_frame
 from cyxnode.executor.training import trial
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.executor.worker.sessions import ProcessWork
-from cyxnode.executor.worker.wire import COMMANDS, decode_frame, encode_frame
 from cyxnode.protocol.errors import DeviceFailed
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order

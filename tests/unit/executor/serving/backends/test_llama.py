@@ -11,10 +11,10 @@ import msgspec
 import pytest
 import trio
 
+from cyxnode.executor.sandbox import landlock
 from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.executor.serving.backends.repeated_text import compare
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
-from cyxnode.executor.worker import landlock
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, PeerUnreachable
 from cyxnode.protocol.inference import Generated, TokensGenerated, Turn
 from inference_models import Heard, answers, ask, judged

@@ -7,8 +7,8 @@ from typing import Any
 import trio
 from trio.testing import MockClock
 
-from cyxnode.executor.worker.conversation import WorkerExchange
-from cyxnode.executor.worker.wire import Alive, ShowPart
+from cyxnode.executor.sandbox.conversation import WorkerExchange
+from cyxnode.executor.sandbox.wire import Alive, ShowPart
 from cyxnode.protocol.tree import ShownState, single
 
 

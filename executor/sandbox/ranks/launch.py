@@ -19,7 +19,7 @@ from ..wire import NO_OWN_KERNELS, REPORTS, Ready
 from .messages import GPU_REFUSED_EXIT_CODE
 
 log = structlog.get_logger()
-MODULE = "cyxnode.executor.worker.ranks"
+MODULE = "cyxnode.executor.sandbox.ranks"
 
 
 class GpuRefused(DeviceFailed):

@@ -9,11 +9,11 @@ import psutil
 import pytest
 
 from cyxnode.executor.device.memory import GpuMemory, Memory, host_memory
-from cyxnode.executor.worker import capacity
-from cyxnode.executor.worker.budget import HostBudget
-from cyxnode.executor.worker.capacity import SlotCapacity
-from cyxnode.executor.worker.spare_memory import SpareMemory
-from cyxnode.executor.worker.wire import MemoryLease, Ready
+from cyxnode.executor.sandbox import capacity
+from cyxnode.executor.sandbox.budget import HostBudget
+from cyxnode.executor.sandbox.capacity import SlotCapacity
+from cyxnode.executor.sandbox.spare_memory import SpareMemory
+from cyxnode.executor.sandbox.wire import MemoryLease, Ready
 from cyxnode.protocol.slots import judging_mb
 from fixed_slots import cpu_slot
 

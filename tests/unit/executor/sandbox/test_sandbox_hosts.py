@@ -9,10 +9,10 @@ import pynvml
 import pytest
 
 from cyxnode.executor.device import gpus
-from cyxnode.executor.worker import landlock, sandbox
-from cyxnode.executor.worker.launch import WorkerSettings
-from cyxnode.executor.worker.ranks import launch
-from cyxnode.executor.worker.ranks.messages import GPU_REFUSED_EXIT_CODE
+from cyxnode.executor.sandbox import landlock, sandbox
+from cyxnode.executor.sandbox.launch import WorkerSettings
+from cyxnode.executor.sandbox.ranks import launch
+from cyxnode.executor.sandbox.ranks.messages import GPU_REFUSED_EXIT_CODE
 from cyxnode.protocol.errors import DeviceFailed
 from patience import HANG_S
 
@@ -23,13 +23,13 @@ def output(python, code, folder):
 
 @pytest.mark.skipif(sandbox.choose_sandbox("auto") == "none", reason="bubblewrap does not run")
 def test_an_interpreter_that_was_started_by_a_relative_path_keeps_bubblewrap(tmp_path):
-    code = "from cyxnode.executor.worker.sandbox import choose_sandbox; print(choose_sandbox('auto'))"
+    code = "from cyxnode.executor.sandbox.sandbox import choose_sandbox; print(choose_sandbox('auto'))"
     assert output(os.path.relpath(sys.executable, tmp_path), code, tmp_path) == b"bubblewrap\n"
 
 
 KEPT_OPEN = """
 import os
-from cyxnode.executor.worker import landlock
+from cyxnode.executor.sandbox import landlock
 folder = os.open(".", os.O_PATH)
 landlock._9P = landlock._file_system(folder) + {other}
 os.close(folder)

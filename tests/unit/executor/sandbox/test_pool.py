@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from cyxnode.executor.limits import WARM_IDLE_MAX_S
-from cyxnode.executor.worker.pool import Pool
+from cyxnode.executor.sandbox.pool import Pool
 
 
 @pytest.mark.parametrize("within_s", [0, 600])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cyxnode.executor.worker.diagnosis import FreeMemory
+from cyxnode.executor.sandbox.diagnosis import FreeMemory
 from cyxnode.protocol.ports.compute import ComputeMode
 
 GB = 10**9

@@ -14,9 +14,9 @@ import trio
 
 from cyxnode.executor.device.failures import device_failure
 from cyxnode.executor.limits import WORKER_FRAME_MAX_BYTES, WORKER_REPORT_MAX_BYTES
+from cyxnode.executor.sandbox import seccomp, wire
+from cyxnode.executor.sandbox.pipes import WorkerPipe
 from cyxnode.executor.training.case import WantedChunks
-from cyxnode.executor.worker import seccomp, wire
-from cyxnode.executor.worker.pipes import WorkerPipe
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, RemoteError
 from cyxnode.protocol.limits.compute import METRICS_MAX
 from cyxnode.protocol.limits.deal import LOSSES_MAX, PROOF_MAX
@@ -117,7 +117,7 @@ def test_filter_has_whole_instructions_and_short_jumps() -> None:
 def test_filter_lets_threads_start_and_nothing_else() -> None:
     script = """
 import os, socket, threading, subprocess
-from cyxnode.executor.worker.seccomp import confine
+from cyxnode.executor.sandbox.seccomp import confine
 assert confine()
 thread = threading.Thread(target=print, args=("thread",)); thread.start(); thread.join()
 for attempt in (os.fork, socket.socket, lambda: os.execv("/bin/true", ["true"]), lambda: subprocess.run(["true"])):

@@ -3,9 +3,9 @@
 from types import SimpleNamespace
 
 from cyxnode.executor.device.determinism import DEFAULT_CPU_SETTINGS
-from cyxnode.executor.worker.__main__ import WorkerService
-from cyxnode.executor.worker.service import Service
-from cyxnode.executor.worker.wire import MemoryLease
+from cyxnode.executor.sandbox.__main__ import WorkerService
+from cyxnode.executor.sandbox.service import Service
+from cyxnode.executor.sandbox.wire import MemoryLease
 from cyxnode.protocol.ports.compute import BatchDone
 
 

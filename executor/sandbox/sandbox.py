@@ -93,7 +93,7 @@ def worker_command(
     environment: Mapping[str, str],
     *,
     gpu: bool,
-    module: str = "cyxnode.executor.worker",
+    module: str = "cyxnode.executor.sandbox",
     files: Sequence[str] = (),
     devices: Sequence[str] = (),
     all_gpus: bool = False,

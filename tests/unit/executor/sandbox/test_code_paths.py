@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from cyxnode.executor.worker.code_paths import code_paths, confirmed_finding
-from cyxnode.executor.worker.launch import WorkerSettings
+from cyxnode.executor.sandbox.code_paths import code_paths, confirmed_finding
+from cyxnode.executor.sandbox.launch import WorkerSettings
 from cyxnode.protocol.errors import DeviceFailed, ExecutionFailed, RemoteError
 from cyxnode.protocol.ports.compute import ClaimStatus, Finding
 

@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from cyxnode.executor.limits import SESSION_IDLE_S
-from cyxnode.executor.worker.places import ProcessLimiter
+from cyxnode.executor.sandbox.places import ProcessLimiter
 
 
 @dataclass(eq=False)

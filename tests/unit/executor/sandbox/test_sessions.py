@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from cyxnode.executor.worker.inference import ProcessInferenceSession
-from cyxnode.executor.worker.sessions import ProcessWork
-from cyxnode.executor.worker.wire import REPORTS, Alive, GenerationDone, StopTraining, decode_frame, encode_frame
+from cyxnode.executor.sandbox.inference import ProcessInferenceSession
+from cyxnode.executor.sandbox.sessions import ProcessWork
+from cyxnode.executor.sandbox.wire import REPORTS, Alive, GenerationDone, StopTraining, decode_frame, encode_frame
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.inference import Generated, TokensGenerated
 from cyxnode.protocol.ports.compute import BatchDone, WorkDone

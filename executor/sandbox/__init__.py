@@ -1,0 +1,1 @@
+"""The sandboxed worker process and the pipe to it; `python -m cyxnode.executor.sandbox`."""

@@ -1,1 +1,0 @@
-"""The sandboxed worker process and the pipe to it; `python -m cyxnode.executor.worker`."""
