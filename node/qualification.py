@@ -24,7 +24,7 @@ from ..protocol.causes import cause_of_exit
 from ..protocol.errors import DeviceFailed, ExecutionFailed, LocalError, TransientError
 from ..protocol.precision import parse_precision
 from ..protocol.slots import DeviceSlot, device_text, judging_mb
-from ..scheduler.worker.bidding import Bidder
+from ..scheduler.worker.bidding.bidding import Bidder
 from .expected_gpu import CHECKED_FOLDER
 
 MEASURED_AFTER_S = 60.0

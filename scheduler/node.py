@@ -43,19 +43,19 @@ from .peers.service import PresenceService
 from .wire.protocols import QUEUE
 from .wire.supervision import plain_nursery, supervised
 from .wire.wire import Wire
-from .worker.awards import AwardHandler
-from .worker.bidding import Bidder
-from .worker.conversation import ConversationWorker, open_worker, stored_conversations
-from .worker.cooldown import BuyerCooldown
-from .worker.offers import NodeSettings, OfferSource
-from .worker.policy import WorkerPolicy
-from .worker.queue import JobQueue
+from .worker.awards.awards import AwardHandler
+from .worker.awards.queued_contracts import QueuedContracts
+from .worker.bidding.bidding import Bidder
+from .worker.bidding.offers import NodeSettings, OfferSource
+from .worker.bidding.throughput import Throughput
+from .worker.claims.cooldown import BuyerCooldown
+from .worker.claims.policy import WorkerPolicy
+from .worker.conversations.conversation import ConversationWorker, open_worker, stored_conversations
+from .worker.queue.queue import JobQueue
 from .worker.queue_bids import QueueBidder, suitable_slots
 from .worker.queue_listing import QueueListing
-from .worker.queued_contracts import QueuedContracts
-from .worker.session import SessionHandle
 from .worker.slot_sharing import SlotSharing
-from .worker.throughput import Throughput
+from .worker.training.session import SessionHandle
 from .worker.worker import Worker
 
 __all__ = ["Duties", "Node", "NodeSettings", "Ports", "open_node", "open_presence"]

@@ -22,7 +22,7 @@ from ..protocol.ports.machine import Journal
 from ..scheduler.buyer.log.costs import last_endpoint
 from ..scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
 from ..scheduler.buyer.log.phases import JobPhase
-from ..scheduler.worker.throughput import THROUGHPUT_KEY
+from ..scheduler.worker.bidding.throughput import THROUGHPUT_KEY
 from .curves import recorded_curve
 from .status import JobRow, Spending
 

@@ -30,7 +30,7 @@ from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from cyxnode.scheduler.contract.watcher import ContractWatcher, open_watcher
 from cyxnode.scheduler.wire.party import Party
 from cyxnode.scheduler.wire.wire import Wire
-from cyxnode.scheduler.worker.conversation import ConversationWorker, open_worker
+from cyxnode.scheduler.worker.conversations.conversation import ConversationWorker, open_worker
 from cyxnode.simulation.world.clock import SeededRandomness, VirtualClock
 from simulated_models import VECTORS, SimulatedModels
 

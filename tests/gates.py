@@ -54,9 +54,9 @@ def _patch_node(gates):
     import trio
 
     from cyxnode.executor.inprocess.simulated import SimulatedCompute
-    from cyxnode.scheduler.worker.backlog import Backlog
-    from cyxnode.scheduler.worker.bidding import Bidder
-    from cyxnode.scheduler.worker.runner import InstalmentRunner
+    from cyxnode.scheduler.worker.bidding.bidding import Bidder
+    from cyxnode.scheduler.worker.training.backlog import Backlog
+    from cyxnode.scheduler.worker.training.runner import InstalmentRunner
 
     async def wait_at(gate):
         while gates.is_closed(gate):  # noqa: ASYNC110 -- another process opens it

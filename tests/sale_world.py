@@ -37,11 +37,11 @@ from cyxnode.scheduler.contract.events import JobEvent
 from cyxnode.scheduler.contract.market import MarketTopics
 from cyxnode.scheduler.wire.party import Party
 from cyxnode.scheduler.wire.wire import Wire
-from cyxnode.scheduler.worker.awards import AwardHandler
-from cyxnode.scheduler.worker.bidding import Bidder
-from cyxnode.scheduler.worker.jurors import JurorCount
-from cyxnode.scheduler.worker.quoting import Offer, Situation, objection, overstated
-from cyxnode.scheduler.worker.throughput import Throughput
+from cyxnode.scheduler.worker.awards.awards import AwardHandler
+from cyxnode.scheduler.worker.bidding.bidding import Bidder
+from cyxnode.scheduler.worker.bidding.jurors import JurorCount
+from cyxnode.scheduler.worker.bidding.quoting import Offer, Situation, objection, overstated
+from cyxnode.scheduler.worker.bidding.throughput import Throughput
 from cyxnode.simulation.world.clock import SeededRandomness, VirtualClock
 from fixed_slots import cpu_slot
 

@@ -30,7 +30,7 @@ from ...protocol.slots import main_slot
 from ...protocol.units import Buffer, JobId, NodeId
 from ...scheduler.node import Node
 from ...scheduler.wire.supervision import plain_nursery, supervised
-from ...scheduler.worker.allowance import DailyAllowance
+from ...scheduler.worker.awards.allowance import DailyAllowance
 from .preparation import Preparation, Resources, check_allowance
 from .repository import Repository
 

@@ -33,7 +33,7 @@ from ...protocol.ports.machine import Blob, BlobFile
 from ...protocol.units import NodeId
 from ...scheduler.data.hub import on_received
 from ...scheduler.data.service import DataService
-from ...scheduler.worker.allowance import DailyAllowance
+from ...scheduler.worker.awards.allowance import DailyAllowance
 from .repository import Repositories, Repository, cache_name, mark_used
 
 _ADAPTER_HEADER_MAX_BYTES = 4 * 1024**2

@@ -37,7 +37,7 @@ from ...protocol.units import JobId, NodeId, base58
 from ...scheduler.node import Node
 from ...scheduler.wire.protocols import HOSTING
 from ...scheduler.wire.supervision import plain_nursery, supervised
-from ...scheduler.worker.allowance import DailyAllowance
+from ...scheduler.worker.awards.allowance import DailyAllowance
 from ..config import OnDemand
 from ..hub import HttpHub
 from .early_conversion import EarlyConverter

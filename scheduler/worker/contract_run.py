@@ -26,19 +26,19 @@ from ...protocol.units import format_cyx
 from ..contract.events import ending
 from ..contract.watcher import FollowedContract
 from ..wire.supervision import plain_nursery
-from .backlog import Backlog, GiveUp, Instalment
-from .changes import Changes
-from .claims import ClaimSender, ClaimStage, DeviceRequest
-from .computation import Computation
-from .device_turn import DeviceTurn
-from .faults import Faults, is_device_error, is_fault
-from .metrics_log import MetricsLog
-from .policy import WorkerPolicy
-from .progress import ProgressReporter
-from .queue import JobQueue
-from .runner import InstalmentRunner, NotReproduced, WorkPaused
-from .session import SessionHandle
-from .unpaid import UnpaidWork
+from .claims.claims import ClaimSender, ClaimStage, DeviceRequest
+from .claims.policy import WorkerPolicy
+from .claims.unpaid import UnpaidWork
+from .queue.queue import JobQueue
+from .training.backlog import Backlog, GiveUp, Instalment
+from .training.changes import Changes
+from .training.computation import Computation
+from .training.device_turn import DeviceTurn
+from .training.faults import Faults, is_device_error, is_fault
+from .training.metrics_log import MetricsLog
+from .training.progress import ProgressReporter
+from .training.runner import InstalmentRunner, NotReproduced, WorkPaused
+from .training.session import SessionHandle
 
 Step = Instalment | DeviceRequest
 NOTICE = "the buyer gave notice"

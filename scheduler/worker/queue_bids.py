@@ -24,13 +24,13 @@ from ...protocol.messages.trade import Announce, Bid, NoBid, Reason
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import JobId, NodeId
 from ..wire.protocols import QUEUE_BID
-from .bidding import AnnounceState, Bidder
-from .leases import slots_needed
-from .offers import OfferSource
-from .queue import JobQueue, working_disk_mb
+from .awards.queued_contracts import QueuedContracts, QueuedJob
+from .bidding.bidding import AnnounceState, Bidder
+from .bidding.leases import slots_needed
+from .bidding.offers import OfferSource
+from .bidding.quoting import Unfit
+from .queue.queue import JobQueue, working_disk_mb
 from .queue_listing import QueueListing
-from .queued_contracts import QueuedContracts, QueuedJob
-from .quoting import Unfit
 
 QUEUED_KINDS = ("train", "predict")  # Somebody is waiting for the answers of the other kinds.
 SLOWER_SLOT_FACTOR = 1.5  # A job also takes a slot that needs this multiple of the time in its bid.

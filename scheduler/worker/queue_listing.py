@@ -21,10 +21,10 @@ from ...protocol.units import JobId, JobKind, NodeId
 from ..contract.records import HOLDS_INPUTS
 from ..data.weights import DownloadProgress
 from ..wire.wire import Wire
+from .awards.queued_contracts import QueuedContracts, QueuedJob
 from .contract_run import ContractRun
-from .queue import JobQueue
-from .queued_contracts import QueuedContracts, QueuedJob
-from .turn_order import Demand, ExpectedTime, ExpectedTurn, Ticket, after_work, forecast
+from .queue.queue import JobQueue
+from .queue.turn_order import Demand, ExpectedTime, ExpectedTurn, Ticket, after_work, forecast
 
 SHORTEST_REST_MS = 1_000  # A job that holds a slot is expected to keep it at least this long.
 

@@ -14,7 +14,7 @@ from ...protocol.limits.conversation import STATED_WAIT_MIN_MS
 from ...protocol.order import AnswerOrder
 from ...protocol.pool_ids import model_pool
 from ...protocol.slots import DeviceSlot, JobDemand, main_slot
-from .queue import JobQueue
+from .queue.queue import JobQueue
 from .queue_listing import SHORTEST_REST_MS, QueueListing
 
 

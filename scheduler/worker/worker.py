@@ -23,17 +23,17 @@ from ..contract.watcher import ContractWatcher, FollowedContract, log
 from ..data.service import ask_order
 from ..wire.protocols import ACCEPT, CANCEL, METRICS, SHOW, UNPAID
 from ..wire.supervision import plain_nursery, supervised
+from .awards.evictions import EVICTED, remember_eviction
+from .awards.queued_contracts import QueuedContracts
+from .claims.policy import WorkerPolicy
+from .claims.prefetch import request_prefetches
+from .claims.unpaid import prune_unpaid_records, read_unpaid_record
 from .contract_run import NOTICE, ContractRun
-from .drawn_states import discard_drawn_states
-from .evictions import EVICTED, remember_eviction
-from .faults import when_disk_has_room
-from .metrics_log import serve_metrics
-from .policy import WorkerPolicy
-from .prefetch import request_prefetches
-from .queue import JobQueue
-from .queued_contracts import QueuedContracts
-from .session import SessionHandle
-from .unpaid import prune_unpaid_records, read_unpaid_record
+from .queue.queue import JobQueue
+from .training.drawn_states import discard_drawn_states
+from .training.faults import when_disk_has_room
+from .training.metrics_log import serve_metrics
+from .training.session import SessionHandle
 
 PAUSED = "the worker's owner paused it"
 CANCELLED = "the buyer cancelled"

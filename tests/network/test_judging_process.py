@@ -18,7 +18,7 @@ from cyxnode.protocol.envelope.cid import CHUNK_BYTES, chunks_in
 from cyxnode.protocol.order import as_judged, encode_order
 from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Order, WorkDone
 from cyxnode.protocol.ports.machine import Blob, BlobFile
-from cyxnode.scheduler.worker.drawn_states import DrawnStates, discard_drawn_states, drawn_parts
+from cyxnode.scheduler.worker.training.drawn_states import DrawnStates, discard_drawn_states, drawn_parts
 from cyxnode.simulation.world.clock import VirtualClock
 from process_claims import shown_by, task_of
 from training_orders import TRAIN, examples, make_order, posted

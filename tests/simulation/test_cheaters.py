@@ -25,7 +25,9 @@ from cyxnode.scheduler.buyer.purchase.monitor import WorkerMonitor
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.juror import turns
 from cyxnode.scheduler.juror.verification import Verification
-from cyxnode.scheduler.worker import backlog, quorum, signatures, trial
+from cyxnode.scheduler.worker.awards import trial
+from cyxnode.scheduler.worker.claims import quorum, signatures
+from cyxnode.scheduler.worker.training import backlog
 from cyxnode.simulation import run
 from cyxnode.simulation.cheaters.recruiting import CHEATS
 from cyxnode.simulation.world import world

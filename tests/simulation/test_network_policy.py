@@ -13,7 +13,7 @@ from cyxnode.protocol.errors import DeviceFailed, LocalError, RemoteError
 from cyxnode.protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, LARGE_UNIT_MFLOP
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.buyer.log.phases import JobPhase
-from cyxnode.scheduler.worker.offers import OfferSource
+from cyxnode.scheduler.worker.bidding.offers import OfferSource
 from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.owners import pause_node
 from cyxnode.simulation.world.world import REAL_BALANCE

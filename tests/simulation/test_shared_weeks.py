@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from cyxnode.scheduler.worker.queue import JobQueue
+from cyxnode.scheduler.worker.queue.queue import JobQueue
 
 sys.path.append(str(Path(__file__).parents[2] / "benchmarks"))
 from weeks import laptops

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from cyxnode.scheduler.node import Node
-from cyxnode.scheduler.worker.queue import JobQueue
+from cyxnode.scheduler.worker.queue.queue import JobQueue
 from cyxnode.simulation.plan import Plan
 from cyxnode.simulation.run import SimulationRun, run_plan
 from cyxnode.simulation.unattended import ENDS_UNATTENDED

@@ -10,7 +10,7 @@ from cyxnode.protocol.errors import DamagedRecord
 from cyxnode.protocol.messages.trade import Reason
 from cyxnode.protocol.units import NodeId, base58
 from cyxnode.scheduler.data.source import FetchCause, NotFetched
-from cyxnode.scheduler.worker.quoting import Unfit
+from cyxnode.scheduler.worker.bidding.quoting import Unfit
 
 CID, NODE = "bafybei" + "a" * 52, NodeId(bytes(range(100, 132)))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cyxnode.protocol.messages.trade import Reason
-from cyxnode.scheduler.worker.bid_log import BidOutcome
+from cyxnode.scheduler.worker.bidding.bid_log import BidOutcome
 from cyxnode.status.diagnosis import NodeFacts, OtherJurors, diagnose
 from cyxnode.status.status import Balances
 

@@ -14,7 +14,7 @@ from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, Envelope, envel
 from cyxnode.protocol.errors import LocalError, Refusal, VersionMismatch
 from cyxnode.scheduler.peers.service import PresenceService
 from cyxnode.scheduler.wire.wire import PEERS, Wire
-from cyxnode.scheduler.worker import offers
+from cyxnode.scheduler.worker.bidding import offers
 from cyxnode.simulation.world.world import BALANCE, open_world
 from cyxnode.status.network import NetworkWatcher
 from node_world import PLAN, add_nodes, wish

@@ -23,7 +23,7 @@ from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.request import Measured
 from cyxnode.scheduler.wire.supervision import plain_nursery
-from cyxnode.scheduler.worker.awards import Unfit
+from cyxnode.scheduler.worker.awards.awards import Unfit
 from laptop_world import open_laptop
 from node_world import add_nodes, wish
 

@@ -20,7 +20,7 @@ from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.jobs.order import Recipe, order_of, request_of
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.scheduler.buyer.terms import JobTerms
-from cyxnode.scheduler.worker.overrun import wait_for_overrun
+from cyxnode.scheduler.worker.training.overrun import wait_for_overrun
 from tiny_families import tiny_config
 from tiny_model import save_tiny_model
 from training_orders import CPU, result_of

@@ -19,7 +19,7 @@ from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.buyer.conversation import Conversation
 from cyxnode.scheduler.contract.usage import LogprobsCallback, MeteredResponse, TextCallback
-from cyxnode.scheduler.worker import response as growing
+from cyxnode.scheduler.worker.conversations import response as growing
 from gateway_lines import LONG, board, say, workers
 
 pytestmark = pytest.mark.slow

@@ -23,7 +23,7 @@ from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.protocol.limits.shared import CLOCK_SKEW_MS, MICRO
 from cyxnode.protocol.ports.transport import Transport
 from cyxnode.protocol.units import Lamports, MicroCyx, NodeId
-from cyxnode.scheduler.worker import offers
+from cyxnode.scheduler.worker.bidding import offers
 from cyxnode.simulation.world.clock import VirtualClock
 from cyxnode.simulation.world.world import World, open_world
 from ledger_world import SOL

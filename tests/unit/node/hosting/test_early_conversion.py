@@ -10,7 +10,7 @@ from cyxnode.node.hosting import early_conversion, preparation
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.limits import hosting as limits
 from cyxnode.protocol.order import TrainOrder, encode_order
-from cyxnode.scheduler.worker.leases import Lease
+from cyxnode.scheduler.worker.bidding.leases import Lease
 from data_world import LATER_MS
 from gguf_families import saved_family
 from hosting_market import BARE, market

@@ -16,8 +16,8 @@ from cyxnode.node.process import NodeProcess, ProcessRecord
 from cyxnode.protocol.limits.deal import EVICTED_S
 from cyxnode.protocol.order import continued, encode_order
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.worker.evictions import check_not_evicted
-from cyxnode.scheduler.worker.quoting import Unfit
+from cyxnode.scheduler.worker.awards.evictions import check_not_evicted
+from cyxnode.scheduler.worker.bidding.quoting import Unfit
 from deal_world import make_private, open_deals
 from node_world import wish
 from queue_world import shared_machine

@@ -11,7 +11,7 @@ from cyxnode.protocol.contract.pools import pool_for
 from cyxnode.protocol.evidence.ranking import longest_ms, terms_of
 from cyxnode.protocol.messages.trade import Bid, Reason
 from cyxnode.scheduler.buyer.auction.bids import BidBook
-from cyxnode.scheduler.worker.quoting import Offer, quote
+from cyxnode.scheduler.worker.bidding.quoting import Offer, quote
 from cyxnode.simulation.workloads import GPU_WORKLOADS
 from sale_world import announce, situation
 

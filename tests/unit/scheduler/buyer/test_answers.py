@@ -64,7 +64,7 @@ async def test_who_charges_for_more_loses_its_deposit(
         claims.append(units_charged(*about, fault=fault))
         return claims[-1] + 100 * (len(claims) == 1)
 
-    monkeypatch.setattr("cyxnode.scheduler.worker.claim_writer.units_charged", once)
+    monkeypatch.setattr("cyxnode.scheduler.worker.training.claim_writer.units_charged", once)
     async with talkers() as here:
         done = await bought(here)
         gains = sorted([await here.gain(node) for node in here.nodes.values()])

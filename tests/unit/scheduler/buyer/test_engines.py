@@ -15,7 +15,7 @@ from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.pool_ids import inference_pool, model_pool
 from cyxnode.scheduler.buyer.conversation import Conversation, open_conversation
 from cyxnode.scheduler.buyer.terms import JobTerms
-from cyxnode.scheduler.worker.claims import ClaimSender
+from cyxnode.scheduler.worker.claims.claims import ClaimSender
 from gateway_lines import board, say, workers
 from simulated_models import SimulatedModels
 from talkers_world import talkers

@@ -25,8 +25,8 @@ from cyxnode.scheduler.buyer.log.job_log import read_job_log, read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.purchase import purchase
 from cyxnode.scheduler.wire.wire import Wire
+from cyxnode.scheduler.worker.bidding.throughput import Throughput
 from cyxnode.scheduler.worker.queue_bids import QueueBidder
-from cyxnode.scheduler.worker.throughput import Throughput
 from laptop_world import MACHINE, open_laptop
 from node_world import add_nodes, wish
 

@@ -18,8 +18,8 @@ from cyxnode.protocol.ports.compute import Order, TrialResult
 from cyxnode.protocol.saved_weights import SAVED_PARTS
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.request import JobRequest
-from cyxnode.scheduler.worker.overrun import wait_for_overrun
-from cyxnode.scheduler.worker.quoting import objection
+from cyxnode.scheduler.worker.bidding.quoting import objection
+from cyxnode.scheduler.worker.training.overrun import wait_for_overrun
 from deal_world import open_deals
 from laptop_world import open_laptop
 from node_world import wish

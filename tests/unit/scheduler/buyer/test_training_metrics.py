@@ -19,7 +19,7 @@ from cyxnode.protocol.order import decode_order
 from cyxnode.scheduler.buyer.log.job_log import begin_job_log, read_job_log
 from cyxnode.scheduler.buyer.recorder import JobRecorder
 from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
-from cyxnode.scheduler.worker.progress import ProgressReporter
+from cyxnode.scheduler.worker.training.progress import ProgressReporter
 from training_orders import CPU, posted
 
 NAMES = "loss", "accuracy"

@@ -20,8 +20,8 @@ from cyxnode.protocol.messages.trade import NoBid, Reason
 from cyxnode.scheduler.buyer.auction.declines import why_unsold
 from cyxnode.scheduler.contract.decline_text import DECLINES, PASSED_OVER, decline_text
 from cyxnode.scheduler.contract.events import Declined, Reached
-from cyxnode.scheduler.worker.bid_log import BidOutcome
-from cyxnode.scheduler.worker.quoting import Unfit
+from cyxnode.scheduler.worker.bidding.bid_log import BidOutcome
+from cyxnode.scheduler.worker.bidding.quoting import Unfit
 from cyxnode.status.diagnosis import NodeFacts, diagnose
 
 CODE = re.compile(rf"\b({'|'.join([*Reason.__members__, PASSED_OVER, 'UNSOLD'])})\b")
@@ -52,7 +52,7 @@ def test_every_reader_gets_the_cause_and_a_step_but_no_code(reason, hint):
 
 
 def test_the_words_that_select_a_step_are_those_that_workers_send():
-    source = "".join(path.read_text() for path in Path(cyxnode.scheduler.worker.__file__).parent.glob("*.py"))
+    source = "".join(path.read_text() for path in Path(cyxnode.scheduler.worker.__file__).parent.rglob("*.py"))
     assert DECLINES.keys() == set(Reason) and not [words for _, words in PHRASES.values() if words not in source]
     assert "--uplink" not in decline_text("SLOW", "the first steps take more than 60 s on this node").owner
     text = decline_text("MODEL", "this node has reached its limit for unpaid downloads, 5 MB a day")

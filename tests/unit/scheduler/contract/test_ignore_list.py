@@ -65,7 +65,7 @@ async def test_a_buyer_is_not_ignored_when_our_model_has_gone_since_we_bid(autoj
         def withdraw_after_download(*_) -> None:
             seller.compute.pools = ()
 
-        monkeypatch.setattr("cyxnode.scheduler.worker.awards.check_not_evicted", withdraw_after_download)
+        monkeypatch.setattr("cyxnode.scheduler.worker.awards.awards.check_not_evicted", withdraw_after_download)
         for number in range(1, EMPTY_AWARDS_MAX + 1):
             seller.compute.pools = (POOL,)
             assert await declined(buyer, number) == ["it declined: this node no longer serves the model"]

@@ -5,7 +5,7 @@ import trio
 
 from cyxnode.protocol.ports.compute import BatchDone
 from cyxnode.scheduler.contract.step_timer import StepTimer
-from cyxnode.scheduler.worker.metering import WorkMeter
+from cyxnode.scheduler.worker.training.metering import WorkMeter
 
 
 def run_process(timer, first_step, durations_s):

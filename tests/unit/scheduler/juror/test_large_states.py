@@ -11,8 +11,8 @@ from cyxnode.executor.inprocess.simulated import SimulatedCompute, SimulatedWork
 from cyxnode.protocol.limits.verification import SHOWS_UNTHROTTLED
 from cyxnode.protocol.tree import Part
 from cyxnode.scheduler.juror import claim_states as states
-from cyxnode.scheduler.worker.drawn_states import DrawnStates
-from cyxnode.scheduler.worker.evidence import ClaimEvidence
+from cyxnode.scheduler.worker.claims.evidence import ClaimEvidence
+from cyxnode.scheduler.worker.training.drawn_states import DrawnStates
 from deal_world import PAY, open_deals
 
 

@@ -82,7 +82,7 @@ async def test_a_claim_waits_beyond_its_judging_time_for_a_taken_gpu(autojump_cl
 
 
 async def test_a_juror_cannot_postpone_a_claim_for_ever(autojump_clock, monkeypatch):
-    monkeypatch.setattr("cyxnode.scheduler.worker.signatures.POSTPONED_MAX_S", HOUR / 2)
+    monkeypatch.setattr("cyxnode.scheduler.worker.claims.signatures.POSTPONED_MAX_S", HOUR / 2)
     async with open_deals(2, GamingPc) as world:
         deal = await start_judging(world)
         pause(world["juror0"], True)

@@ -10,7 +10,7 @@ from cyxnode.protocol.contract.instructions import Claim, Seat
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, TransactionUnknown
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.buyer.purchase.purchase import Delivered, Unfinished
-from cyxnode.scheduler.worker.drawn_states import PREFIX
+from cyxnode.scheduler.worker.training.drawn_states import PREFIX
 from deal_world import FEE, PAY, PRICE, deposit_of, is_seated, open_deals, sample_order
 
 
@@ -137,7 +137,7 @@ async def test_no_claim_is_made_without_sol_and_earnings_stand_in_for_stake(auto
         purse = world.chain.program.purses[world["worker"].me]
         purse.balance, purse.stake = purse.balance + purse.stake, 0
         with monkeypatch.context() as patch:
-            patch.setattr("cyxnode.scheduler.worker.readiness.CLAIM_SIGNATURES", 10**10)
+            patch.setattr("cyxnode.scheduler.worker.claims.readiness.CLAIM_SIGNATURES", 10**10)
             deal = await world.start()
             await trio.sleep(60)
             assert not deal.contract.claims and "too little SOL" in world["worker"].reached("waiting to claim")[0]

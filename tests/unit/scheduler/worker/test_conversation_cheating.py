@@ -124,7 +124,9 @@ class _Counting:
 async def test_tokens_that_never_came_are_not_paid(
     lie: Callable[[Generated], Generated], reason: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cyxnode.scheduler.worker.response.billable_tokens", lambda prompt, output, *counts: counts)
+    monkeypatch.setattr(
+        "cyxnode.scheduler.worker.conversations.response.billable_tokens", lambda prompt, output, *counts: counts
+    )
     async with conversations(Charging(lie)) as world:
         contract = world.start()
         talk = open_conversation(world.offices["buyer"], contract, ORDER)

@@ -179,7 +179,7 @@ async def test_a_call_that_the_server_holds_back_is_waited_for(autojump_clock):
 
 
 async def test_a_buyer_ignores_statuses_that_its_task_cannot_explain(monkeypatch, autojump_clock):
-    monkeypatch.setattr("cyxnode.scheduler.worker.response.max_quiet_s", lambda task, **_: 1_000)
+    monkeypatch.setattr("cyxnode.scheduler.worker.conversations.response.max_quiet_s", lambda task, **_: 1_000)
     statuses = []
     async with conversation_with(ScriptedModels(200, chunk("Yes"))) as conversation:
         await conversation.ask(ask("Hi"), on_status=statuses.append)

@@ -99,7 +99,7 @@ async def test_a_stalled_download_ends(autojump_clock) -> None:
 
 
 async def test_downloads_without_a_contract_have_a_daily_limit(autojump_clock, monkeypatch) -> None:
-    monkeypatch.setattr("cyxnode.scheduler.worker.unpaid_downloads.UNPAID_BYTES_PER_DAY", FILE.size * 3 // 2)
+    monkeypatch.setattr("cyxnode.scheduler.worker.awards.unpaid_downloads.UNPAID_BYTES_PER_DAY", FILE.size * 3 // 2)
     hub = SlowHub()
     async with world() as market:
         buyer = await market.buyer()

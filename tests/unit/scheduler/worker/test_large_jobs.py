@@ -17,8 +17,8 @@ from cyxnode.protocol.order import encode_order, order_hash
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.ports.compute import Order, TrialResult
 from cyxnode.scheduler.contract.events import Declined
-from cyxnode.scheduler.worker.quoting import Offer, objection, quote, too_slow
-from cyxnode.scheduler.worker.throughput import Throughput
+from cyxnode.scheduler.worker.bidding.quoting import Offer, objection, quote, too_slow
+from cyxnode.scheduler.worker.bidding.throughput import Throughput
 from cyxnode.simulation.workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.clock import VirtualClock
 from sale_world import TRAIN, UNITS, announce, assert_fits, sale, situation, world

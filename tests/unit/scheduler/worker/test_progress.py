@@ -16,7 +16,7 @@ from cyxnode.protocol.limits.deal import MOMENTS_MAX
 from cyxnode.protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES
 from cyxnode.protocol.messages.deal import Progress
 from cyxnode.protocol.ports.compute import BatchDone
-from cyxnode.scheduler.worker.progress import ProgressReporter
+from cyxnode.scheduler.worker.training.progress import ProgressReporter
 from cyxnode.simulation.world.clock import VirtualClock
 
 

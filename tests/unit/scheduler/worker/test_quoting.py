@@ -16,8 +16,8 @@ from cyxnode.protocol.limits.trade import JUROR_COST_MICRO_PER_MB
 from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
 from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
-from cyxnode.scheduler.worker.jurors import JurorCount, count_jurors
-from cyxnode.scheduler.worker.quoting import (
+from cyxnode.scheduler.worker.bidding.jurors import JurorCount, count_jurors
+from cyxnode.scheduler.worker.bidding.quoting import (
     Offer,
     objection,
     overstated,

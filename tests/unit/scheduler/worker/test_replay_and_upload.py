@@ -10,7 +10,7 @@ from cyxnode.protocol.contract.footprint import upload_s
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from cyxnode.protocol.tree import Part
-from cyxnode.scheduler.worker.evidence import ClaimEvidence
+from cyxnode.scheduler.worker.claims.evidence import ClaimEvidence
 from cyxnode.simulation.workloads import CPU_WORKLOADS, workload_request
 from deal_world import open_deals
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from cyxnode.protocol.contract.accounts import Config, Waits
-from cyxnode.scheduler.worker.self_checks import RecheckPlan, perturbed_runs, plan_rechecks
+from cyxnode.scheduler.worker.training.self_checks import RecheckPlan, perturbed_runs, plan_rechecks
 from fuzz.sample_receipt import awarded
 
 CONFIG = Config(mint=bytes(32), treasury=b"treasury", genesis=bytes(32), place_stake=1, waits=Waits())

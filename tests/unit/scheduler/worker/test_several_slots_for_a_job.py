@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from cyxnode.protocol.contract.accounts import Purse
-from cyxnode.scheduler.worker.leases import Leases, slots_needed
-from cyxnode.scheduler.worker.quoting import Offer, quote
+from cyxnode.scheduler.worker.bidding.leases import Leases, slots_needed
+from cyxnode.scheduler.worker.bidding.quoting import Offer, quote
 from fixed_slots import cpu_slot
 from sale_world import announce, situation
 

@@ -10,7 +10,7 @@ import trio
 
 from cyxnode.protocol.slots import DeviceSlot
 from cyxnode.scheduler.buyer.log.phases import JobPhase
-from cyxnode.scheduler.worker.leases import Lease, Leases
+from cyxnode.scheduler.worker.bidding.leases import Lease, Leases
 from cyxnode.simulation.world.compute import WorldCompute
 from cyxnode.simulation.world.world import BALANCE, STAKE
 from laptop_world import MACHINE, PRICE_PER_STEP, Laptop, open_laptop

@@ -11,7 +11,7 @@ from cyxnode.protocol.limits.trade import SPEED_CORRECTION_MAX, SPEED_CORRECTION
 from cyxnode.protocol.messages.trade import Bid
 from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.scheduler.buyer.auction.auction import Sold
-from cyxnode.scheduler.worker.throughput import Throughput
+from cyxnode.scheduler.worker.bidding.throughput import Throughput
 from sale_world import UNITS, WORK_MFLOP, announce, sale, world
 
 

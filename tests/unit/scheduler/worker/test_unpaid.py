@@ -15,9 +15,9 @@ from cyxnode.protocol.messages.deal import Acceptance, AcceptRequest, Unpaid, Un
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.contract import instalments
 from cyxnode.scheduler.wire.protocols import ACCEPT, UNPAID
-from cyxnode.scheduler.worker import backlog
-from cyxnode.scheduler.worker.cooldown import BuyerCooldown
-from cyxnode.scheduler.worker.leases import Lease
+from cyxnode.scheduler.worker.bidding.leases import Lease
+from cyxnode.scheduler.worker.claims.cooldown import BuyerCooldown
+from cyxnode.scheduler.worker.training import backlog
 from deal_world import PAY, PRICE, SECOND_BUYER_KEY, deposit_of, is_seated, make_private, open_deals
 
 DAY_S = 86_400

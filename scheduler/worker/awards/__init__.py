@@ -1,0 +1,1 @@
+"""Takes a job from its award to a started contract: download, trial and start."""

@@ -1,0 +1,1 @@
+"""Decides whether a node bids, and at what price."""

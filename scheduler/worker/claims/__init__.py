@@ -1,0 +1,1 @@
+"""Gets computed instalments verified and paid."""

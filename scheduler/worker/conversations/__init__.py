@@ -1,0 +1,1 @@
+"""Serves prompts under conversation contracts."""

@@ -1,0 +1,1 @@
+"""Decides which open contract holds a slot, and stores that order."""

@@ -1,0 +1,1 @@
+"""Computes a contract's instalments on its slots."""

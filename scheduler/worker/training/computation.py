@@ -1,0 +1,143 @@
+"""Computes a contract's next instalment, reports its progress, and adds it to the backlog."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from msgspec import structs
+
+from ....protocol.contract.accounts import Terms
+from ....protocol.contract.draw import drawn_units
+from ....protocol.order import AnswerOrder, TrainOrder
+from ....protocol.ports.compute import BatchDone, WorkDone
+from ....protocol.units import base58
+from ...contract.records import ContractStore
+from ...contract.watcher import log
+from ...wire.supervision import plain_nursery
+from ..bidding.throughput import serial_slowdown
+from .backlog import Backlog, GiveUp, Instalment
+from .claim_writer import note_evaluation, write_claim
+from .device_turn import DeviceTurn
+from .faults import Faults
+from .metering import WorkMeter
+from .metrics_log import MetricsLog
+from .overrun import wait_for_overrun
+from .progress import NO_PROGRESS, ProgressReporter
+from .runner import InstalmentRunner
+from .self_checks import RecheckPlan, recheck
+
+LOADING = "loading the model"
+
+
+@dataclass(slots=True)
+class Computation:
+    """The computing side of one contract. `on_computed` gets the units of a job that has run without interruption."""
+
+    records: ContractStore
+    terms: Terms
+    backlog: Backlog
+    runner: InstalmentRunner
+    turn: DeviceTurn
+    faults: Faults
+    progress: ProgressReporter
+    metrics_log: MetricsLog
+    plan_rechecks: Callable[[int], RecheckPlan]
+    on_computed: Callable[[int], None]
+    activity: str = LOADING  # What the job does instead of steps.
+    completed_units: int = 0  # The most units of the unfinished instalment that a session has reported.
+    _furthest_step: int = 0
+    _meter: WorkMeter = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._meter = WorkMeter(self.runner.slots)
+
+    def stop(self, reason: str, *, immediately: bool = False) -> None:
+        """Begin no further instalment, and end this one: `immediately`, or once its price covers the jurors' fees."""
+        self.backlog.stop_reason = self.backlog.stop_reason or reason
+        if immediately or self.completed_units >= self.backlog.min_units:
+            self.runner.stop()
+
+    async def compute(self, instalment: Instalment) -> None:
+        """Continue an instalment from its checkpoints, and store its claim. Raise GiveUp if it has nothing to claim."""
+        chain = self.records.chain
+        job = instalment.job
+        self.backlog.has_unfinished = True
+        self.activity = LOADING
+        done = await self._work(instalment)
+        self.activity = "saving a checkpoint"
+        total = instalment.done + done.units
+        if done.ended or total == self.backlog.order.units:
+            self.on_computed(0 if instalment.done or self.turn.was_interrupted else done.units)
+            if not chain.party.policy.queues_jobs:  # A new job's bid allows for this session's memory.
+                self.turn.release()
+        if not done.units:
+            raise GiveUp(done.ended)
+        report = self._meter.report(self.backlog.order, done, self.progress.final_micro(done, total))
+        stored_claim = await write_claim(self.records, self.runner, self.terms, instalment, done, report)
+        count = self.plan_rechecks(stored_claim.claim.charged).before_claim
+        await recheck(self.runner, drawn_units(chain.party.randomness.bytes(32), job, done.units, count))
+        self.records.hold(job, structs.replace(stored_claim, mode=self.faults.mode, total_units=total))
+        self.backlog.has_unfinished = False
+        self.completed_units = 0
+        self._meter = WorkMeter(self.runner.slots)
+        chain.reached(job, "worked", f"{total} units; {done.ended or 'the instalment is done'}")
+        log.info("computed", job=base58(job), units=total)
+
+    async def _work(self, instalment: Instalment) -> WorkDone:
+        # An order could crash on purpose at its last unit, to get the others for free. Attempts that a claim has used
+        # up do not stop the job, since the device may have recovered.
+        if self.faults.is_exhausted and self.backlog.stop_reason and self.completed_units:
+            done = await self.runner.repeat(instalment, self.completed_units)
+            return replace(done, ended=self.backlog.stop_reason, fault=False)
+        self.progress.begin_instalment()
+        try:
+            async with plain_nursery() as nursery:
+                nursery.start_soon(self._meter.run)
+                if not isinstance(instalment.order, AnswerOrder):  # Responses differ in length.
+                    nursery.start_soon(self._stop_at_overrun, instalment)
+                done = await self.runner.work(instalment, partial(self._report, instalment))
+                nursery.cancel_scope.cancel()
+        finally:
+            self.metrics_log.flush()
+        return done
+
+    async def _report(self, instalment: Instalment, event: BatchDone) -> None:
+        if self.runner.is_pausing and event.validation_micro is not None:
+            return  # A session evaluates when it stops, which the buyer would take for the end of an epoch.
+        if self.faults.error is not None:
+            log.info("job continues", job=base58(instalment.job), slots=self.turn.slots, step=event.step)
+            self.faults.error = None
+        if event.step > self._furthest_step:
+            self._furthest_step = event.step
+            self.faults.record_progress()
+        self.activity = "evaluating" if event.is_evaluating else ""
+        self.completed_units = min(instalment.units, max(self.completed_units, event.step - instalment.order.before))
+        if initial_metrics := event.initial_validation_micro:
+            # In a progress report, the early stopping of older buyers would take step 0 for the first epoch.
+            self.metrics_log.add(structs.replace(NO_PROGRESS, validation_micro=initial_metrics), b"", 0)
+            note_evaluation(self.records, instalment, 0, initial_metrics)
+        note_evaluation(self.records, instalment, event.step, event.validation_micro or ())
+        self.progress.emit(event)
+        if event.metrics_micro and not event.is_evaluating:
+            self.metrics_log.add(self.progress.latest, event.losses, self.progress.step_time_us)
+        if self.backlog.stop_reason and not self.runner.stopped:
+            self.stop(self.backlog.stop_reason)
+
+    async def _stop_at_overrun(self, instalment: Instalment) -> None:
+        def reached() -> int:  # Loading, the owner's rules and conversations cause no overrun.
+            is_held_up = self.turn.is_frozen or self.runner.is_pausing or self.turn.is_shared
+            return 0 if self.activity == LOADING or is_held_up else max(0, self.progress.reached() - instalment.done)
+
+        chain = self.records.chain
+        unit_s = max(1.0, self.terms.work_slots * chain.slot_s) / self.terms.units
+        unit_s *= serial_slowdown(self.runner.slots())
+        is_stream = isinstance(instalment.order, TrainOrder) and instalment.order.data_format == "token_stream"
+        cause = await wait_for_overrun(
+            unit_s, instalment.units, reached, self.progress.evaluated_units, has_long_steps=is_stream
+        )
+        if chain.party.policy.waits_for_peers:  # The cause may be a game, and closing would strand a detached job.
+            return chain.warn(instalment.job, f"{cause}; `cyxnode evict` would end the job")
+        chain.warn(instalment.job, f"stopping early: {cause}")
+        self.stop(cause, immediately=True)
