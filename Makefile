@@ -87,7 +87,7 @@ $(STUDIO_READY): $(RUNTIME_READY)
 # skipped where there is none).
 $(MODELS_READY): $(READY)
 	$(ADD_EXTRAS) finetune,llama,references,tensorboard,wandb
-	PYTHONPATH=tests $(BIN)/python tests/small_model.py
+	PYTHONPATH=tests $(BIN)/python tests/support/models/small_model.py
 	@touch $@
 
 $(RAY_READY): $(READY)
@@ -118,7 +118,7 @@ test: $(READY) $(MODELS_READY) page
 	$(PYTEST) -m 'not long' $(ARGS)
 
 setup-tests: $(MODELS_READY) $(RAY_READY) $(PROGRAMS)/.ready page
-	PYTHONPATH=tests $(BIN)/python tests/vulkan.py
+	PYTHONPATH=tests $(BIN)/python tests/support/programs/vulkan.py
 
 test-long: setup-tests
 	$(PYTEST) -m 'long and not soak' $(ARGS) $(call marked,long)

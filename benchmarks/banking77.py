@@ -22,8 +22,8 @@ from reporting.command import report_figures
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
-from browsers import open_browser, strict_page
-from studio_world import Studio, start_quoted_run
+from support.gateway.browsers import open_browser, strict_page
+from support.gateway.studio_world import Studio, start_quoted_run
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 LOWER_LIMITS = {"tuned_accuracy": 0.5}

@@ -19,9 +19,9 @@ from reporting.command import report_figures
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
-from browsers import open_browser, strict_page
-from commands import until
-from studio_world import Studio, start_quoted_run
+from support.gateway.browsers import open_browser, strict_page
+from support.gateway.studio_world import Studio, start_quoted_run
+from support.processes.commands import until
 
 LOWER_LIMITS = {"penguins_accuracy_percent": 95}
 

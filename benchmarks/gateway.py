@@ -23,14 +23,14 @@ from reporting.store import store_result
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
-from commands import ready_line, started
 from cyxnode.executor.device.cores import default_threads
 from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
 from cyxnode.executor.serving.backends.llama_cpp.options import LoadOptions
 from cyxnode.executor.serving.backends.placement import ModelPlacement
 from cyxnode.gateway.limits import MODEL_SEARCH_INTERVAL_S
 from cyxnode.protocol.inference import InferTask, TokensGenerated
-from small_model import small_gguf, small_model
+from support.models.small_model import small_gguf, small_model
+from support.processes.commands import ready_line, started
 
 LOWER_LIMITS = {"throughput_share": 0.98}
 UPPER_LIMITS = {"first_token_added_ms": 25, "streams_lost": 0, "unknown_model_ms": 50, "memory_resident_mb": 150}

@@ -33,8 +33,8 @@ from reporting.store import store_result
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
-from commands import LOGGED, job_file, ready_line, started, until
-from nat_world import NatWorld, why_not
+from support.network.nat_world import NatWorld, why_not
+from support.processes.commands import LOGGED, job_file, ready_line, started, until
 
 COMMANDS_TARGET = 4
 MOVE_TARGET_S = 120.0

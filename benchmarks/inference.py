@@ -49,7 +49,7 @@ from cyxnode.executor.text.draw import Draw
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.prepare.capture.use import capture_model
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
-from inference_models import TEXT, Talker, decode_tokens, files, random_model, trained_model
+from support.models.inference_models import TEXT, Talker, decode_tokens, files, random_model, trained_model
 
 T = TypeVar("T")
 CPU = torch.device("cpu")

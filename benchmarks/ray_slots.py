@@ -32,8 +32,8 @@ from cyxnode.executor.slot_set import SlotSet
 from cyxnode.node.ray_slots import open_ray_slots
 from cyxnode.protocol.ports.compute import BatchDone, Order
 from cyxnode.protocol.ports.machine import BlobFile
-from ray_world import ADDRESS, ray_world, why_not
-from training_orders import examples, posted
+from support.programs.ray_world import ADDRESS, ray_world, why_not
+from support.training.training_orders import examples, posted
 
 RATIO_MIN = 0.95
 FEATURES = 512

@@ -29,11 +29,11 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 from serving_parts import first_chat, memory
 
-import jury_measurement
-from chat_template_comparison import prompts_equal
-from commands import cyxnode, processes, ready_line, until
-from patience import HANG_S
-from small_model import small_gguf
+from support.harness.patience import HANG_S
+from support.models.small_model import small_gguf
+from support.processes.commands import cyxnode, processes, ready_line, until
+from support.serving import jury_measurement
+from support.serving.chat_template_comparison import prompts_equal
 
 LOWER_LIMITS = {"prompts_equal": 50, "announced_of_used_memory": 1}
 UPPER_LIMITS = {

@@ -31,9 +31,9 @@ from cyxnode.executor.steps import checkpoints, trainer
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.protocol.tree import Part, ShownState
-from judged_orders import Cheating, claim_of, drive, judged_order, mlp, pictures, shown_by, train
-from jumps import cut, freeze, jumping, mute, zero
-from training_orders import CPU, make_order, result_of
+from support.training.judged_orders import Cheating, claim_of, drive, judged_order, mlp, pictures, shown_by, train
+from support.training.jumps import cut, freeze, jumping, mute, zero
+from support.training.training_orders import CPU, make_order, result_of
 
 REPLAY_LIMIT = 0.03
 DOWNLOAD_LIMIT = 3.0

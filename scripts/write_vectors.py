@@ -12,7 +12,13 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests"))
 
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
-from protocol_vectors import ADDITIONS_PATH, current_vectors, recorded_vectors, released_vectors, vectors_path
+from support.network.protocol_vectors import (
+    ADDITIONS_PATH,
+    current_vectors,
+    recorded_vectors,
+    released_vectors,
+    vectors_path,
+)
 
 
 def main() -> int:

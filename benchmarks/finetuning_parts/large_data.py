@@ -24,7 +24,7 @@ import psutil
 from huggingface_hub import hf_hub_download
 from transformers import AutoModelForCausalLM, LlamaConfig
 
-from hub_server import serving
+from support.hubs.hub_server import serving
 
 from .chats import PROMPT_SHARE, long_tailed
 

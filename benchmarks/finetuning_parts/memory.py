@@ -59,7 +59,7 @@ def measure() -> dict[str, object]:
     configure_environment()
     pin_torch()
     from cyxnode.executor.steps.order import memory_bytes
-    from vram_peaks import juror, peaks, sampling_juror, trial, worker
+    from support.training.vram_peaks import juror, peaks, sampling_juror, trial, worker
 
     jobs: dict[str, dict[str, float]] = {}
     for name, checked in orders():

@@ -17,8 +17,8 @@ from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.prepare.finetuning.lora import lora_job
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.spec import FinetuneSpec
-from hub_server import serving, use_hub
-from tiny_model import save_tiny_model, write_shapes
+from support.hubs.hub_server import serving, use_hub
+from support.models.tiny_model import save_tiny_model, write_shapes
 
 _LONG = {"max_position_embeddings": 32_768, "num_key_value_heads": 8, "num_attention_heads": 32}
 MODELS = {

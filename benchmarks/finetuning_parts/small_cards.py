@@ -64,7 +64,7 @@ def _work(checked: CheckedOrder, card_bytes: int, has_jury: bool) -> int:
     from cyxnode.executor.steps.offloading import WorkerMemory
     from cyxnode.executor.steps.trainer import Trainer
     from cyxnode.executor.training.work import VRAM_SHARE
-    from vram_peaks import GPU, trial
+    from support.training.vram_peaks import GPU, trial
 
     memory = WorkerMemory(card_bytes, card_bytes, sys.maxsize)
     compute = Computation(
@@ -89,7 +89,7 @@ def measure_job(checked: CheckedOrder, *, has_jury: bool) -> dict[str, float]:
     from cyxnode.executor.steps.offloading import offloaded_bytes
     from cyxnode.executor.steps.order import memory_bytes
     from cyxnode.protocol.errors import DeviceFailed
-    from vram_peaks import GROWTH
+    from support.training.vram_peaks import GROWTH
 
     usual_bytes = memory_bytes(checked, has_jury=has_jury)
     card_bytes = announced_bytes = offloaded_bytes(checked, usual_bytes, has_jury=has_jury) or usual_bytes

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import psutil
 
-from commands import started
+from support.processes.commands import started
 
 SETTLING_S = 150
 MEASURED_S = 1_800

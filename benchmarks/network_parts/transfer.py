@@ -25,9 +25,9 @@ from cyxnode.p2p.store.store import file_store
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.scheduler.data.service import DataService
 from cyxnode.scheduler.wire.wire import Wire
-from data_world import JOB, LATER_MS, MIB
-from long_line import serve_line
-from transport_world import key
+from support.market.data_world import JOB, LATER_MS, MIB
+from support.network.long_line import serve_line
+from support.network.transport_world import key
 
 ROUND_TRIP_S = 0.05
 BYTES_PER_S = 50_000_000

@@ -18,8 +18,8 @@ from statistics import median
 
 import psutil
 
-from commands import CYXNODE, LOGGED, cyxnode, environment, processes, ready_line, until
-from small_model import REPOSITORY, small_gguf
+from support.models.small_model import REPOSITORY, small_gguf
+from support.processes.commands import CYXNODE, LOGGED, cyxnode, environment, processes, ready_line, until
 
 DATA = Path(__file__).parents[1] / "finetuning_parts/three_chats.jsonl"
 STEPS = 10

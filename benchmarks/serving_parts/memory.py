@@ -10,11 +10,11 @@ import psutil
 import trio
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
-from hosting_market import BARE, market
-from hub_server import serving
-from model_memory import KINDS, LAYERS, allocations, announced_case
-from random_adapters import save_adapter
-from small_model import REPOSITORY
+from support.hubs.hub_server import serving
+from support.models.random_adapters import save_adapter
+from support.models.small_model import REPOSITORY
+from support.serving.hosting_market import BARE, market
+from support.serving.model_memory import KINDS, LAYERS, allocations, announced_case
 
 CONTEXT = 512  # short, so that the KV cache does not hide the weights
 MEMORY_BYTES = 4 * 10**9  # so much that no model is evicted

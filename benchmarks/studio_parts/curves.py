@@ -12,9 +12,9 @@ import time
 from statistics import median
 from typing import Any
 
-from browsers import strict_page
-from long_runs import PEAKS, is_spike_visible, recorded_runs
-from studio_world import Studio
+from support.gateway.browsers import strict_page
+from support.gateway.long_runs import PEAKS, is_spike_visible, recorded_runs
+from support.gateway.studio_world import Studio
 
 REPEATS = 3
 _HAS_FIVE_LINES = """(title) => {

@@ -9,8 +9,8 @@ from __future__ import annotations
 from statistics import median
 from typing import Any
 
-from browsers import strict_page
-from studio_world import Studio
+from support.gateway.browsers import strict_page
+from support.gateway.studio_world import Studio
 
 VISITS = 7
 STOPWATCH = """requestAnimationFrame(function check() {

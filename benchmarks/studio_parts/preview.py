@@ -14,8 +14,8 @@ from typing import Any
 
 from huggingface_hub import snapshot_download
 
-from browsers import strict_page
-from studio_world import Studio
+from support.gateway.browsers import strict_page
+from support.gateway.studio_world import Studio
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 CHATS = 100_000

@@ -1,4 +1,4 @@
-// BLAKE3, Philox4x64-10 and NF4. NVRTC compiles this file for a GPU, and tests/host_kernels.cpp runs it on a CPU.
+// BLAKE3, Philox4x64-10 and NF4. NVRTC compiles this file for a GPU, and the tests' host_kernels.cpp for a CPU.
 //
 // It includes no header, because NVRTC has none. Each kernel takes one struct, whose layout device.py repeats.
 // __syncthreads() may appear only in a kernel's own body: on the host that body is a coroutine.

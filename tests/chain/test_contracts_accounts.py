@@ -10,7 +10,6 @@ from solders.instruction import AccountMeta, Instruction
 from solders.pubkey import Pubkey
 from solders.system_program import TransferParams, transfer
 
-from contract_world import CYX, POOL, PROGRAM, Rejected, World, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.ledger.contracts.instructions import initialise
 from cyxnode.protocol.contract import instructions as ix
@@ -18,6 +17,7 @@ from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx
+from support.chain.contract_world import CYX, POOL, PROGRAM, Rejected, World, refused, signs
 
 Step = tuple[KeyPair, list[Instruction]]
 

@@ -10,7 +10,6 @@ from solders.instruction import AccountMeta, Instruction
 from solders.pubkey import Pubkey
 from solders.rent import Rent
 
-from contract_world import CLAIM_DEPOSIT, CYX, HOUR, MEMORY_MB, POOL, PROGRAM, PROGRAM_0_4_0, SOL, World, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.ledger.contracts.instructions import initialise
 from cyxnode.ledger.runtime.addresses import LOADER_PROGRAM, program_data_address
@@ -18,6 +17,19 @@ from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx
+from support.chain.contract_world import (
+    CLAIM_DEPOSIT,
+    CYX,
+    HOUR,
+    MEMORY_MB,
+    POOL,
+    PROGRAM,
+    PROGRAM_0_4_0,
+    SOL,
+    World,
+    refused,
+    signs,
+)
 
 AMOUNT_MAX = 2**63 // 10_000
 

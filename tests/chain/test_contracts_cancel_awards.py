@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from solders.instruction import AccountMeta, Instruction
 
-from contract_world import PROGRAM, World, refused, signs
 from cyxnode.protocol.contract import instructions as ix
+from support.chain.contract_world import PROGRAM, World, refused, signs
 
 
 def test_whichever_comes_first_uses_the_number_up():

@@ -7,11 +7,21 @@ from dataclasses import replace
 import pytest
 from solders.rent import Rent
 
-from contract_world import CLAIM_DEPOSIT, CYX, MEMORY_MB, POOL, PROGRAM, PROGRAM_0_4_0, World, refused, signs
 from cyxnode.ledger.client.compute_budget import set_budget
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.draw import jury
+from support.chain.contract_world import (
+    CLAIM_DEPOSIT,
+    CYX,
+    MEMORY_MB,
+    POOL,
+    PROGRAM,
+    PROGRAM_0_4_0,
+    World,
+    refused,
+    signs,
+)
 
 either_release = pytest.mark.parametrize("program", [None, PROGRAM_0_4_0], ids=["current", "0.4.0"])
 

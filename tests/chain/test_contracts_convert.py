@@ -11,7 +11,6 @@ from solders.instruction import Instruction
 from solders.pubkey import Pubkey
 from solders.rent import Rent
 
-from contract_world import CLAIM_DEPOSIT, CYX, HOUR, MEMORY_MB, POOL, PROGRAM, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.ledger.legacy.former import FORMER_QUORUM, FormerContract, FormerState, convert, decode_former, is_former
 from cyxnode.protocol.contract import instructions as ix
@@ -21,9 +20,10 @@ from cyxnode.protocol.contract.money import worker_pay
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.units import MicroCyx
-from former_world import DIGEST, FALSE, OVERLOOKED, RIGHT
-from former_world import FormerWorld as W
 from refusals.table import other
+from support.chain.contract_world import CLAIM_DEPOSIT, CYX, HOUR, MEMORY_MB, POOL, PROGRAM, refused, signs
+from support.chain.former_world import DIGEST, FALSE, OVERLOOKED, RIGHT
+from support.chain.former_world import FormerWorld as W
 
 Steps = tuple[Callable[[W], None], ...]
 SEATED: Steps = (W.old_claim, W.old_seat)

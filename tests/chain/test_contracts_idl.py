@@ -13,15 +13,15 @@ import pytest
 from solders.instruction import Instruction
 from solders.pubkey import Pubkey
 
-from contract_world import POOL, PROGRAM, World
 from cyxnode.ledger.contracts import errors, instructions, layout
 from cyxnode.ledger.contracts.instructions import initialise
 from cyxnode.ledger.legacy.former import convert
 from cyxnode.ledger.runtime.addresses import program_data_address
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.units import Lamports, MicroCyx
-from former_world import FormerWorld
-from node_packages import assert_no_registry, node_with
+from support.chain.contract_world import POOL, PROGRAM, World
+from support.chain.former_world import FormerWorld
+from support.programs.node_packages import assert_no_registry, node_with
 
 sys.path.insert(0, str(Path(__file__).parents[2] / "scripts"))
 import program_accounts

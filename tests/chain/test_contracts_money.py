@@ -9,10 +9,10 @@ from dataclasses import replace
 
 import pytest
 
-from contract_world import CLAIM_DEPOSIT, CYX, World
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import NO_DIGEST
+from support.chain.contract_world import CLAIM_DEPOSIT, CYX, World
 
 
 def gains(world: World) -> tuple[int, int, int, int, int]:

@@ -8,11 +8,11 @@ from solders.account import Account
 from solders.instruction import Instruction
 from solders.pubkey import Pubkey
 
-from contract_world import CYX, HOUR, POOL, PROGRAM, World, keys, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx
+from support.chain.contract_world import CYX, HOUR, POOL, PROGRAM, World, keys, refused, signs
 
 
 def _done(world: World, number: int) -> int:

@@ -7,7 +7,6 @@ import re
 import pytest
 from solders.instruction import Instruction
 
-from contract_world import POOL, PROGRAM, Rejected, World, refused
 from cyxnode.ledger.contracts.errors import ERRORS
 from cyxnode.ledger.legacy.former import FormerInstruction
 from cyxnode.protocol.contract import instructions as ix
@@ -16,6 +15,7 @@ from cyxnode.protocol.units import Lamports, MicroCyx
 from refusals import TABLE
 from refusals.accounts import initialisation
 from refusals.table import DEPOSIT, Attempt, send
+from support.chain.contract_world import POOL, PROGRAM, Rejected, World, refused
 
 UNREACHABLE = {108: "the runtime always has a clock: the system call cannot fail"}
 CONVERSION = {237, 238}  # in test_contracts_convert.py

@@ -13,7 +13,6 @@ from solders.compute_budget import set_compute_unit_limit
 from solders.instruction import AccountMeta, Instruction
 from solders.pubkey import Pubkey
 
-from contract_world import CYX, POOL, PROGRAM, World, refused, signs
 from cyxnode.ledger.program.build import compile_object, link
 from cyxnode.ledger.runtime.addresses import ED25519_PRECOMPILE
 from cyxnode.ledger.runtime.precompile import SignedMessage, ed25519
@@ -22,6 +21,7 @@ from cyxnode.protocol.contract.accounts import Contract
 from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
+from support.chain.contract_world import CYX, POOL, PROGRAM, World, refused, signs
 
 PROXY = Pubkey.from_string("Proxy11111111111111111111111111111111111111")
 

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 from solders.pubkey import Pubkey
 
-from contract_world import POOL, PROGRAM, World
 from cyxnode.ledger.contracts import errors, instructions, layout
 from cyxnode.ledger.legacy import former
 from cyxnode.protocol.contract import draw
@@ -22,6 +21,7 @@ from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.contract.statements import Statement, terms_bytes
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.limits import shared, trade
+from support.chain.contract_world import POOL, PROGRAM, World
 
 FOLDER = layout.PROGRAM_PATH.parent
 OWN = FOLDER / "contracts"

@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 
-from contract_world import PROGRAM, Rejected, World
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.envelope.identity import KeyPair
+from support.chain.contract_world import PROGRAM, Rejected, World
 
 from .game import POOLS, Game
 from .program import Program, Refused

@@ -19,8 +19,11 @@ from typing import Any
 import httpx2
 import pytest
 
-from browsers import CONTRAST, FITS_WIDTH, open_browser
-from commands import (
+from cyxnode.executor.data.tensors import write_tensors
+from cyxnode.status.running import node_url
+from support.gateway.browsers import CONTRAST, FITS_WIDTH, open_browser
+from support.harness.patience import HANG_S
+from support.processes.commands import (
     EXAMPLES,
     LOGGED,
     assert_one_line,
@@ -34,12 +37,9 @@ from commands import (
     started,
     until,
 )
-from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.status.running import node_url
-from gates import Gate, Gates
-from installed_programs import installed_program
-from other_platforms import LIKE_WINDOWS, install_without_torch, running_as
-from patience import HANG_S
+from support.processes.gates import Gate, Gates
+from support.processes.other_platforms import LIKE_WINDOWS, install_without_torch, running_as
+from support.programs.installed_programs import installed_program
 
 pytestmark = pytest.mark.long
 NODES = 5

@@ -10,10 +10,10 @@ from pathlib import Path
 import httpx2
 import pytest
 
-from commands import environment, processes, ready_line, until
 from cyxnode.client.profile import load_key, make_key
 from cyxnode.protocol.units import base58
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import environment, processes, ready_line, until
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "check_cluster.py"
 

@@ -18,10 +18,10 @@ from typing import Any
 import httpx
 import pytest
 
-from commands import left_over, ready_line, started, until
-from model_server import CONTEXT, MODEL, model_server
-from node_packages import assert_no_registry, node_with
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import left_over, ready_line, started, until
+from support.programs.node_packages import assert_no_registry, node_with
+from support.serving.model_server import CONTEXT, MODEL, model_server
 
 PACKAGES = Path(__file__).parent / "coding_tools"
 MODULES = PACKAGES / "node_modules"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from commands import LOGGED, in_process, job_file, processes, ready_line
+from support.processes.commands import LOGGED, in_process, job_file, processes, ready_line
 
 pytestmark = pytest.mark.long
 NODES = "abcd"

@@ -11,8 +11,17 @@ from typing import Any
 
 import pytest
 
-from commands import assert_one_line, cyxnode, descendants, in_process, left_over, running, started, until
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import (
+    assert_one_line,
+    cyxnode,
+    descendants,
+    in_process,
+    left_over,
+    running,
+    started,
+    until,
+)
 
 pytestmark = pytest.mark.long
 KEYS = {

@@ -16,10 +16,10 @@ from typing import Any
 
 import pytest
 
-from commands import assert_one_line, in_process, ready_line, started
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import base58
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import assert_one_line, in_process, ready_line, started
 
 pytestmark = pytest.mark.slow
 SOL_TO_DEPLOY = 1

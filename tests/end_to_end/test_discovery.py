@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from commands import LOGGED, events, processes, ready_line, seen, until
-from multicast import needs_multicast
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.network.multicast import needs_multicast
+from support.processes.commands import LOGGED, events, processes, ready_line, seen, until
 
 pytestmark = pytest.mark.slow
 

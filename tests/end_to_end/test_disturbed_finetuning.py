@@ -17,14 +17,14 @@ from pathlib import Path
 import psutil
 import pytest
 
-from commands import EXAMPLES, LOGGED, descendants, events, eventually, ready_line, started, until
 from cyxnode.protocol.evidence.verification import VERIFIED
-from gates import Gate, Gates
-from hub_server import serving
-from patience import HANG_S
-from small_model import REPOSITORY
-from spare_ports import spare_port
-from tiny_model import save_tiny_model
+from support.harness.patience import HANG_S
+from support.harness.spare_ports import spare_port
+from support.hubs.hub_server import serving
+from support.models.small_model import REPOSITORY
+from support.models.tiny_model import save_tiny_model
+from support.processes.commands import EXAMPLES, LOGGED, descendants, events, eventually, ready_line, started, until
+from support.processes.gates import Gate, Gates
 
 pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
 pytestmark = pytest.mark.long

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from commands import environment, in_process
+from support.processes.commands import environment, in_process
 
 pytestmark = [pytest.mark.long, pytest.mark.soak]
 EXAMPLES = Path(__file__).parents[2] / "examples"

@@ -8,11 +8,11 @@ import pytest
 import torch
 
 import cyxnode
-from commands import EXAMPLES, HANG_S, in_process, job_file, started
 from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.protocol.errors import TransientError
 from cyxnode.protocol.evidence.receipt import verify_receipt
-from tiny_model import conversations, save_tiny_model
+from support.models.tiny_model import conversations, save_tiny_model
+from support.processes.commands import EXAMPLES, HANG_S, in_process, job_file, started
 
 peft = pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]

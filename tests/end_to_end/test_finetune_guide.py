@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 import torch
 
-from commands import EXAMPLES, environment, in_process, processes, ready_line
 from cyxnode import Client
-from installed_programs import installed_program
-from ollama_server import ollama_server, run_ollama
-from patience import HANG_S
-from small_model import REPOSITORY, small_gguf
+from support.harness.patience import HANG_S
+from support.models.small_model import REPOSITORY, small_gguf
+from support.processes.commands import EXAMPLES, environment, in_process, processes, ready_line
+from support.programs.installed_programs import installed_program
+from support.programs.ollama_server import ollama_server, run_ollama
 
 peft = pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]

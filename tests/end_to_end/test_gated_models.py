@@ -6,8 +6,8 @@ import pytest
 from torch import nn
 
 import cyxnode
-from commands import in_process
-from hub_server import serving, use_hub
+from support.hubs.hub_server import serving, use_hub
+from support.processes.commands import in_process
 
 pytest.importorskip("transformers")
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]

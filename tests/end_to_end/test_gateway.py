@@ -16,12 +16,12 @@ import httpx
 import psutil
 import pytest
 
-from browsers import CONTRAST, FITS_WIDTH, open_browser
-from commands import in_process, job_file, left_over, ready_line, started, until
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.evidence.receipt import verify_receipt
-from patience import HANG_S
-from small_model import EMBEDDER, small_gguf
+from support.gateway.browsers import CONTRAST, FITS_WIDTH, open_browser
+from support.harness.patience import HANG_S
+from support.models.small_model import EMBEDDER, small_gguf
+from support.processes.commands import in_process, job_file, left_over, ready_line, started, until
 
 pytestmark = pytest.mark.long
 PICTURES = Path(__file__).parents[2] / "build" / "dashboard"
@@ -159,7 +159,7 @@ def test_a_model_is_fine_tuned_and_improved_by_dpo_by_openais_client(gateway: di
     from transformers import AutoModelForCausalLM
 
     from cyxnode.prepare.jobs.job import load_named
-    from tiny_model import conversations, save_tiny_model
+    from support.models.tiny_model import conversations, save_tiny_model
 
     base, asked = str(save_tiny_model(tmp_path / "tiny")), [{"role": "user", "content": "Say 3"}]
     held_out = {"prompt": "Say 1", "completion": 20 * "x"}  # its loss is lowest after step 4

@@ -12,11 +12,11 @@ import httpx
 import pytest
 
 import cyxnode
-from commands import cyxnode as command
-from commands import ready_line, started, until
-from hub_server import COMMIT, serving
-from patience import HANG_S
-from tiny_model import TEMPLATE, conversations, save_tiny_model
+from support.harness.patience import HANG_S
+from support.hubs.hub_server import COMMIT, serving
+from support.models.tiny_model import TEMPLATE, conversations, save_tiny_model
+from support.processes.commands import cyxnode as command
+from support.processes.commands import ready_line, started, until
 
 pytestmark = pytest.mark.long
 

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from commands import in_process, left_over, started, until
 from cyxnode.protocol.evidence.receipt import load_receipt, verify_receipt
-from patience import HANG_S
-from small_model import small_gguf
+from support.harness.patience import HANG_S
+from support.models.small_model import small_gguf
+from support.processes.commands import in_process, left_over, started, until
 
 pytestmark = pytest.mark.long
 PROMPT = "A harbour at "

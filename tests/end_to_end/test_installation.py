@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 from hatchling.builders.wheel import WheelBuilder
 
-from commands import environment
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import environment
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 ROOT = Path(__file__).resolve().parents[2]

@@ -12,12 +12,22 @@ from types import SimpleNamespace
 
 import pytest
 
-from commands import LOGGED, environment, events, in_process, job_file, processes, ready_line, started, until
 from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.executor.data.tensors import read_tensors
-from gates import Gate, Gates
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import (
+    LOGGED,
+    environment,
+    events,
+    in_process,
+    job_file,
+    processes,
+    ready_line,
+    started,
+    until,
+)
+from support.processes.gates import Gate, Gates
 
 pytestmark = pytest.mark.long
 STEPS_PER_EPOCH = 44

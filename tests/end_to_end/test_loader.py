@@ -10,10 +10,10 @@ from torch import nn
 from torch.utils.data import DataLoader, WeightedRandomSampler
 
 import cyxnode
-from commands import environment
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.limits.data import WHOLE_MAX_BYTES
-from data_jobs import RATE, plain_loop
+from support.processes.commands import environment
+from support.training.data_jobs import RATE, plain_loop
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 ROWS, FEATURES, EPOCHS = 203, 4_096, 3

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from commands import LOGGED, in_process, job_file, processes, ready_line, seen, until
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import LOGGED, in_process, job_file, processes, ready_line, seen, until
 
 pytestmark = pytest.mark.slow
 NODES = ("a", "b", "c", "d")

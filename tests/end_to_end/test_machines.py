@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from commands import LOGGED, events, job_file, processes, ready_line, started, until
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import LOGGED, events, job_file, processes, ready_line, started, until
 
 MACHINES = {
     "usual": (),

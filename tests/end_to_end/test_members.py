@@ -6,8 +6,6 @@ from contextlib import ExitStack, suppress
 import pytest
 import trio
 
-import patience
-from commands import LOGGED, cyxnode, eventually, in_process, ready_line, started
 from cyxnode.client.network.membership import joined_invite
 from cyxnode.client.profile import load_key
 from cyxnode.p2p.transport import Libp2pTransport
@@ -17,8 +15,10 @@ from cyxnode.protocol.envelope.gossip import presence_topic
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.messages.deal import DataRequest
 from cyxnode.scheduler.wire.wire import DATA
-from sample_messages import CID
-from transport_world import hearing
+from support.harness import patience
+from support.network.sample_messages import CID
+from support.network.transport_world import hearing
+from support.processes.commands import LOGGED, cyxnode, eventually, in_process, ready_line, started
 
 pytestmark = pytest.mark.long
 CREATE = ("network", "create", "--name", "lab", "--host", "127.0.0.1", "--listen", "127.0.0.1")

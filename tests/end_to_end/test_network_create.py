@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from commands import LOGGED, in_process, ready_line, started, until
 from cyxnode.client.account import find_account
 from cyxnode.client.network.invite import read_invite
 from cyxnode.client.network.membership import joined_invite, save_settings
@@ -20,9 +19,10 @@ from cyxnode.ledger.endpoint.behavior import parse_behavior
 from cyxnode.ledger.local_chain import serve_chain
 from cyxnode.ledger.runtime.addresses import TOKEN_PROGRAM
 from cyxnode.protocol.units import base58
-from invite_world import rpc_call, served
-from patience import HANG_S
-from spare_ports import spare_port
+from support.harness.patience import HANG_S
+from support.harness.spare_ports import spare_port
+from support.network.invite_world import rpc_call, served
+from support.processes.commands import LOGGED, in_process, ready_line, started, until
 
 LOOPBACK = ("--host", "127.0.0.1", "--peer-port", "0")
 

@@ -6,9 +6,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from commands import LOGGED, events, job_file, ready_line, started, until
-from nat_world import NatWorld, why_not
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.network.nat_world import NatWorld, why_not
+from support.processes.commands import LOGGED, events, job_file, ready_line, started, until
 
 pytestmark = pytest.mark.long
 JURORS = {"ann": "11.0.0.2", "ben": "11.0.0.3", "cai": "11.0.0.4"}

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from commands import processes, ready_line
-from patience import HANG_S
-from spare_ports import spare_port
+from support.harness.patience import HANG_S
+from support.harness.spare_ports import spare_port
+from support.processes.commands import processes, ready_line
 
 pytestmark = pytest.mark.long
 

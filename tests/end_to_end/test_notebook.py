@@ -8,7 +8,7 @@ import nbformat
 import pytest
 from nbclient import NotebookClient
 
-from commands import environment, left_over, until
+from support.processes.commands import environment, left_over, until
 
 pytestmark = pytest.mark.long
 NOTEBOOK = Path(__file__).parents[2] / "examples" / "notebook.ipynb"

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from commands import processes, ready_line
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import processes, ready_line
 
 pytestmark = pytest.mark.long
 

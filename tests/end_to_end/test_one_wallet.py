@@ -9,9 +9,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from commands import environment, in_process, job_file, processes, ready_line, started, until
 from cyxnode.client.requester.client import Client
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import environment, in_process, job_file, processes, ready_line, started, until
 
 pytestmark = pytest.mark.long
 SIMULATED = ("--simulated", "0.01", "--judges-least", "3", "--faucet")

@@ -13,16 +13,16 @@ from string import Template
 
 import pytest
 
-from commands import EXAMPLES, LOGGED, events, ready_line, seen, started, until
 from cyxnode.client.profile import identity, make_key
 from cyxnode.protocol.evidence.verification import VERIFIED
 from cyxnode.protocol.units import base58
-from installed_programs import installed_program
-from nat_world import NatWorld, why_not
-from ollama_server import environment
-from patience import HANG_S
-from small_model import REPOSITORY, small_gguf
-from tiny_model import save_tiny_model
+from support.harness.patience import HANG_S
+from support.models.small_model import REPOSITORY, small_gguf
+from support.models.tiny_model import save_tiny_model
+from support.network.nat_world import NatWorld, why_not
+from support.processes.commands import EXAMPLES, LOGGED, events, ready_line, seen, started, until
+from support.programs.installed_programs import installed_program
+from support.programs.ollama_server import environment
 
 pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
 pytestmark = pytest.mark.long

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from commands import assert_one_line, in_process, processes, ready_line, until
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import assert_one_line, in_process, processes, ready_line, until
 
 pytestmark = pytest.mark.long
 

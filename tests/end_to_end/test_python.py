@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 import torch
 
-from commands import environment, left_over, until
 from cyxnode.client.account import local_network_accounts
 from cyxnode.protocol.evidence.receipt import verify_receipt
+from support.processes.commands import environment, left_over, until
 
 pytestmark = pytest.mark.long
 PAGE = Path(__file__).parents[2] / "docs" / "python.md"

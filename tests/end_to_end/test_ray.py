@@ -10,7 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from commands import (
+from support.harness.patience import HANG_S
+from support.processes.commands import (
     CYXNODE,
     LOGGED,
     descendants,
@@ -23,8 +24,7 @@ from commands import (
     started,
     until,
 )
-from patience import HANG_S
-from ray_world import ADDRESS, ray_world, why_not
+from support.programs.ray_world import ADDRESS, ray_world, why_not
 
 pytestmark = pytest.mark.long
 

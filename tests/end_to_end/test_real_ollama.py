@@ -13,17 +13,17 @@ import httpx
 import pytest
 
 import cyxnode
-from commands import in_process, left_over, ready_line, started, until
 from cyxnode.executor.serving.models.kinds.ollama import OllamaSource, draft_ollama
 from cyxnode.executor.serving.models.kinds.server import ServerSource, draft_server
 from cyxnode.executor.serving.models.record import write_record
 from cyxnode.executor.serving.models.registry import ModelRegistry, open_registry
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Generated, InferTask, Penalties, Turn
-from inference_models import Heard
-from ollama_server import ollama_server, run_ollama
-from patience import HANG_S
-from small_model import EMBEDDER, small_gguf
+from support.harness.patience import HANG_S
+from support.models.inference_models import Heard
+from support.models.small_model import EMBEDDER, small_gguf
+from support.processes.commands import in_process, left_over, ready_line, started, until
+from support.programs.ollama_server import ollama_server, run_ollama
 
 pytestmark = pytest.mark.long
 CONTEXT = 64

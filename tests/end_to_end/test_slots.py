@@ -8,9 +8,19 @@ from pathlib import Path
 
 import pytest
 
-from commands import LOGGED, assert_one_line, events, in_process, job_file, processes, ready_line, started, until
-from gates import Gate, Gates
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import (
+    LOGGED,
+    assert_one_line,
+    events,
+    in_process,
+    job_file,
+    processes,
+    ready_line,
+    started,
+    until,
+)
+from support.processes.gates import Gate, Gates
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two CPU cores")]
 

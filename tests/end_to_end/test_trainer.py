@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 import cyxnode
-from commands import environment
-from trainer_jobs import parameters_of, sft_trainer, t5_trainer, update_error
+from support.processes.commands import environment
+from support.training.trainer_jobs import parameters_of, sft_trainer, t5_trainer, update_error
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 SCRIPT = """
-from trainer_jobs import {factory}
+from support.training.trainer_jobs import {factory}
 
 trainer = {factory}("output", **{arguments!r})
 try:

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from commands import in_process, job_file, processes, ready_line
 from cyxnode.node.network.overview import node_controls
 from cyxnode.node.owner.chosen_hours import choose_hours
 from cyxnode.node.owner.hours import parse_hours
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import in_process, job_file, processes, ready_line
 
 pytestmark = pytest.mark.long
 JOB = """

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 import trio
 
-from commands import CYXNODE, assert_one_line, environment, in_process, ready_line, started
 from cyxnode.client.profile import load_key
 from cyxnode.ledger.client.http import open_http_rpc
 from cyxnode.ledger.client.ledger import LedgerClient
@@ -23,7 +22,8 @@ from cyxnode.protocol.contract.instructions import CheckIn
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import base58
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import CYXNODE, assert_one_line, environment, in_process, ready_line, started
 
 pytestmark = pytest.mark.slow
 SOMEBODY = ("--bootstrap", "/ip4/127.0.0.1/tcp/9/p2p/12D3KooWSCm8AHpFgxJxVwgw5EhtNbWkT86KuUVHew5fGMoAZsZg")

@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-from commands import in_process, ready_line, started
 from cyxnode.ledger.client.json_rpc import JsonRpc
-from ledger_world import SOL, wallet
+from support.chain.ledger_world import SOL, wallet
+from support.processes.commands import in_process, ready_line, started
 
 pytestmark = pytest.mark.slow
 KEY = "k3y-0123456789"

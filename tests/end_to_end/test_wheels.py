@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from commands import environment
 from cyxnode.install import PYTHONS, package_name
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import environment
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 ROOT = Path(__file__).resolve().parents[2]

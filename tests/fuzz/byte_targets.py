@@ -45,7 +45,7 @@ from cyxnode.protocol.order import ConversationOrder, TrainOrder, decode_order, 
 from cyxnode.protocol.ports.transport import GossipVerdict
 from cyxnode.protocol.tree import Tree, check_proof
 from cyxnode.protocol.units import MicroCyx
-from sample_messages import GENESIS, INNER, KEY, NOW_MS
+from support.network.sample_messages import GENESIS, INNER, KEY, NOW_MS
 
 DECODED = [*KINDS.values(), *(type(message) for message in INNER)]
 NOW_S = NOW_MS // 1000

@@ -15,8 +15,8 @@ from cyxnode.protocol.messages.conversation import Piece, Prompt, PromptPart
 from cyxnode.protocol.tool_text import ToolTextParser, task_with_text_tools
 from cyxnode.scheduler.contract.prompt_parts import PromptAssembler
 from cyxnode.scheduler.contract.usage import MeteredResponse
-from sample_messages import JOB
-from tool_tasks import AFTER_CALL, CALL_TEXT, QUESTION, image_task
+from support.network.sample_messages import JOB
+from support.serving.tool_tasks import AFTER_CALL, CALL_TEXT, QUESTION, image_task
 
 PROMPTS = tuple(codec.encode(Prompt(JOB, 1, task, b"")) for task in (QUESTION, AFTER_CALL, image_task()))
 PIECES = (

@@ -8,9 +8,9 @@ from typing import Any
 import schemathesis
 from schemathesis import Case, CheckContext, GenerationMode, Response
 
-from api_contract import without_tuples
 from cyxnode.gateway.description import DECLARATIONS
 from cyxnode.gateway.routes.schemas import request_schemas
+from support.gateway.api_contract import without_tuples
 
 MALFORMED = re.compile(r"is not a known field|is not supported on this network|see docs/gateway\.md")
 """What the gateway says of a body whose fields are not those that it reads."""

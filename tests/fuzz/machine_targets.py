@@ -54,7 +54,7 @@ from cyxnode.protocol.ports.transport import GossipVerdict
 from cyxnode.protocol.units import JobId
 from cyxnode.scheduler.data.service import DataService
 from cyxnode.simulation.world.clock import VirtualClock
-from gossip_world import TOPIC, key
+from support.network.gossip_world import TOPIC, key
 
 PEER = key(5).node_id
 RPC_MAX_BYTES = 1 << 20

@@ -9,8 +9,8 @@ from cyxnode.protocol.members.greeting import vouch
 from cyxnode.protocol.members.member_list import decode_list
 from cyxnode.protocol.members.roster import Roster
 from fuzz.byte_targets import refused
-from member_world import FOUNDER, GENESIS, HOME_KEYS, founder_roster
-from transport_world import key
+from support.network.member_world import FOUNDER, GENESIS, HOME_KEYS, founder_roster
+from support.network.transport_world import key
 
 PEER = key(1).node_id
 VOUCHER = vouch(HOME_KEYS["ada"], PEER, FOUNDER.node_id)

@@ -18,7 +18,7 @@ import torch
 from torch import Tensor
 
 from cyxnode.executor.program.operations import SIZES, operations
-from small_programs import graph, node, value
+from support.training.small_programs import graph, node, value
 
 ELEMENTS = 1 << 18  # of an operand. What takes long with so few does so by its arguments.
 _ODD = (

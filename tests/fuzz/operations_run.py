@@ -29,7 +29,7 @@ from cyxnode.executor.program.operations import operations
 from cyxnode.executor.steps.model import TORCH_ERRORS
 from cyxnode.protocol.errors import LocalError
 from fuzz.operation_calls import ELEMENTS, numbers_of, program_of
-from small_programs import packed
+from support.training.small_programs import packed
 
 MEMORY_BYTES = 512 * 1024**2
 """More than torch alone takes. A worker has more; filling that would take most of the time here."""

@@ -15,7 +15,7 @@ from cyxnode.scheduler.buyer.log.delays import read_delay, write_delay
 from cyxnode.scheduler.buyer.purchase.queue_watch import delay_of
 from cyxnode.scheduler.buyer.queues import expected_wait_ms
 from fuzz.byte_targets import refused
-from sample_messages import JOB, KEY, NOW_MS
+from support.network.sample_messages import JOB, KEY, NOW_MS
 
 LARGEST = 2**53 - 1
 

@@ -26,7 +26,7 @@ from cyxnode.protocol.messages.deal import Approval, ApprovedClaim, ClaimFile
 from cyxnode.protocol.messages.trade import Announce, Award, Bid
 from cyxnode.protocol.order import AnyOrder, TrainOrder, encode_order, order_hash
 from cyxnode.protocol.units import NodeId
-from sample_messages import CID, CLAIM_FILE, GENESIS, KEY, MESSAGES
+from support.network.sample_messages import CID, CLAIM_FILE, GENESIS, KEY, MESSAGES
 
 WORKER, *JURORS = (KeyPair(bytes([number]) * 32) for number in range(1, 5))
 NETWORK = Network(GENESIS, b"P" * 32, NodeId(b"T" * 32))

@@ -38,9 +38,9 @@ from cyxnode.protocol.order import AnswerOrder, ConversationOrder, TrainOrder, e
 from cyxnode.protocol.tree import Tree
 from fuzz import byte_targets, conversation_targets, machine_targets, member_targets, queue_targets
 from fuzz.sample_receipt import awarded, receipt
-from gossip_world import TOPIC, frame, key, publishing, signed
-from sample_messages import ADDRESS, CID, CLAIM_FILE, GENESIS, INNER, KEY, MESSAGES
-from small_programs import line_document, packed, ruled_document
+from support.network.gossip_world import TOPIC, frame, key, publishing, signed
+from support.network.sample_messages import ADDRESS, CID, CLAIM_FILE, GENESIS, INNER, KEY, MESSAGES
+from support.training.small_programs import line_document, packed, ruled_document
 
 Target = Callable[[bytes], None]
 END = Signal.END.value

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from fuzz import byte_targets
 from fuzz.targets import TARGETS
-from sample_messages import MESSAGES
+from support.network.sample_messages import MESSAGES
 
 pytestmark = pytest.mark.slow
 CORPUS = Path(__file__).parent / "corpus"

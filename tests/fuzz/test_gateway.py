@@ -22,8 +22,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from conversation_world import EMBEDDER, MODEL
-from gateway_world import Gateway, opened
+from support.gateway.gateway_world import Gateway, opened
+from support.market.conversation_world import EMBEDDER, MODEL
 
 pytestmark = [pytest.mark.long, pytest.mark.soak]
 CONFIG = Path(__file__).parent / "gateway.toml"

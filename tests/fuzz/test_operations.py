@@ -10,7 +10,7 @@ from cyxnode.executor.program.check import read_model
 from cyxnode.executor.program.operations import operations
 from cyxnode.protocol.errors import LocalError
 from fuzz.operation_calls import program_of, valid_calls
-from small_programs import packed
+from support.training.small_programs import packed
 
 BROKEN = sorted((Path(__file__).parent / "broken_operations").iterdir())
 

@@ -23,7 +23,7 @@ from cyxnode.node.hardware.comparison import judge_steps
 from cyxnode.prepare.capture.capture import capture
 from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.errors import LocalError
-from training_orders import CPU, result_of
+from support.training.training_orders import CPU, result_of
 
 pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore")]
 SOURCES = ("attention", "language", "layers", "losses", "oddities", "sounds", "vision")

@@ -14,9 +14,9 @@ from cyxnode.node.qualification import TESTED_OPERATORS
 from cyxnode.protocol.errors import DeviceBusy, DeviceFailed
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, ComputeMode, Order
-from process_claims import shown_by, task_of
-from training_orders import posted, result_of
-from worker_processes import ignore, runner_without_leaks
+from support.processes.worker_processes import ignore, runner_without_leaks
+from support.training.process_claims import shown_by, task_of
+from support.training.training_orders import posted, result_of
 
 pytestmark = pytest.mark.gpu
 TUNED, NO_GRAPHS, PLAIN = ComputeMode

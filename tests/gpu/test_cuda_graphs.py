@@ -27,11 +27,11 @@ from cyxnode.prepare.finetuning.lora import lora_job
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.tree import Part
-from data_jobs import prepared
-from hub_server import serving, use_hub
-from tiny_model import conversations, save_tiny_model
-from training_orders import finished, posted, result_of, small_order
-from worker_processes import ignore, runner_without_leaks
+from support.hubs.hub_server import serving, use_hub
+from support.models.tiny_model import conversations, save_tiny_model
+from support.processes.worker_processes import ignore, runner_without_leaks
+from support.training.data_jobs import prepared
+from support.training.training_orders import finished, posted, result_of, small_order
 
 pytestmark = pytest.mark.gpu
 MB = 1024**2

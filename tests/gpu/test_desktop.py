@@ -8,8 +8,8 @@ from cyxnode.executor.sandbox.runner import open_runner
 from cyxnode.protocol.contract.pools import ProgramPool
 from cyxnode.protocol.errors import DeviceBusy
 from cyxnode.protocol.ports.compute import ClaimStatus
-from process_claims import shown_by, task_of
-from training_orders import posted
+from support.training.process_claims import shown_by, task_of
+from support.training.training_orders import posted
 
 pytestmark = pytest.mark.gpu
 

@@ -21,8 +21,8 @@ from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.jobs.job_file import read_job
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
-from predict_orders import asked, assert_outputs, posted
-from training_orders import CPU, result_of
+from support.training.predict_orders import asked, assert_outputs, posted
+from support.training.training_orders import CPU, result_of
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 SOURCES = {path.stem: path.read_text() for path in sorted(EXAMPLES.glob("*.py"))}

@@ -10,10 +10,10 @@ from unittest.mock import patch
 import pytest
 from safetensors.torch import load_file
 
-import commands
-from commands import EXAMPLES, LOGGED, in_process, ready_line, started, until
-from patience import HANG_S
-from tiny_model import save_tiny_model
+from support.harness.patience import HANG_S
+from support.models.tiny_model import save_tiny_model
+from support.processes import commands
+from support.processes.commands import EXAMPLES, LOGGED, in_process, ready_line, started, until
 
 pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
 CPU_CYXNODE = [str(Path(sys.prefix, "bin", "python")), *commands.CYXNODE[1:]]

@@ -17,7 +17,7 @@ from cyxnode.executor.program.interruption import Interrupted, Interruption
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.validation import batch_metrics
-from training_orders import CPU, finished, make_order, small_order
+from support.training.training_orders import CPU, finished, make_order, small_order
 
 pytestmark = pytest.mark.gpu
 MB = 1024**2

@@ -11,10 +11,10 @@ from zipfile import ZipFile
 import numpy as np
 import pytest
 
-from commands import EXAMPLES
 from cyxnode import install
-from patience import HANG_S
-from tiny_model import conversations, save_tiny_model
+from support.harness.patience import HANG_S
+from support.models.tiny_model import conversations, save_tiny_model
+from support.processes.commands import EXAMPLES
 
 pytestmark = pytest.mark.gpu
 # It checks its arguments with the real parser, and then provides the environment of the mock GPU.

@@ -10,7 +10,7 @@ import pytest
 import torch
 
 import mock_cuda
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 pytestmark = pytest.mark.gpu
 

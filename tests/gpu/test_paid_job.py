@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from commands import EXAMPLES, in_process
 from cyxnode.protocol.errors import TransientError
 from cyxnode.protocol.evidence.receipt import verify_receipt
-from gpu_network import WORKER, gpu_network
-from tiny_model import save_tiny_model
+from support.models.tiny_model import save_tiny_model
+from support.processes.commands import EXAMPLES, in_process
+from support.processes.gpu_network import WORKER, gpu_network
 
 pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
 SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"

@@ -12,7 +12,7 @@ from cyxnode.executor.device.transfers import Transfers
 from cyxnode.executor.kernels import registry
 from cyxnode.executor.steps.checkpoints import Checkpoints
 from cyxnode.protocol.tree import STATE
-from training_orders import finished, result_of, small_order
+from support.training.training_orders import finished, result_of, small_order
 
 pytestmark = pytest.mark.gpu
 

@@ -10,10 +10,10 @@ from cyxnode.executor.serving.models.record import write_record
 from cyxnode.node.models import model_slot, open_models
 from cyxnode.protocol.contract.pools import ProgramPool
 from cyxnode.protocol.ports.compute import ClaimStatus
-from model_registries import used
-from ollama_script import Server
-from process_claims import shown_by, task_of
-from training_orders import posted
+from support.serving.model_registries import used
+from support.serving.ollama_script import Server
+from support.training.process_claims import shown_by, task_of
+from support.training.training_orders import posted
 
 pytestmark = pytest.mark.gpu
 MODEL_BYTES = 6 * 10**9

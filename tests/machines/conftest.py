@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from nat_world import NatWorld, why_not
+from support.network.nat_world import NatWorld, why_not
 
 
 @pytest.fixture(scope="module")

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from machines.debian_root import CHECKOUT
-from nat_world import NatWorld
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.network.nat_world import NatWorld
 
 CYXNODE = str(Path(sys.executable).with_name("cyxnode"))
 UP = "up --yes --rate 0.02 --slots 1 --hub none --allow-battery"

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from machines.debian_root import CHECKOUT, HERE, in_debian, install_packages, on_host
 from machines.hosts import run, wait_until
-from nat_world import NatWorld
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.network.nat_world import NatWorld
 
 ADDRESS = "11.0.0.10"
 INTERPRETER = Path(sys.executable).resolve()

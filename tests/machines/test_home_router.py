@@ -3,7 +3,7 @@
 import shutil
 
 from machines.hosts import UP, Host, wait_until
-from upnp_router import is_forwarded, miniupnpd
+from support.programs.upnp_router import is_forwarded, miniupnpd
 
 PORTS = (8899, 4001, 4002)
 CONNECT = "ip link set eth0 up; ip address add 192.168.1.2/24 dev eth0; ip route add default via 192.168.1.1"

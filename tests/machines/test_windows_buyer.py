@@ -8,7 +8,7 @@ import pytest
 from machines.debian_root import on_host
 from machines.hosts import UP, Host, run, write_job
 from machines.wine import USER_FOLDER, install_cyxnode, wine_server, with_wine
-from tiny_model import save_tiny_model
+from support.models.tiny_model import save_tiny_model
 
 WORK_FOLDER = f"{USER_FOLDER}/work"
 FILES = on_host(WORK_FOLDER)

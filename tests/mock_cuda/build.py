@@ -72,7 +72,7 @@ def compile_mock() -> None:
         *sources,
         *headers,
         *sorted(HERE.glob("driver/*.h")),
-        HERE.parent / "host_kernels.cpp",
+        HERE.parent / "support" / "training" / "host_kernels.cpp",
         KERNELS / "kernels.cu",
     ]
     compile_library("libcuda.so.1", ["-O2", "-Wl,-Bsymbolic", *includes, *sources], inputs)

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from cyxnode.ledger.local_chain import serve_chain
-from transport_world import World, libp2p_world, memory_world
+from support.network.transport_world import World, libp2p_world, memory_world
 
 
 @pytest.fixture(params=["memory", *(pytest.param(kind, marks=pytest.mark.slow) for kind in ("fast", "library"))])

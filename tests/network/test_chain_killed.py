@@ -13,13 +13,13 @@ import trio
 from solders.keypair import Keypair
 from solders.system_program import TransferParams, transfer
 
-from commands import ready_line, started
 from cyxnode.ledger.client.http import open_http_rpc
 from cyxnode.ledger.client.json_rpc import JsonRpc
 from cyxnode.ledger.client.rpc import TransactionFault
 from cyxnode.ledger.client.sender import sign, signature_of
 from cyxnode.ledger.wallet.faucet import request_airdrop
 from cyxnode.protocol.errors import ChainUnreachable
+from support.processes.commands import ready_line, started
 
 pytestmark = pytest.mark.slow
 SENDERS = 8

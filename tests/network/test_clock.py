@@ -2,7 +2,7 @@
 
 import trio
 
-from clocks import IdleClock
+from support.harness.clocks import IdleClock
 
 
 async def test_peers_on_real_sockets_run_on_the_idle_clock():

@@ -24,9 +24,9 @@ from cyxnode.protocol.order import as_judged, decode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, Order
 from cyxnode.protocol.ports.machine import BlobFile
 from cyxnode.protocol.slots import Placement
-from patience import HANG_S
-from process_claims import shown_by, task_of
-from training_orders import examples, posted
+from support.harness.patience import HANG_S
+from support.training.process_claims import shown_by, task_of
+from support.training.training_orders import examples, posted
 
 JOB = b"j" * 32
 

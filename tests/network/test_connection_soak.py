@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 pytestmark = pytest.mark.slow
 SOAK = Path(__file__).parents[2] / "benchmarks" / "connection_soak.py"

@@ -19,10 +19,10 @@ from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, G
 from cyxnode.scheduler.data.service import DataService
 from cyxnode.scheduler.data.source import NotFetched
 from cyxnode.scheduler.wire.wire import DATA, Wire
-from data_world import JOB, LATER_MS, MIB, noise
-from long_line import serve_line
-from patience import until
-from transport_world import World, key, libp2p_world
+from support.harness.patience import until
+from support.market.data_world import JOB, LATER_MS, MIB, noise
+from support.network.long_line import serve_line
+from support.network.transport_world import World, key, libp2p_world
 
 pytestmark = pytest.mark.slow
 

@@ -16,8 +16,8 @@ from cyxnode.p2p.host.host import libp2p_id
 from cyxnode.p2p.limits.discovery import DHT_QUERIES_MAX
 from cyxnode.p2p.peer_id import peer_id_bytes
 from cyxnode.protocol.units import NodeId
-from dht_hosts import GENESIS, Host, join, network, opened
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
+from support.network.dht_hosts import GENESIS, Host, join, network, opened
 
 pytestmark = pytest.mark.slow
 WIDTH = 4

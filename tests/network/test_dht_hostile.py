@@ -21,8 +21,8 @@ from cyxnode.p2p.limits.discovery import (
     DISCOVERY_STREAMS_PER_PEER_MAX,
 )
 from cyxnode.protocol.units import NodeId
-from dht_hosts import GENESIS, Host, join, opened
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
+from support.network.dht_hosts import GENESIS, Host, join, opened
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")

@@ -22,8 +22,8 @@ from cyxnode.scheduler.peers import connections
 from cyxnode.scheduler.peers import exchange as peer_exchange
 from cyxnode.scheduler.peers.service import PresenceService
 from cyxnode.scheduler.wire.wire import Wire
-from dht_hosts import GENESIS, capability
-from patience import until
+from support.harness.patience import until
+from support.network.dht_hosts import GENESIS, capability
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")

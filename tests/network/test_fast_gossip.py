@@ -24,8 +24,8 @@ from cyxnode.p2p.host.host import libp2p_id
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES
-from gossip_world import TOPIC, Wire, key, still_serves, village
-from patience import until
+from support.harness.patience import until
+from support.network.gossip_world import TOPIC, Wire, key, still_serves, village
 
 pytestmark = pytest.mark.slow
 

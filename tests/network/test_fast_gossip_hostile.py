@@ -28,7 +28,8 @@ from cyxnode.p2p.limits.transport import (
     TOPIC_MAX_CHARS,
 )
 from cyxnode.protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES
-from gossip_world import (
+from support.harness.patience import HANG_S, until
+from support.network.gossip_world import (
     GOSSIP,
     TOPIC,
     Member,
@@ -42,7 +43,6 @@ from gossip_world import (
     still_serves,
     village,
 )
-from patience import HANG_S, until
 
 pytestmark = pytest.mark.slow
 AUTHOR = key(77)

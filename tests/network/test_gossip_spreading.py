@@ -22,9 +22,9 @@ from cyxnode.p2p.memory import framing
 from cyxnode.p2p.memory.network import MemoryNetwork
 from cyxnode.p2p.memory.transport import MemoryTransport
 from cyxnode.protocol.ports.transport import GossipVerdict
-from gossip_world import TOPIC, frame, signed, village
-from patience import until
-from transport_world import hearing, key
+from support.harness.patience import until
+from support.network.gossip_world import TOPIC, frame, signed, village
+from support.network.transport_world import hearing, key
 
 
 def test_a_peer_in_backoff_is_replaced_by_one_other() -> None:

@@ -14,9 +14,9 @@ from cyxnode.cli.doctor.doctor import DOCTOR_FOUND_FAILURES, doctor
 from cyxnode.executor.sandbox import landlock
 from cyxnode.executor.sandbox.launch import WorkerSettings
 from cyxnode.node.hardware import beside_peft, checks, examination, models, sandbox_diagnosis
-from hub_server import serving, use_hub
-from tiny_model import conversations, save_tiny_model
-from worker_processes import runner_without_leaks
+from support.hubs.hub_server import serving, use_hub
+from support.models.tiny_model import conversations, save_tiny_model
+from support.processes.worker_processes import runner_without_leaks
 
 pytestmark = pytest.mark.slow
 CHECK_GPU = Path(__file__).parents[2] / "scripts" / "check_gpu.py"

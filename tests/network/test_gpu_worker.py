@@ -24,12 +24,12 @@ from cyxnode.protocol.errors import DeviceFailed, LocalError
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, Order
 from cyxnode.protocol.probe import probe_matches
-from patience import HANG_S
-from predict_orders import asked
-from predict_orders import posted as posted_predictions
-from process_claims import shown_by, task_of
-from training_orders import posted
-from worker_processes import ignore, only_worker, runner_without_leaks
+from support.harness.patience import HANG_S
+from support.processes.worker_processes import ignore, only_worker, runner_without_leaks
+from support.training.predict_orders import asked
+from support.training.predict_orders import posted as posted_predictions
+from support.training.process_claims import shown_by, task_of
+from support.training.training_orders import posted
 
 pytestmark = pytest.mark.slow
 

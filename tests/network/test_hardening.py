@@ -21,7 +21,7 @@ with warnings.catch_warnings():
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import NodeId
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
 
 pytestmark = pytest.mark.slow
 SCENARIOS = Path(__file__).with_name("hardening_scenarios.py")

@@ -17,8 +17,8 @@ from cyxnode.ledger.limits import CHAIN_REQUEST_TIMEOUT_S
 from cyxnode.protocol.contract.instructions import Stake
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainUnreachable, LocalError
-from ledger_world import SOL, wallet
-from patience import HANG_S
+from support.chain.ledger_world import SOL, wallet
+from support.harness.patience import HANG_S
 
 ALICE, BOB = wallet("alice"), wallet("bob").pubkey()
 

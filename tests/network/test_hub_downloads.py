@@ -20,8 +20,8 @@ from cyxnode.protocol.order import PredictOrder, decode_order, encode_order
 from cyxnode.protocol.ports.hub import HubFailed, HubUnavailable
 from cyxnode.scheduler.data.hub import HubFetcher
 from cyxnode.scheduler.data.service import gather_order
-from data_world import JOB, LATER_MS, MIB, data_world, holding, noise
-from hub_server import COMMIT, serving
+from support.hubs.hub_server import COMMIT, serving
+from support.market.data_world import JOB, LATER_MS, MIB, data_world, holding, noise
 
 DATA = noise(MIB + 7)
 FILE = HubFile(

@@ -20,13 +20,13 @@ import trio
 from cyxnode.p2p.limits.transport import CONNECTION_SILENCE_MAX_S, PING_INTERVAL_S
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import PeerUnreachable
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
     from cyxnode.p2p.host.host import libp2p_id
     from cyxnode.p2p.transport import Libp2pTransport
-    from gossip_world import Wire
+    from support.network.gossip_world import Wire
 
 pytestmark = pytest.mark.slow
 PEER = """

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 pytestmark = pytest.mark.slow
 NODE = """

@@ -10,10 +10,10 @@ import trio
 from cyxnode.executor.sandbox.runner import open_runner
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.inference import TokensGenerated
-from inference_models import Heard, ask, random_model
-from patience import HANG_S
-from training_orders import posted
-from worker_processes import only_worker
+from support.harness.patience import HANG_S
+from support.models.inference_models import Heard, ask, random_model
+from support.processes.worker_processes import only_worker
+from support.training.training_orders import posted
 
 pytestmark = pytest.mark.slow
 

@@ -16,8 +16,8 @@ from cyxnode.protocol.envelope.envelope import seal
 from cyxnode.protocol.envelope.gossip import pack
 from cyxnode.protocol.messages.presence import Capability, Heartbeat
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict
-from gossip_world import key
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
+from support.network.gossip_world import key
 
 pytestmark = pytest.mark.slow
 FOLDER = Path(__file__).with_name("js_libp2p")

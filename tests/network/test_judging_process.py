@@ -20,9 +20,9 @@ from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Order, WorkDo
 from cyxnode.protocol.ports.machine import Blob, BlobFile
 from cyxnode.scheduler.worker.training.drawn_states import DrawnStates, discard_drawn_states, drawn_parts
 from cyxnode.simulation.world.clock import VirtualClock
-from process_claims import shown_by, task_of
-from training_orders import TRAIN, examples, make_order, posted
-from worker_processes import ignore, runner_without_leaks
+from support.processes.worker_processes import ignore, runner_without_leaks
+from support.training.process_claims import shown_by, task_of
+from support.training.training_orders import TRAIN, examples, make_order, posted
 
 pytestmark = pytest.mark.slow
 

@@ -20,9 +20,9 @@ from cyxnode.p2p.peer_id import peer_id_text
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.limits.shared import ADDRESSES_MAX
 from cyxnode.protocol.units import NodeId
-from dht_hosts import GENESIS
-from multicast import needs_multicast
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
+from support.network.dht_hosts import GENESIS
+from support.network.multicast import needs_multicast
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")

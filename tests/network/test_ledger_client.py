@@ -9,8 +9,8 @@ from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.errors import ChainRejected
 from cyxnode.protocol.pool_ids import pool_id
-from ledger_town import BUYER, WORKER, start
-from ledger_world import CYX, open_ledger
+from support.chain.ledger_town import BUYER, WORKER, start
+from support.chain.ledger_world import CYX, open_ledger
 
 POOL = pool_id("float32")
 

@@ -22,10 +22,10 @@ from cyxnode.executor.serving.models.record import write_record
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
-from inference_models import Heard, answers, ask
-from patience import HANG_S
-from small_model import EMBEDDER, small_gguf
-from spare_ports import spare_port
+from support.harness.patience import HANG_S
+from support.harness.spare_ports import spare_port
+from support.models.inference_models import Heard, answers, ask
+from support.models.small_model import EMBEDDER, small_gguf
 
 pytestmark = pytest.mark.slow
 SERVED = ServerSource()

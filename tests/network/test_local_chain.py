@@ -25,8 +25,8 @@ from cyxnode.ledger.local_chain import serve_chain
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
-from ledger_world import SOL, wallet
-from patience import HANG_S
+from support.chain.ledger_world import SOL, wallet
+from support.harness.patience import HANG_S
 
 ALICE, BOB = wallet("alice"), wallet("bob").pubkey()
 

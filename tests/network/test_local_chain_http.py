@@ -13,7 +13,7 @@ from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.limits import RPC_BATCH_MAX, RPC_BODY_MAX_BYTES
 from cyxnode.ledger.runtime.addresses import SLOT_HASHES_SYSVAR
 from cyxnode.protocol.units import base58
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 LOCAL_PROGRAM = base58(LOCAL_PROGRAM_ID)
 

@@ -17,15 +17,15 @@ import trio
 import trio.testing
 from msgspec import structs
 
-from byte_gguf import serving
 from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.executor.serving.backends.llama_cpp.options import LoadOptions
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
-from inference_models import Heard, ask
-from patience import HANG_S, until
-from small_model import small_model
-from worker_processes import descendants, gone, only_worker, running
+from support.harness.patience import HANG_S, until
+from support.models.byte_gguf import serving
+from support.models.inference_models import Heard, ask
+from support.models.small_model import small_model
+from support.processes.worker_processes import descendants, gone, only_worker, running
 
 pytestmark = pytest.mark.long
 SHORT, LONG = ask("What is the capital of France?", num_predict=8), ask("Tell me a long story.", num_predict=200)
@@ -94,7 +94,7 @@ import sys, trio
 sys.path.insert(0, sys.argv[1])
 from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.protocol.inference import InferTask
-from small_model import small_model
+from support.models.small_model import small_model
 
 async def emit(event):
     print("writing", flush=True)

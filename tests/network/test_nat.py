@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from nat_world import NatWorld, peers, why_not
+from support.network.nat_world import NatWorld, peers, why_not
 
 pytestmark = pytest.mark.long
 RELAY, OTHER_RELAY, PUBLIC, HOME, FAR_HOME = 1, 2, 3, 4, 5

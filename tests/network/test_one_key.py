@@ -6,8 +6,8 @@ import pytest
 
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict
-from patience import until
-from transport_world import accept, key, subscribers
+from support.harness.patience import until
+from support.network.transport_world import accept, key, subscribers
 
 pytestmark = pytest.mark.slow
 

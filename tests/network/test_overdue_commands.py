@@ -26,9 +26,9 @@ from cyxnode.scheduler.buyer.log.costs import note_endpoint
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.recorder import JobRecorder
 from cyxnode.scheduler.contract.events import Named
-from ledger_town import BUYER, WORKER, start
-from ledger_world import CYX, founded, open_ledger
-from node_world import wish
+from support.chain.ledger_town import BUYER, WORKER, start
+from support.chain.ledger_world import CYX, founded, open_ledger
+from support.market.node_world import wish
 
 pytestmark = pytest.mark.long
 LOCKED = 2_250_000

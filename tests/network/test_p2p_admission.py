@@ -13,7 +13,7 @@ from cyxnode.p2p.limits.transport import BAN_FIRST_MS
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import PeerUnreachable
 from cyxnode.protocol.ports.transport import Stream
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")

@@ -14,7 +14,7 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import PeerUnreachable
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict
 from cyxnode.protocol.units import NodeId, base58
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
 
 pytestmark = pytest.mark.slow
 ECHO = "/cyx/1/echo"

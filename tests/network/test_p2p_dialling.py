@@ -6,8 +6,8 @@ import pytest
 
 from cyxnode.p2p.peer_id import peer_id_text
 from cyxnode.protocol.errors import LocalError, PeerUnreachable
-from patience import HANG_S, until
-from transport_world import ECHO, World, echo, key, libp2p_world, pair
+from support.harness.patience import HANG_S, until
+from support.network.transport_world import ECHO, World, echo, key, libp2p_world, pair
 
 
 async def test_unknown_peers_and_protocols_are_unreachable(world: World) -> None:

@@ -9,8 +9,8 @@ from cyxnode.p2p.limits.transport import GOSSIP_REJECTS_MAX
 from cyxnode.protocol.errors import LocalError, PeerUnreachable
 from cyxnode.protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES
 from cyxnode.protocol.ports.transport import GossipVerdict
-from patience import until
-from transport_world import World, accept, forwards, star
+from support.harness.patience import until
+from support.network.transport_world import World, accept, forwards, star
 
 
 async def test_gossip_reaches_every_subscriber_once_and_not_its_author(world: World) -> None:

@@ -14,7 +14,7 @@ from cyxnode.p2p.peer_id import peer_id_text
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import PeerUnreachable
 from cyxnode.protocol.units import NodeId
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")

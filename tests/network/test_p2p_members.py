@@ -9,9 +9,9 @@ from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import CyxError, PeerUnreachable
 from cyxnode.protocol.limits import members as limits
 from cyxnode.protocol.members.greeting import ENROL_PROTOCOL, MEMBERS_PROTOCOL, Greeting, decode_greeting
-from member_world import MemberNetwork, ask, remove
-from patience import until
-from transport_world import SINK, World, echo, hearing, libp2p_world
+from support.harness.patience import until
+from support.network.member_world import MemberNetwork, ask, remove
+from support.network.transport_world import SINK, World, echo, hearing, libp2p_world
 
 TOPIC = "cyx/1/test"
 

@@ -19,7 +19,7 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError, PeerUnreachable
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict, Stream
 from cyxnode.protocol.units import NodeId
-from transport_world import accept, echo, hearing
+from support.network.transport_world import accept, echo, hearing
 
 ECHO = "/cyx/1/echo"
 

@@ -16,7 +16,7 @@ import trio
 from cyxnode.p2p.peer_id import node_of_text
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError, PeerUnreachable
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")

@@ -13,8 +13,8 @@ import trio.testing
 from cyxnode.p2p.reach.reachability import NatMapping, ReachVerdict
 from cyxnode.protocol.errors import PeerUnreachable
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict, Stream
-from patience import HANG_S, until
-from reach_world import ECHO, key, kinds, reach_world, through
+from support.harness.patience import HANG_S, until
+from support.network.reach_world import ECHO, key, kinds, reach_world, through
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")

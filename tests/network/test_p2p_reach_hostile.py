@@ -24,8 +24,8 @@ from cyxnode.p2p.reach.reachability import ReachVerdict
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import CyxError, PeerUnreachable, Refusal, RemoteError
-from patience import HANG_S, until
-from reach_world import ECHO, kinds, reach_world, through
+from support.harness.patience import HANG_S, until
+from support.network.reach_world import ECHO, kinds, reach_world, through
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")

@@ -13,8 +13,8 @@ from cyxnode.protocol.errors import LocalError, PeerUnreachable, Refusal
 from cyxnode.protocol.limits.shared import FRAME_MAX_BYTES, INBOUND_STREAMS_MAX, TEXT_MAX_CHARS
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.units import NodeId
-from patience import HANG_S, until
-from transport_world import ECHO, SINK, World, echo, pair
+from support.harness.patience import HANG_S, until
+from support.network.transport_world import ECHO, SINK, World, echo, pair
 
 
 async def test_request_returns_the_answer_of_the_handler(world: World) -> None:

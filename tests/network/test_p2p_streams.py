@@ -8,8 +8,8 @@ import trio
 from cyxnode.protocol.errors import LocalError, PeerUnreachable
 from cyxnode.protocol.limits.shared import FRAME_MAX_BYTES
 from cyxnode.protocol.ports.transport import Stream
-from patience import HANG_S, until
-from transport_world import ECHO, SINK, World, echo, pair
+from support.harness.patience import HANG_S, until
+from support.network.transport_world import ECHO, SINK, World, echo, pair
 
 
 async def test_stream_carries_frames_both_ways_and_ends_cleanly(world: World) -> None:

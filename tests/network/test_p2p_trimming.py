@@ -8,9 +8,9 @@ import trio
 from cyxnode.p2p.admission import trimming
 from cyxnode.p2p.limits.transport import INBOUND_CONNECTIONS_MAX, PEERS_CONNECTED_MAX
 from cyxnode.scheduler.wire.protocols import PROGRESS, UPDATE
-from patience import HANG_S, until
-from reach_world import reach_world, through
-from transport_world import ECHO, SINK, echo, forwards, memory_world, star
+from support.harness.patience import HANG_S, until
+from support.network.reach_world import reach_world, through
+from support.network.transport_world import ECHO, SINK, echo, forwards, memory_world, star
 
 TOPIC = "cyx/1/jobs/trimming"
 

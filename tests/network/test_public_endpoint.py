@@ -13,7 +13,7 @@ from websockets.trio.client import connect
 
 from cyxnode.ledger.endpoint.behavior import parse_behavior
 from cyxnode.ledger.local_chain import serve_chain
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 
 def request(method, *params):

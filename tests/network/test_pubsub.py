@@ -30,8 +30,8 @@ from cyxnode.ledger.server.http import open_rpc_listeners, serve_rpc
 from cyxnode.ledger.server.methods import RpcMethods
 from cyxnode.ledger.server.pubsub import serve_pubsub
 from cyxnode.ledger.server.subscriptions import Subscriptions
-from ledger_world import SOL, START_S, make_cluster, payment, wallet
-from patience import HANG_S
+from support.chain.ledger_world import SOL, START_S, make_cluster, payment, wallet
+from support.harness.patience import HANG_S
 
 BOB = wallet("bob").pubkey()
 

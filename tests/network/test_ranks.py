@@ -18,9 +18,9 @@ from cyxnode.protocol.errors import DeviceFailed, ExecutionFailed
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, Order
 from cyxnode.protocol.tree import Part
-from process_claims import shown_by, task_of
-from training_orders import HELD_OUT, TRAIN, captured, examples, posted, small_module
-from worker_processes import descendants, gone, ignore, runner_without_leaks
+from support.processes.worker_processes import descendants, gone, ignore, runner_without_leaks
+from support.training.process_claims import shown_by, task_of
+from support.training.training_orders import HELD_OUT, TRAIN, captured, examples, posted, small_module
 
 
 @asynccontextmanager

@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from commands import environment, ready_line, started
-from node_packages import assert_no_registry, node_with
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import environment, ready_line, started
+from support.programs.node_packages import assert_no_registry, node_with
 
 HERE = Path(__file__).parent
 FLOWS = HERE / "js"

@@ -9,8 +9,8 @@ from cyxnode.client.world import SystemClock, SystemRandomness
 from cyxnode.p2p.relay import quota
 from cyxnode.scheduler.node import open_presence
 from cyxnode.scheduler.wire.wire import Wire
-from patience import until
-from reach_world import ECHO, key, reach_world, through
+from support.harness.patience import until
+from support.network.reach_world import ECHO, key, reach_world, through
 
 pytestmark = pytest.mark.long
 

@@ -20,8 +20,8 @@ from cyxnode.p2p.limits.discovery import (
 )
 from cyxnode.protocol.errors import PeerUnreachable
 from cyxnode.protocol.units import NodeId
-from dht_hosts import GENESIS, Host, opened
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
+from support.network.dht_hosts import GENESIS, Host, opened
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")

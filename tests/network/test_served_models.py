@@ -23,11 +23,11 @@ from cyxnode.executor.serving.models.registry import ModelRegistry, open_registr
 from cyxnode.executor.serving.models.sources import ModelSource
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.inference import Generated, InferTask, ModelKind, TokensGenerated
-from inference_models import EXAMPLES, Heard, ask, random_model, trained_model
-from ollama_script import DIGEST, Server
-from patience import HANG_S
-from small_model import small_gguf
-from small_programs import line_document, packed
+from support.harness.patience import HANG_S
+from support.models.inference_models import EXAMPLES, Heard, ask, random_model, trained_model
+from support.models.small_model import small_gguf
+from support.serving.ollama_script import DIGEST, Server
+from support.training.small_programs import line_document, packed
 
 PRICE = 2_000
 GIB = 1024**3

@@ -14,13 +14,13 @@ from cyxnode.executor.serving.models.record import write_record
 from cyxnode.executor.serving.models.registry import open_registry
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import ToolCall, Turn, merge_calls
-from inference_models import Heard
-from ollama_server import ollama_server, run_ollama
-from reciting_model import write_reciting_model
-from tool_tasks import AFTER_CALL, QUESTION, image_task
+from support.models.inference_models import Heard
+from support.models.reciting_model import write_reciting_model
+from support.programs.ollama_server import ollama_server, run_ollama
+from support.serving.tool_tasks import AFTER_CALL, QUESTION, image_task
 
 pytestmark = pytest.mark.long
-TEMPLATES = Path(__file__).parents[1] / "chat_templates"
+TEMPLATES = Path(__file__).parents[1] / "support" / "models" / "chat_templates"
 JSON_CALL = ('{"name": "tide", ', '"arguments": {"port": ', '"Brest"}}')
 TEXT_CALL = ("<tool_call>\n", *JSON_CALL, "\n</tool_call>")
 # Only the server can parse these two forms, so a call proves that it was given the tools.

@@ -10,9 +10,9 @@ from cyxnode.executor.sandbox.defects import Defect
 from cyxnode.executor.sandbox.pipes import WorkerPipe
 from cyxnode.protocol.errors import DeviceFailed, DiskFull, ExecutionFailed
 from cyxnode.protocol.ports.compute import ComputeMode
-from patience import HANG_S
-from training_orders import posted
-from worker_processes import ignore, only_worker, runner_without_leaks
+from support.harness.patience import HANG_S
+from support.processes.worker_processes import ignore, only_worker, runner_without_leaks
+from support.training.training_orders import posted
 
 
 async def train(runner, order, units=0):

@@ -16,7 +16,7 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError, PeerUnreachable, Refusal
 from cyxnode.protocol.limits.shared import FRAME_MAX_BYTES
 from cyxnode.protocol.ports.transport import GossipVerdict
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 pytestmark = pytest.mark.slow
 WHO, ECHO, TOPIC = "/test/who", "/test/echo", "test-topic"

@@ -21,9 +21,9 @@ from cyxnode.executor.sandbox.wire import MemoryLease
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.slots import Placement
 from cyxnode.protocol.tree import Part
-from patience import HANG_S, until
-from training_orders import posted
-from worker_processes import descendants, gone, ignore
+from support.harness.patience import HANG_S, until
+from support.processes.worker_processes import descendants, gone, ignore
+from support.training.training_orders import posted
 
 pytestmark = pytest.mark.slow
 GB = 10**9

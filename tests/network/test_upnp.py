@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from nat_world import NatWorld, peers, why_not
-from upnp_router import is_forwarded, miniupnpd
+from support.network.nat_world import NatWorld, peers, why_not
+from support.programs.upnp_router import is_forwarded, miniupnpd
 
 pytestmark = [pytest.mark.long, pytest.mark.soak]
 PUBLIC, HOME = 3, 4

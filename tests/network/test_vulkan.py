@@ -9,12 +9,12 @@ import pytest
 
 pytest.importorskip("xllamacpp")
 
-from byte_gguf import byte_model, respond, serving
 from cyxnode.executor.local_slots import SlotPlan
 from cyxnode.executor.sandbox.sandbox import choose_sandbox
 from cyxnode.node.hardware import completion
 from cyxnode.node.hardware.model_device import find_model_device
-from vulkan import BACKEND, vulkan_environment
+from support.models.byte_gguf import byte_model, respond, serving
+from support.programs.vulkan import BACKEND, vulkan_environment
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +55,7 @@ async def test_a_completion_runs_with_all_layers_on_the_gpu_in_the_sandbox(monke
 
 @pytest.mark.long
 def test_a_model_takes_the_vram_reserved_for_it_and_gives_up_sequences_before_layers(tmp_path):
-    from model_memory import KINDS, LAYERS, allocations, announced_case
+    from support.serving.model_memory import KINDS, LAYERS, allocations, announced_case
 
     cases = {kind: announced_case(kind, tmp_path) for kind in KINDS}
     dense = cases["dense"] | {"sequences": 8}

@@ -28,9 +28,9 @@ from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Contract
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx, base58
-from ledger_town import BUYER, WORKER
-from ledger_town import Town as Parties
-from ledger_world import CYX, SOL, founded, open_ledger
+from support.chain.ledger_town import BUYER, WORKER
+from support.chain.ledger_town import Town as Parties
+from support.chain.ledger_world import CYX, SOL, founded, open_ledger
 
 
 class Town:

@@ -30,9 +30,17 @@ from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import BatchDone, Order, WorkDone
 from cyxnode.protocol.ports.machine import BlobFile
-from patience import HANG_S, until
-from training_orders import make_order, posted
-from worker_processes import descendants, gone, ignore, only_worker, runner_without_leaks, running, warm_parent
+from support.harness.patience import HANG_S, until
+from support.processes.worker_processes import (
+    descendants,
+    gone,
+    ignore,
+    only_worker,
+    runner_without_leaks,
+    running,
+    warm_parent,
+)
+from support.training.training_orders import make_order, posted
 
 pytestmark = pytest.mark.slow
 SANDBOX = choose_sandbox("auto")

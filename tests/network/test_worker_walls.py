@@ -21,8 +21,8 @@ from cyxnode.executor.sandbox.pool import first_frame
 from cyxnode.executor.sandbox.sandbox import bubblewrap, choose_sandbox
 from cyxnode.executor.sandbox.wire import LoadOrder
 from cyxnode.protocol.tree import Part, ShownState
-from patience import HANG_S
-from worker_processes import descendants, gone, only_worker
+from support.harness.patience import HANG_S
+from support.processes.worker_processes import descendants, gone, only_worker
 
 pytestmark = pytest.mark.slow
 SANDBOX = choose_sandbox("auto")

@@ -21,7 +21,7 @@ from cyxnode.ledger.limits import BLOCKHASHES_MAX
 from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.errors import ChainUnreachable
-from ledger_world import SOL, START_S, lamports_of, make_cluster, wallet
+from support.chain.ledger_world import SOL, START_S, lamports_of, make_cluster, wallet
 
 pytestmark = pytest.mark.slow
 SEEDS = 40

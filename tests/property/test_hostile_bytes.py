@@ -26,7 +26,7 @@ from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, GOSSIP_RECORDS_MAX, RESPONSE_MAX_BYTES
 from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.ports.transport import GossipVerdict
-from sample_messages import GENESIS, INNER, KEY, MESSAGES, NOW_MS
+from support.network.sample_messages import GENESIS, INNER, KEY, MESSAGES, NOW_MS
 
 KINDS_AND_PARTS = [*KINDS.values(), *(type(message) for message in INNER), Envelope]
 SEALED = [seal(KEY, GENESIS, message) for message in MESSAGES]

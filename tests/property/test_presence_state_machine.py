@@ -12,7 +12,7 @@ from cyxnode.protocol.limits.shared import DEAD_AFTER_MS
 from cyxnode.protocol.messages.presence import Capability, Heartbeat
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.presence.machine import Presence
-from sample_messages import MESSAGES
+from support.network.sample_messages import MESSAGES
 
 NODES = [NodeId(bytes([n]) * 32) for n in range(1, 5)]
 OFFER = next(message for message in MESSAGES if isinstance(message, Capability))

@@ -10,7 +10,7 @@ import torch
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from chat_tokenizers import assistant, tokens_and_notes, user
+from support.models.chat_tokenizers import assistant, tokens_and_notes, user
 
 datasets = pytest.importorskip("datasets")
 pandas = pytest.importorskip("pandas")

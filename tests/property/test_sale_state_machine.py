@@ -24,7 +24,7 @@ from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
 from cyxnode.protocol.units import MicroCyx, NodeId
 from cyxnode.scheduler.buyer.auction.auction import Auction, Effect, PublishAward, ReadPurse, Unsold
 from cyxnode.scheduler.buyer.auction.bids import BidBook
-from sale_world import announce
+from support.market.sale_world import announce
 
 ME = NodeId(b"B" * 32)
 JOB = job_id(ME, 1)

@@ -10,12 +10,12 @@ from solders.keypair import Keypair
 from solders.pubkey import Pubkey
 from solders.rent import Rent
 
-from contract_world import CYX, POOL, PROGRAM, SOL, World, keys, signs
 from cyxnode.ledger.contracts.instructions import initialise
 from cyxnode.ledger.runtime.addresses import program_data_address
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.units import Lamports, MicroCyx
 from refusals.table import DEPOSIT, Attempt, other, own, refuses, send
+from support.chain.contract_world import CYX, POOL, PROGRAM, SOL, World, keys, signs
 
 # any instruction
 

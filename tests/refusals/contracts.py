@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 from solders.pubkey import Pubkey
 
-from contract_world import HOUR, PROGRAM, SOL, World
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Contract
 from cyxnode.protocol.units import Lamports, MicroCyx
 from refusals.table import JOB, Attempt, other, own, refuses, send
+from support.chain.contract_world import HOUR, PROGRAM, SOL, World
 
 # start
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from solders.pubkey import Pubkey
 
-from contract_world import PROGRAM, World
 from cyxnode.ledger.runtime.precompile import SignedMessage, ed25519
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.statements import acceptance_message
 from refusals.table import Attempt, other, own, refuses, send
+from support.chain.contract_world import PROGRAM, World
 
 # draws
 

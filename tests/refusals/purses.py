@@ -5,13 +5,13 @@ from __future__ import annotations
 from solders.instruction import Instruction
 from solders.pubkey import Pubkey
 
-from contract_world import CLAIM_DEPOSIT, CYX, MEMORY_MB, POOL, PROGRAM, SOL, World, keys
 from cyxnode.ledger.contracts import layout
 from cyxnode.ledger.contracts.instructions import deposit
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx, NodeId
 from refusals.table import DEPOSIT, other, own, refuses, send
+from support.chain.contract_world import CLAIM_DEPOSIT, CYX, MEMORY_MB, POOL, PROGRAM, SOL, World, keys
 
 # token accounts
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from solders.instruction import AccountMeta, Instruction
 from solders.pubkey import Pubkey
 
-from contract_world import CYX, World, signs
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import JobId, Lamports, MicroCyx
+from support.chain.contract_world import CYX, World, signs
 
 Attempt = Callable[[World], object]
 TABLE: dict[int, list[tuple[int, Attempt]]] = {}

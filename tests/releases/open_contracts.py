@@ -23,7 +23,7 @@ from cyxnode.p2p.store.backends import MemoryStorage
 from cyxnode.p2p.store.store import BlobStore
 from cyxnode.simulation.world import world as world_module
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
-from node_world import MACHINE, PLAN, wish
+from support.market.node_world import MACHINE, PLAN, wish
 
 ARCHIVE = "open-contracts.tar.xz"
 STORE_BYTES = 1 << 30

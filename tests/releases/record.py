@@ -9,8 +9,8 @@ from pathlib import Path
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.local.store import CHAIN_FORMAT
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
-from protocol_vectors import ADDITIONS_PATH, message_types_digest, vectors_path
 from releases import open_contracts, public_surface, stored_home
+from support.network.protocol_vectors import ADDITIONS_PATH, message_types_digest, vectors_path
 
 
 def record(release):

@@ -34,12 +34,12 @@ from unittest.mock import patch
 import httpx
 import pytest
 
-import commands
-from archives import DATA_ONLY
 from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.protocol import stored
 from cyxnode.scheduler.peers.known import PREFIX, KnownPeer
-from patience import HANG_S
+from support.harness.archives import DATA_ONLY
+from support.harness.patience import HANG_S
+from support.processes import commands
 
 RECORDED_CWD = "/proc/self/cwd/"  # journals hold absolute paths, so the release ran with its home under this one
 LISTENING = re.compile(r"127\.0\.0\.1:(\d+)")
@@ -154,7 +154,7 @@ def outcomes(release, checks, folder):
         pytest.skip("needs `ip` and unprivileged network namespaces")
     (clock := folder / ".clock").mkdir()
     (clock / "sitecustomize.py").write_text(SHIFTED_CLOCK.format(time.time_ns() - checks["opened_at"] * 10**9))
-    environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(clock), str(Path(commands.__file__).parent)])}
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(clock), str(Path(commands.__file__).parents[2])])}
     subprocess.run([*ISOLATED, sys.executable, "-m", __name__, release, folder], env=environment, check=True)
     return json.loads((folder / "outcomes.json").read_text())
 

@@ -12,9 +12,6 @@ import pytest
 import trio
 from solders.pubkey import Pubkey
 
-from archives import DATA_ONLY
-from commands import in_process
-from contract_world import PROGRAM_0_4_0
 from cyxnode.cli.chain.chain import QUICK
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.contracts.layout import CONTRACT_TAG, LOCAL_PROGRAM_ID, PURSE_TAG, config_address, purse_address
@@ -38,8 +35,11 @@ from cyxnode.protocol.contract.instructions import Release
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.job import FORMER_WORKER_LAMPORTS
-from endpoint_world import connect, public_chain
-from ledger_town import BUYER, WORKER
+from support.chain.contract_world import PROGRAM_0_4_0
+from support.chain.endpoint_world import connect, public_chain
+from support.chain.ledger_town import BUYER, WORKER
+from support.harness.archives import DATA_ONLY
+from support.processes.commands import in_process
 
 pytestmark = pytest.mark.slow
 HERE, PROGRAM = Path(__file__).parent, Pubkey.from_bytes(LOCAL_PROGRAM_ID)

@@ -12,8 +12,6 @@ from pathlib import Path
 import pytest
 import trio
 
-import commands
-from archives import DATA_ONLY
 from cyxnode.client.profile import load_key
 from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.client.requester.summary import summarise
@@ -43,8 +41,10 @@ from cyxnode.protocol.evidence.receipt import load_receipt, verify_receipt
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.contract import events as facts
 from cyxnode.scheduler.peers.known import PREFIX, KnownPeer
-from databases import needs_plyvel, plyvel
 from releases.stored_home import unpack
+from support.harness.archives import DATA_ONLY
+from support.harness.databases import needs_plyvel, plyvel
+from support.processes import commands
 
 RELEASE = Path(__file__).parent / "145b2eb"
 

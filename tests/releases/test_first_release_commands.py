@@ -13,13 +13,13 @@ import trio
 from rich.console import Console
 from solders.keypair import Keypair
 
-import commands
-from archives import DATA_ONLY
 from cyxnode.cli.legacy.sim import CHEATS as OLD_CHEATS
 from cyxnode.cli.submit.cancelling import JOB_TIMEOUT_S, cancelling
 from cyxnode.node.legacy.metrics import ROWS
 from cyxnode.simulation.cheaters.recruiting import CHEATS
 from releases.stored_home import unpack
+from support.harness.archives import DATA_ONLY
+from support.processes import commands
 
 RELEASE = Path(__file__).parent / "145b2eb"
 CYX = 1_000_000

@@ -12,8 +12,8 @@ from cyxnode.ledger.identity_journal import open_buyer_journal, open_node_journa
 from cyxnode.ledger.journal import JournalInUse, LevelJournal, has_leveldb
 from cyxnode.ledger.sqlite_journal import DATABASE_FILE, has_sqlite
 from cyxnode.protocol.errors import LocalError
-from databases import needs_plyvel, without_plyvel
 from releases.stored_home import unpack
+from support.harness.databases import needs_plyvel, without_plyvel
 
 RECORDS = {b"key/%03d" % number: os.urandom(200) for number in range(100)}
 

@@ -14,7 +14,6 @@ from solders.pubkey import Pubkey
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
-from archives import DATA_ONLY
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.deployment.deploy import program_data
 from cyxnode.ledger.deployment.founding import program_elf
@@ -24,6 +23,7 @@ from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.world.world import BALANCE, STAKE
 from releases.open_contracts import ARCHIVE, MOMENTS, stored_world
+from support.harness.archives import DATA_ONLY
 
 pytestmark = pytest.mark.slow
 REFUNDED_RELEASES = ("156f1690", "85a2388e")

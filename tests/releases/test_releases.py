@@ -15,9 +15,9 @@ from cyxnode.cli.main import cli
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.local.store import CHAIN_FORMAT
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
-from protocol_vectors import current_vectors, message_types_digest
 from releases.public_surface import Surface, breaking_changes
 from releases.stored_home import expected_outputs, outcomes, without_new_keys
+from support.network.protocol_vectors import current_vectors, message_types_digest
 
 RELEASES = Path(__file__).parent
 DEFAULTS_THAT_0_2_0_CHANGED = (

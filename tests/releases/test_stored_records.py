@@ -6,8 +6,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from chronicles import SETTLED, write
-from commands import assert_one_line, in_process
 from cyxnode.client.requester.packed import read_packed
 from cyxnode.client.requester.result import read_result
 from cyxnode.client.requester.summary import summarise
@@ -21,6 +19,8 @@ from cyxnode.protocol.errors import DamagedRecord, LocalError
 from cyxnode.scheduler.buyer.log.job_log import RECORDS, read_job_log
 from cyxnode.scheduler.contract.records import StoredContract
 from releases.stored_home import unpack
+from support.market.chronicles import SETTLED, write
+from support.processes.commands import assert_one_line, in_process
 
 
 def test_a_record_may_lack_fields_with_defaults_and_have_unknown_ones():

@@ -12,8 +12,8 @@ from cyxnode.ledger.identity_journal import open_node_journal, read_journal
 from cyxnode.ledger.journal import JournalInUse, has_leveldb
 from cyxnode.ledger.local.store import ChainStore
 from cyxnode.ledger.sqlite_journal import DATABASE_FILE, has_sqlite
-from databases import needs_plyvel, without_plyvel
 from releases.stored_home import unpack
+from support.harness.databases import needs_plyvel, without_plyvel
 
 pytestmark = needs_plyvel  # it gives the expected records
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/stored.tar.gz"))

@@ -7,8 +7,8 @@ from cyxnode.client.requester.checkpoint import computed_checkpoint
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.evidence.verification import VERIFIED
 from cyxnode.scheduler.buyer.log.phases import JobPhase
-from group_world import STEP_S, WEAK_MACHINE, open_group, until
-from node_world import MACHINE, wish
+from support.market.group_world import STEP_S, WEAK_MACHINE, open_group, until
+from support.market.node_world import MACHINE, wish
 
 pytestmark = pytest.mark.slow
 

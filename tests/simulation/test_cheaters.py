@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from cheating_world import Outcome, Scene
 from cyxnode.executor.inprocess import hash_chain, simulated
 from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.scheduler.buyer import job_run
@@ -32,6 +31,7 @@ from cyxnode.simulation import run
 from cyxnode.simulation.cheaters.recruiting import CHEATS
 from cyxnode.simulation.world import world
 from cyxnode.simulation.world.faults import switch_off
+from support.market.cheating_world import Outcome, Scene
 
 pytestmark = pytest.mark.long
 

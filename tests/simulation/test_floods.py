@@ -18,7 +18,7 @@ from cyxnode.simulation.plan import Plan, machine
 from cyxnode.simulation.world.buyers import SimulatedBuyer
 from cyxnode.simulation.world.market_job import MarketJob
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
-from flooders import FLOODS, Flooder, flood
+from support.network.flooders import FLOODS, Flooder, flood
 
 PEERS = 6
 

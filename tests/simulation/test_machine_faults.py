@@ -11,8 +11,8 @@ from cyxnode.protocol.ports.compute import ComputeMode
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.world.devices import inject_fault
 from cyxnode.simulation.world.owners import pause_node, resume_node
-from group_world import STEP_S, WEAK_MACHINE, open_group, until
-from node_world import MACHINE, wish
+from support.market.group_world import STEP_S, WEAK_MACHINE, open_group, until
+from support.market.node_world import MACHINE, wish
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,6 @@ import pytest
 import trio
 from msgspec import structs
 
-from chain_backups import back_up
 from cyxnode.client.requester.checkpoint import computed_checkpoint, last_checkpoint
 from cyxnode.executor.inprocess.simulated import SimulatedWork, fixed_verdict
 from cyxnode.protocol.errors import DeviceFailed, LocalError, RemoteError
@@ -17,8 +16,9 @@ from cyxnode.scheduler.worker.bidding.offers import OfferSource
 from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.owners import pause_node
 from cyxnode.simulation.world.world import REAL_BALANCE
-from group_world import WEAK_MACHINE, open_group, until
-from node_world import MACHINE, wish
+from support.chain.chain_backups import back_up
+from support.market.group_world import WEAK_MACHINE, open_group, until
+from support.market.node_world import MACHINE, wish
 
 pytestmark = pytest.mark.slow
 

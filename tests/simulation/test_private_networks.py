@@ -9,7 +9,6 @@ from functools import partial
 import pytest
 import trio
 
-from contract_world import PROGRAM_0_4_0
 from cyxnode.executor.inprocess.simulated import fixed_verdict
 from cyxnode.ledger.deployment import founding
 from cyxnode.p2p.members.gate import MemberGate
@@ -33,6 +32,7 @@ from cyxnode.simulation.verification import ONE_DRAW, STAYS_VERIFIED, TRUE_WEIGH
 from cyxnode.simulation.world import user
 from cyxnode.simulation.world.faults import remove_home
 from cyxnode.simulation.world.world import Peer, World
+from support.chain.contract_world import PROGRAM_0_4_0
 
 pytestmark = pytest.mark.long
 

@@ -15,7 +15,6 @@ import psutil
 import pytest
 from click.testing import CliRunner
 
-from commands import until
 from cyxnode.cli import main
 from cyxnode.cli.sim.sim import sim
 from cyxnode.protocol.errors import LocalError
@@ -23,7 +22,8 @@ from cyxnode.simulation.plan import Plan
 from cyxnode.simulation.report.report import crashed
 from cyxnode.simulation.sweep import process
 from cyxnode.simulation.sweep.process import RunProcesses
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import until
 
 TINY = ["--peers", "4", "--minutes", "0.5", "--jobs", "1", "--requesters", "1"]
 
@@ -97,7 +97,7 @@ def test_an_unknown_cheat_is_answered_with_the_known() -> None:
 def test_a_bug_is_found_made_small_and_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
     """The planted bug breaks a law wherever a node crashes: the shrunk command still shows it."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent.parent))
-    monkeypatch.setattr(process, "RunProcesses", functools.partial(RunProcesses, module="planted_world"))
+    monkeypatch.setattr(process, "RunProcesses", functools.partial(RunProcesses, module="support.market.planted_world"))
     trouble = ["--faults", "harsh", "--haste", "40", "--endpoint", "none"]
     end = asked("sweep", "--max-concurrency", "1", "--seeds", "30", "--shrink", "6", *TINY, *trouble, "--json")
     found = json.loads(end.stdout)

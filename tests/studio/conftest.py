@@ -2,10 +2,10 @@
 
 import pytest
 
-from api_contract import check_httpx_response
-from browsers import open_browser, strict_page
 from cyxnode.status.page.web import require_page
-from studio_world import local_studio
+from support.gateway.api_contract import check_httpx_response
+from support.gateway.browsers import open_browser, strict_page
+from support.gateway.studio_world import local_studio
 
 
 @pytest.fixture(scope="package")

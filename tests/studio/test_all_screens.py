@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from browsers import FAINT_TEXTS, FITS_WIDTH
-from commands import until
 from cyxnode.cli.gateway.keys import FOLDER
 from cyxnode.gateway.auth.keys import Keys
+from support.gateway.browsers import FAINT_TEXTS, FITS_WIDTH
+from support.processes.commands import until
 
 pytestmark = pytest.mark.long
 # What each screen tells a key that has done nothing yet.

@@ -2,9 +2,9 @@
 
 import pytest
 
-from browsers import assert_readable
 from cyxnode.gateway.files.record_store import RecordStore
 from cyxnode.gateway.studio.chat.stored import Chat, ChatSettings, Exchange, Reply
+from support.gateway.browsers import assert_readable
 
 pytestmark = pytest.mark.long
 MARKUP = "<img src=x onerror=alert(1)>"

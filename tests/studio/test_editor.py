@@ -8,13 +8,13 @@ import torch
 from playwright.sync_api import expect
 from safetensors.torch import load
 
-from browsers import assert_readable
-from commands import until
 from cyxnode.prepare.graphs.operations import OPS
 from cyxnode.prepare.readers.arrays import digits
 from cyxnode.prepare.spec.graph_request import read_request
-from patience import HANG_S
-from studio_world import start_quoted_run
+from support.gateway.browsers import assert_readable
+from support.gateway.studio_world import start_quoted_run
+from support.harness.patience import HANG_S
+from support.processes.commands import until
 
 pytestmark = pytest.mark.long
 expect.set_options(timeout=1000 * HANG_S)

@@ -6,10 +6,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from commands import cyxnode, until
 from cyxnode.cli.gateway.keys import keys_of
-from other_platforms import LIKE_WINDOWS, running_as
-from studio_world import Studio, start_quoted_run
+from support.gateway.studio_world import Studio, start_quoted_run
+from support.processes.commands import cyxnode, until
+from support.processes.other_platforms import LIKE_WINDOWS, running_as
 
 pytestmark = pytest.mark.long
 QUESTION = "Greet me"

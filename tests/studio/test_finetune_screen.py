@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from browsers import assert_readable
-from commands import until
-from tiny_model import conversations
+from support.gateway.browsers import assert_readable
+from support.models.tiny_model import conversations
+from support.processes.commands import until
 
 pytestmark = pytest.mark.long
 MARKUP = "<img src=x>"

@@ -2,12 +2,12 @@
 
 import pytest
 
-from browsers import FAINT_TEXTS, strict_page
-from commands import until
 from cyxnode.cli.gateway.keys import FOLDER
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.limits import DRAFTS_MAX
-from studio_world import Studio
+from support.gateway.browsers import FAINT_TEXTS, strict_page
+from support.gateway.studio_world import Studio
+from support.processes.commands import until
 
 pytestmark = pytest.mark.long
 DRAFT = "/v1/studio/drafts/finetune"

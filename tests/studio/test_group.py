@@ -9,9 +9,9 @@ from datetime import datetime
 import httpx
 import pytest
 
-from commands import cyxnode, until
 from cyxnode.status.running import node_url
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import cyxnode, until
 
 pytestmark = pytest.mark.long
 

@@ -5,8 +5,6 @@ from datetime import date, timedelta
 import msgspec
 import pytest
 
-from browsers import assert_readable
-from commands import ready_line, started
 from cyxnode.client.network.roster import DeviceRow
 from cyxnode.client.record.activity import JobActivity
 from cyxnode.client.requester.queue import ProviderQueue, QueuedJob
@@ -26,6 +24,8 @@ from cyxnode.status.status import (
     Status,
     WaitingJob,
 )
+from support.gateway.browsers import assert_readable
+from support.processes.commands import ready_line, started
 
 pytestmark = pytest.mark.long
 MARKUP = "<img src=x onerror=alert(1)>"

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from commands import cyxnode, until
+from support.processes.commands import cyxnode, until
 
 pytestmark = pytest.mark.long
 NODE = "/v1/group/nodes/node"

@@ -6,11 +6,11 @@ from zipfile import ZipFile
 
 import pytest
 
-from browsers import FAINT_TEXTS, FITS_WIDTH
-from commands import in_process, started, until
-from long_runs import PEAKS, SPIKE_STEP, STEPS, is_spike_visible, recorded_runs
-from patience import HANG_S
-from tiny_model import conversations
+from support.gateway.browsers import FAINT_TEXTS, FITS_WIDTH
+from support.gateway.long_runs import PEAKS, SPIKE_STEP, STEPS, is_spike_visible, recorded_runs
+from support.harness.patience import HANG_S
+from support.models.tiny_model import conversations
+from support.processes.commands import in_process, started, until
 
 pytestmark = pytest.mark.long
 MARKUP = "<img src=x onerror=alert(1)>"

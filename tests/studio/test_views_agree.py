@@ -8,9 +8,6 @@ import pytest
 import trio
 from msgspec import structs
 
-import chronicles
-from chronicles import BOUND, CARRIED, CONTRACT, NAMED, PLACED, QUEUED, RUNNING, SETTLED, STATES
-from commands import in_process
 from cyxnode import JobState, Outcome
 from cyxnode.client.account import find_account
 from cyxnode.client.programs import ProgramFiles
@@ -25,7 +22,10 @@ from cyxnode.scheduler.buyer.log.costs import ContractRecord, write_contract
 from cyxnode.scheduler.buyer.log.delays import Delay, write_delay
 from cyxnode.scheduler.contract.events import Reached
 from cyxnode.scheduler.contract.records import PREFIX, StoredContract
-from studio_world import Studio
+from support.gateway.studio_world import Studio
+from support.market import chronicles
+from support.market.chronicles import BOUND, CARRIED, CONTRACT, NAMED, PLACED, QUEUED, RUNNING, SETTLED, STATES
+from support.processes.commands import in_process
 
 pytestmark = pytest.mark.long
 ABSENT_CHAIN = "http://127.0.0.1:1"

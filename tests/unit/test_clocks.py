@@ -6,8 +6,8 @@ import time
 import trio
 from trio.testing import MockClock
 
-from clocks import IdleClock
 from cyxnode.status import earnings
+from support.harness.clocks import IdleClock
 
 
 def test_a_process_that_is_held_up_misses_no_deadline_and_one_that_waits_does():

@@ -17,7 +17,7 @@ import pytest
 from cyxnode import install
 from cyxnode.common import hints
 from cyxnode.install import InstallError, NvidiaGpus
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 
 def program(folder, name, script):

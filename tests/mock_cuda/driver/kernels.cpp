@@ -8,7 +8,7 @@
 
 #include "device.h"
 #undef __shared__
-#include "host_kernels.cpp"  // `launch`, and the kernels' argument structs
+#include "support/training/host_kernels.cpp"  // `launch`, and the kernels' argument structs
 
 struct Configuration { dim3 grid, block; size_t shared_bytes; cudaStream_t stream; };
 static thread_local std::vector<Configuration> configurations;

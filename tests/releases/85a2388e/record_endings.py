@@ -11,6 +11,7 @@ import tempfile
 from pathlib import Path
 
 import trio
+from ledger_world import CYX, founded, open_ledger
 
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.server.direct import DirectRpc
@@ -18,7 +19,6 @@ from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Terms, Vote
 from cyxnode.protocol.contract.statements import FLOAT32, Kind, award_message, job_id, verdict_message
 from cyxnode.protocol.envelope.identity import KeyPair
-from ledger_world import CYX, founded, open_ledger
 
 KEYS = [KeyPair(bytes([number]) * 32) for number in range(1, 13)]
 BUYER, WORKER, BY_ID = *KEYS[:2], {key.node_id: key for key in KEYS}

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from command_line import SETTINGS, Command, Ended
 from cyxnode.cli.main import main
+from support.harness.command_line import SETTINGS, Command, Ended
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from command_line import Command, refused
+from support.harness.command_line import Command, refused
 
 CHAIN_DOWN = ("--rpc", "http://127.0.0.1:1")
 SOMEBODY = ("--bootstrap", "/ip4/127.0.0.1/tcp/9/p2p/12D3KooWSCm8AHpFgxJxVwgw5EhtNbWkT86KuUVHew5fGMoAZsZg")

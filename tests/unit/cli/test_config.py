@@ -8,11 +8,11 @@ import click
 import pytest
 
 import cyxnode.client.account
-from command_line import refused
 from cyxnode.cli.main import cli
 from cyxnode.cli.node.config import BootstrapConfig, NodeConfig
 from cyxnode.client.config import load_config
-from invite_world import BOOTSTRAP
+from support.harness.command_line import refused
+from support.network.invite_world import BOOTSTRAP
 
 RPC = "https://rpc.example.org/v2/0123456789abcdef?api-key=fedcba9876543210"
 OWN_RPC = {("network", "create"), ("network", "run"), ("receipt", "verify")}  # names a new chain, or goes online

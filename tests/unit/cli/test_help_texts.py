@@ -5,11 +5,11 @@ import re
 import click
 import pytest
 
-from command_line import refused
 from cyxnode.cli.main import COMMANDS, cli
 from cyxnode.client.json_keys import with_standard_keys
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.terms import terms_of
+from support.harness.command_line import refused
 
 HOME_MADE = re.compile(
     r"\b(haste|purses?|Rolls?|shelf|shelves|graphics cards?|processors?|pictures?|held[- ]out|vectors|pace|at once|"

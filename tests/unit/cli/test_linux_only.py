@@ -2,9 +2,9 @@
 
 import pytest
 
-from commands import assert_one_line, in_process
 from cyxnode.cli import main
 from cyxnode.cli.linux_only import LINUX_COMMANDS, LINUX_SUBCOMMANDS
+from support.processes.commands import assert_one_line, in_process
 
 SUBCOMMANDS = [f"{group} {name}" for group, names in LINUX_SUBCOMMANDS.items() for name in names]
 

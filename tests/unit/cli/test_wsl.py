@@ -2,13 +2,13 @@
 
 import pytest
 
-from command_line import refused
 from cyxnode.cli.network.options import NetworkOptions, next_state
 from cyxnode.cli.provider.startup import Startup
 from cyxnode.common import wsl
 from cyxnode.node.checks.wsl import check_wsl
 from cyxnode.node.network.addresses import advertised_addresses, reach_warnings
 from cyxnode.node.network.interfaces import Interface, usable_addresses
+from support.harness.command_line import refused
 
 INTERFACES = [Interface("lo", ("127.0.0.1", "10.255.255.254")), Interface("eth0", ("172.28.54.51",), True)]
 

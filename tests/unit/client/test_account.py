@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from command_line import SETTINGS
 from cyxnode.client.account import Account, find_account, local_network_accounts
 from cyxnode.client.profile import DEFAULT_RPC, Profile
 from cyxnode.client.seeds import SeedSources
+from support.harness.command_line import SETTINGS
 
 
 @pytest.fixture(autouse=True)

@@ -26,8 +26,8 @@ from cyxnode.protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.buyer.terms import JobTerms
-from sample_messages import MESSAGES
-from talkers_world import ModelCompute, talkers
+from support.market.talkers_world import ModelCompute, talkers
+from support.network.sample_messages import MESSAGES
 
 CAPABILITY = next(message for message in MESSAGES if isinstance(message, Capability))
 TASK = InferTask(prompts=("Hello", "You"), num_predict=100)

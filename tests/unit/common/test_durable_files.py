@@ -11,7 +11,7 @@ import pytest
 
 from cyxnode.common.files import atomic_file, move_durably, write_atomically, write_output
 from cyxnode.common.frequent_writes import append_line, flush_writes, write_counters
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 ROOT = Path(__file__).parents[3]
 EXEMPT = {

@@ -9,7 +9,7 @@ import trio
 from starlette.responses import PlainTextResponse
 
 from cyxnode.common.http_server import HttpLimits, open_listeners, serve_asgi
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 GET = b"GET / HTTP/1.1\r\nhost: here\r\nconnection: close\r\n\r\n"
 

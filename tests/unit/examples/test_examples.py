@@ -16,7 +16,7 @@ from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.steps.order import check_order
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.jobs.job_file import read_job
-from training_orders import finished
+from support.training.training_orders import finished
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 PROMISED = {

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
-from gateway_world import opened
+from support.gateway.gateway_world import opened
 
 
 class Board:

@@ -13,14 +13,14 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from conversation_world import EMBEDDER
 from cyxnode.gateway.app import gateway
 from cyxnode.gateway.batches.batch import Batch as Stored
 from cyxnode.gateway.batches.batch import new_batch
 from cyxnode.gateway.files.files import Files
 from cyxnode.gateway.files.record_store import RecordStore
 from cyxnode.protocol.errors import LocalError
-from gateway_world import Gateway, opened
+from support.gateway.gateway_world import Gateway, opened
+from support.market.conversation_world import EMBEDDER
 
 if TYPE_CHECKING:
     from openai import AsyncOpenAI

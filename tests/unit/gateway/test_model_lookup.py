@@ -11,12 +11,12 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from conversation_world import MODEL
 from cyxnode.executor.serving.models.record import RegisteredModel
 from cyxnode.executor.serving.models.registry import open_registry
 from cyxnode.executor.text.model import model_id
-from gateway_lines import board, say
-from model_registries import CountingSource, register_models
+from support.gateway.gateway_lines import board, say
+from support.market.conversation_world import MODEL
+from support.serving.model_registries import CountingSource, register_models
 
 pytestmark = pytest.mark.slow
 

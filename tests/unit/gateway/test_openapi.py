@@ -7,14 +7,14 @@ from base64 import b64encode
 import pytest
 import trio
 
-from api_contract import strict_document, template_of, without_tuples
 from cyxnode.gateway.description import DECLARATIONS, openapi_document
 from cyxnode.gateway.openapi import build_openapi
 from cyxnode.gateway.routes.declaration import route
 from cyxnode.gateway.routes.responses import Deleted
 from cyxnode.gateway.studio.runs.exports import Exporter
-from gateway_world import opened, opened_with_stopped_clock
-from runs_world import POLLS_MAX, run_with, runs_world, simulated_request, upload
+from support.gateway.api_contract import strict_document, template_of, without_tuples
+from support.gateway.gateway_world import opened, opened_with_stopped_clock
+from support.gateway.runs_world import POLLS_MAX, run_with, runs_world, simulated_request, upload
 
 pytestmark = pytest.mark.slow
 # These need a founded network, a tokenizer or a missing juror. `api_contract` checks them in their own tests.

@@ -9,7 +9,7 @@ import pytest
 from trio.testing import MockClock
 
 from cyxnode.protocol.limits.shared import MICRO
-from gateway_world import opened
+from support.gateway.gateway_world import opened
 
 pytestmark = pytest.mark.slow
 ASKED = {"model": "sim", "messages": [{"role": "user", "content": "Hello there"}]}

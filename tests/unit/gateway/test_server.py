@@ -14,7 +14,7 @@ from starlette.types import Receive, Scope, Send
 
 from cyxnode.gateway.server import serve_app
 from cyxnode.protocol.errors import LocalError
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 
 async def _answer(_: Request) -> PlainTextResponse:

@@ -21,8 +21,8 @@ from cyxnode.ledger.local.group_commit import GroupCommit
 from cyxnode.ledger.local_chain import tick
 from cyxnode.p2p.store.store import file_store
 from cyxnode.protocol.errors import DiskFull, LocalError
-from ledger_world import SOL, lamports_of, make_cluster, payment, wallet
-from patience import HANG_S
+from support.chain.ledger_world import SOL, lamports_of, make_cluster, payment, wallet
+from support.harness.patience import HANG_S
 
 ALICE = wallet("alice").pubkey()
 MOUNT = 'mount -t tmpfs -o size=32m none "$0" && exec "$@"'

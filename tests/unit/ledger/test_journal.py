@@ -17,7 +17,7 @@ from cyxnode.ledger.journal import LevelJournal, MemoryJournal
 from cyxnode.ledger.store_format import FORMAT_KEY
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.ports.machine import Journal
-from databases import needs_plyvel
+from support.harness.databases import needs_plyvel
 
 
 @pytest.fixture(

@@ -14,7 +14,7 @@ from cyxnode.ledger.journal import LevelJournal
 from cyxnode.ledger.journal_copy import open_copy
 from cyxnode.ledger.limits import JOURNAL_COPY_TRIES_MAX
 from cyxnode.protocol.errors import LocalError
-from databases import needs_plyvel
+from support.harness.databases import needs_plyvel
 
 WRITER = """
 import sys

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from cyxnode.ledger.leveldb_files import DamagedLevelDb, read_records
-from databases import needs_plyvel, plyvel
+from support.harness.databases import needs_plyvel, plyvel
 
 pytestmark = needs_plyvel
 

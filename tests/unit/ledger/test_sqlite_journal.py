@@ -14,7 +14,7 @@ import pytest
 from cyxnode.ledger.identity_journal import open_buyer_journal, read_journal
 from cyxnode.ledger.sqlite_journal import DATABASE_FILE
 from cyxnode.protocol.errors import LocalError
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 WRITER = """
 import sys, time

@@ -13,8 +13,8 @@ from cyxnode.ledger.local.store import ChainStore
 from cyxnode.ledger.sqlite_journal import SqliteJournal, create_database
 from cyxnode.ledger.store_format import StoreFormat, records_unchanged
 from cyxnode.protocol.errors import DamagedRecord, LocalError
-from databases import needs_plyvel, plyvel
 from releases.stored_home import unpack
+from support.harness.databases import needs_plyvel, plyvel
 
 STORES = {
     "journal": lambda path: open_node_journal(path).close(),

@@ -11,8 +11,8 @@ from cyxnode.executor.training.work import TrainingWork
 from cyxnode.node.decoys import DecoyCompute, falsify_order, is_marked, marked_as_decoy
 from cyxnode.protocol.order import continued, decode_order, encode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, Order
-from process_claims import judged_here, task_of
-from training_orders import CPU, posted, result_of
+from support.training.process_claims import judged_here, task_of
+from support.training.training_orders import CPU, posted, result_of
 
 
 @pytest.mark.parametrize("optimizer", ["adamw", "sgd"])

@@ -7,7 +7,7 @@ from cyxnode.executor.slot_set import SlotSet
 from cyxnode.node.desktop import Desktop, Devices
 from cyxnode.node.network.awake import CONTRACTS_POLL_S, ChainActivity
 from cyxnode.node.owner.enforcer import RuleEnforcer
-from deal_world import HOUR, UNITS, open_deals
+from support.market.deal_world import HOUR, UNITS, open_deals
 
 
 async def test_a_job_blocks_sleep_and_continues_after_a_forced_one(autojump_clock):

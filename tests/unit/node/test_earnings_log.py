@@ -13,8 +13,8 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import format_cyx
 from cyxnode.simulation.world.world import BALANCE, open_world
 from cyxnode.status.record import EarningsRecord
-from node_world import PLAN, add_nodes, wish
-from observed_nodes import observed
+from support.market.node_world import PLAN, add_nodes, wish
+from support.market.observed_nodes import observed
 
 
 @pytest.mark.slow

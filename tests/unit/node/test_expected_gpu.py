@@ -3,13 +3,13 @@
 import pytest
 import trio
 
-from commands import in_process
 from cyxnode.client.profile import Profile
 from cyxnode.node.config import ProviderConfig
 from cyxnode.node.expected_gpu import DeviceRecord, GpuMissing, start_with_gpu
 from cyxnode.node.process import NodeProcess
 from cyxnode.node.provider import _open_compute
-from fixed_slots import cpu_slot
+from support.market.fixed_slots import cpu_slot
+from support.processes.commands import in_process
 
 
 async def test_a_gpu_of_an_earlier_release_is_expected_until_the_node_has_run_without_it(tmp_path, monkeypatch):

@@ -6,7 +6,7 @@ import trio
 
 from cyxnode.node import first_speed
 from cyxnode.protocol.limits.trade import REFERENCE_MFLOP_PER_S
-from queue_world import shared_machine
+from support.market.queue_world import shared_machine
 
 
 async def test_buyers_learn_the_speed_of_a_new_node_which_is_measured_once(autojump_clock, monkeypatch):

@@ -10,8 +10,8 @@ from cyxnode.client.network.roster import ROSTER_FILE, load_roster
 from cyxnode.ledger.client import ledger as ledger_client
 from cyxnode.simulation.world.world import open_world
 from cyxnode.status.network import NetworkWatcher
-from node_world import PLAN, add_nodes
-from observed_nodes import observed
+from support.market.node_world import PLAN, add_nodes
+from support.market.observed_nodes import observed
 
 pytestmark = pytest.mark.slow
 

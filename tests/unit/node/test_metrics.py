@@ -14,7 +14,6 @@ import trio
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from commands import in_process
 from cyxnode.node.metric_table import RENAMED
 from cyxnode.node.metrics import METRICS, Gauges, slot_samples
 from cyxnode.node.metrics_server import open_metrics
@@ -26,8 +25,9 @@ from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.peers.service import PresenceService
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
 from cyxnode.status.status import SlotRow
-from node_world import PLAN, add_nodes, wish
-from observed_nodes import observed
+from support.market.node_world import PLAN, add_nodes, wish
+from support.market.observed_nodes import observed
+from support.processes.commands import in_process
 
 FIGURES = TransportFigures(
     connected=2,

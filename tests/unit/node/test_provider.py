@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from cyxnode.cli.node.run import _leave
-from laptop_world import open_laptop
-from node_world import wish
+from support.market.laptop_world import open_laptop
+from support.market.node_world import wish
 
 
 @pytest.mark.slow

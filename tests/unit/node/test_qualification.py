@@ -15,7 +15,7 @@ from cyxnode.executor.sandbox.wire import Ready
 from cyxnode.node import qualification as hardware
 from cyxnode.protocol.errors import DeviceFailed, LocalError
 from cyxnode.protocol.slots import DeviceSlot
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 CPU = DeviceSlot("cpu", ("cpu",), 1_000, 1_000, precisions=("float32", "bf16"))
 

@@ -9,8 +9,8 @@ import trio
 from cyxnode.node.sleep import inhibitor
 from cyxnode.node.sleep.inhibitor import SleepInhibitor
 from cyxnode.node.sleep.watcher import follow_sleep
-from patience import HANG_S
-from private_bus import open_private_bus
+from support.harness.patience import HANG_S
+from support.programs.private_bus import open_private_bus
 
 needs_bus = pytest.mark.skipif(not shutil.which("dbus-daemon"), reason="dbus-daemon is not installed")
 ALL_LOCKS = ("block sleep", "block idle", "gnome 4")

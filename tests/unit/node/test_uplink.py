@@ -5,7 +5,7 @@ import pytest
 from cyxnode.cli.node.config import NodeConfig
 from cyxnode.node.uplink import LOOPBACK_BYTES_PER_S, uplink_bytes_per_s
 from cyxnode.protocol.errors import LocalError
-from option_parsing import parse_arguments
+from support.harness.option_parsing import parse_arguments
 
 HERE, THERE = "/ip4/127.0.0.1/tcp/4001/p2p/x", "/dns4/seed.example/tcp/4001/p2p/x"
 

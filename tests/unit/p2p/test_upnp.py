@@ -14,7 +14,7 @@ from cyxnode.p2p import upnp
 from cyxnode.p2p.limits import reach as limits
 from cyxnode.p2p.upnp import PortForwarding, forward_ports
 from cyxnode.protocol.errors import LocalError
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
 
 ME, OUTSIDE = "192.168.1.2", "11.0.0.10"
 

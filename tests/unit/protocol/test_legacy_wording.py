@@ -55,7 +55,7 @@ class Source:
 
 
 def test_every_cause_and_wait_is_read_from_a_decline_that_workers_send():
-    modules = ("awards", "bidding", "quoting", "unpaid_downloads")
+    modules = ("awards/awards", "awards/unpaid_downloads", "bidding/bidding", "bidding/quoting")
     declines = [decline for module in modules for decline in Source(f"scheduler/worker/{module}").declines()]
     assert {decline_cause(*decline) for decline in declines} == {None, *DeclineCause}
     assert ("another job is running", 420) in [split_wait(hint) for _, hint in declines]

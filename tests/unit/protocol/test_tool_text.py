@@ -10,7 +10,7 @@ from cyxnode.protocol.chat_messages import chat_fields
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Image, Turn, merge_calls
 from cyxnode.protocol.tool_text import ToolTextParser, task_with_text_tools
-from tool_tasks import CALL, CALL_TEXT, QUESTION
+from support.serving.tool_tasks import CALL, CALL_TEXT, QUESTION
 
 UNKNOWN_CALL = "Wait. " + CALL_TEXT.replace("tide", "moon") + " Done."
 

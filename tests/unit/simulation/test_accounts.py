@@ -11,7 +11,7 @@ from cyxnode.simulation.accounts import check_accounts
 from cyxnode.simulation.invariants import REPORTS_ARE_TRUE, Auditor
 from cyxnode.simulation.world.market_job import MarketJob
 from cyxnode.simulation.world.world import BALANCE, open_world
-from node_world import PLAN, add_nodes, wish
+from support.market.node_world import PLAN, add_nodes, wish
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

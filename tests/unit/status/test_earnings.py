@@ -20,8 +20,8 @@ from cyxnode.protocol.units import base58
 from cyxnode.status.earnings import EarningsSync
 from cyxnode.status.record import Booking, EarningsRecord
 from cyxnode.status.status import JobRow
-from ledger_town import BUYER, KEYS, TERMS, WORKER, Town
-from ledger_world import CYX, founded
+from support.chain.ledger_town import BUYER, KEYS, TERMS, WORKER, Town
+from support.chain.ledger_world import CYX, founded
 
 JURORS, PRICE, FEE = KEYS[2:], 10 * CYX, TERMS.fee
 

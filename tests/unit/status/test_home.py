@@ -7,7 +7,6 @@ import json
 import httpx2
 import pytest
 
-from commands import in_process
 from cyxnode.client.profile import identity
 from cyxnode.client.requester.summary import summarise
 from cyxnode.executor.device.gpus import GpuReading
@@ -22,6 +21,7 @@ from cyxnode.status.record import Booking, EarningsRecord
 from cyxnode.status.running import node_url, publish_url
 from cyxnode.status.slots import gpus_by_id, slot_rows
 from cyxnode.status.status import Balances, JobRow
+from support.processes.commands import in_process
 
 HOSTILE = "\x1b[2J\x9b<img src=x>[red]"
 

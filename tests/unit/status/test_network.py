@@ -10,8 +10,6 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from chronicles import QUEUED, STATES, told
-from commands import in_process
 from cyxnode.cli.network.status import network_lines
 from cyxnode.client.limits import MEMBERS_MAX, UNSTAKED_KEPT_MS
 from cyxnode.client.network.roster import ROSTER_FILE, KnownMember, load_roster, remember
@@ -27,8 +25,10 @@ from cyxnode.status.limits import SURVEY_FRESH_S
 from cyxnode.status.members import member_rows
 from cyxnode.status.network import NetworkWatcher
 from cyxnode.status.status import IdentityStatus, JobRow, Status
-from node_world import MACHINE, PLAN, wish
-from observed_nodes import inline
+from support.market.chronicles import QUEUED, STATES, told
+from support.market.node_world import MACHINE, PLAN, wish
+from support.market.observed_nodes import inline
+from support.processes.commands import in_process
 
 NAMES = ("Ada", "Ada", "\x1b[2J\u202eevil<b>", "")
 

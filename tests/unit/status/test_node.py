@@ -12,9 +12,9 @@ from cyxnode.protocol.contract.money import largest_deposit
 from cyxnode.simulation.world.world import BALANCE, open_world
 from cyxnode.status import node as observing
 from cyxnode.status.home import HomeReader
-from laptop_world import open_laptop
-from node_world import PLAN, POOL, add_nodes, wish
-from observed_nodes import observed
+from support.market.laptop_world import open_laptop
+from support.market.node_world import PLAN, POOL, add_nodes, wish
+from support.market.observed_nodes import observed
 
 
 @pytest.mark.slow

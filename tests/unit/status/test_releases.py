@@ -17,8 +17,8 @@ from cyxnode.scheduler.wire.wire import PEERS, Wire
 from cyxnode.scheduler.worker.bidding import offers
 from cyxnode.simulation.world.world import BALANCE, open_world
 from cyxnode.status.network import NetworkWatcher
-from node_world import PLAN, add_nodes, wish
-from observed_nodes import inline
+from support.market.node_world import PLAN, add_nodes, wish
+from support.market.observed_nodes import inline
 
 
 async def network_status(world, home):

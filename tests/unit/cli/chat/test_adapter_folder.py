@@ -9,7 +9,7 @@ import pytest
 from cyxnode.client.chat.adapter_folder import read_adapter
 from cyxnode.client.chat.naming import read_folder
 from cyxnode.protocol.limits.hosting import ADAPTER_RANK_MAX
-from scripted_hosts import LAYER, lora_tensors, save_adapter
+from support.serving.scripted_hosts import LAYER, lora_tensors, save_adapter
 
 REFUSED_SETTINGS = {
     "use_dora=True": {"use_dora": True},

@@ -11,7 +11,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from command_line import Command
 from cyxnode.cli.chat.chat import ChatOptions, _Chat
 from cyxnode.cli.chat.history import ChatHistory
 from cyxnode.cli.chat.terminal import InputLines
@@ -23,8 +22,9 @@ from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
-from sample_messages import MESSAGES
-from talkers_world import talkers
+from support.harness.command_line import Command
+from support.market.talkers_world import talkers
+from support.network.sample_messages import MESSAGES
 
 CAPABILITY = next(message for message in MESSAGES if isinstance(message, Capability))
 OFFER = ModelOffer(

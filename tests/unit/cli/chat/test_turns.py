@@ -14,9 +14,9 @@ from cyxnode.executor.text.writing import encode_prompts
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Image
 from cyxnode.protocol.limits.compute import IMAGES_MAX
-from gateway_lines import LONG
-from scripted_models import ScriptedModels
-from talkers_world import talkers
+from support.gateway.gateway_lines import LONG
+from support.market.talkers_world import talkers
+from support.serving.scripted_models import ScriptedModels
 
 PNG = Image("image/png", b"\x89PNG\r\n\x1a\n pixels")
 SAMPLING = {"system": "", "temperature": "0", "top_k": 40, "num_predict": 40, "seed": 1}

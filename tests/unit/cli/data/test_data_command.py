@@ -8,7 +8,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from command_line import Command, refused
+from support.harness.command_line import Command, refused
 
 TABLE = "area,rooms,town\n50.5,2,Ulm\n70,,Bonn\n81.25,4,Ulm\n"
 

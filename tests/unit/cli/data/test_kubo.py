@@ -9,8 +9,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from chat_tokenizers import assistant, tokenizer_of, user
-from command_line import refused
 from cyxnode.cli.submit.placing import conclude
 from cyxnode.cli.submit.render import JobView
 from cyxnode.client.requester.finishing import finish
@@ -19,7 +17,9 @@ from cyxnode.prepare.readers import ipfs
 from cyxnode.prepare.readers.load import load
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of
 from cyxnode.protocol.errors import LocalError
-from kubo_daemon import running_kubo
+from support.harness.command_line import refused
+from support.models.chat_tokenizers import assistant, tokenizer_of, user
+from support.programs.kubo_daemon import running_kubo
 
 pytestmark = pytest.mark.long
 TABLE = "a,b,y\n" + "".join(f"{row},{row / 2},{row % 2}\n" for row in range(300))

@@ -1,7 +1,7 @@
 """IPFS where the user runs no Kubo and names no gateway."""
 
-from command_line import refused
 from cyxnode.protocol.envelope.cid import cid_of
+from support.harness.command_line import refused
 
 
 def test_without_a_server_nothing_is_fetched_or_bought(command, tmp_path, monkeypatch):

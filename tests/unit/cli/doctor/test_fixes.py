@@ -8,7 +8,6 @@ import click
 import pytest
 import trio
 
-from commands import environment, in_process
 from cyxnode.cli import main
 from cyxnode.cli.doctor.doctor import doctor
 from cyxnode.cli.doctor.fixes import CARRIED_OPTIONS, OPTIONS_BY_COMMAND, given_options, runnable_fixes
@@ -17,7 +16,8 @@ from cyxnode.common import hints
 from cyxnode.common.commands import cyxnode_command
 from cyxnode.node.checks import machine
 from cyxnode.node.checks.checkup import Level, in_thread
-from patience import HANG_S
+from support.harness.patience import HANG_S
+from support.processes.commands import environment, in_process
 
 
 @pytest.mark.slow

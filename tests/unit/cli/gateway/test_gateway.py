@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from command_line import Command, refused
+from support.harness.command_line import Command, refused
 
 
 def test_keys_are_made_listed_and_taken_back(command: Command, tmp_path: Path) -> None:

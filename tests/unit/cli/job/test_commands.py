@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 import msgspec
 import pytest
 
-from chronicles import JOB, PLACED, QUEUED, SETTLED, STATES, WORKER, tell, write
 from cyxnode.cli.main import main
 from cyxnode.client.programs import ProgramFiles
 from cyxnode.ledger.identity_journal import open_buyer_journal
@@ -19,6 +18,7 @@ from cyxnode.ledger.sqlite_journal import DATABASE_FILE, SqliteJournal
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.job_log import BY_ID, RECORDS, begin_job_log
 from cyxnode.scheduler.contract.events import Declined, Reached
+from support.market.chronicles import JOB, PLACED, QUEUED, SETTLED, STATES, WORKER, tell, write
 
 CHAIN_DOWN = ("--rpc", "http://127.0.0.1:1")
 NAME = base58(JOB)

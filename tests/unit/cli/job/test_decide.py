@@ -13,8 +13,8 @@ from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.inprocess.hash_chain import Misbehavior
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.wire.supervision import plain_nursery
-from laptop_world import open_laptop
-from node_world import wish
+from support.market.laptop_world import open_laptop
+from support.market.node_world import wish
 
 
 @pytest.fixture

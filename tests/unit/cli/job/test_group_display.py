@@ -9,7 +9,6 @@ import pytest
 from msgspec import structs
 from rich.console import Console
 
-from chronicles import JOB, STATES, write
 from cyxnode.cli.submit.render import JobView, last_lines
 from cyxnode.client.network.display import Display
 from cyxnode.client.network.membership import JOINED_INVITE_FILE
@@ -21,9 +20,10 @@ from cyxnode.protocol import stored
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.contract.records import PREFIX, StoredContract
-from group_world import WEAK_MACHINE, open_group
-from invite_world import BOOTSTRAP, SAMPLE, write_invite
-from node_world import MACHINE, wish
+from support.market.chronicles import JOB, STATES, write
+from support.market.group_world import WEAK_MACHINE, open_group
+from support.market.node_world import MACHINE, wish
+from support.network.invite_world import BOOTSTRAP, SAMPLE, write_invite
 
 RPC = "http://127.0.0.1:1/invite/0123456789abcdef"
 MONEY = re.compile("CYX|price|cost|escrow|deposit|paid|bid")

@@ -5,13 +5,13 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from chronicles import JOB, NAMED, PLACED, STATES, write
 from cyxnode.cli.job.job import job
 from cyxnode.client.requester.job_index import JobIndex
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
+from support.market.chronicles import JOB, NAMED, PLACED, STATES, write
 
 ID = base58(JOB)
 SUBCOMMANDS = sorted(job.commands.keys() - {"list", "adapter", "reclaim"})  # These three take no job.

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from commands import in_process
 from cyxnode.protocol.evidence.receipt import NEWEST
 from cyxnode.protocol.evidence.verdict import assess
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.precision import guarantee
 from fuzz.sample_receipt import awarded, receipt
+from support.processes.commands import in_process
 
 FORGED: dict[str, Any] = {
     **dict.fromkeys((*NEWEST.fields, "digests", "signature"), ""),

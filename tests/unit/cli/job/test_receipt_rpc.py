@@ -10,7 +10,6 @@ import trio
 from msgspec import structs
 from trio.testing import MockClock
 
-from commands import assert_one_line, in_process
 from cyxnode.ledger.server.http import open_rpc_listeners, serve_rpc
 from cyxnode.ledger.server.methods import RpcMethods
 from cyxnode.protocol.contract.statements import award_message
@@ -21,8 +20,9 @@ from cyxnode.protocol.evidence.frozen.receipt5 import approval, prove_claims
 from cyxnode.protocol.evidence.receipt import NEWEST, open_receipt, sign_receipt
 from cyxnode.protocol.messages.trade import Award
 from cyxnode.protocol.units import NodeId
-from laptop_world import open_laptop
-from node_world import wish
+from support.market.laptop_world import open_laptop
+from support.market.node_world import wish
+from support.processes.commands import assert_one_line, in_process
 
 pytestmark = pytest.mark.slow
 

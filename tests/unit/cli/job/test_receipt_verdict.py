@@ -8,7 +8,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from commands import assert_one_line, in_process
 from cyxnode.client.requester.results import save_result
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.cid import cid_of
@@ -21,7 +20,8 @@ from cyxnode.protocol.order import continued
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.contract.instalments import read_claim
 from fuzz.sample_receipt import JURORS, ORDER, WORKER, awarded, receipt
-from sample_messages import CID
+from support.network.sample_messages import CID
+from support.processes.commands import assert_one_line, in_process
 
 WEIGHTS = b"the delivered weights"
 WHOLE = awarded().delivered(cid_of(WEIGHTS))

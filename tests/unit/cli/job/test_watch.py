@@ -8,12 +8,12 @@ from typing import cast
 
 import pytest
 
-from chronicles import CONTRACT, JOB, WORKER
 from cyxnode.cli.job.watch import contract_json, contract_text, follow_contract
 from cyxnode.protocol.contract.accounts import Contract, OpenClaim
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.ports.ledger import Ledger
 from cyxnode.protocol.units import JobId, base58
+from support.market.chronicles import CONTRACT, JOB, WORKER
 
 CLAIM = OpenClaim(number=2, units=16, digest=bytes(32), slot=9_100, roll_length=7)
 CLAIMED = replace(CONTRACT, paid_units=32, spent=600_000, claims=2, claim=CLAIM)

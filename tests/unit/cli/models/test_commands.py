@@ -11,7 +11,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from command_line import Command, refused
 from cyxnode.cli.models.market import (
     NO_NODES_HINT,
     QUIET_S,
@@ -26,7 +25,8 @@ from cyxnode.executor.serving.models.record import read_registry, write_record
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
 from cyxnode.protocol.units import NodeId, base58
 from cyxnode.scheduler.peers.service import PresenceService
-from model_registries import gguf_record
+from support.harness.command_line import Command, refused
+from support.serving.model_registries import gguf_record
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
 PRICES = ("--price", "0.002")

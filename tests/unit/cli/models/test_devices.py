@@ -7,14 +7,14 @@ import trio
 
 pytest.importorskip("xllamacpp")
 
-from byte_gguf import byte_model
 from cyxnode.executor.serving.backends.llama_cpp.options import ANY_GPU, GpuDevice
 from cyxnode.executor.serving.backends.placement import ModelPlacement
 from cyxnode.install import NvidiaGpus, installed_llama_build
 from cyxnode.node.checks.checkup import Level
 from cyxnode.node.checks.models import check_models
 from cyxnode.node.hardware import model_device
-from vulkan import vulkan_environment
+from support.models.byte_gguf import byte_model
+from support.programs.vulkan import vulkan_environment
 
 GIB = 1024**3
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(installed_llama_build() != "cpu", reason="needs the CPU build")]

@@ -11,17 +11,17 @@ import trio
 
 pytest.importorskip("xllamacpp")
 
-from byte_gguf import WIDTH, byte_model, respond
-from command_line import refused
 from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.serving.models import gguf_files
 from cyxnode.executor.serving.models.kinds.llama import LlamaSource
 from cyxnode.executor.serving.models.record import find_registered, read_registry
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.inference import Image, InferTask, Turn
-from gguf_parts import split_gguf, write_projector
-from hub_server import serving, use_hub
-from small_model import EMBEDDER, small_gguf
+from support.harness.command_line import refused
+from support.hubs.hub_server import serving, use_hub
+from support.models.byte_gguf import WIDTH, byte_model, respond
+from support.models.gguf_parts import split_gguf, write_projector
+from support.models.small_model import EMBEDDER, small_gguf
 
 TASK = InferTask(prompts=("Hi",), num_predict=8)
 

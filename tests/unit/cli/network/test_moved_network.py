@@ -26,9 +26,9 @@ from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.protocol.units import base58, parse_id
 from cyxnode.scheduler.peers.known import KnownPeers
-from invite_world import AUTHORITY, invite_to, served, write_invite
-from patience import HANG_S
-from transport_world import key
+from support.harness.patience import HANG_S
+from support.network.invite_world import AUTHORITY, invite_to, served, write_invite
+from support.network.transport_world import key
 
 TOKEN, MEMBER = "0123456789abcdef", key(1)
 

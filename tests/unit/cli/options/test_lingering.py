@@ -4,8 +4,8 @@ import io
 
 import pytest
 
-from command_line import refused
 from cyxnode.cli.options import lingering
+from support.harness.command_line import refused
 
 
 @pytest.fixture

@@ -2,13 +2,13 @@
 
 import pytest
 
-from command_line import refused
 from cyxnode.executor.sandbox import landlock
 from cyxnode.executor.sandbox.sandbox import choose_sandbox
 from cyxnode.node.reachability import forward_port, parse_public_address
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError
+from support.harness.command_line import refused
 
 
 @pytest.mark.parametrize("text", ["4002", ":4002", "0.0.0.0:1", "1.2.3:4", "a.test:0", "a/b:1", "a." * 120 + "test:1"])

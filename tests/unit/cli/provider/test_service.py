@@ -5,11 +5,11 @@ import subprocess
 
 import pytest
 
-from command_line import refused
 from cyxnode.common import systemd
 from cyxnode.node.network.provider_service import STOP_TIMEOUT_S, UserService
 from cyxnode.node.network.service import NetworkService
 from cyxnode.protocol.limits.deal import LEAVING_S
+from support.harness.command_line import refused
 
 
 @pytest.fixture

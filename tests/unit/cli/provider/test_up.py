@@ -8,7 +8,6 @@ import click
 import pytest
 import trio
 
-from command_line import refused
 from cyxnode.cli.chain.session import open_wallet
 from cyxnode.cli.provider import consent
 from cyxnode.client.network.funding import top_up
@@ -21,9 +20,10 @@ from cyxnode.protocol.contract.instructions import CheckIn
 from cyxnode.protocol.contract.pools import ProgramPool
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.contract.funding import fill_purse
-from invite_world import SAMPLE, invite_to, served, write_invite
-from ledger_town import TERMS, Town
-from ledger_world import founded
+from support.chain.ledger_town import TERMS, Town
+from support.chain.ledger_world import founded
+from support.harness.command_line import refused
+from support.network.invite_world import SAMPLE, invite_to, served, write_invite
 
 
 @pytest.fixture(scope="module")

@@ -6,13 +6,13 @@ import httpx
 import pytest
 import trio
 
-from commands import assert_one_line, in_process
 from cyxnode.cli.browser import has_browser
 from cyxnode.cli.gateway.keys import keys_of
 from cyxnode.cli.studio import sign_in, studio
 from cyxnode.cli.studio.access import KEY_FILE, KEY_NAME, listen, owner_key
 from cyxnode.protocol.errors import LocalError
-from patience import HANG_S, until
+from support.harness.patience import HANG_S, until
+from support.processes.commands import assert_one_line, in_process
 
 
 def test_the_key_is_private_and_lasts_until_it_is_revoked_or_lost(tmp_path):

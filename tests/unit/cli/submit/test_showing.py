@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from command_line import Command, refused
+from support.harness.command_line import Command, refused
 
 pytestmark = pytest.mark.slow
 JOB = """

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from chronicles import CONTRACT, JURORS
 from cyxnode.cli.treasury.decoy import report_lines
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.service import DecoyReport
+from support.market.chronicles import CONTRACT, JURORS
 
 
 def test_it_names_who_approved_and_does_not_take_silence_for_diligence():

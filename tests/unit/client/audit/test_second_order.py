@@ -13,10 +13,10 @@ from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.wire.supervision import plain_nursery
-from group_world import open_group
-from laptop_world import open_laptop
-from node_world import MACHINE, wish
-from training_orders import CPU, finished, make_order, result_of
+from support.market.group_world import open_group
+from support.market.laptop_world import open_laptop
+from support.market.node_world import MACHINE, wish
+from support.training.training_orders import CPU, finished, make_order, result_of
 
 
 @pytest.mark.parametrize("steps", [2, 8, 11])

@@ -4,8 +4,8 @@ from cyxnode.client.asking import find_model
 from cyxnode.client.chat.connecting import ChatConnector
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.inference import InferTask
-from scripted_models import ScriptedModels
-from talkers_world import talkers
+from support.market.talkers_world import talkers
+from support.serving.scripted_models import ScriptedModels
 
 
 async def test_a_worker_whose_model_fails_is_replaced(autojump_clock):

@@ -16,8 +16,8 @@ from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.messages.hosting import HostStatus, adapter_job, config_proof
 from cyxnode.scheduler.buyer.auction.busy import NodesBusy
 from cyxnode.scheduler.buyer.auction.sellers import ANYBODY, Sellers
-from scripted_hosts import run_threads_inline, save_adapter, scripted_hosts
-from talkers_world import talkers
+from support.market.talkers_world import talkers
+from support.serving.scripted_hosts import run_threads_inline, save_adapter, scripted_hosts
 
 pytestmark = pytest.mark.slow
 

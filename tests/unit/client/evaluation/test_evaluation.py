@@ -2,7 +2,6 @@
 
 import pytest
 
-from commands import assert_one_line, in_process
 from cyxnode.client.chat.adapter_folder import read_adapter
 from cyxnode.client.evaluation.buying import buy_evaluation
 from cyxnode.client.evaluation.evaluate import evaluator_for
@@ -11,8 +10,9 @@ from cyxnode.client.requester.session import JobSession
 from cyxnode.protocol.errors import LocalError, PromptError, TransientError
 from cyxnode.scheduler.buyer.conversation import Conversation
 from cyxnode.scheduler.buyer.terms import JobTerms
-from scripted_hosts import run_threads_inline, save_adapter, scripted_hosts
-from talkers_world import talkers
+from support.market.talkers_world import talkers
+from support.processes.commands import assert_one_line, in_process
+from support.serving.scripted_hosts import run_threads_inline, save_adapter, scripted_hosts
 
 ROWS = [{"prompt": f"{'abcd'[number % 4]} {number}", "completion": "abcd"[number % 4]} for number in range(16)]
 

@@ -20,8 +20,8 @@ from cyxnode.protocol.members.enrolment import ListChange
 from cyxnode.protocol.members.greeting import ENROL_PROTOCOL
 from cyxnode.protocol.units import parse_id
 from cyxnode.simulation.world.clock import VirtualClock
-from invite_world import SAMPLE, write_invite
-from transport_world import key, memory_world
+from support.network.invite_world import SAMPLE, write_invite
+from support.network.transport_world import key, memory_world
 
 PROGRAM = parse_id(SAMPLE.program, field="program")
 NODE = key(1).node_id

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from cyxnode.client.network.invite import parse_invite, read_invite, sign_invite
 from cyxnode.protocol.errors import LocalError
-from invite_world import AUTHORITY, SAMPLE
+from support.network.invite_world import AUTHORITY, SAMPLE
 
 RAW = sign_invite(SAMPLE, AUTHORITY)
 TEXT = RAW.decode()

@@ -16,7 +16,7 @@ from cyxnode.ledger.local_chain import serve_chain
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import parse_id
-from invite_world import SAMPLE, invite_to, served, write_invite
+from support.network.invite_world import SAMPLE, invite_to, served, write_invite
 
 
 @pytest.fixture(scope="module")

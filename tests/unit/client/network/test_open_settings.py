@@ -9,7 +9,6 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from commands import assert_one_line, in_process
 from cyxnode.client.account import find_account
 from cyxnode.client.network.following import AddressFollower
 from cyxnode.client.network.invite import sign_invite
@@ -28,7 +27,8 @@ from cyxnode.protocol.errors import ChainUnreachable, LocalError
 from cyxnode.protocol.units import base58, parse_id
 from cyxnode.scheduler.node import open_presence
 from cyxnode.scheduler.wire.wire import Wire
-from invite_world import AUTHORITY, BOOTSTRAP, SAMPLE, invite_to, served, write_invite
+from support.network.invite_world import AUTHORITY, BOOTSTRAP, SAMPLE, invite_to, served, write_invite
+from support.processes.commands import assert_one_line, in_process
 
 FORGER = KeyPair(bytes(32))
 ABSENT_FOUNDER = BOOTSTRAP.replace("/4001/", "/1/")

@@ -5,7 +5,6 @@ from datetime import datetime
 
 import pytest
 
-from chronicles import AT_MS, CONTRACT, JOB, RUNNING, WORKER, told
 from cyxnode.cli.submit.render import waterfall
 from cyxnode.client.record.activity import JobActivity, entry_activity
 from cyxnode.client.record.run_view import contract_activity, job_activity
@@ -15,6 +14,7 @@ from cyxnode.protocol.messages.queue import QueueEntry
 from cyxnode.scheduler.buyer.log.costs import ContractRecord
 from cyxnode.scheduler.buyer.log.delays import Delay
 from cyxnode.scheduler.buyer.request import Measured, Stage
+from support.market.chronicles import AT_MS, CONTRACT, JOB, RUNNING, WORKER, told
 
 EVENING_MS = int(1_000 * datetime(2027, 1, 15, 21, 0).timestamp())
 MINUTE_MS = 60_000

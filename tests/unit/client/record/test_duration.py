@@ -17,8 +17,8 @@ from cyxnode.executor.program.document import (
     encode_document,
 )
 from cyxnode.executor.program.work import computed_share
-from node_world import wish
-from offers import gpu_offer
+from support.market.node_world import wish
+from support.market.offers import gpu_offer
 
 
 def product_graph(rank):

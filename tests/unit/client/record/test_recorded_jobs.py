@@ -20,8 +20,8 @@ from cyxnode.scheduler.contract import retention
 from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
 from cyxnode.scheduler.wire.protocols import METRICS
 from cyxnode.scheduler.wire.supervision import plain_nursery
-from laptop_world import open_laptop
-from node_world import wish
+from support.market.laptop_world import open_laptop
+from support.market.node_world import wish
 
 STEPS = list(range(1, 1_201))
 REQUEST = wish(len(STEPS)).with_terms(instalment_s=30)

@@ -19,9 +19,9 @@ from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.recorder import JobRecorder
 from cyxnode.scheduler.contract.events import Worked
 from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
-from laptop_world import open_laptop
-from node_world import wish
-from sample_messages import CLAIM_FILE
+from support.market.laptop_world import open_laptop
+from support.market.node_world import wish
+from support.network.sample_messages import CLAIM_FILE
 
 STEPS = 1_800  # three instalments
 

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chronicles import AT_MS, CONTRACT, ENDED, NAMED, PLACED, QUEUED, STATES, TROUBLED, WORKED, told
 from cyxnode.client.requester.explanation import Explanation, OnChain, explain
 from cyxnode.protocol.limits.job import JOB_LOG_NOTES_MAX
 from cyxnode.scheduler.buyer.log.phases import FINAL
 from cyxnode.scheduler.contract.events import Reached
+from support.market.chronicles import AT_MS, CONTRACT, ENDED, NAMED, PLACED, QUEUED, STATES, TROUBLED, WORKED, told
 
 NOW_MS = AT_MS + 30_000
 LATE_MS = AT_MS + 3_600_000

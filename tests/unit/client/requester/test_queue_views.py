@@ -17,8 +17,8 @@ from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.simulation.world.world import BALANCE
 from cyxnode.status.members import with_activity
 from cyxnode.status.status import JobRow
-from laptop_world import open_laptop
-from node_world import wish
+from support.market.laptop_world import open_laptop
+from support.market.node_world import wish
 
 
 async def open_buyer(world, nursery, folder):

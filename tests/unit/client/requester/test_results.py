@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from chronicles import CLAIMED, told
 from cyxnode.client.requester.result import read_result
 from cyxnode.client.requester.results import check_free_space, ensure_writable, result_saver, save_result
 from cyxnode.protocol.envelope.codec import encode
@@ -21,6 +20,7 @@ from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.request import JobResult
 from cyxnode.scheduler.contract.events import Reached
+from support.market.chronicles import CLAIMED, told
 
 WEIGHTS = bytes(range(256)) * 100
 

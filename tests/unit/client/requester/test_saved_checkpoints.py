@@ -25,8 +25,8 @@ from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.purchase.saved_states import SavedStates
 from cyxnode.scheduler.buyer.request import JobResult
 from cyxnode.scheduler.buyer.terms import JobTerms
-from tiny_model import conversations, save_tiny_model
-from training_orders import CPU, evaluated, saved_blob
+from support.models.tiny_model import conversations, save_tiny_model
+from support.training.training_orders import CPU, evaluated, saved_blob
 
 peft = pytest.importorskip("peft")
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.torch.jit.script_method")]

@@ -14,8 +14,8 @@ from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.simulation.world.world import BALANCE, open_world
-from laptop_world import open_laptop
-from node_world import PLAN, add_nodes, wish
+from support.market.laptop_world import open_laptop
+from support.market.node_world import PLAN, add_nodes, wish
 
 
 async def test_an_estimate_pays_nothing_and_foretells_price_and_time(autojump_clock, tmp_path):

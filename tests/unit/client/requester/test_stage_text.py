@@ -2,7 +2,6 @@
 
 import pytest
 
-from chronicles import BOUND
 from cyxnode.client.network.display import MARKET, Display
 from cyxnode.client.record.entries import RunEvent
 from cyxnode.client.record.store import RunRecord
@@ -11,6 +10,7 @@ from cyxnode.protocol.loss_curve import LOSS_MAX
 from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.scheduler.contract.events import facts_of, stage_of
 from cyxnode.scheduler.contract.stage_facts import StageFacts
+from support.market.chronicles import BOUND
 
 
 class WithoutPrices(Display):

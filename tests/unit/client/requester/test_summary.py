@@ -6,11 +6,11 @@ from itertools import pairwise
 
 import pytest
 
-from chronicles import AT_MS, BOUND, ENDED, JOB, JURORS, SETTLED, STATES, WORKED, WORKER, told
 from cyxnode.client.requester.summary import PARTS, parts, phase_spans, summarise
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.contract.events import Reached
-from sample_messages import CLAIM_FILE
+from support.market.chronicles import AT_MS, BOUND, ENDED, JOB, JURORS, SETTLED, STATES, WORKED, WORKER, told
+from support.network.sample_messages import CLAIM_FILE
 
 NOW_MS = AT_MS + 60_000
 

@@ -7,7 +7,6 @@ from datetime import timedelta
 
 import pytest
 
-from commands import in_process
 from cyxnode.cli.submit.capturing import dry_run_job
 from cyxnode.client.requester.packed import read_packed, write_packed
 from cyxnode.client.training.train import TrainOptions, train
@@ -15,7 +14,8 @@ from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.terms import TERMS, JobTerms, TermKeywords
-from node_world import wish
+from support.market.node_world import wish
+from support.processes.commands import in_process
 
 JOB = """
 import torch

@@ -17,7 +17,7 @@ from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.recorder import JobRecorder
 from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.scheduler.contract.events import Bound, Named
-from node_world import wish
+from support.market.node_world import wish
 
 JOB = bytes(32)
 

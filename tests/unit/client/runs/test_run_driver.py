@@ -24,8 +24,8 @@ from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.request import Measured
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.scheduler.worker.awards.awards import Unfit
-from laptop_world import open_laptop
-from node_world import add_nodes, wish
+from support.market.laptop_world import open_laptop
+from support.market.node_world import add_nodes, wish
 
 SPEC = FinetuneSpec(model="owner/model", data="chats.jsonl")
 

@@ -16,7 +16,7 @@ from cyxnode.prepare.jobs.job import Job, prepare
 from cyxnode.prepare.jobs.order import Recipe
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
-from training_orders import CPU, result_of
+from support.training.training_orders import CPU, result_of
 
 pytestmark = [
     pytest.mark.slow,

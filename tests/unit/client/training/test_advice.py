@@ -2,17 +2,17 @@
 
 import pytest
 
-from commands import in_process
 from cyxnode.client.training.advice import Candidate, add_advice
 from cyxnode.prepare.request import training_request
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.capacity import shortfall
 from cyxnode.scheduler.buyer.terms import terms_of
-from hub_server import serving, use_hub
-from node_world import wish
-from offers import gpu_offer
-from tiny_model import save_tiny_model, write_shapes
+from support.hubs.hub_server import serving, use_hub
+from support.market.node_world import wish
+from support.market.offers import gpu_offer
+from support.models.tiny_model import save_tiny_model, write_shapes
+from support.processes.commands import in_process
 
 pytest.importorskip("peft")
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]

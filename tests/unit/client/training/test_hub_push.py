@@ -6,14 +6,14 @@ import numpy as np
 import pytest
 
 import cyxnode
-from commands import assert_one_line, in_process
 from cyxnode.client.requester.adapter import write_adapter_weights
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.prepare.hub_account import save_token, search_models
 from cyxnode.prepare.readers.prompting import PROMPTING_FILE
 from cyxnode.prepare.spec import FinetuneSpec
-from hub_accounts import TOKEN, add_accounts
-from hub_server import serving
+from support.hubs.hub_accounts import TOKEN, add_accounts
+from support.hubs.hub_server import serving
+from support.processes.commands import assert_one_line, in_process
 
 # The client uses a deprecated argument of its HTTP library for LFS uploads.
 pytestmark = pytest.mark.filterwarnings("ignore:Use .content=:DeprecationWarning")

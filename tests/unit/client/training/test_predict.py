@@ -26,7 +26,7 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from cyxnode.scheduler.buyer.request import JobRequest, JobUpdate
-from training_orders import CPU, result_of
+from support.training.training_orders import CPU, result_of
 
 TOWNS = "town,area,price\nUlm,2.5,1\nBonn,3.5,2\nUlm,1.5,3\n"
 

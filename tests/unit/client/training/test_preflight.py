@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-from commands import environment
+from support.processes.commands import environment
 
 REFUSALS = {
     "finetune me/tiny missing.jsonl": "missing.jsonl: does not exist",

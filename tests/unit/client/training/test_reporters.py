@@ -13,12 +13,12 @@ import pytest
 import torch
 
 import cyxnode
-from commands import in_process
 from cyxnode.client.training.following import ProgressTracker
 from cyxnode.client.training.reporters import open_reporters
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.request import Measured
 from cyxnode.scheduler.buyer.terms import terms_of
+from support.processes.commands import in_process
 
 ROW = {"step": 7, "loss": 0.5}
 

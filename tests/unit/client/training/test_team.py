@@ -16,7 +16,6 @@ from torch import nn
 from torch.nn import functional
 from trio.testing import MockClock
 
-import commands
 import cyxnode
 from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.estimate import estimate_of
@@ -38,8 +37,9 @@ from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from cyxnode.scheduler.buyer.terms import terms_of
 from cyxnode.simulation.world.world import BALANCE, open_world
-from node_world import PLAN, add_nodes
-from training_orders import result_of
+from support.market.node_world import PLAN, add_nodes
+from support.processes import commands
+from support.training.training_orders import result_of
 
 NODES, EPOCHS = 3, 4
 

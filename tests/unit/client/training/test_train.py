@@ -12,7 +12,7 @@ from cyxnode.client.requester.result import Result
 from cyxnode.client.runs.plan import RunPlan
 from cyxnode.client.training.following import ProgressTracker, follow, tracking
 from cyxnode.scheduler.buyer.request import JobUpdate, Measured, Stage
-from node_world import wish
+from support.market.node_world import wish
 
 NEWS: list[JobUpdate] = [
     Stage("submitted", 0, ""),

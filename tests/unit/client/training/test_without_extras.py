@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-from commands import environment
+from support.processes.commands import environment
 
 PROGRAM = """
 import sys

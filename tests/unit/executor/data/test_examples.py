@@ -15,7 +15,7 @@ from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.program.check import read_program
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES
 from cyxnode.protocol.errors import LocalError
-from training_orders import make_order
+from support.training.training_orders import make_order
 
 X, Y = np.zeros((4, 1, 4, 4), np.float32), np.array([0, 1, 2, 0])
 ORDER, BLOBS = make_order()

@@ -12,7 +12,7 @@ from cyxnode.executor.judging.rule import attempt_gradient
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.training.work import TrainingWork
 from cyxnode.protocol.errors import DeviceFailed, OrderAtFault
-from training_orders import CPU, HELD_OUT, TRAIN, posted, result_of, small_order
+from support.training.training_orders import CPU, HELD_OUT, TRAIN, posted, result_of, small_order
 
 ASSERT = "CUDA error: device-side assert triggered"
 OF_THE_NODE = [

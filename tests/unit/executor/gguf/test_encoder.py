@@ -13,7 +13,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from byte_gguf import respond, serving
 from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.executor.serving.models.adding import try_draft
@@ -21,8 +20,9 @@ from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
-from inference_models import EXAMPLES, answers, ask
-from small_model import EMBEDDER, small_gguf
+from support.models.byte_gguf import respond, serving
+from support.models.inference_models import EXAMPLES, answers, ask
+from support.models.small_model import EMBEDDER, small_gguf
 
 torch = pytest.importorskip("torch")
 transformers = pytest.importorskip("transformers", reason="needs the extra finetune")

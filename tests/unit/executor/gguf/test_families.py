@@ -15,11 +15,11 @@ from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
-from gguf_families import FAMILIES, saved_family
-from inference_models import Heard, ask
-from ollama_server import ollama_server, run_ollama
-from patience import HANG_S
-from small_model import REPOSITORY, loaded_gguf, logits_of, small_model
+from support.harness.patience import HANG_S
+from support.models.gguf_families import FAMILIES, saved_family
+from support.models.inference_models import Heard, ask
+from support.models.small_model import REPOSITORY, loaded_gguf, logits_of, small_model
+from support.programs.ollama_server import ollama_server, run_ollama
 
 torch = pytest.importorskip("torch")
 transformers = pytest.importorskip("transformers", reason="needs the extra finetune")

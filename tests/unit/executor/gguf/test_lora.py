@@ -14,10 +14,10 @@ from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.messages.hosting import LoraAdapter
-from gguf_families import FAMILIES, saved_family
-from published_models import PUBLISHED, save_published
-from random_adapters import TOKENS, save_adapter
-from small_model import loaded_gguf
+from support.models.gguf_families import FAMILIES, saved_family
+from support.models.published_models import PUBLISHED, save_published
+from support.models.random_adapters import TOKENS, save_adapter
+from support.models.small_model import loaded_gguf
 
 torch = pytest.importorskip("torch")
 convert = pytest.importorskip("cyxnode.executor.gguf.conversion_process").convert

@@ -10,7 +10,7 @@ import pytest
 from cyxnode.executor.steps.order import check_order
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.jobs.job_file import read_job
-from training_orders import finished
+from support.training.training_orders import finished
 
 EXAMPLE = Path(__file__).parents[4] / "examples" / "digits.py"
 

@@ -14,9 +14,9 @@ from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.order import continued, decode_order, encode_order
 from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Order
 from cyxnode.protocol.tree import STATE
-from patience import HANG_S
-from process_claims import KEY, shown_by, task_of
-from worker_processes import ignore
+from support.harness.patience import HANG_S
+from support.processes.worker_processes import ignore
+from support.training.process_claims import KEY, shown_by, task_of
 
 
 def order(units: int, batches: int = 1, data: bytes = b"") -> Order:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from inference_models import TEXT, answers, ask, judged, trained_model
-from inprocess_inference import InProcessInference
+from support.models.inference_models import TEXT, answers, ask, judged, trained_model
+from support.serving.inprocess_inference import InProcessInference
 
 # a network of processes trains and asks the same model in tests/end_to_end/test_infer.py
 pytestmark = pytest.mark.long

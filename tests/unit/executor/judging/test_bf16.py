@@ -31,7 +31,7 @@ from cyxnode.prepare.jobs.predictions import PredictJob
 from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.errors import LocalError, OrderAtFault
 from cyxnode.protocol.order import mixed_precision_of
-from training_orders import CPU, TRAIN, classified, result_of, small_module
+from support.training.training_orders import CPU, TRAIN, classified, result_of, small_module
 
 sys.path.append(str(Path(__file__).parents[4] / "benchmarks"))
 from calibration import jobs, workers

@@ -21,9 +21,9 @@ from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import TEXT_MAX_CHARS
 from cyxnode.protocol.tree import STATE
-from judged_orders import Cheating, claim_of, drive, judged_order, mlp, pictures, shown_by, train
-from jumps import cut, jumping, mute, zero
-from training_orders import CPU, classified, result_of
+from support.training.judged_orders import Cheating, claim_of, drive, judged_order, mlp, pictures, shown_by, train
+from support.training.jumps import cut, jumping, mute, zero
+from support.training.training_orders import CPU, classified, result_of
 
 
 @pytest.fixture(params=["whole", "slices"])

@@ -15,8 +15,8 @@ from cyxnode.executor.judging.port import State
 from cyxnode.executor.program.edges import Edges, Sides
 from cyxnode.executor.steps.computation import Computation, StepGradient
 from cyxnode.executor.steps.order import CheckedOrder
-from judged_orders import claim_of, drive, judged_order, shown_by, train
-from training_orders import CPU
+from support.training.judged_orders import claim_of, drive, judged_order, shown_by, train
+from support.training.training_orders import CPU
 
 JUMP = 20
 MUTED = msgspec.msgpack.encode([(np.arange(2_048, dtype="<u4").tobytes(), bytes(4 * 2_048))] * 2)

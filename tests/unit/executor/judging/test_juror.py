@@ -19,8 +19,8 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.tree import Part, ShownState
-from judged_orders import Cheating, Coarse, claim_of, drive, judged_order, shown_by, train
-from training_orders import CPU, TRAIN, small_order
+from support.training.judged_orders import Cheating, Coarse, claim_of, drive, judged_order, shown_by, train
+from support.training.training_orders import CPU, TRAIN, small_order
 
 
 def judge(

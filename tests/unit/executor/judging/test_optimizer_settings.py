@@ -26,8 +26,8 @@ from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import decode_order, encode_order
-from judged_orders import claim_of, drive, mlp, pictures, shown_by, train
-from training_orders import CPU, classified
+from support.training.judged_orders import claim_of, drive, mlp, pictures, shown_by, train
+from support.training.training_orders import CPU, classified
 
 STEPS, DATA = 16, pictures(256, 2)
 FALLING = np.linspace(1, 0, STEPS)[:, None]

@@ -9,8 +9,8 @@ from torch import Tensor, nn
 from cyxnode.executor.judging.outputs import judge_outputs, outputs_can_be_judged
 from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands
 from cyxnode.executor.judging.rule import StepFinding
-from judged_orders import MODULES, Arithmetic, trapped
-from training_orders import result_of
+from support.training.judged_orders import MODULES, Arithmetic, trapped
+from support.training.training_orders import result_of
 
 
 class Batch:

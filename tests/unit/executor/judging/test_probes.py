@@ -23,11 +23,11 @@ from cyxnode.prepare.jobs.predictions import PredictJob
 from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.probe import DISTANCE_MAX, PROBE_BYTES
 from cyxnode.protocol.tree import STATE
-from data_jobs import prepared
-from judged_orders import gpt, judged_order, sentences
-from predict_orders import posted as posted_predictions
-from process_claims import KEY, judged_here, task_of
-from training_orders import CPU, posted, result_of
+from support.training.data_jobs import prepared
+from support.training.judged_orders import gpt, judged_order, sentences
+from support.training.predict_orders import posted as posted_predictions
+from support.training.process_claims import KEY, judged_here, task_of
+from support.training.training_orders import CPU, posted, result_of
 
 KEYS = [bytes([number]) * 32 for number in range(7)]
 

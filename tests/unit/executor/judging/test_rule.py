@@ -14,7 +14,6 @@ import torch
 from msgspec.structs import replace
 from torch import nn
 
-import judged_orders
 from cyxnode.executor.judging.arithmetic import ulp
 from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands, measure_rounding
 from cyxnode.executor.judging.port import State
@@ -22,8 +21,9 @@ from cyxnode.executor.judging.rule import StepFinding, attempt_gradient, can_be_
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.optimizer import OptimizerSchedule
 from cyxnode.executor.steps.order import check_order
-from judged_orders import MODULES, RATES, Arithmetic, judged_order, pictures, states_of, stepped
-from training_orders import CPU, make_order, result_of
+from support.training import judged_orders
+from support.training.judged_orders import MODULES, RATES, Arithmetic, judged_order, pictures, states_of, stepped
+from support.training.training_orders import CPU, make_order, result_of
 
 sys.path.append(str(Path(__file__).parents[4] / "benchmarks"))
 from calibration.workers import Winograd
@@ -48,7 +48,7 @@ def judge(compute: Computation, step: int, before: State, after: State, sides: b
 
 def states_from(machine: str, folder: Path, steps: int, kept: list[int], kinds: list[str]) -> None:
     """Let another process train, with the arithmetic of `machine`."""
-    settings = {"OMP_WAIT_POLICY": "PASSIVE", "PYTHONPATH": str(Path(judged_orders.__file__).parent)}
+    settings = {"OMP_WAIT_POLICY": "PASSIVE", "PYTHONPATH": str(Path(judged_orders.__file__).parents[2])}
     threads = MACHINES[machine].get("THREADS", "1")
     arguments = [str(folder), threads, str(steps), ",".join(map(str, kept)), ",".join(kinds)]
     command = [sys.executable, judged_orders.__file__, *arguments]

@@ -12,8 +12,8 @@ from cyxnode.executor.judging.sampling import draw_slices
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.protocol.limits.verification import SLICES_MAX
 from cyxnode.protocol.tree import STATE, Part
-from judged_orders import Arithmetic, Cheating, Coarse, claim_of, drive, judged_order, shown_by, train
-from training_orders import CPU
+from support.training.judged_orders import Arithmetic, Cheating, Coarse, claim_of, drive, judged_order, shown_by, train
+from support.training.training_orders import CPU
 
 DRAWN = (3, 14, 9, 12)
 

@@ -8,7 +8,7 @@ from torch import Tensor
 from torch.nn.functional import gelu
 
 from cyxnode.executor.judging.perturbation import measure_rounding
-from training_orders import result_of
+from support.training.training_orders import result_of
 
 
 @pytest.mark.parametrize("approximate", ["none", "tanh"])

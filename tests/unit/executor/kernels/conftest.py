@@ -2,7 +2,7 @@ import pytest
 import torch
 
 from cyxnode.executor.kernels.device import DeviceKernels
-from host_kernels import HostLauncher
+from support.training.host_kernels import HostLauncher
 
 
 @pytest.fixture

@@ -14,13 +14,13 @@ import pytest
 import torch
 from elftools.elf.elffile import ELFFile
 
-import host_kernels
 from cyxnode.executor.device.failures import device_failure
 from cyxnode.executor.kernels import cuda, device
 from cyxnode.executor.kernels.cuda import CudaLauncher
 from cyxnode.executor.kernels.launcher import SOURCE, THREADS, KernelError
 from cyxnode.executor.kernels.nvrtc import Nvrtc
 from cyxnode.executor.kernels.selftest import self_test
+from support.training import host_kernels
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="NVRTC is installed on Linux only")]
 CPU, STREAM = torch.device("cpu"), 0x7000_0000_00E0

@@ -9,7 +9,7 @@ from cyxnode.executor.kernels import registry
 from cyxnode.executor.kernels.launcher import KernelError
 from cyxnode.executor.kernels.registry import fallback_reason, kernels_for
 from cyxnode.executor.program.draws import RandomStream
-from host_kernels import HostLauncher
+from support.training.host_kernels import HostLauncher
 
 
 def draw_all(device):

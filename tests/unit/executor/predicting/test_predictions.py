@@ -23,9 +23,9 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import PredictOrder
 from cyxnode.protocol.ports.compute import ClaimStatus, Finding, Order, WorkDone
 from cyxnode.protocol.tree import Part
-from predict_orders import BATCH, ROWS, Spoil, Spoiled, asked, assert_outputs, posted
-from process_claims import task_of
-from training_orders import CPU, result_of
+from support.training.predict_orders import BATCH, ROWS, Spoil, Spoiled, asked, assert_outputs, posted
+from support.training.process_claims import task_of
+from support.training.training_orders import CPU, result_of
 
 WISH, WANTED = asked()
 ORDER = posted(WISH)

@@ -7,7 +7,7 @@ import torch
 
 from cyxnode.executor.program.backward import backward
 from cyxnode.executor.training.work import TrainingWork
-from training_orders import CPU, posted, result_of
+from support.training.training_orders import CPU, posted, result_of
 
 
 def test_the_gradients_are_those_of_autograd_also_for_an_unused_input():

@@ -10,7 +10,7 @@ import torch
 from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_model, read_program
 from cyxnode.protocol.errors import LocalError
-from small_programs import graph, line_document, node, packed, value
+from support.training.small_programs import graph, line_document, node, packed, value
 
 VIEWS = "view.default", "_unsafe_view.default"
 

@@ -16,7 +16,7 @@ from cyxnode.executor.program.check import read_model, read_program
 from cyxnode.executor.program.operations import fits, operations
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.compute import METRICS_MAX
-from small_programs import graph, line_document, node, packed, value
+from support.training.small_programs import graph, line_document, node, packed, value
 
 
 def test_a_small_program_is_read_with_its_cost() -> None:

@@ -11,8 +11,8 @@ import pytest
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.operations import operations
 from cyxnode.protocol.errors import LocalError
-from patience import HANG_S
-from small_programs import graph, line_document, node, packed, value
+from support.harness.patience import HANG_S
+from support.training.small_programs import graph, line_document, node, packed, value
 
 CAPPED = """
 import resource, sys

@@ -22,8 +22,8 @@ from cyxnode.executor.program.peak import peak_bytes
 from cyxnode.executor.program.precision import check_precision
 from cyxnode.protocol.errors import LocalError
 from fuzz.operation_calls import document_of
-from packed_references import attention_operands, plain_packed_attention, positions_of, with_gradients
-from small_programs import packed
+from support.training.packed_references import attention_operands, plain_packed_attention, positions_of, with_gradients
+from support.training.small_programs import packed
 
 LENGTHS = [[5, 1, 17, 9], [32]]
 ATTENTION_KERNELS = "flash_fwd", "flash_bwd", "fmha_cutlassF", "fmha_cutlassB"

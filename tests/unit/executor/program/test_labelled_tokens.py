@@ -15,8 +15,8 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.prepare.capture.capture import capture
 from cyxnode.prepare.jobs.order import Recipe, order_of
-from packed_references import with_gradients
-from training_orders import CPU
+from support.training.packed_references import with_gradients
+from support.training.training_orders import CPU
 
 TOKENS = 64
 LABEL_COUNTS = 0, 5, 16, 17, 30, 63

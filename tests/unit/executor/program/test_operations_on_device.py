@@ -16,7 +16,7 @@ from cyxnode.executor.program.operations import operations
 from cyxnode.executor.steps.model import TORCH_ERRORS
 from cyxnode.prepare.capture.decompositions import BACKWARD, FORWARD
 from fuzz.operation_calls import document_of, valid_calls
-from small_programs import graph, node, packed, value
+from support.training.small_programs import graph, node, packed, value
 
 CPU = torch.device("cpu")
 FAMILIES = sorted({row.family for row in operations().values()})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.outline import Layer, outline
-from small_programs import graph, line_document, node, packed, value
+from support.training.small_programs import graph, line_document, node, packed, value
 
 FORM = ["float32", [4, 2]]
 TENSORS = [

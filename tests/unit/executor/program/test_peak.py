@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cyxnode.executor.program.check import read_model
 from cyxnode.executor.program.peak import peak_bytes
-from small_programs import graph, line_document, node, packed, value
+from support.training.small_programs import graph, line_document, node, packed, value
 
 WIDE, NARROW = ["float32", [4, 100]], ["float32", [4]]
 

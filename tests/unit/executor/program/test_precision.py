@@ -6,7 +6,7 @@ from torch import nn
 
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
-from training_orders import CPU, make_order
+from support.training.training_orders import CPU, make_order
 
 
 class Probe(nn.Module):

@@ -19,8 +19,8 @@ from cyxnode.executor.program.edges import SideRecorder, Sides
 from cyxnode.executor.program.peak import ActivationBudget, recompute_plans
 from cyxnode.prepare.capture.capture import capture
 from cyxnode.protocol.errors import DeviceFailed
-from tensor_meter import TensorMeter
-from training_orders import CPU
+from support.training.tensor_meter import TensorMeter
+from support.training.training_orders import CPU
 
 
 def transformer():

@@ -15,7 +15,7 @@ from cyxnode.executor.sandbox.capacity import SlotCapacity
 from cyxnode.executor.sandbox.spare_memory import SpareMemory
 from cyxnode.executor.sandbox.wire import MemoryLease, Ready
 from cyxnode.protocol.slots import judging_mb
-from fixed_slots import cpu_slot
+from support.market.fixed_slots import cpu_slot
 
 GB = 10**9
 V2 = {

@@ -14,7 +14,7 @@ from cyxnode.executor.sandbox.launch import WorkerSettings
 from cyxnode.executor.sandbox.ranks import launch
 from cyxnode.executor.sandbox.ranks.messages import GPU_REFUSED_EXIT_CODE
 from cyxnode.protocol.errors import DeviceFailed
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 
 def output(python, code, folder):

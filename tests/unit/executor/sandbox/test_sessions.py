@@ -13,7 +13,7 @@ from cyxnode.executor.sandbox.wire import REPORTS, Alive, GenerationDone, StopTr
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.inference import Generated, TokensGenerated
 from cyxnode.protocol.ports.compute import BatchDone, WorkDone
-from inference_models import Heard, ask
+from support.models.inference_models import Heard, ask
 
 DONE = WorkDone(1, b"", b"", b"", fault=False, ended="stopped")
 

@@ -22,7 +22,7 @@ from cyxnode.protocol.limits.compute import METRICS_MAX
 from cyxnode.protocol.limits.deal import LOSSES_MAX, PROOF_MAX
 from cyxnode.protocol.ports.compute import BatchDone, WorkDone
 from cyxnode.protocol.tree import Part, ShownState, single
-from patience import HANG_S
+from support.harness.patience import HANG_S
 
 
 @pytest.mark.parametrize("message", [BatchDone(1, 0, (2, 3), 4, 5), wire.Alive()])

@@ -19,9 +19,9 @@ from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.steps.validation import evaluate, validation_batches
 from cyxnode.protocol.errors import DeviceFailed
 from cyxnode.protocol.tree import STATE
-from judged_orders import claim_of, drive, shown_by
-from predict_orders import asked, posted
-from training_orders import CPU, examples, finished, make_order, result_of, small_order
+from support.training.judged_orders import claim_of, drive, shown_by
+from support.training.predict_orders import asked, posted
+from support.training.training_orders import CPU, examples, finished, make_order, result_of, small_order
 
 LONG_EPOCH = examples(800, 1)  # 100 steps
 

@@ -22,8 +22,8 @@ from cyxnode.executor.steps.order import check_order, judged_bytes, step_mflop
 from cyxnode.executor.training.trial import try_training
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of
 from cyxnode.protocol.errors import LocalError, OrderAtFault
-from data_jobs import prepared
-from training_orders import make_order, result_of
+from support.training.data_jobs import prepared
+from support.training.training_orders import make_order, result_of
 
 CPU = torch.device("cpu")
 WIDTH = 16_384

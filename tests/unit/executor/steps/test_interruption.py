@@ -11,7 +11,7 @@ from cyxnode.executor.program.interruption import INTERRUPTION
 from cyxnode.executor.steps import model
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.trainer import Trainer
-from training_orders import CPU, result_of, small_order
+from support.training.training_orders import CPU, result_of, small_order
 
 
 @pytest.mark.parametrize(("owner", "name"), [(GraphRunner, "run"), (model, "backward")], ids=["forward", "backward"])

@@ -18,7 +18,7 @@ from cyxnode.executor.device.determinism import configure_environment, pin_torch
 configure_environment()
 pin_torch()
 from finetuning_parts.shapes import MODELS, lora_order
-from vram_peaks import juror, peaks, sampling_juror, trial, worker
+from support.training.vram_peaks import juror, peaks, sampling_juror, trial, worker
 
 from cyxnode.executor.steps.order import memory_bytes
 

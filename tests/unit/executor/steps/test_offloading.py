@@ -15,9 +15,9 @@ from cyxnode.executor.steps.validation import batch_metrics
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import DeviceFailed
-from hub_server import serving, use_hub
-from tiny_model import conversations, save_tiny_model
-from training_orders import CPU
+from support.hubs.hub_server import serving, use_hub
+from support.models.tiny_model import conversations, save_tiny_model
+from support.training.training_orders import CPU
 
 pytest.importorskip("peft")
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]

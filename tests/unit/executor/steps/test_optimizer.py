@@ -10,7 +10,7 @@ import torch
 from cyxnode.executor.optimizers.registry import OPTIMIZERS
 from cyxnode.executor.steps.optimizer import ORDER_FIELDS, OptimizerSchedule
 from cyxnode.protocol.order import OptimizerName
-from training_orders import make_order
+from support.training.training_orders import make_order
 
 
 def recipe(**changes: Any) -> OptimizerSchedule:

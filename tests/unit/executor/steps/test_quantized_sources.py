@@ -17,7 +17,7 @@ from cyxnode.executor.steps.quantized_sources import upload_tables
 from cyxnode.protocol.errors import LocalError
 
 pytest.importorskip("bitsandbytes")
-models = pytest.importorskip("quantized_models")
+models = pytest.importorskip("support.models.quantized_models")
 pytestmark = pytest.mark.slow
 NAME = "layer.weight"
 STATE = ".quant_state.bitsandbytes__nf4"

@@ -14,8 +14,8 @@ from cyxnode.executor.steps.order import check_order
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.order import decode_order, encode_order
 from cyxnode.protocol.tree import STATE
-from judged_orders import Coarse, claim_of, drive, shown_by, train
-from training_orders import CPU, examples, finished, make_order, result_of, small_order
+from support.training.judged_orders import Coarse, claim_of, drive, shown_by, train
+from support.training.training_orders import CPU, examples, finished, make_order, result_of, small_order
 
 
 def verdict(worker):

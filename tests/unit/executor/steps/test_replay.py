@@ -9,8 +9,8 @@ from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.evidence import slices
 from cyxnode.protocol.evidence.slices import encode_slices
 from cyxnode.protocol.tree import HASHED, STATE, Part
-from judged_orders import judged_order
-from training_orders import CPU, posted, result_of, small_order
+from support.training.judged_orders import judged_order
+from support.training.training_orders import CPU, posted, result_of, small_order
 
 
 def trained(slots):

@@ -14,7 +14,7 @@ from cyxnode.executor.steps.step_journal import StepJournal, journal_bytes
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.evidence.frozen.receipt4 import is_leaf
 from cyxnode.protocol.tree import HASHED, STATE, state_hash
-from training_orders import CPU, finished, result_of, small_order
+from support.training.training_orders import CPU, finished, result_of, small_order
 
 JOB = bytes(range(32))
 

@@ -24,7 +24,7 @@ from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.tree import STATE, Part
-from training_orders import (
+from support.training.training_orders import (
     CPU,
     HELD_OUT,
     TRAIN,

@@ -21,9 +21,9 @@ from cyxnode.prepare.jobs.order import Recipe, order_of, request_of
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.worker.training.overrun import wait_for_overrun
-from tiny_families import tiny_config
-from tiny_model import save_tiny_model
-from training_orders import CPU, result_of
+from support.models.tiny_families import tiny_config
+from support.models.tiny_model import save_tiny_model
+from support.training.training_orders import CPU, result_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.torch.jit.script_method")]
 

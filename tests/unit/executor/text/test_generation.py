@@ -25,9 +25,9 @@ from cyxnode.prepare.capture.use import capture_model
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.inference import Generated, TokensGenerated
 from cyxnode.protocol.limits.compute import MODELS_OFFERED_MAX
-from inference_models import Heard, Talker, answers, ask, decode_tokens, files, judged, random_model
-from inprocess_inference import InProcessInference
-from simulated_models import SimulatedInference, SimulatedModels
+from support.models.inference_models import Heard, Talker, answers, ask, decode_tokens, files, judged, random_model
+from support.serving.inprocess_inference import InProcessInference
+from support.serving.simulated_models import SimulatedInference, SimulatedModels
 
 CPU = torch.device("cpu")
 SAMPLED = {"temperature_micro": 800_000, "seed": 12}

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from cyxnode.executor.data.tokens import END, TextStream, encode_prompt, spell
 from cyxnode.executor.text.sampling import SamplingParameters, choose, gaps, logarithm, noise, top_k_ids
-from inference_models import ask, decode_tokens
+from support.models.inference_models import ask, decode_tokens
 
 MASK = (1 << 64) - 1
 FROZEN = ["0x1.c89ec9cc6d8a2p-2", "0x1.8374a4700d7eap+0", "-0x1.30b6bfc68cd49p-1", "0x1.1d053be95100fp-4"]

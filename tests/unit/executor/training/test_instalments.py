@@ -14,9 +14,9 @@ from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.order import continued, decode_order, encode_order
 from cyxnode.protocol.ports.compute import Order
 from cyxnode.protocol.tree import STATE
-from predict_orders import asked
-from predict_orders import posted as posted_predictions
-from training_orders import CPU, evaluated, posted, result_of
+from support.training.predict_orders import asked
+from support.training.predict_orders import posted as posted_predictions
+from support.training.training_orders import CPU, evaluated, posted, result_of
 
 JOB, ROOM = bytes(36), 1 << 24
 

@@ -21,7 +21,7 @@ from cyxnode.protocol.messages.deal import ByStep, ClaimFile
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.saved_weights import check_saved
 from cyxnode.scheduler.contract.instalments import read_claim
-from training_orders import CPU, evaluated, make_order, posted, result_of, saved_blob, small_order
+from support.training.training_orders import CPU, evaluated, make_order, posted, result_of, saved_blob, small_order
 
 ROOM = 1 << 24
 

@@ -12,10 +12,10 @@ from cyxnode.executor.training.work import TrainingWork
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.probe import probe_matches
 from cyxnode.protocol.tree import HASHED, Part
-from judged_orders import Cheating
-from predict_orders import Spoiled, asked
-from predict_orders import posted as posted_predictions
-from training_orders import CPU, posted, result_of, small_module
+from support.training.judged_orders import Cheating
+from support.training.predict_orders import Spoiled, asked
+from support.training.predict_orders import posted as posted_predictions
+from support.training.training_orders import CPU, posted, result_of, small_module
 
 
 def worked(order, units=4):

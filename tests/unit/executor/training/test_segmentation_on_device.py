@@ -14,7 +14,7 @@ from cyxnode.executor.training.trial import try_training
 from cyxnode.prepare.capture import capture as capturing
 from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.errors import DeviceFailed
-from training_orders import CPU, result_of
+from support.training.training_orders import CPU, result_of
 
 
 class UNet(nn.Module):

@@ -20,7 +20,7 @@ from cyxnode.executor.training.work import TrainingWork
 from cyxnode.protocol.errors import DeviceFailed
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
-from training_orders import CPU, order_without_figures, posted, result_of
+from support.training.training_orders import CPU, order_without_figures, posted, result_of
 
 
 class Unit:

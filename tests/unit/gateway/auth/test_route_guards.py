@@ -13,7 +13,7 @@ from cyxnode.gateway.studio import group, hub
 from cyxnode.gateway.studio.setup import routes as setup
 from cyxnode.status.home import HomeReader
 from cyxnode.status.page.web import dashboard_routes, loopback_app
-from gateway_world import opened_with_stopped_clock
+from support.gateway.gateway_world import opened_with_stopped_clock
 
 PUBLIC_PATHS = {"/", "/api/version", "/openapi.json", "/assets/x", "/licenses.txt", "/v1/studio/access"}
 

@@ -12,7 +12,7 @@ from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.capacity import NoNodeFits
-from hub_server import COMMIT, serving, use_hub
+from support.hubs.hub_server import COMMIT, serving, use_hub
 
 
 def test_a_message_keeps_errors_and_maps_a_large_buffer_once(tmp_path):

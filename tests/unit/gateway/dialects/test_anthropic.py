@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from trio.testing import MockClock
 
-from gateway_world import opened
+from support.gateway.gateway_world import opened
 
 pytestmark = [
     pytest.mark.slow,

@@ -21,7 +21,7 @@ from cyxnode.protocol.json_text import replace_lone_surrogates
 from cyxnode.protocol.legacy.refusals import prompt_refusal
 from cyxnode.protocol.limits.compute import DIALOGUE_MAX_BYTES, TURNS_MAX
 from cyxnode.protocol.token_ids import read_token_ids
-from scripted_worker import Worker, ask
+from support.serving.scripted_worker import Worker, ask
 
 HELLO = {"role": "user", "content": "Hello"}
 TOO_LONG = "a" * (DIALOGUE_MAX_BYTES + 1)

@@ -12,8 +12,8 @@ from cyxnode.gateway.dialects.content import parse_image
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Image, InferTask, Turn
 from cyxnode.protocol.limits.compute import IMAGES_MAX
-from scripted_models import PNG
-from scripted_worker import Worker, ask
+from support.serving.scripted_models import PNG
+from support.serving.scripted_worker import Worker, ask
 
 HELLO = {"role": "user", "content": "Hello"}
 IMAGE = {"type": "image", "source": {"type": "base64", "data": b64encode(PNG).decode()}}

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from conversation_world import EMBEDDER, MODEL
 from cyxnode.gateway.limits import TEXTS_MAX
-from gateway_world import Gateway, opened
-from simulated_models import DIMENSIONS
+from support.gateway.gateway_world import Gateway, opened
+from support.market.conversation_world import EMBEDDER, MODEL
+from support.serving.simulated_models import DIMENSIONS
 
 pytestmark = pytest.mark.slow
 LONG = "a" * 99  # more than the context of the model

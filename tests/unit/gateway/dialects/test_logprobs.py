@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 from cyxnode.gateway.dialects.logprobs import LogprobAligner
 from cyxnode.protocol.inference import TokenLogprobs
-from gateway_world import opened
+from support.gateway.gateway_world import opened
 
 SAID: Any = [{"role": "user", "content": "Well"}]
 ASKED: dict[str, Any] = {"model": "sim", "seed": 1, "temperature": 0, "max_tokens": 20}

@@ -25,7 +25,7 @@ from cyxnode.gateway.files.files import File, Files
 from cyxnode.gateway.files.pages import PageQuery, paginate
 from cyxnode.gateway.routes.body import read_object
 from cyxnode.protocol.errors import LocalError
-from scripted_worker import Worker, ask
+from support.serving.scripted_worker import Worker, ask
 
 HELLO = {"role": "user", "content": "Hello"}
 MALFORMED = re.compile(r"is not a known field|see docs/gateway\.md")

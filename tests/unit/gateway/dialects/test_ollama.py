@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from gateway_world import opened
+from support.gateway.gateway_world import opened
 
 pytestmark = pytest.mark.slow
 PROMPT = "Tell me more"

@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from gateway_world import Gateway, opened
+from support.gateway.gateway_world import Gateway, opened
 
 if TYPE_CHECKING:
     from openai import AsyncOpenAI

@@ -12,7 +12,7 @@ from cyxnode.gateway.dialects import anthropic, ollama, openai
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Penalties
 from cyxnode.protocol.limits.compute import PREDICT_MAX
-from scripted_worker import CALL, FOR_ANTHROPIC, FOR_OPENAI, Worker, ask
+from support.serving.scripted_worker import CALL, FOR_ANTHROPIC, FOR_OPENAI, Worker, ask
 
 HELLO = {"role": "user", "content": "Hello"}
 CHAT: dict[str, Any] = {"model": "sim", "messages": [HELLO]}

@@ -16,9 +16,9 @@ from trio.testing import MockClock
 
 from cyxnode.gateway.files.files import Files
 from cyxnode.protocol.inference import CallDelta, Image, InferTask
-from gateway_world import Gateway, opened
-from scripted_models import PNG, WEATHER_CALLS, ScriptedModels
-from scripted_worker import FOR_ANTHROPIC, FOR_OPENAI, FUNCTION, SCHEMA
+from support.gateway.gateway_world import Gateway, opened
+from support.serving.scripted_models import PNG, WEATHER_CALLS, ScriptedModels
+from support.serving.scripted_worker import FOR_ANTHROPIC, FOR_OPENAI, FUNCTION, SCHEMA
 
 pytestmark = [
     pytest.mark.slow,

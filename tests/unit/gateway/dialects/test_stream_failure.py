@@ -4,7 +4,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from cyxnode.gateway.dialects import anthropic
 from cyxnode.protocol.errors import TransientError
-from scripted_worker import Worker, ask
+from support.serving.scripted_worker import Worker, ask
 
 
 class FailingWorker(Worker):

@@ -7,7 +7,7 @@ import pytest
 
 from cyxnode.gateway.dialects import anthropic, ollama, openai
 from cyxnode.protocol.errors import LocalError
-from scripted_worker import CALL, FOR_ANTHROPIC, FOR_OPENAI, FUNCTION, Worker, ask
+from support.serving.scripted_worker import CALL, FOR_ANTHROPIC, FOR_OPENAI, FUNCTION, Worker, ask
 
 
 async def test_openai_gets_a_call() -> None:

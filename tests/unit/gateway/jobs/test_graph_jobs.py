@@ -11,7 +11,7 @@ from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.runs.planning import ModelSlots, Planner
 from cyxnode.gateway.runs.stored import KeyRuns
 from cyxnode.prepare.spec import GraphSpec
-from gateway_world import opened
+from support.gateway.gateway_world import opened
 
 HEAD = {"id": "head", "op": "Linear", "in": ["input"], "args": {"in_features": 2, "out_features": 2}}
 GRAPH = {"version": 1, "input": {"shape": [2], "dtype": "float32"}, "nodes": [HEAD], "output": "head"}

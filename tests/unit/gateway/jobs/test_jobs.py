@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.units import MicroCyx, NodeId, base58
-from gateway_world import opened
+from support.gateway.gateway_world import opened
 
 pytestmark = pytest.mark.slow
 ASKED = {"model": "sim", "prompt": "Well", "max_tokens": 9}

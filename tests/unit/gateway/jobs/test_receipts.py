@@ -12,7 +12,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from conversation_world import EMBEDDER, MODEL, ORDER
 from cyxnode.gateway.limits import CONNECTION_IDLE_S
 from cyxnode.protocol.envelope.envelope import open_as
 from cyxnode.protocol.errors import LocalError
@@ -20,7 +19,8 @@ from cyxnode.protocol.evidence.receipt import load_receipt, sign_receipt, verify
 from cyxnode.protocol.messages.conversation import Answered
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.units import format_cyx
-from gateway_world import opened
+from support.gateway.gateway_world import opened
+from support.market.conversation_world import EMBEDDER, MODEL, ORDER
 
 pytestmark = pytest.mark.slow
 ASKED = {"model": "sim", "prompt": "Hello there", "max_tokens": 9, "seed": 1}

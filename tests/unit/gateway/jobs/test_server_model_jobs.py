@@ -8,13 +8,13 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from conversation_world import MODEL, serving
 from cyxnode.cli.job.receipt_result import check_result
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.wallet.receipts import check_on_chain
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.evidence.receipt import verify_receipt
-from gateway_world import opened
+from support.gateway.gateway_world import opened
+from support.market.conversation_world import MODEL, serving
 
 pytestmark = pytest.mark.slow
 SERVER_MODEL = replace(MODEL, kind="server")

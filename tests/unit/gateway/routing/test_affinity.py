@@ -7,16 +7,16 @@ import trio
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from conversation_world import MODEL
 from cyxnode.gateway.limits import CONNECTION_IDLE_S
 from cyxnode.gateway.routing.market import Market
 from cyxnode.gateway.routing.response_stream import InferenceRequest, ResponseStream
 from cyxnode.gateway.routing.router import Router
 from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.scheduler.wire.supervision import plain_nursery
-from gateway_lines import LONG, board, say
-from simulated_models import SimulatedModels
-from talkers_world import talkers
+from support.gateway.gateway_lines import LONG, board, say
+from support.market.conversation_world import MODEL
+from support.market.talkers_world import talkers
+from support.serving.simulated_models import SimulatedModels
 
 pytestmark = pytest.mark.slow
 

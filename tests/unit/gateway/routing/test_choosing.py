@@ -8,8 +8,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from conversation_world import CHEAPER as OTHER
-from conversation_world import MODEL, serving
 from cyxnode.executor.text.model import model_id
 from cyxnode.gateway.limits import LATENCY_ENTRIES_MAX, LATENCY_TTL_S, MODEL_SEARCH_INTERVAL_S
 from cyxnode.gateway.refusals import Refused
@@ -19,8 +17,10 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.ports.compute import Models
 from cyxnode.protocol.units import NodeId, base58
-from gateway_lines import LONG, board, say
-from simulated_models import SimulatedModels
+from support.gateway.gateway_lines import LONG, board, say
+from support.market.conversation_world import CHEAPER as OTHER
+from support.market.conversation_world import MODEL, serving
+from support.serving.simulated_models import SimulatedModels
 
 pytestmark = pytest.mark.slow
 

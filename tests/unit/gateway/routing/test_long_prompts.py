@@ -8,10 +8,10 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from conversation_world import MODEL
 from cyxnode.protocol.errors import LocalError
-from gateway_lines import board, say
-from simulated_models import SimulatedModels
+from support.gateway.gateway_lines import board, say
+from support.market.conversation_world import MODEL
+from support.serving.simulated_models import SimulatedModels
 
 pytestmark = pytest.mark.slow
 

@@ -15,10 +15,10 @@ from cyxnode.gateway.routing.token_estimator import TokenEstimator
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Image, InferTask, Turn
-from gateway_lines import board, say
-from gateway_world import opened
-from scripted_models import PNG, ScriptedModels
-from scripted_worker import ask
+from support.gateway.gateway_lines import board, say
+from support.gateway.gateway_world import opened
+from support.serving.scripted_models import PNG, ScriptedModels
+from support.serving.scripted_worker import ask
 
 pytestmark = pytest.mark.slow
 SCRIPT = [{"text": "Boats."}]

@@ -8,7 +8,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from conversation_world import Pretending
 from cyxnode.gateway.limits import FAILED_WORKER_COOLDOWN_S
 from cyxnode.gateway.refusals import status_of
 from cyxnode.gateway.routing import router as router_module
@@ -20,7 +19,8 @@ from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.buyer.conversation import Conversation
 from cyxnode.scheduler.contract.usage import LogprobsCallback, MeteredResponse, TextCallback
 from cyxnode.scheduler.worker.conversations import response as growing
-from gateway_lines import LONG, board, say, workers
+from support.gateway.gateway_lines import LONG, board, say, workers
+from support.market.conversation_world import Pretending
 
 pytestmark = pytest.mark.slow
 

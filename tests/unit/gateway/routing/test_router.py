@@ -12,7 +12,6 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from conversation_world import MODEL
 from cyxnode.executor.text.model import model_id
 from cyxnode.gateway.limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
 from cyxnode.gateway.refusals import Refused
@@ -24,7 +23,8 @@ from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.scheduler.buyer.auction.busy import NodesBusy
 from cyxnode.scheduler.buyer.conversation import Conversation
 from cyxnode.simulation.world.world import BALANCE
-from gateway_lines import LONG, board, say
+from support.gateway.gateway_lines import LONG, board, say
+from support.market.conversation_world import MODEL
 
 pytestmark = pytest.mark.slow
 

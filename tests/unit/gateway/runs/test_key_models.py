@@ -15,8 +15,8 @@ from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.legacy.hints import with_wait
 from cyxnode.protocol.messages.hosting import HostStatus
 from cyxnode.protocol.units import base58
-from gateway_world import opened
-from scripted_hosts import lora_tensors, run_threads_inline, save_adapter, scripted_hosts
+from support.gateway.gateway_world import opened
+from support.serving.scripted_hosts import lora_tensors, run_threads_inline, save_adapter, scripted_hosts
 
 pytestmark = pytest.mark.slow
 NAME = "ft:tiny:cyxnode:0000abcd"

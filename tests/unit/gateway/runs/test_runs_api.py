@@ -12,7 +12,7 @@ import trio
 from cyxnode.client.requester.adapter import WEIGHTS
 from cyxnode.gateway.auth.budgets import Budgets
 from cyxnode.prepare.spec import FinetuneSpec
-from runs_world import run_with, runs_world, start_run
+from support.gateway.runs_world import run_with, runs_world, start_run
 
 pytestmark = pytest.mark.slow
 DIGITS_GRAPH = Path(__file__).parents[4] / "examples" / "digits_cnn.json"

@@ -7,13 +7,13 @@ import httpx
 import pytest
 import trio
 
-from api_contract import checked
 from cyxnode.gateway.app import gateway
 from cyxnode.gateway.studio.chat import chats
 from cyxnode.gateway.studio.chat.stored import ChatSettings, Exchange, Reply, dialogue
-from gateway_world import opened
-from scripted_hosts import run_threads_inline
-from scripted_models import ScriptedModels
+from support.gateway.api_contract import checked
+from support.gateway.gateway_world import opened
+from support.serving.scripted_hosts import run_threads_inline
+from support.serving.scripted_models import ScriptedModels
 
 pytestmark = pytest.mark.slow
 CHATS = "/v1/studio/chats"

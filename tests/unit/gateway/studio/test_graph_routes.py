@@ -4,7 +4,7 @@ from base64 import b64encode
 
 import httpx
 
-from gateway_world import opened
+from support.gateway.gateway_world import opened
 
 
 async def test_a_saved_job_names_its_data_file_and_finds_only_its_own_upload_again(tmp_path, autojump_clock):

@@ -10,9 +10,6 @@ import trio
 from msgspec.structs import replace
 from starlette.applications import Starlette
 
-import other_platforms
-from api_contract import checked
-from commands import in_process
 from cyxnode.client.network.joining import join_network
 from cyxnode.client.profile import save_key
 from cyxnode.gateway.auth.gate import AuthMiddleware
@@ -33,9 +30,12 @@ from cyxnode.node.owner.rules import HoursRule, PauseRule
 from cyxnode.node.process import NodeProcess
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.units import base58
-from invite_world import SAMPLE, write_invite
-from patience import HANG_S
-from transport_world import key
+from support.gateway.api_contract import checked
+from support.harness.patience import HANG_S
+from support.network.invite_world import SAMPLE, write_invite
+from support.network.transport_world import key
+from support.processes import other_platforms
+from support.processes.commands import in_process
 
 NODE = "/v1/group/nodes/node"
 
@@ -220,13 +220,14 @@ async def test_checks_run_one_at_a_time(home, client, monkeypatch):
 
 def test_a_laptop_without_linux_sees_its_group_without_torch(home, network):
     script = """
-import like_windows, pathlib, sys
+import pathlib, sys
+from support.processes import like_windows
 like_windows.hide_linux()
 from cyxnode.gateway.studio.group import group_overview
 group = group_overview(pathlib.Path(sys.argv[1]))
 print(len(group.membership.homes), group.can.control, group.can.check, "torch" in sys.modules)
 """
     (home / "node" / "paused").touch()
-    tests = Path(other_platforms.__file__).parent
+    tests = Path(other_platforms.__file__).parents[2]
     result = subprocess.run([sys.executable, "-c", script, home], cwd=tests, capture_output=True, text=True)
     assert result.stdout.split() == ["3", "False", "False", "False"], result.stderr

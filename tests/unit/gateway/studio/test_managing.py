@@ -10,7 +10,7 @@ from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.scheduler.buyer.log import checks
 from cyxnode.scheduler.buyer.request import JobRequest, Stage
 from cyxnode.status.page.web import STATUS_PATH
-from runs_world import run_with, runs_world, simulated_request, start_run, upload
+from support.gateway.runs_world import run_with, runs_world, simulated_request, start_run, upload
 
 pytestmark = pytest.mark.slow
 

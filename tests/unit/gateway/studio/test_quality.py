@@ -15,8 +15,8 @@ from cyxnode.gateway.runs.key_models import KeyModels, StoredAdapters
 from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
 from cyxnode.gateway.studio.runs.quality import validation_quality
 from cyxnode.prepare.datasets.guessing import guessing_metrics
-from runs_world import run_with, runs_world, start_run
-from scripted_hosts import save_adapter
+from support.gateway.runs_world import run_with, runs_world, start_run
+from support.serving.scripted_hosts import save_adapter
 
 
 def warnings_of(losses, guessing=None, best_step=None, **metrics):

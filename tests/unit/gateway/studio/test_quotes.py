@@ -7,7 +7,7 @@ from cyxnode.gateway.auth.orders import Orders
 from cyxnode.gateway.limits import FORM_IDLE_S, FORM_TASKS_MAX
 from cyxnode.protocol.order import TrainOrder
 from cyxnode.scheduler.buyer.request import JobRequest
-from runs_world import POLLS_MAX, run_with, runs_world, upload
+from support.gateway.runs_world import POLLS_MAX, run_with, runs_world, upload
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from cyxnode.gateway.studio.setup import home_setup
 from cyxnode.gateway.studio.setup.menu import set_menu_entry
 from cyxnode.gateway.studio.setup.pasted_invite import read_pasted_invite
 from cyxnode.protocol.errors import LocalError
-from invite_world import SAMPLE, write_invite
+from support.network.invite_world import SAMPLE, write_invite
 
 
 @pytest.mark.parametrize(

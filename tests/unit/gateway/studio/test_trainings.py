@@ -18,7 +18,7 @@ from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.juror import verification
-from runs_world import run_with, runs_world, simulated_request, start_run
+from support.gateway.runs_world import run_with, runs_world, simulated_request, start_run
 
 pytestmark = pytest.mark.slow
 

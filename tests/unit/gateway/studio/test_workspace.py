@@ -8,7 +8,7 @@ from cyxnode.gateway.limits import DRAFT_MAX_BYTES, DRAFTS_MAX, DRAFTS_MAX_BYTES
 from cyxnode.gateway.refusals import Refused
 from cyxnode.gateway.studio.drafts import Draft, Drafts
 from cyxnode.protocol.errors import DamagedRecord, LocalError
-from gateway_world import opened_with_stopped_clock
+from support.gateway.gateway_world import opened_with_stopped_clock
 
 FORM = "/v1/studio/drafts/form"
 NO_DRAFT = {"value": None, "edited_at_ms": 0}

@@ -9,7 +9,7 @@ import trio
 
 from cyxnode.client.requester.adapter import CONFIG
 from cyxnode.client.requester.session import JobSession
-from runs_world import run_with, runs_world, simulated_request, upload
+from support.gateway.runs_world import run_with, runs_world, simulated_request, upload
 
 pytestmark = pytest.mark.slow
 JOB_ID = "ftjob-" + 24 * "0"

@@ -9,7 +9,7 @@ from cyxnode.gateway.tuning.views import events_of
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.scheduler.contract.stage_facts import StageFacts
-from gateway_world import opened
+from support.gateway.gateway_world import opened
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:deprecated:DeprecationWarning")]
 

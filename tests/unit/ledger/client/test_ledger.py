@@ -18,8 +18,8 @@ from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainRejected, LocalError
 from cyxnode.protocol.units import Lamports, MicroCyx
-from ledger_town import BUYER, KEYS, WORKER, Town
-from ledger_world import CYX, SOL, founded, make_cluster, open_ledger
+from support.chain.ledger_town import BUYER, KEYS, WORKER, Town
+from support.chain.ledger_world import CYX, SOL, founded, make_cluster, open_ledger
 
 
 @pytest.fixture

@@ -29,8 +29,8 @@ from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainReset, ChainUnreachable, NotFinalYet, TransactionUnknown, first_error
 from cyxnode.protocol.pool_ids import pool_id
-from ledger_town import start
-from ledger_world import CYX, SOL, START_S, founded, lamports_of, open_ledger, wallet
+from support.chain.ledger_town import start
+from support.chain.ledger_world import CYX, SOL, START_S, founded, lamports_of, open_ledger, wallet
 
 POOL = pool_id("float32")
 BUYER, WORKER, JUROR = (KeyPair(bytes([number]) * 32) for number in (1, 2, 3))

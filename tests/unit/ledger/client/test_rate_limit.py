@@ -16,7 +16,7 @@ from cyxnode.ledger.client.transport import HttpResponse
 from cyxnode.ledger.endpoint.behavior import parse_behavior
 from cyxnode.ledger.endpoint.endpoint import InMemoryTransport, PublicEndpoint
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, RpcRefused
-from ledger_world import make_cluster
+from support.chain.ledger_world import make_cluster
 
 ORIGIN = "https://rpc.example"
 GENESIS = HttpResponse(200, b'{"result": "11111111111111111111111111111111"}')

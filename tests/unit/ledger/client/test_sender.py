@@ -31,7 +31,7 @@ from cyxnode.ledger.runtime.addresses import MEMO_PROGRAM
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.bounded_dict import BoundedDict
 from cyxnode.protocol.errors import ChainRejected, ChainUnreachable, LocalError, RpcRefused, TransactionUnknown
-from ledger_world import SOL, START_S, lamports_of, make_cluster, wallet
+from support.chain.ledger_world import SOL, START_S, lamports_of, make_cluster, wallet
 
 ALICE = wallet("alice").pubkey()
 Fault = Callable[[], None]

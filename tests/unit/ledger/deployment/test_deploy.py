@@ -40,7 +40,7 @@ from cyxnode.protocol.contract.accounts import Config, Waits
 from cyxnode.protocol.errors import ChainRejected, LocalError
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.units import MicroCyx, NodeId
-from ledger_world import SOL, START_S, lamports_of, make_cluster, wallet
+from support.chain.ledger_world import SOL, START_S, lamports_of, make_cluster, wallet
 
 PAYER, PROGRAM = wallet("payer"), wallet("program")
 ELF = program_elf()

@@ -16,7 +16,7 @@ from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import MicroCyx
-from ledger_world import founded
+from support.chain.ledger_world import founded
 
 PROGRAM = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
 

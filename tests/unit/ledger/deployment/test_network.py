@@ -18,8 +18,8 @@ from cyxnode.ledger.runtime.addresses import TOKEN_PROGRAM
 from cyxnode.ledger.runtime.token import MINT_BYTES, create_mint, read_mint
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainUnreachable, LocalError
-from endpoint_world import connect, public_chain
-from ledger_world import CYX, SOL, lamports_of, make_cluster, wallet
+from support.chain.endpoint_world import connect, public_chain
+from support.chain.ledger_world import CYX, SOL, lamports_of, make_cluster, wallet
 
 PAYER, PROGRAM = wallet("payer"), wallet("program")
 PLAN = DeploymentPlan(

@@ -19,7 +19,7 @@ from cyxnode.ledger.server.http import answer
 from cyxnode.ledger.server.methods import RpcMethods
 from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.errors import LocalError
-from ledger_world import CYX, SOL, START_S, make_cluster, wallet
+from support.chain.ledger_world import CYX, SOL, START_S, make_cluster, wallet
 
 DEFAULTS = "notice=10m judging=30m check-in=1h place-kept=3d"
 

@@ -12,8 +12,8 @@ from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.wallet.faucet import request_airdrop, request_tokens
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError
-from endpoint_world import connect, public_chain
-from ledger_world import CYX, SOL, founded, lamports_of, make_cluster, wallet
+from support.chain.endpoint_world import connect, public_chain
+from support.chain.ledger_world import CYX, SOL, founded, lamports_of, make_cluster, wallet
 
 PAYER = wallet("payer").pubkey()
 

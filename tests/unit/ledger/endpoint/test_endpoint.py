@@ -24,7 +24,7 @@ from cyxnode.ledger.runtime.sysvars import find_slot_hash, read_clock
 from cyxnode.ledger.server.subscriptions import Subscriber
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
-from ledger_world import SOL, founded, lamports_of, make_cluster, payment, wallet
+from support.chain.ledger_world import SOL, founded, lamports_of, make_cluster, payment, wallet
 
 ALICE, BOB = wallet("alice"), wallet("bob")
 PROCESSED, CONFIRMED, FINALIZED = ({"commitment": level} for level in ("processed", "confirmed", "finalized"))

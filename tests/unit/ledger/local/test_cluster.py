@@ -21,7 +21,7 @@ from cyxnode.ledger.runtime.addresses import CLOCK_SYSVAR, SLOT_HASHES_SYSVAR
 from cyxnode.ledger.runtime.sysvars import find_slot_hash
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import SLOT_HASHES_MAX
-from ledger_world import SOL, START_S, lamports_of, make_cluster, payment, wallet
+from support.chain.ledger_world import SOL, START_S, lamports_of, make_cluster, payment, wallet
 
 ALICE, BOB = wallet("alice").pubkey(), wallet("bob").pubkey()
 

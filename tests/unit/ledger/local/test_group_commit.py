@@ -13,7 +13,7 @@ from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.local.group_commit import GroupCommit
 from cyxnode.ledger.local.store import Batch, ChainStore
 from cyxnode.protocol.errors import LocalError
-from ledger_world import SOL, lamports_of, make_cluster, payment, wallet
+from support.chain.ledger_world import SOL, lamports_of, make_cluster, payment, wallet
 
 ALICE = wallet("alice").pubkey()
 

@@ -21,15 +21,15 @@ from cyxnode.ledger.local.store import ChainStore
 from cyxnode.ledger.runtime.addresses import CLOCK_SYSVAR, SLOT_HASHES_SYSVAR
 from cyxnode.ledger.runtime.sysvars import find_slot_hash, read_clock
 from cyxnode.protocol.errors import LocalError
-from databases import without_plyvel
-from ledger_world import SOL, START_S, lamports_of, make_cluster, payment, wallet
+from support.chain.ledger_world import SOL, START_S, lamports_of, make_cluster, payment, wallet
+from support.harness.databases import without_plyvel
 
 ALICE = wallet("alice").pubkey()
 
 SPENDER = """
 import sys
 from pathlib import Path
-from ledger_world import *
+from support.chain.ledger_world import *
 cluster = make_cluster(Path(sys.argv[1]))
 alice = wallet("alice").pubkey()
 for number in range(1, 10_000):

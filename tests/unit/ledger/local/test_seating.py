@@ -13,8 +13,8 @@ from cyxnode.ledger.runtime.addresses import local_keypair
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.server.http import open_rpc_listeners
 from cyxnode.protocol.contract.instructions import Claim
-from ledger_town import BUYER, Town
-from ledger_world import make_cluster
+from support.chain.ledger_town import BUYER, Town
+from support.chain.ledger_world import make_cluster
 
 
 async def test_claims_are_seated_when_the_next_slot_begins_although_one_has_no_jurors():

@@ -35,9 +35,9 @@ from cyxnode.protocol.contract.instructions import CheckIn, Deposit, Stake
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainRejected, LocalError
 from cyxnode.protocol.pool_ids import pool_id
-from invite_world import served
-from ledger_world import CYX, SOL
-from patience import HANG_S
+from support.chain.ledger_world import CYX, SOL
+from support.harness.patience import HANG_S
+from support.network.invite_world import served
 
 TOKEN = "0123456789abcdef"
 CALLERS = {TOKEN: UNENROLLED, "ann": "ann", "ben": "ben", "invite": INVITEE}

@@ -7,7 +7,7 @@ from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.ledger.private.quotas import FaucetQuota, MemberLimits
 from cyxnode.protocol.callers import address_group
 from cyxnode.protocol.errors import Refusal
-from ledger_world import CYX, SOL
+from support.chain.ledger_world import CYX, SOL
 
 DAY_S = 86_400
 FORMER = MemberLimits(faucet_per_key=500 * CYX, faucet_per_home=1_000 * CYX, faucet_per_day=5_000 * CYX)

@@ -17,7 +17,7 @@ from cyxnode.protocol.evidence.verification import FailedClaim
 from cyxnode.protocol.units import base58
 from fuzz import sample_receipt
 from fuzz.sample_receipt import JURORS, KEY, WORKER, awarded, receipt
-from ledger_world import CYX, SOL, founded, make_cluster, open_ledger, payment, wallet
+from support.chain.ledger_world import CYX, SOL, founded, make_cluster, open_ledger, payment, wallet
 
 
 class Chain:

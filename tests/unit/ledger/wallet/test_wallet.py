@@ -21,7 +21,7 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainRejected, LocalError
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.units import base58, parse_id
-from ledger_world import SOL, make_cluster, wallet
+from support.chain.ledger_world import SOL, make_cluster, wallet
 
 ALICE, BOB = KeyPair(bytes([7] * 32)), bytes(wallet("bob").pubkey())
 PROGRAM, MINT = Pubkey.from_bytes(LOCAL_PROGRAM_ID), Pubkey.from_bytes(LOCAL_MINT)

@@ -23,8 +23,8 @@ from cyxnode.protocol.contract.accounts import NO_DIGEST, Config, Contract, Wait
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.units import Lamports, MicroCyx, NodeId, base58
-from ledger_town import TERMS
-from ledger_world import CYX, SOL, make_cluster, payment, wallet
+from support.chain.ledger_town import TERMS
+from support.chain.ledger_world import CYX, SOL, make_cluster, payment, wallet
 
 ALICE = wallet("alice").pubkey()
 PROGRAM, MINT = bytes([1] * 32), bytes([2] * 32)

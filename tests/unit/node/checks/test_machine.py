@@ -20,7 +20,7 @@ from cyxnode.node.checks.checkup import Check, CheckResult, Level, in_thread, ru
 from cyxnode.node.checks.limits import DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainUnreachable, LocalError
-from databases import needs_plyvel
+from support.harness.databases import needs_plyvel
 
 OK, WARNING, FAILURE = Level.OK, Level.WARNING, Level.FAILURE
 

@@ -26,8 +26,8 @@ from cyxnode.protocol.units import Lamports, MicroCyx, NodeId
 from cyxnode.scheduler.worker.bidding import offers
 from cyxnode.simulation.world.clock import VirtualClock
 from cyxnode.simulation.world.world import World, open_world
-from ledger_world import SOL
-from node_world import PLAN, POOL, add_nodes
+from support.chain.ledger_world import SOL
+from support.market.node_world import PLAN, POOL, add_nodes
 
 OK, WARNING, FAILURE = Level.OK, Level.WARNING, Level.FAILURE
 pytestmark = pytest.mark.slow

@@ -17,7 +17,7 @@ from cyxnode.node.hardware import throughput
 from cyxnode.node.hardware.comparison import compare_with_cpu, judge_steps
 from cyxnode.node.hardware.models import MODELS, USUAL_MODELS, fixed_order
 from cyxnode.protocol.precision import PRECISIONS
-from training_orders import CPU
+from support.training.training_orders import CPU
 
 A100_FLOP_PER_S, LAUNCH_S = 312e12, 10e-6  # at its peak in bf16
 

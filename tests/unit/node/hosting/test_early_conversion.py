@@ -11,12 +11,12 @@ from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.limits import hosting as limits
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.scheduler.worker.bidding.leases import Lease
-from data_world import LATER_MS
-from gguf_families import saved_family
-from hosting_market import BARE, market
-from hub_server import COMMIT, serving
-from patience import HANG_S, until
-from random_adapters import save_adapter
+from support.harness.patience import HANG_S, until
+from support.hubs.hub_server import COMMIT, serving
+from support.market.data_world import LATER_MS
+from support.models.gguf_families import saved_family
+from support.models.random_adapters import save_adapter
+from support.serving.hosting_market import BARE, market
 
 pytestmark = pytest.mark.slow
 JOB = bytes(32)

@@ -21,13 +21,13 @@ from cyxnode.protocol.messages.hosting import (
     config_proof,
 )
 from cyxnode.protocol.pool_ids import model_pool
-from data_world import LATER_MS
-from gguf_families import saved_family
-from gguf_parts import split_gguf
-from hosting_market import BARE, market
-from hub_server import COMMIT, serving
-from patience import HANG_S, until
-from random_adapters import save_adapter
+from support.harness.patience import HANG_S, until
+from support.hubs.hub_server import COMMIT, serving
+from support.market.data_world import LATER_MS
+from support.models.gguf_families import saved_family
+from support.models.gguf_parts import split_gguf
+from support.models.random_adapters import save_adapter
+from support.serving.hosting_market import BARE, market
 
 torch = pytest.importorskip("torch")
 pytestmark = pytest.mark.slow

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from cyxnode.node.network.price import PriceProposal, propose_price
 from cyxnode.protocol.messages.presence import Capability
-from sample_messages import MESSAGES
+from support.network.sample_messages import MESSAGES
 
 SAMPLE = next(one for one in MESSAGES if isinstance(one, Capability))
 

@@ -27,8 +27,8 @@ from cyxnode.protocol.units import parse_id
 from cyxnode.scheduler.peers.known import KnownPeers
 from cyxnode.scheduler.peers.service import PresenceService
 from cyxnode.scheduler.wire.wire import Wire
-from invite_world import AUTHORITY, SAMPLE
-from transport_world import key, memory_world
+from support.network.invite_world import AUTHORITY, SAMPLE
+from support.network.transport_world import key, memory_world
 
 LAN = Interface("eth0", ("192.168.1.2", "fe80::1", "fd00::2"), has_default_route=True)
 TAILSCALE = Interface("tailscale0", ("100.101.102.103", "fd7a:115c:a1e0::1"))

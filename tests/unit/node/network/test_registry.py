@@ -24,8 +24,8 @@ from cyxnode.protocol.members.enrolment import EnrolRequest, ListChange
 from cyxnode.protocol.members.greeting import ENROL_PROTOCOL, vouch
 from cyxnode.protocol.members.member_list import Home, MemberList
 from cyxnode.protocol.units import base58
-from invite_world import SAMPLE, write_invite
-from transport_world import key, memory_world
+from support.network.invite_world import SAMPLE, write_invite
+from support.network.transport_world import key, memory_world
 
 CLUSTER = "https://cluster.example.org"
 CLOSE = ListChange(new_invite=False)

@@ -18,9 +18,9 @@ from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.order import encode_order
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.world.world import STAKE
-from laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
-from node_world import POOL, add_nodes, wish
-from talkers_world import WISH, talkers
+from support.market.laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
+from support.market.node_world import POOL, add_nodes, wish
+from support.market.talkers_world import WISH, talkers
 
 pytestmark = pytest.mark.slow
 STEPS = 600  # 30 s

@@ -6,7 +6,6 @@ import msgspec
 import pytest
 import trio
 
-from commands import assert_one_line, in_process
 from cyxnode.node.owner import eviction
 from cyxnode.node.owner.enforcer import RuleEnforcer
 from cyxnode.node.owner.eviction import EvictionAnswer, evict_by_prefix
@@ -18,9 +17,10 @@ from cyxnode.protocol.order import continued, encode_order
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.worker.awards.evictions import check_not_evicted
 from cyxnode.scheduler.worker.bidding.quoting import Unfit
-from deal_world import make_private, open_deals
-from node_world import wish
-from queue_world import shared_machine
+from support.market.deal_world import make_private, open_deals
+from support.market.node_world import wish
+from support.market.queue_world import shared_machine
+from support.processes.commands import assert_one_line, in_process
 
 pytestmark = pytest.mark.slow
 STEPS = 600  # 30 s

@@ -11,7 +11,6 @@ from zoneinfo import ZoneInfo
 import pynvml
 import pytest
 
-from commands import assert_one_line, in_process
 from cyxnode.executor.device.sensors import Sensors
 from cyxnode.executor.device.usage import Usage, family_memory_bytes
 from cyxnode.node.owner import rules
@@ -19,8 +18,9 @@ from cyxnode.node.owner.config import OwnerConfig
 from cyxnode.node.owner.hours import parse_hours
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.slots import DeviceSlot
-from fixed_slots import cpu_slot
-from option_parsing import parse_arguments
+from support.harness.option_parsing import parse_arguments
+from support.market.fixed_slots import cpu_slot
+from support.processes.commands import assert_one_line, in_process
 
 CPU = cpu_slot(1_000)
 GPUS = [DeviceSlot("cuda", ("cuda:0",), 1, 1, name=f"gpu{index}", gpu_id=f"GPU-{index}") for index in range(2)]

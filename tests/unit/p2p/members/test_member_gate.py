@@ -21,8 +21,8 @@ from cyxnode.protocol.members.member_list import Home
 from cyxnode.protocol.members.roster import Roster
 from cyxnode.protocol.messages.presence import PeersRequest
 from cyxnode.simulation.world.clock import SeededRandomness, VirtualClock
-from member_world import FOUNDER, GENESIS, MemberNetwork, ask, founder_roster, remove
-from transport_world import key, memory_world
+from support.network.member_world import FOUNDER, GENESIS, MemberNetwork, ask, founder_roster, remove
+from support.network.transport_world import key, memory_world
 
 TOPIC = "cyx/1/test"
 

@@ -15,7 +15,7 @@ from cyxnode.p2p.store.backends import BlobStorage, FolderStorage, MemoryStorage
 from cyxnode.p2p.store.store import BlobStore, file_store
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of, leaf_of
 from cyxnode.protocol.errors import LocalError, RemoteError
-from data_world import noise
+from support.market.data_world import noise
 
 QUOTA, LATER = 16 * CHUNK_BYTES, 10_000
 DATA = noise(3 * CHUNK_BYTES + 7)

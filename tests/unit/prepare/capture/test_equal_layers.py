@@ -16,7 +16,7 @@ from cyxnode.prepare.finetuning.objectives.sft import CausalLoss
 from cyxnode.prepare.finetuning.reference import add_reference
 from cyxnode.prepare.jobs.capturing import capture_training
 from cyxnode.prepare.jobs.recipe import Recipe
-from tiny_families import TEXT, tiny_adapted, tiny_config
+from support.models.tiny_families import TEXT, tiny_adapted, tiny_config
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*(tie_word_embeddings|fan_in_fan_out)")]
 TOKENS = torch.arange(3, 19)[None]

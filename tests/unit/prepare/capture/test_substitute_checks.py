@@ -16,7 +16,7 @@ from cyxnode.prepare.jobs.hub_model import shapes_only
 from cyxnode.prepare.jobs.job import Job, prepare
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
-from tiny_families import tiny_config
+from support.models.tiny_families import tiny_config
 
 
 def without_weights(config):

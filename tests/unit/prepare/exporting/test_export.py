@@ -8,16 +8,16 @@ import torch
 import trio
 
 import cyxnode
-from byte_gguf import serving
-from chat_template_comparison import reads
-from commands import assert_one_line, in_process
 from cyxnode.executor.serving.models.kinds.llama import draft_gguf
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
-from random_adapters import TOKENS, save_adapter
-from small_model import loaded_gguf, logits_of
-from tiny_model import TEMPLATE, save_tiny_model
+from support.models.byte_gguf import serving
+from support.models.random_adapters import TOKENS, save_adapter
+from support.models.small_model import loaded_gguf, logits_of
+from support.models.tiny_model import TEMPLATE, save_tiny_model
+from support.processes.commands import assert_one_line, in_process
+from support.serving.chat_template_comparison import reads
 
 peft = pytest.importorskip("peft", reason="needs the extra finetune")
 transformers = pytest.importorskip("transformers")
@@ -68,7 +68,7 @@ def test_a_merged_model_has_the_logits_of_peft(base, tmp_path, settings):
 
 @pytest.mark.parametrize("kind", ["gemma3", "gemma4", "gpt2", "mistral3", "qwen3_5", "qwen3_moe"])
 def test_models_whose_stored_names_differ_are_merged(base, tmp_path, kind):
-    from tiny_families import MULTIMODAL, tiny_config
+    from support.models.tiny_families import MULTIMODAL, tiny_config
 
     auto = transformers.AutoModelForImageTextToText if kind in MULTIMODAL else transformers.AutoModelForCausalLM
     auto.from_config(tiny_config(kind)).save_pretrained(tmp_path / "base")

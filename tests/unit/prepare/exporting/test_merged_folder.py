@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 from safetensors.torch import load_file, save_file
 
 import cyxnode
-from chat_tokenizers import tokenizer_of
-from random_adapters import TOKENS, save_adapter
-from tiny_model import TEMPLATE, save_tiny_model
+from support.models.chat_tokenizers import tokenizer_of
+from support.models.random_adapters import TOKENS, save_adapter
+from support.models.tiny_model import TEMPLATE, save_tiny_model
 
 transformers = pytest.importorskip("transformers", reason="needs the extra finetune")
-tiny_config = pytest.importorskip("tiny_families", reason="needs the extra finetune").tiny_config
+tiny_config = pytest.importorskip("support.models.tiny_families", reason="needs the extra finetune").tiny_config
 pytestmark = pytest.mark.slow
 load = transformers.AutoModelForCausalLM.from_pretrained
 load_tokenizer = transformers.AutoTokenizer.from_pretrained

@@ -4,7 +4,7 @@ import pytest
 import torch
 
 import cyxnode
-from small_model import REPOSITORY, small_gguf
+from support.models.small_model import REPOSITORY, small_gguf
 
 peft = pytest.importorskip("peft", reason="needs the extra finetune")
 transformers = pytest.importorskip("transformers")

@@ -7,10 +7,10 @@ import torch
 from safetensors.torch import load_file
 
 import cyxnode
-from commands import in_process
 from cyxnode.protocol.errors import LocalError
-from random_adapters import save_adapter
-from tiny_model import save_tiny_model
+from support.models.random_adapters import save_adapter
+from support.models.tiny_model import save_tiny_model
+from support.processes.commands import in_process
 
 transformers = pytest.importorskip("transformers", reason="needs the extra finetune")
 gguf = pytest.importorskip("gguf", reason="needs the extra llama")

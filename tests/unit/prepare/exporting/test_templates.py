@@ -2,10 +2,10 @@
 
 import pytest
 
-from chat_tokenizers import TEMPLATES, assistant, tokenizer_of, tokenizer_with, user
 from cyxnode.protocol.inference import Turn
-from tiny_model import TEMPLATE
-from unusual_templates import OWN_TEMPLATES
+from support.models.chat_tokenizers import TEMPLATES, assistant, tokenizer_of, tokenizer_with, user
+from support.models.tiny_model import TEMPLATE
+from support.models.unusual_templates import OWN_TEMPLATES
 
 pytest.importorskip("transformers", reason="needs the extra finetune")
 pytest.importorskip("gguf", reason="needs the extra llama")

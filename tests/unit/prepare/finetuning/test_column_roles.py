@@ -14,7 +14,7 @@ from cyxnode.prepare.readers.chats import tokenizer_of
 from cyxnode.prepare.readers.role_guesses import guess_roles
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
-from tiny_model import save_tiny_model
+from support.models.tiny_model import save_tiny_model
 
 pytestmark = pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning")
 CHAT = [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Ho"}]

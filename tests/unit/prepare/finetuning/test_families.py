@@ -17,12 +17,12 @@ from cyxnode.prepare.jobs.job import Job, load_named, prepare
 from cyxnode.prepare.jobs.order import request_of
 from cyxnode.prepare.jobs.recipe import Recipe
 from cyxnode.prepare.spec import FinetuneSpec
-from hub_server import serving, use_hub
-from training_orders import CPU, finished, result_of
-from verified_steps import is_right, train_and_judge
+from support.hubs.hub_server import serving, use_hub
+from support.training.training_orders import CPU, finished, result_of
+from support.training.verified_steps import is_right, train_and_judge
 
 peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
-from model_families import FAMILIES, save_family  # noqa: E402
+from support.models.model_families import FAMILIES, save_family  # noqa: E402
 
 pytestmark = pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
 LAYERS_MAX = 64  # of Qwen 3 32B

@@ -3,7 +3,7 @@
 import pytest
 
 from cyxnode.prepare.spec import FinetuneSpec
-from tiny_model import save_tiny_model
+from support.models.tiny_model import save_tiny_model
 
 pytest.importorskip("peft")
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.torch.jit.script_method")]

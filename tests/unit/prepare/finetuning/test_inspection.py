@@ -13,7 +13,7 @@ from cyxnode.prepare.finetuning import inspection
 from cyxnode.prepare.readers.chats import chat_tokens
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
-from tiny_model import conversations, save_tiny_model
+from support.models.tiny_model import conversations, save_tiny_model
 
 pytestmark = pytest.mark.slow
 ROWS = pd.DataFrame({"prompt": ["Say a", "Say more", "Why?"], "completion": ["apple", "much more", "So."]})

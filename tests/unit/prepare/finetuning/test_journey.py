@@ -19,14 +19,14 @@ from cyxnode.executor.steps.validation import evaluate
 from cyxnode.prepare.jobs.job import load_named, prepare
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.limits import hosting as limits
-from hosting_market import market
-from hub_server import serving, use_hub
-from patience import HANG_S
-from published_models import PUBLISHED, load_published, save_published, torch, transformers
-from random_adapters import TOKENS, save_adapter
-from small_model import loaded_gguf
-from training_orders import CPU, result_of
-from verified_steps import is_right, train_and_judge
+from support.harness.patience import HANG_S
+from support.hubs.hub_server import serving, use_hub
+from support.models.published_models import PUBLISHED, load_published, save_published, torch, transformers
+from support.models.random_adapters import TOKENS, save_adapter
+from support.models.small_model import loaded_gguf
+from support.serving.hosting_market import market
+from support.training.training_orders import CPU, result_of
+from support.training.verified_steps import is_right, train_and_judge
 
 peft = pytest.importorskip("peft")
 lora_job = pytest.importorskip("cyxnode.prepare.finetuning.lora").lora_job

@@ -11,16 +11,16 @@ import pytest
 import torch
 
 import cyxnode
-from commands import assert_one_line, in_process
 from cyxnode.client.requester.adapter import WEIGHTS, AdapterPlan, export_adapter
 from cyxnode.common.hints import extra_command
 from cyxnode.executor.steps.order import check_order
 from cyxnode.prepare.jobs.job import load_named, prepare
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
-from hub_server import COMMIT, serving, use_hub
-from tiny_model import conversations, save_tiny_model
-from training_orders import finished
+from support.hubs.hub_server import COMMIT, serving, use_hub
+from support.models.tiny_model import conversations, save_tiny_model
+from support.processes.commands import assert_one_line, in_process
+from support.training.training_orders import finished
 
 peft = pytest.importorskip("peft")
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]

@@ -24,7 +24,7 @@ from cyxnode.prepare.jobs.fitting import tensors_of
 from cyxnode.prepare.jobs.job import Job, prepare
 from cyxnode.prepare.jobs.recipe import Recipe
 from cyxnode.protocol.errors import LocalError
-from tiny_families import tiny_adapted, tiny_config
+from support.models.tiny_families import tiny_adapted, tiny_config
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*(tie_word_embeddings|fan_in_fan_out)")]
 LENGTHS = [13, 4, 21, 9]

@@ -11,8 +11,6 @@ pytest.importorskip("peft")
 import peft
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
-from chat_tokenizers import assistant, tokenizer_of, tokenizer_with, user
-from commands import in_process
 from cyxnode.client.requester.adapter import AdapterPlan, export_adapter
 from cyxnode.executor.device.gradients import count_active, gradients_of
 from cyxnode.executor.program import peak
@@ -29,10 +27,12 @@ from cyxnode.prepare.jobs.job import load_named, prepare
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.dead_steps import dead_step
 from cyxnode.protocol.errors import LocalError
-from hub_server import COMMIT, serving, use_hub
-from tiny_families import tiny_config
-from tiny_model import save_tiny_model
-from training_orders import CPU, finished, result_of
+from support.hubs.hub_server import COMMIT, serving, use_hub
+from support.models.chat_tokenizers import assistant, tokenizer_of, tokenizer_with, user
+from support.models.tiny_families import tiny_config
+from support.models.tiny_model import save_tiny_model
+from support.processes.commands import in_process
+from support.training.training_orders import CPU, finished, result_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
 pytestmark += [pytest.mark.filterwarnings("ignore:.torch.jit.script_method")]  # bitsandbytes, when PEFT imports it

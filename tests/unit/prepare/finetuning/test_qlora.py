@@ -20,9 +20,9 @@ from cyxnode.prepare.jobs.job import load_named, prepare
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.ports.machine import BlobFile
-from hub_server import serving, use_hub
-from tiny_model import conversations, save_tiny_model
-from training_orders import CPU, finished, result_of
+from support.hubs.hub_server import serving, use_hub
+from support.models.tiny_model import conversations, save_tiny_model
+from support.training.training_orders import CPU, finished, result_of
 
 peft = pytest.importorskip("peft")
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]

@@ -17,12 +17,12 @@ from cyxnode.executor.steps.validation import evaluate
 from cyxnode.prepare.jobs.job import load_named, prepare
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
-from gguf_families import saved_family
-from hub_server import serving, use_hub
-from published_models import load_published, save_published, torch
-from quantized_models import load_dequantized, load_file, quantize_folder, quantize_tensor, save_file
-from training_orders import CPU, result_of
-from verified_steps import is_right, train_and_judge
+from support.hubs.hub_server import serving, use_hub
+from support.models.gguf_families import saved_family
+from support.models.published_models import load_published, save_published, torch
+from support.models.quantized_models import load_dequantized, load_file, quantize_folder, quantize_tensor, save_file
+from support.training.training_orders import CPU, result_of
+from support.training.verified_steps import is_right, train_and_judge
 
 peft = pytest.importorskip("peft")
 pytest.importorskip("bitsandbytes")

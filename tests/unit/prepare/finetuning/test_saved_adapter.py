@@ -13,8 +13,6 @@ from hypothesis import strategies as st
 from safetensors.torch import save
 from transformers import AutoModelForCausalLM, AutoTokenizer, GenerationConfig, pipeline
 
-from chat_tokenizers import assistant, tokenizer_of, user
-from commands import assert_one_line, in_process
 from cyxnode.client.requester.adapter import AdapterPlan, export_adapter, export_checkpoint, plan_of_folder
 from cyxnode.client.requester.packed import read_packed
 from cyxnode.client.requester.packed_adapter import write_packed_adapter
@@ -24,8 +22,10 @@ from cyxnode.prepare.finetuning.adapter_files import SOURCE_KEY, adapter_files
 from cyxnode.prepare.finetuning.lora import lora_job
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
-from tiny_model import TEMPLATE, conversations, save_tiny_model
-from training_orders import finished
+from support.models.chat_tokenizers import assistant, tokenizer_of, user
+from support.models.tiny_model import TEMPLATE, conversations, save_tiny_model
+from support.processes.commands import assert_one_line, in_process
+from support.training.training_orders import finished
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.torch.jit.script_method")]
 CHAT = [user("Tide?"), assistant("High.")]

@@ -5,7 +5,7 @@ import torch
 
 from cyxnode.prepare.datasets.notes import DataWarning
 from cyxnode.prepare.jobs.data import training_data
-from data_jobs import job_of, prepared
+from support.training.data_jobs import job_of, prepared
 
 datasets = pytest.importorskip("datasets")
 pandas = pytest.importorskip("pandas")

@@ -29,7 +29,7 @@ from cyxnode.prepare.readers.load import ReadOptions, pieces
 from cyxnode.prepare.request import training_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.terms import JobTerms
-from data_jobs import job_of, node_result, prepared
+from support.training.data_jobs import job_of, node_result, prepared
 
 TREES = pandas.DataFrame(
     {

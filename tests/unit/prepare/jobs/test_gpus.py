@@ -14,9 +14,9 @@ from cyxnode.executor.steps.order import check_order
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.jobs.job_file import read_job
 from cyxnode.protocol.errors import LocalError
-from data_jobs import job_from_settings
-from judged_orders import claim_of, drive, shown_by, train
-from training_orders import CPU, finished
+from support.training.data_jobs import job_from_settings
+from support.training.judged_orders import claim_of, drive, shown_by, train
+from support.training.training_orders import CPU, finished
 
 GENERATOR = torch.Generator().manual_seed(0)
 X, Y = torch.randn(59, 5, generator=GENERATOR), torch.randint(0, 3, (59,), generator=GENERATOR)

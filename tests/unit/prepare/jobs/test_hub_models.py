@@ -13,7 +13,6 @@ from safetensors.torch import load_file, save_file
 from torch import nn
 
 import cyxnode
-from commands import in_process
 from cyxnode.client.requester.packed import read_packed, write_packed
 from cyxnode.client.requester.result import Result
 from cyxnode.client.runs.driver import needs_upload
@@ -28,8 +27,9 @@ from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.hub import access_key
 from cyxnode.protocol.order import encode_order
-from hub_server import COMMIT, serving
-from training_orders import CPU, finished
+from support.hubs.hub_server import COMMIT, serving
+from support.processes.commands import in_process
+from support.training.training_orders import CPU, finished
 
 constants = pytest.importorskip("huggingface_hub.constants")
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]

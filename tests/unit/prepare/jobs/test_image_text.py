@@ -7,16 +7,16 @@ from safetensors.torch import load
 from torch.utils.data import DataLoader
 from transformers import AutoConfig, AutoModelForImageTextToText
 
-from chat_tokenizers import assistant, user
 from cyxnode.executor.judging.rule import can_be_judged
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.protocol.errors import LocalError
-from data_jobs import job_from_settings
-from judged_orders import drive
-from trainer_jobs import ARGUMENTS, assert_trains_like_local, tokenizer
-from training_orders import CPU, finished
+from support.models.chat_tokenizers import assistant, user
+from support.training.data_jobs import job_from_settings
+from support.training.judged_orders import drive
+from support.training.trainer_jobs import ARGUMENTS, assert_trains_like_local, tokenizer
+from support.training.training_orders import CPU, finished
 
 IMAGE_TOKEN = 99
 LAYER = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}

@@ -13,11 +13,11 @@ from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.prepare.capture.placeholders import Placeholder, read_values
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.protocol.errors import LocalError
-from data_jobs import job_from_settings
-from hub_server import COMMIT, serving, use_hub
+from support.hubs.hub_server import COMMIT, serving, use_hub
+from support.training.data_jobs import job_from_settings
 
 peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
-from model_families import FAMILIES, TEXT  # noqa: E402
+from support.models.model_families import FAMILIES, TEXT  # noqa: E402
 
 pytestmark = pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
 SMALL = TEXT | {"num_hidden_layers": 1}

@@ -22,7 +22,7 @@ from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.readers import epochs as epochs_module
 from cyxnode.prepare.readers.load import load
 from cyxnode.protocol.errors import LocalError
-from data_jobs import job_of, node_batches, node_result, plain_loop, prepared
+from support.training.data_jobs import job_of, node_batches, node_result, plain_loop, prepared
 
 ROWS = 22
 

@@ -25,9 +25,9 @@ from cyxnode.prepare.jobs.module import load_weights
 from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
-from data_jobs import job_from_settings
-from judged_orders import claim_of, drive, shown_by, train
-from training_orders import CPU, finished
+from support.training.data_jobs import job_from_settings
+from support.training.judged_orders import claim_of, drive, shown_by, train
+from support.training.training_orders import CPU, finished
 
 SOURCE = torch.Generator().manual_seed(1)
 X, Y = torch.randn(24, 4, generator=SOURCE), torch.arange(24) % 3

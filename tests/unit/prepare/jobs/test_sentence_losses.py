@@ -5,8 +5,15 @@ import pytest
 
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.protocol.errors import LocalError
-from data_jobs import job_from_settings, node_result
-from trainer_jobs import ARGUMENTS, assert_trains_like_local, bert_model, parameters_of, tokenizer, update_error
+from support.training.data_jobs import job_from_settings, node_result
+from support.training.trainer_jobs import (
+    ARGUMENTS,
+    assert_trains_like_local,
+    bert_model,
+    parameters_of,
+    tokenizer,
+    update_error,
+)
 
 pytestmark = pytest.mark.long
 # The columns are not in alphabetical order, and the loss is not symmetric.

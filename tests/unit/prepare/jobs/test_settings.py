@@ -12,7 +12,7 @@ from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.jobs.job_file import read_job
 from cyxnode.prepare.jobs.settings import JOB_NAMES, RECIPE_NAMES
 from cyxnode.protocol.errors import LocalError
-from data_jobs import job_from_settings
+from support.training.data_jobs import job_from_settings
 
 HEAD = "import torch, cyxnode\nfrom torch import nn, optim\nmodel, data = nn.Linear(4, 1), None\n"
 SGD = "optimizer = optim.SGD(model.parameters(), lr=LR / 2)"

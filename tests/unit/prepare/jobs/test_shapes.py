@@ -13,7 +13,7 @@ from torch.utils.data import DataLoader
 
 from cyxnode.executor.data.plan import plan_of
 from cyxnode.prepare.readers.padding import PADDED_SHAPES, enclosing_shape, padded_shapes
-from data_jobs import node_result, plain_loop, prepared
+from support.training.data_jobs import node_result, plain_loop, prepared
 
 PAD = 9
 EXAMPLES = [(torch.arange(length) % PAD, length % 2) for length in range(1, 31)]

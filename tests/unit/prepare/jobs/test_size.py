@@ -20,8 +20,8 @@ from cyxnode.prepare.request import training_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.terms import JobTerms
-from small_programs import graph, line_document, node, packed, value
-from training_orders import finished
+from support.training.small_programs import graph, line_document, node, packed, value
+from support.training.training_orders import finished
 
 
 def needed_mb(module: nn.Module, rows: int = 8, requested_mb: int = 1) -> int:

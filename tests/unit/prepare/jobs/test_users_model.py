@@ -17,8 +17,8 @@ from cyxnode.prepare.jobs.job_file import read_job, read_trained_job
 from cyxnode.prepare.jobs.predictions import read_predictions
 from cyxnode.prepare.request import read_training
 from cyxnode.protocol.errors import LocalError
-from data_jobs import job_from_settings
-from training_orders import finished
+from support.training.data_jobs import job_from_settings
+from support.training.training_orders import finished
 
 X, Y = torch.linspace(-1, 1, 32).reshape(8, 4).sin(), torch.arange(8) % 2
 

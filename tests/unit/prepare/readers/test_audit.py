@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from chat_tokenizers import TEMPLATES, assistant, tokenizer_of, tokenizer_with, tokens_and_notes, user
 from cyxnode.prepare.readers.chat_examples import supervised_examples
 from cyxnode.prepare.readers.chats import chat_tokens
 from cyxnode.protocol.errors import LocalError
+from support.models.chat_tokenizers import TEMPLATES, assistant, tokenizer_of, tokenizer_with, tokens_and_notes, user
 
 transformers = pytest.importorskip("transformers")
 tokenizers = pytest.importorskip("tokenizers")

@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from chat_tokenizers import assistant, tokenizer_with, trained_texts, user
 from cyxnode.prepare.readers.chat_forms import ConversationError, parse_conversation
 from cyxnode.prepare.readers.chat_template import ChatEncoder
 from cyxnode.prepare.readers.chats import chat_pieces
 from cyxnode.prepare.readers.prompting import with_defaults
 from cyxnode.protocol.errors import LocalError
+from support.models.chat_tokenizers import assistant, tokenizer_with, trained_texts, user
 
 pytest.importorskip("transformers")
 

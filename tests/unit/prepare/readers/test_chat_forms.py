@@ -5,10 +5,10 @@ import json
 
 import pytest
 
-from chat_tokenizers import assistant, tokenizer_of, trained_texts, user
 from cyxnode.prepare.datasets.notes import DataWarning
 from cyxnode.prepare.readers.load import load
 from cyxnode.protocol.errors import LocalError
+from support.models.chat_tokenizers import assistant, tokenizer_of, trained_texts, user
 
 datasets = pytest.importorskip("datasets")
 pytest.importorskip("transformers")

@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from chat_tokenizers import assistant, tokenizer_of, tokenizer_with, trained_texts, user
 from cyxnode.prepare.datasets.notes import DataWarning
 from cyxnode.prepare.readers.chats import chat_pieces
 from cyxnode.prepare.readers.load import load
 from cyxnode.protocol.errors import LocalError
+from support.models.chat_tokenizers import assistant, tokenizer_of, tokenizer_with, trained_texts, user
 
 pytest.importorskip("transformers")
 

@@ -5,9 +5,9 @@ import warnings
 
 import pytest
 
-from chat_tokenizers import assistant, tokenizer_of, tokenizer_with, trained_texts, user
 from cyxnode.prepare.readers.chats import chat_pieces
 from cyxnode.protocol.errors import LocalError
+from support.models.chat_tokenizers import assistant, tokenizer_of, tokenizer_with, trained_texts, user
 
 pytest.importorskip("transformers")
 

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from chat_tokenizers import assistant, tokenizer_of, user
 from cyxnode.prepare.readers.chats import chat_tokens
 from cyxnode.prepare.readers.prefix_tokens import PrefixTokenizer
+from support.models.chat_tokenizers import assistant, tokenizer_of, user
 
 transformers = pytest.importorskip("transformers")
 tokenizers = pytest.importorskip("tokenizers")

@@ -7,14 +7,14 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from chat_tokenizers import tokenizer_of, tokens_and_notes
 from cyxnode.cli.data.data import data as data_command
 from cyxnode.prepare.readers import compression, hub_datasets, text_records
 from cyxnode.prepare.readers.chats import chat_tokens
 from cyxnode.prepare.readers.load import load
 from cyxnode.prepare.readers.sources import is_hub_dataset, source_hash, source_name
 from cyxnode.protocol.errors import LocalError
-from dataset_hub import COMMIT, serving_datasets
+from support.hubs.dataset_hub import COMMIT, serving_datasets
+from support.models.chat_tokenizers import tokenizer_of, tokens_and_notes
 
 datasets = pytest.importorskip("datasets")
 pytest.importorskip("transformers")

@@ -11,7 +11,7 @@ from cyxnode.cli.submit import finetune
 from cyxnode.prepare.spec import FinetuneSpec, GraphSpec
 from cyxnode.prepare.spec.command import command_of
 from cyxnode.prepare.spec.graph_request import read_request
-from setting_examples import EXAMPLES, context_of
+from support.harness.setting_examples import EXAMPLES, context_of
 
 SETTINGS = {name: setting for name, setting in FinetuneSpec.settings().items() if not setting.is_local}
 TEXTS = (

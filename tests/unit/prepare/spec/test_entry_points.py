@@ -9,7 +9,6 @@ from unittest.mock import patch
 import pytest
 
 import cyxnode
-from commands import in_process
 from cyxnode.client.training.train import TrainOptions
 from cyxnode.executor.optimizers.registry import OPTIMIZERS
 from cyxnode.gateway.tuning.translation import spec_of_request
@@ -19,7 +18,8 @@ from cyxnode.prepare.jobs.metrics import DATASET_METRICS, METRICS, PERPLEXITY
 from cyxnode.prepare.spec import FinetuneSpec, GraphSpec, TrainSpec
 from cyxnode.prepare.spec.aliases import TRANSLATED
 from cyxnode.prepare.spec.graph_request import graph_spec
-from setting_examples import EXAMPLES, as_config, as_flags, context_of, examples
+from support.harness.setting_examples import EXAMPLES, as_config, as_flags, context_of, examples
+from support.processes.commands import in_process
 
 TRAINER_VALUES = {
     "optim": "sgd",

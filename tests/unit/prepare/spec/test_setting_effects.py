@@ -14,7 +14,6 @@ import torch
 from PIL import Image
 
 import cyxnode
-from commands import in_process
 from cyxnode.client.training.finetuning import Finetuning
 from cyxnode.gateway.tuning.translation import spec_of_request
 from cyxnode.prepare.finetuning.lora import lora_job
@@ -25,9 +24,10 @@ from cyxnode.prepare.request import capture_file
 from cyxnode.prepare.spec import FinetuneSpec, TrainSpec
 from cyxnode.prepare.spec.files import to_toml
 from cyxnode.protocol.errors import LocalError
-from hub_server import COMMIT, serving, use_hub
-from setting_examples import EXAMPLES, NODES, as_config, as_flags, context_of, examples
-from tiny_model import conversations, save_tiny_model
+from support.harness.setting_examples import EXAMPLES, NODES, as_config, as_flags, context_of, examples
+from support.hubs.hub_server import COMMIT, serving, use_hub
+from support.models.tiny_model import conversations, save_tiny_model
+from support.processes.commands import in_process
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
 MODEL = "import torch\ntorch.manual_seed(0)\nmodel = torch.nn.Linear(2, 2)\n"

@@ -16,7 +16,7 @@ from cyxnode.prepare.spec.aliases import UNSUPPORTED
 from cyxnode.prepare.spec.files import config_values, to_toml
 from cyxnode.prepare.spec.schema import json_schema
 from cyxnode.protocol.errors import LocalError
-from setting_examples import context_of, examples
+from support.harness.setting_examples import context_of, examples
 
 ODD_VALUES = [
     None,

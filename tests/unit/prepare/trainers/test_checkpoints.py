@@ -7,9 +7,9 @@ import gc
 import pytest
 import torch
 
-from chat_tokenizers import assistant, user
-from data_jobs import node_result
-from trainer_jobs import collate_audio, parameters_of, prepare_trainer, update_error
+from support.models.chat_tokenizers import assistant, user
+from support.training.data_jobs import node_result
+from support.training.trainer_jobs import collate_audio, parameters_of, prepare_trainer, update_error
 
 pytestmark = [pytest.mark.long, pytest.mark.soak]
 WORDS = "The old ferry leaves the harbour at dawn and comes back with fish , mail and a few tired visitors"

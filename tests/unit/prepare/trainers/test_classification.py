@@ -12,7 +12,7 @@ from transformers import EarlyStoppingCallback, Seq2SeqTrainingArguments, Traine
 from cyxnode.prepare.trainers import arguments
 from cyxnode.prepare.trainers.settings import trainer_settings
 from cyxnode.protocol.errors import LocalError
-from trainer_jobs import bert_model, bert_trainer, prepare_trainer, sft_trainer
+from support.training.trainer_jobs import bert_model, bert_trainer, prepare_trainer, sft_trainer
 
 BEST = {"eval_strategy": "epoch", "save_strategy": "epoch", "load_best_model_at_end": True}
 

@@ -8,7 +8,7 @@ from peft import LoraConfig, get_peft_model
 
 from cyxnode.prepare.trainers.settings import trainer_settings
 from cyxnode.protocol.errors import LocalError
-from trainer_jobs import assert_trains_like_local, dpo_trainer, language_model
+from support.training.trainer_jobs import assert_trains_like_local, dpo_trainer, language_model
 
 pytestmark = pytest.mark.slow
 

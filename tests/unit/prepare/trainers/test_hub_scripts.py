@@ -25,11 +25,11 @@ from cyxnode.prepare.trainers.interception import intercepting
 from cyxnode.prepare.trainers.settings import trainer_settings
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.log.phases import Outcome
-from hub_server import serving, use_hub
-from model_families import DELTA_NET
-from quantized_models import quantize_folder
-from trainer_jobs import language_model, prepare_trainer, sft_trainer
-from training_orders import CPU, finished
+from support.hubs.hub_server import serving, use_hub
+from support.models.model_families import DELTA_NET
+from support.models.quantized_models import quantize_folder
+from support.training.trainer_jobs import language_model, prepare_trainer, sft_trainer
+from support.training.training_orders import CPU, finished
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
 SCRIPT = """
@@ -38,7 +38,7 @@ from datasets import Dataset
 from peft import LoraConfig, prepare_model_for_kbit_training
 from transformers import AutoModelForCausalLM, BitsAndBytesConfig
 from trl import SFTTrainer
-from trainer_jobs import sft_trainer
+from support.training.trainer_jobs import sft_trainer
 
 model = AutoModelForCausalLM.from_pretrained("me/model", {loading})
 parts = dict(model=model, peft_config=LoraConfig(r=2, task_type="CAUSAL_LM"))

@@ -9,7 +9,7 @@ import torch
 from torch.nn import functional
 
 from cyxnode.prepare.readers.padding import PADDED_SHAPES
-from trainer_jobs import (
+from support.training.trainer_jobs import (
     ARGUMENTS,
     assert_trains_like_local,
     bert_model,

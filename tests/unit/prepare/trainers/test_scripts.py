@@ -9,7 +9,6 @@ import pytest
 import torch
 from safetensors.torch import save
 
-from commands import in_process
 from cyxnode.client.requester.result import Result
 from cyxnode.client.training.trainers import continue_script
 from cyxnode.prepare.jobs.job_file import read_job
@@ -17,12 +16,13 @@ from cyxnode.prepare.request import read_training
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.buyer.recorder import EarlyStopping
-from data_jobs import node_result
+from support.processes.commands import in_process
+from support.training.data_jobs import node_result
 
 SCRIPT = """
 from pathlib import Path
 from transformers import Trainer
-from trainer_jobs import bert_trainer
+from support.training.trainer_jobs import bert_trainer
 
 folder = Path(__file__).parent
 

@@ -8,8 +8,8 @@ from cyxnode.executor.judging.rule import can_be_judged
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.protocol.errors import LocalError
-from trainer_jobs import ARGUMENTS, language_model, prepare_trainer
-from training_orders import result_of
+from support.training.trainer_jobs import ARGUMENTS, language_model, prepare_trainer
+from support.training.training_orders import result_of
 
 pytestmark = pytest.mark.slow
 TOKENS = [5, 6, 7, 8, 5, 6, 7, 8]

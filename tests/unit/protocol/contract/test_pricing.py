@@ -18,7 +18,7 @@ from cyxnode.protocol.evidence.ranking import terms_of
 from cyxnode.protocol.limits import trade as limits
 from cyxnode.protocol.messages.trade import Announce, Bid
 from cyxnode.protocol.pool_ids import model_pool, pool_id
-from sample_messages import MESSAGES
+from support.network.sample_messages import MESSAGES
 
 ANNOUNCE, BID = (one for one in MESSAGES if isinstance(one, Announce | Bid))
 SIZE = JobSize(kind="train", pool=FLOAT32, units=1_000, work_mflop=0, state_mb=0, judged_mb=0)

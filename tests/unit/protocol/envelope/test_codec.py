@@ -14,7 +14,7 @@ from cyxnode.protocol.limits.shared import MAX_DEPTH, MAX_ITEMS
 from cyxnode.protocol.messages.conversation import Stop
 from cyxnode.protocol.messages.presence import Heartbeat, PeersAnswer, PeersRequest
 from cyxnode.protocol.messages.trade import Award, NoBid, Reason
-from sample_messages import JOB, MESSAGES, NOW_MS, run
+from support.network.sample_messages import JOB, MESSAGES, NOW_MS, run
 
 NO_BID = NoBid(job=JOB, reason=Reason.BUSY, hint="ab")
 KIB_64 = 64 * 1024

@@ -20,7 +20,7 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.messages.deal import AcceptAnswer, Cancel, ClaimFile, Looking
 from cyxnode.protocol.messages.fields import Message
-from sample_messages import GENESIS, INNER, JOB, KEY, MESSAGES, run
+from support.network.sample_messages import GENESIS, INNER, JOB, KEY, MESSAGES, run
 
 CANCEL = Cancel(job=JOB)
 SEALED = seal(KEY, GENESIS, CANCEL)

@@ -22,7 +22,7 @@ from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.messages.presence import Heartbeat
 from cyxnode.protocol.messages.trade import Announce
 from cyxnode.protocol.ports.transport import GossipVerdict
-from sample_messages import GENESIS, KEY, MESSAGES, NOW_MS
+from support.network.sample_messages import GENESIS, KEY, MESSAGES, NOW_MS
 
 OWN = next(message for message in MESSAGES if isinstance(message, Announce))
 BEAT = next(message for message in MESSAGES if isinstance(message, Heartbeat))

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from cyxnode.protocol.envelope.envelope import envelope_message
 from cyxnode.protocol.messages.presence import membership_digest
-from sample_messages import run
+from support.network.sample_messages import run
 
 VECTORS = Path(__file__).parents[3] / "vectors" / "hashing.json"
 

@@ -13,7 +13,7 @@ from cyxnode.protocol.messages.trade import Bid, Reason
 from cyxnode.scheduler.buyer.auction.bids import BidBook
 from cyxnode.scheduler.worker.bidding.quoting import Offer, quote
 from cyxnode.simulation.workloads import GPU_WORKLOADS
-from sale_world import announce, situation
+from support.market.sale_world import announce, situation
 
 JOB = bytes(32)
 SLOTS_PER_HOUR = 9_000

@@ -20,7 +20,7 @@ from cyxnode.protocol.evidence.receipt import NEWEST, load_receipt, open_receipt
 from cyxnode.protocol.messages.trade import Announce, Bid
 from cyxnode.protocol.pool_ids import inference_pool
 from fuzz.sample_receipt import JURORS, NETWORK, WORKER, awarded, receipt
-from sample_messages import GENESIS, KEY, MESSAGES
+from support.network.sample_messages import GENESIS, KEY, MESSAGES
 
 RULES = NEWEST.protocols[-1]
 MIRROR = "repeat the change in protocol/evidence/frozen/ for the version in development (docs/versions.md)"

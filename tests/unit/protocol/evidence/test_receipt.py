@@ -28,7 +28,7 @@ from cyxnode.protocol.order import PredictOrder, continued
 from cyxnode.protocol.tree import Tree
 from cyxnode.protocol.units import base58
 from fuzz.sample_receipt import JURORS, ORDER, WORKER, awarded, receipt
-from sample_messages import CID, KEY
+from support.network.sample_messages import CID, KEY
 
 STATE, OTHER_STATE = CID[:-1] + "b", CID[:-1] + "c"
 MORE_JURORS = [*JURORS, *(KeyPair(bytes([number]) * 32) for number in (8, 9))]

@@ -15,7 +15,7 @@ from cyxnode.protocol.evidence.frozen.receipt4 import _total_report
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.limits.deal import WORK_REPORT_MAX_BYTES
 from fuzz.sample_receipt import WORKER, awarded, receipt
-from sample_messages import CLAIM_FILE, GENESIS, KEY
+from support.network.sample_messages import CLAIM_FILE, GENESIS, KEY
 
 REPORT = codec.encode(
     WorkReport(compute_time_ms=1_500, final_metrics_micro={"loss": 250_000}, gpu_utilization_ppm=870_000)

@@ -13,8 +13,8 @@ from cyxnode.protocol.limits import members as limits
 from cyxnode.protocol.members.greeting import Greeting, decode_greeting, vouch
 from cyxnode.protocol.members.member_list import Home, MemberList, open_list, sign_list
 from cyxnode.protocol.members.roster import Roster
-from member_world import FOUNDER, GENESIS, HOME_KEYS, founder_roster, remove
-from transport_world import key
+from support.network.member_world import FOUNDER, GENESIS, HOME_KEYS, founder_roster, remove
+from support.network.transport_world import key
 
 NODE = key(1).node_id
 

@@ -18,7 +18,7 @@ from cyxnode.protocol.limits.shared import RESPONSE_MAX_BYTES
 from cyxnode.protocol.messages.deal import ClaimFile
 from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.ports.transport import GossipVerdict
-from protocol_vectors import (
+from support.network.protocol_vectors import (
     PRESENCE,
     all_recorded_vectors,
     current_vectors,
@@ -26,7 +26,7 @@ from protocol_vectors import (
     released_vectors,
     vectors_path,
 )
-from sample_messages import GENESIS, INNER, KEY, MESSAGES, NOW_MS
+from support.network.sample_messages import GENESIS, INNER, KEY, MESSAGES, NOW_MS
 
 VECTORS = all_recorded_vectors()
 

@@ -18,7 +18,7 @@ from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.request import JobResult
 from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.contract.instalments import units_charged
-from talkers_world import Talkers, talkers
+from support.market.talkers_world import Talkers, talkers
 
 pytestmark = pytest.mark.slow
 TASK = InferTask(prompts=("Well", "So", "And then?"), num_predict=500)

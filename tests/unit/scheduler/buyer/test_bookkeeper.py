@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from chronicles import BOUND, PLACED, TERMS, tell, write
 from contract_model.chain import CONFIG, CYX, SLOT_S, ModelChain, ModelLedger
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.contract.instructions import Claim, Close, Start
@@ -19,6 +18,7 @@ from cyxnode.scheduler.buyer.log.job_log import read_job_log
 from cyxnode.scheduler.contract.events import Named, Reached
 from cyxnode.scheduler.contract.retention import UNFETCHED_KEPT_MS
 from cyxnode.simulation.world.clock import VirtualClock
+from support.market.chronicles import BOUND, PLACED, TERMS, tell, write
 
 BUYER, WORKER = KeyPair(b"b" * 32), KeyPair(b"w" * 32).node_id
 JOB, HOUR = job_id(BUYER.node_id, TERMS.number), 3_600

@@ -14,8 +14,8 @@ from cyxnode.scheduler.buyer.capacity import gpu_precision, shortfall
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.simulation.workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
-from node_world import MACHINE, PLAN, POOL, add_nodes, wish
-from offers import gpu_offer
+from support.market.node_world import MACHINE, PLAN, POOL, add_nodes, wish
+from support.market.offers import gpu_offer
 
 RESNET18 = CPU_WORKLOADS["resnet18"]
 TOO_LARGE = {

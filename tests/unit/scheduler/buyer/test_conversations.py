@@ -10,7 +10,6 @@ import trio
 from msgspec.structs import replace as altered
 from trio.testing import MockClock
 
-from conversation_world import MODEL, ORDER
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
 from cyxnode.executor.text.model import model_id
@@ -23,7 +22,8 @@ from cyxnode.protocol.units import JobId
 from cyxnode.scheduler.buyer.conversation import Conversation
 from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.simulation.world.world import BALANCE
-from talkers_world import WISH, talkers
+from support.market.conversation_world import MODEL, ORDER
+from support.market.talkers_world import WISH, talkers
 
 pytestmark = pytest.mark.slow
 

@@ -24,8 +24,8 @@ from cyxnode.scheduler.buyer.pausing import JobPaused
 from cyxnode.scheduler.buyer.purchase import checkpoints
 from cyxnode.scheduler.buyer.purchase.unpaid import totals_to_sign
 from cyxnode.simulation.world.world import STAKE
-from laptop_world import MACHINE, open_laptop
-from node_world import wish
+from support.market.laptop_world import MACHINE, open_laptop
+from support.market.node_world import wish
 
 CHEATING = Misbehavior(false_share=1.0)
 

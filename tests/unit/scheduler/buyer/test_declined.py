@@ -9,7 +9,7 @@ from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.world.world import BALANCE, open_world
-from node_world import PLAN, add_nodes, wish
+from support.market.node_world import PLAN, add_nodes, wish
 
 pytestmark = pytest.mark.slow
 

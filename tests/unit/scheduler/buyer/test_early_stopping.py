@@ -11,7 +11,7 @@ from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.recorder import EarlyStopping
 from cyxnode.scheduler.buyer.request import JobResult, JobUpdate, Measured
 from cyxnode.simulation.world.world import BALANCE, open_world
-from node_world import PLAN, add_nodes, wish
+from support.market.node_world import PLAN, add_nodes, wish
 
 
 def told(epoch: int, loss: float | None) -> Measured:

@@ -6,7 +6,6 @@ import pytest
 import trio
 from msgspec import UNSET, structs
 
-from conversation_world import MODEL, ORDER, conversations
 from cyxnode.client.asking import find_model, inference_request
 from cyxnode.gateway.routing import router
 from cyxnode.protocol.errors import LocalError
@@ -16,9 +15,10 @@ from cyxnode.protocol.pool_ids import inference_pool, model_pool
 from cyxnode.scheduler.buyer.conversation import Conversation, open_conversation
 from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.worker.claims.claims import ClaimSender
-from gateway_lines import board, say, workers
-from simulated_models import SimulatedModels
-from talkers_world import talkers
+from support.gateway.gateway_lines import board, say, workers
+from support.market.conversation_world import MODEL, ORDER, conversations
+from support.market.talkers_world import talkers
+from support.serving.simulated_models import SimulatedModels
 
 pytestmark = pytest.mark.slow
 ENGINE = "llama.cpp/1/1"

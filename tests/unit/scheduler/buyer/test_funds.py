@@ -19,7 +19,7 @@ from cyxnode.scheduler.buyer.bookkeeper import Bookkeeper
 from cyxnode.scheduler.buyer.funds import Funds
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.simulation.world.clock import VirtualClock
-from node_world import wish
+from support.market.node_world import wish
 
 WISH = Quote(wish(), MicroCyx(1_000))
 EACH = WISH.cost_limit

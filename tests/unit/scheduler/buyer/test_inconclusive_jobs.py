@@ -16,8 +16,8 @@ from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.pausing import JobStopped
 from cyxnode.simulation.world.world import BALANCE, open_world
-from fixed_slots import cpu_slot
-from node_world import PLAN, add_nodes, wish
+from support.market.fixed_slots import cpu_slot
+from support.market.node_world import PLAN, add_nodes, wish
 
 pytestmark = pytest.mark.slow
 PLAIN = wish()

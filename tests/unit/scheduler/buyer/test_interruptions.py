@@ -22,8 +22,8 @@ from cyxnode.scheduler.contract.records import PREFIX
 from cyxnode.scheduler.contract.retention import UNFETCHED_KEPT_MS
 from cyxnode.simulation.workloads import CPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.clock import VirtualClock
-from laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
-from node_world import wish
+from support.market.laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
+from support.market.node_world import wish
 
 pytestmark = [pytest.mark.slow]
 SHORT, LONG = 600, 1_800  # steps: 30 s, and three instalments

@@ -16,8 +16,8 @@ from cyxnode.scheduler.buyer.bookkeeper import Bookkeeper
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.simulation.world.world import LAMPORTS, STAKE
-from laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
-from node_world import add_nodes, wish
+from support.market.laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
+from support.market.node_world import add_nodes, wish
 
 pytestmark = pytest.mark.slow
 STEPS = 400

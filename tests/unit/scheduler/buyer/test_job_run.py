@@ -19,8 +19,8 @@ from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.request import JobResult, JobUpdate, Stage
 from cyxnode.simulation.world.world import BALANCE, STAKE, Peer, open_world
-from laptop_world import open_laptop
-from node_world import PLAN, add_nodes, wish
+from support.market.laptop_world import open_laptop
+from support.market.node_world import PLAN, add_nodes, wish
 
 pytestmark = pytest.mark.slow
 

@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from laptop_world import PRICE_PER_STEP, open_laptop
-from node_world import wish
+from support.market.laptop_world import PRICE_PER_STEP, open_laptop
+from support.market.node_world import wish
 
 
 @pytest.mark.parametrize(("nodes", "is_away"), [(2, False), (4, True)])

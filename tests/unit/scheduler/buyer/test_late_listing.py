@@ -7,7 +7,7 @@ from cyxnode.protocol.contract.instructions import Start
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.worker.worker import Worker
 from cyxnode.simulation.world.world import BALANCE, open_world
-from node_world import PLAN, add_nodes, wish
+from support.market.node_world import PLAN, add_nodes, wish
 
 
 async def test_a_contract_that_is_being_started_is_not_also_resumed(autojump_clock, monkeypatch):

@@ -14,8 +14,8 @@ from cyxnode.scheduler.buyer.jury import JuryChoice
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.named_nodes import absence_error
 from cyxnode.scheduler.buyer.terms import JobTerms
-from laptop_world import MACHINE, open_laptop
-from node_world import add_nodes, wish
+from support.market.laptop_world import MACHINE, open_laptop
+from support.market.node_world import add_nodes, wish
 
 EXPENSIVE = replace(MACHINE, rate=2 * MACHINE.rate)
 UNKNOWN = bytes(range(32))

@@ -10,7 +10,7 @@ from cyxnode.protocol.members.roster import Roster
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.node_names import NodeDirectory
 from cyxnode.scheduler.buyer.terms import terms_of
-from laptop_world import open_laptop
+from support.market.laptop_world import open_laptop
 
 FOUNDER = KeyPair(bytes(32))
 TOWER, LAPTOP, IMPOSTOR, ANNA, MALLORY = (KeyPair(bytes([number]) * 32).node_id for number in range(1, 6))

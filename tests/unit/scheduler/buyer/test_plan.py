@@ -8,7 +8,7 @@ from cyxnode.protocol import stored
 from cyxnode.protocol.order import encode_order
 from cyxnode.scheduler.buyer.log.account import Limits
 from cyxnode.scheduler.buyer.plan import _PlanRecord, read_plan, write_plan
-from node_world import wish
+from support.market.node_world import wish
 
 FORMER = {
     "work_mflop": 5, "state_bytes": 6, "budget": 11, "job_budget": 33, "max_cost": 44, "going_price": 9,

@@ -17,7 +17,7 @@ from cyxnode.protocol.units import MicroCyx, NodeId
 from cyxnode.scheduler.buyer.jury import JuryFinder
 from cyxnode.scheduler.buyer.service import BuyerService
 from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_request
-from node_world import wish
+from support.market.node_world import wish
 
 CPU = Capability(
     sequence=1, sent_at_ms=1, execution_class=FLOAT32, device="cpu", memory_mb=64_000, sandbox="", rate_micro_per_s=1,

@@ -10,8 +10,8 @@ from cyxnode.ledger.wallet.receipts import check_on_chain
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.contract.watcher import NO_JOB
-from laptop_world import PRICE_PER_STEP, open_laptop
-from node_world import wish
+from support.market.laptop_world import PRICE_PER_STEP, open_laptop
+from support.market.node_world import wish
 
 pytestmark = pytest.mark.slow
 

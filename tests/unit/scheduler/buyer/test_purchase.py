@@ -13,7 +13,7 @@ from cyxnode.protocol.messages.deal import Claimed, ClaimRequest
 from cyxnode.scheduler.buyer.purchase.checkpoints import ResultLost, ResultUnavailable
 from cyxnode.scheduler.buyer.purchase.purchase import Delivered, JobRules, Unfinished
 from cyxnode.scheduler.wire.protocols import CLAIM_FILE
-from deal_world import PAY, PRICE, is_seated, open_deals
+from support.market.deal_world import PAY, PRICE, is_seated, open_deals
 
 
 async def done_while_away(world):

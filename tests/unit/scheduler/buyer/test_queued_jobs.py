@@ -27,8 +27,8 @@ from cyxnode.scheduler.buyer.purchase import purchase
 from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.scheduler.worker.bidding.throughput import Throughput
 from cyxnode.scheduler.worker.queue_bids import QueueBidder
-from laptop_world import MACHINE, open_laptop
-from node_world import add_nodes, wish
+from support.market.laptop_world import MACHINE, open_laptop
+from support.market.node_world import add_nodes, wish
 
 STEPS_PER_S = 20
 

@@ -17,7 +17,7 @@ from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.world import BALANCE, open_world
-from node_world import MACHINE, PLAN, add_nodes, wish
+from support.market.node_world import MACHINE, PLAN, add_nodes, wish
 
 pytestmark = pytest.mark.slow
 

@@ -29,7 +29,7 @@ from cyxnode.scheduler.buyer.receipts import BUYER_FIELDS, ReceiptLog, answer_re
 from cyxnode.simulation.world.clock import VirtualClock
 from fuzz import sample_receipt
 from fuzz.sample_receipt import JURORS, NETWORK, ORDER, WORKER, awarded
-from sample_messages import CID, GENESIS, KEY, MESSAGES
+from support.network.sample_messages import CID, GENESIS, KEY, MESSAGES
 
 STRANGER = KeyPair(b"s" * 32)
 FIRST = awarded(instalments=4).paid(state=CID).paid(state=CID)

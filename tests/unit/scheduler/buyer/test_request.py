@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-import predict_orders
 from cyxnode.executor.predicting.work import PredictionWork
 from cyxnode.executor.training.work import TrainingWork
 from cyxnode.prepare.jobs.order import request_of
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.scheduler.buyer.terms import JobTerms
-from sale_world import assert_fits
-from training_orders import CPU, examples, make_order, result_of
+from support.market.sale_world import assert_fits
+from support.training import predict_orders
+from support.training.training_orders import CPU, examples, make_order, result_of
 
 pytestmark = pytest.mark.slow
 

@@ -4,11 +4,11 @@ import pytest
 import structlog
 import trio
 
-from chain_backups import back_up
 from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.simulation.world.world import STAKE
-from laptop_world import MACHINE, open_laptop
+from support.chain.chain_backups import back_up
+from support.market.laptop_world import MACHINE, open_laptop
 
 pytestmark = pytest.mark.slow
 

@@ -20,9 +20,9 @@ from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.scheduler.worker.bidding.quoting import objection
 from cyxnode.scheduler.worker.training.overrun import wait_for_overrun
-from deal_world import open_deals
-from laptop_world import open_laptop
-from node_world import wish
+from support.market.deal_world import open_deals
+from support.market.laptop_world import open_laptop
+from support.market.node_world import wish
 
 pytestmark = pytest.mark.slow
 STEPS, SAVED = 1_800, range(400, 1_800, 400)  # three instalments

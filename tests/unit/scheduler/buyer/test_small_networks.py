@@ -16,9 +16,9 @@ from cyxnode.protocol.units import parse_id
 from cyxnode.scheduler.buyer.jury import choose_jury
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.simulation.world import world as world_module
-from invite_world import SAMPLE, write_invite
-from laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
-from node_world import add_nodes, wish
+from support.market.laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
+from support.market.node_world import add_nodes, wish
+from support.network.invite_world import SAMPLE, write_invite
 
 JOB = wish(1_200)  # two instalments
 

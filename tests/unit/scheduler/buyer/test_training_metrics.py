@@ -6,7 +6,6 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from chronicles import PLACED
 from cyxnode.client.requester.result import read_result
 from cyxnode.client.requester.results import summary
 from cyxnode.client.requester.summary import summarise
@@ -20,7 +19,8 @@ from cyxnode.scheduler.buyer.log.job_log import begin_job_log, read_job_log
 from cyxnode.scheduler.buyer.recorder import JobRecorder
 from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
 from cyxnode.scheduler.worker.training.progress import ProgressReporter
-from training_orders import CPU, posted
+from support.market.chronicles import PLACED
+from support.training.training_orders import CPU, posted
 
 NAMES = "loss", "accuracy"
 CLOCK = SimpleNamespace(unix_ms=lambda: 1_000_000)

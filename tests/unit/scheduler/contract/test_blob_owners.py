@@ -18,7 +18,7 @@ from cyxnode.protocol.ports.hub import HubFailed
 from cyxnode.scheduler.contract.retention import RECORDS
 from cyxnode.scheduler.data.service import gather_order
 from cyxnode.scheduler.data.source import NotFetched
-from deal_world import DISK_BYTES, VirtualClock, is_seated, open_deals, sample_order
+from support.market.deal_world import DISK_BYTES, VirtualClock, is_seated, open_deals, sample_order
 
 ROWS = b"private rows"
 HOUR_MS = 3_600_000

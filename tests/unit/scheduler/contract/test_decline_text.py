@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 import cyxnode.scheduler.worker
-from chronicles import AT_MS, NAMED, PLACED, told
 from cyxnode.cli.job.text import explanation_json, explanation_lines
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
@@ -23,6 +22,7 @@ from cyxnode.scheduler.contract.events import Declined, Reached
 from cyxnode.scheduler.worker.bidding.bid_log import BidOutcome
 from cyxnode.scheduler.worker.bidding.quoting import Unfit
 from cyxnode.status.diagnosis import NodeFacts, diagnose
+from support.market.chronicles import AT_MS, NAMED, PLACED, told
 
 CODE = re.compile(rf"\b({'|'.join([*Reason.__members__, PASSED_OVER, 'UNSOLD'])})\b")
 CASES = [*((reason, "its own words") for reason in Reason), *PHRASES.values()]

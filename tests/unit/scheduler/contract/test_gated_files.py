@@ -10,7 +10,7 @@ from cyxnode.protocol.hub import HubFile, HubTensor
 from cyxnode.protocol.network_policy import NetworkPolicy
 from cyxnode.protocol.order import decode_order, encode_order
 from cyxnode.scheduler.contract.records import PREFIX, ContractStore, StoredContract
-from sale_world import ORDER
+from support.market.sale_world import ORDER
 
 BUYER, WORKER, JUROR, JOB = (bytes([number]) * 32 for number in range(4))
 FILE = HubFile(

@@ -17,7 +17,7 @@ from cyxnode.scheduler.buyer.auction.auction import Sold
 from cyxnode.scheduler.buyer.auction.sale import Sales
 from cyxnode.scheduler.contract.events import Declined
 from cyxnode.scheduler.contract.ignore_list import IgnoreList
-from sale_world import Seller, announce, sale, world
+from support.market.sale_world import Seller, announce, sale, world
 
 ONE = NodeId(b"1" * 32)
 POOL = model_pool(bytes(32))

@@ -9,7 +9,7 @@ from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.envelope.gossip import trade_topic
 from cyxnode.protocol.messages.trade import NoBid, Reason
 from cyxnode.scheduler.contract.market import MarketTopics
-from sale_world import POOL, world
+from support.market.sale_world import POOL, world
 
 
 async def test_listeners_come_and_go_and_none_misses_or_hears_twice(autojump_clock: object) -> None:

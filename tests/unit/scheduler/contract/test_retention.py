@@ -17,7 +17,7 @@ from cyxnode.scheduler.contract.records import StoredContract
 from cyxnode.scheduler.contract.retention import RECORDS
 from cyxnode.scheduler.data.source import NotFetched
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
-from node_world import MACHINE, PLAN, add_nodes
+from support.market.node_world import MACHINE, PLAN, add_nodes
 
 DAY_MS = 86_400_000
 ORDER, BLOBS = simulated_order(500, data=b"rows")

@@ -14,8 +14,8 @@ from cyxnode.protocol.limits.conversation import PIECE_MAX_CHARS, SILENT_TOKENS_
 from cyxnode.protocol.messages.conversation import Answered, Piece, Prompt
 from cyxnode.protocol.order import ConversationOrder
 from cyxnode.scheduler.contract.usage import MeteredResponse, ResponseOutput, UsageMeter, overcharged
-from inference_models import ask
-from tool_tasks import QUESTION
+from support.models.inference_models import ask
+from support.serving.tool_tasks import QUESTION
 
 TAB = UsageMeter(ConversationOrder(model=bytes(32), secret=bytes(32)), 1_000_000)
 

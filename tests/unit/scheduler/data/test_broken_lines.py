@@ -12,8 +12,8 @@ from cyxnode.protocol.messages.deal import ShowRequest
 from cyxnode.protocol.tree import STATE, PartHashes, ShownState, Tree, leaf_hash, part_hash
 from cyxnode.scheduler.contract.state_transfer import fetch_state, serve_states
 from cyxnode.scheduler.wire.protocols import SHOW
-from data_world import JOB, LATER_MS, MIB, data_world, holding, noise
-from slow_hub import AllMembers, SlowHub
+from support.hubs.slow_hub import AllMembers, SlowHub
+from support.market.data_world import JOB, LATER_MS, MIB, data_world, holding, noise
 
 SIZE = 8 * MIB
 

@@ -15,7 +15,7 @@ from cyxnode.protocol.limits.data import FETCHED_KEPT_S, HEADER_CHUNKS, WHOLE_MA
 from cyxnode.protocol.ports.machine import BlobFile
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.data.source import FetchCause, NotFetched
-from data_world import JOB, LATER_MS, MIB, DataWorld, data_world, holding, noise
+from support.market.data_world import JOB, LATER_MS, MIB, DataWorld, data_world, holding, noise
 
 
 def watched(world: DataWorld) -> dict[NodeId, int]:

@@ -13,8 +13,8 @@ from cyxnode.protocol.limits.trade import SLOW_UPLOADS_MAX
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.simulation.world.world import BALANCE, STAKE, Peer, World, open_world
-from data_world import noise
-from node_world import MACHINE, PLAN, add_nodes, wish
+from support.market.data_world import noise
+from support.market.node_world import MACHINE, PLAN, add_nodes, wish
 
 MB, MBIT = 10**6, 125_000
 

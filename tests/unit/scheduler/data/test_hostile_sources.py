@@ -22,7 +22,7 @@ from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.data import source
 from cyxnode.scheduler.data.source import FetchCause, NotFetched
 from cyxnode.scheduler.wire.wire import DATA
-from data_world import JOB, MIB, DataWorld, data_world, holding, noise
+from support.market.data_world import JOB, MIB, DataWorld, data_world, holding, noise
 
 BLOB = noise(8 * MIB)
 CID = cid_of(BLOB)

@@ -12,7 +12,7 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.data import FETCHED_KEPT_S
 from cyxnode.protocol.order import PredictOrder, encode_order
 from cyxnode.scheduler.data.service import DataService, gather_order
-from data_world import JOB, LATER_MS, MIB, data_world, holding, noise
+from support.market.data_world import JOB, LATER_MS, MIB, data_world, holding, noise
 
 SIZE = 64 * 1024**3
 

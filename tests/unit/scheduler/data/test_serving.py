@@ -22,7 +22,7 @@ from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.data.source import FetchCause, NotFetched
 from cyxnode.scheduler.wire.wire import DATA
-from data_world import JOB, LATER_MS, MIB, data_world, holding, noise
+from support.market.data_world import JOB, LATER_MS, MIB, data_world, holding, noise
 
 OTHER = JobId(b"\x08" * 32)
 

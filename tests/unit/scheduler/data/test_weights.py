@@ -12,7 +12,7 @@ from cyxnode.protocol.ports.hub import HubFailed
 from cyxnode.scheduler.data.hub import HubFetcher
 from cyxnode.scheduler.data.weights import JobWeights
 from cyxnode.simulation.world.clock import VirtualClock
-from slow_hub import SlowHub
+from support.hubs.slow_hub import SlowHub
 
 NIGHT_S = 10 * 3_600
 

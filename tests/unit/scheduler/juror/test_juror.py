@@ -19,7 +19,7 @@ from cyxnode.scheduler.contract.records import StoredContract
 from cyxnode.scheduler.juror import verification
 from cyxnode.scheduler.wire.protocols import SUMMONS
 from cyxnode.scheduler.worker.training import claim_writer
-from deal_world import PAY, PRICE, deposit_of, is_seated, open_deals
+from support.market.deal_world import PAY, PRICE, deposit_of, is_seated, open_deals
 
 
 async def refusal(world, **terms):

@@ -13,7 +13,7 @@ from cyxnode.protocol.tree import Part
 from cyxnode.scheduler.juror import claim_states as states
 from cyxnode.scheduler.worker.claims.evidence import ClaimEvidence
 from cyxnode.scheduler.worker.training.drawn_states import DrawnStates
-from deal_world import PAY, open_deals
+from support.market.deal_world import PAY, open_deals
 
 
 class SlowWork(SimulatedWork):

@@ -12,7 +12,7 @@ from cyxnode.protocol.errors import DeviceBusy
 from cyxnode.protocol.limits import deal as limits
 from cyxnode.protocol.ports.members import PublicNetwork
 from cyxnode.scheduler.juror.capacity import JudgingCapacity
-from deal_world import HOUR, PAY, UNITS, open_deals
+from support.market.deal_world import HOUR, PAY, UNITS, open_deals
 
 
 class GamingPc(SimulatedCompute):

@@ -11,8 +11,8 @@ from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.scheduler.juror.capacity import JudgingCapacity
 from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.world import open_world
-from deal_world import HOUR, open_deals
-from node_world import MACHINE, PLAN
+from support.market.deal_world import HOUR, open_deals
+from support.market.node_world import MACHINE, PLAN
 
 CYX = 10**6
 CPU = replace(MACHINE, bf16_mflop_per_s=3_000)

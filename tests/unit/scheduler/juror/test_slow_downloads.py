@@ -14,8 +14,8 @@ from cyxnode.protocol.order import decode_order, encode_order
 from cyxnode.protocol.ports.compute import Order
 from cyxnode.scheduler.data.source import NotFetched
 from cyxnode.scheduler.wire.protocols import PREFETCH
-from deal_world import HOUR, UNITS, open_deals, sample_order
-from slow_hub import AllMembers, SlowHub
+from support.hubs.slow_hub import AllMembers, SlowHub
+from support.market.deal_world import HOUR, UNITS, open_deals, sample_order
 
 UPLOADED_WEIGHTS = b"frozen weights"
 

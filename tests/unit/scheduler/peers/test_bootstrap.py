@@ -17,7 +17,7 @@ from cyxnode.scheduler.node import open_presence
 from cyxnode.scheduler.peers.exchange import PeerExchange
 from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.simulation.world.world import open_world
-from node_world import PLAN, add_nodes
+from support.market.node_world import PLAN, add_nodes
 
 
 class Transport:

@@ -15,7 +15,7 @@ from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.peers.sight import DuplicateGuard
 from cyxnode.scheduler.presence.answers import duplicate_heartbeat_of
 from cyxnode.scheduler.presence.machine import Member, Presence
-from sample_messages import MESSAGES
+from support.network.sample_messages import MESSAGES
 
 BEAT = next(message for message in MESSAGES if isinstance(message, Heartbeat))
 NODE, FIRST_MS, LATER_MS = NodeId(b"n" * 32), 1_000, 50_000

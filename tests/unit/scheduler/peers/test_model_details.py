@@ -3,11 +3,11 @@
 import trio
 from msgspec.structs import replace
 
-from conversation_world import conversations
 from cyxnode.protocol.envelope.envelope import open_any
 from cyxnode.scheduler.peers.service import PresenceService
-from offers import gpu_offer
-from sample_messages import OFFERED
+from support.market.conversation_world import conversations
+from support.market.offers import gpu_offer
+from support.network.sample_messages import OFFERED
 
 VISION = replace(OFFERED, context_length=262_144, image_tokens=256, thinking=True)
 

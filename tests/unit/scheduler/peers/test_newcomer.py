@@ -7,7 +7,7 @@ import trio
 
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
-from node_world import MACHINE, PLAN, add_nodes, wish
+from support.market.node_world import MACHINE, PLAN, add_nodes, wish
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ from cyxnode.protocol.envelope.gossip import job_topic, presence_topic, trade_to
 from cyxnode.protocol.errors import Refusal, RemoteError, VersionMismatch
 from cyxnode.scheduler.wire.wire import PEERS
 from cyxnode.simulation.world.world import open_world
-from node_world import PLAN, add_nodes
-from sample_messages import GENESIS, KEY
+from support.market.node_world import PLAN, add_nodes
+from support.network.sample_messages import GENESIS, KEY
 
 NEXT = PROTOCOL_VERSION + 1
 

@@ -13,7 +13,7 @@ from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.presence.answers import ANSWER_MAX_BYTES, ANSWER_NODES_MAX, packed, select_members
 from cyxnode.scheduler.presence.cells import place_of
 from cyxnode.scheduler.presence.machine import Member
-from sample_messages import MESSAGES
+from support.network.sample_messages import MESSAGES
 
 OFFER = next(one for one in MESSAGES if isinstance(one, Capability))
 HERE, THERE = b"h" * 32, b"t" * 32

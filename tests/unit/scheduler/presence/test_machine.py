@@ -9,7 +9,7 @@ from cyxnode.protocol.limits.shared import DEAD_AFTER_MS, PEERS_KNOWN_MAX
 from cyxnode.protocol.messages.presence import Capability, Heartbeat
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.presence.machine import Member, Presence
-from sample_messages import MESSAGES
+from support.network.sample_messages import MESSAGES
 
 NODE = NodeId(b"n" * 32)
 OFFER = next(message for message in MESSAGES if isinstance(message, Capability))

@@ -18,8 +18,8 @@ from cyxnode.simulation.plan import Plan
 from cyxnode.simulation.world.clock import VirtualClock
 from cyxnode.simulation.world.world import BALANCE, open_world, stake_of
 from cyxnode.status.network import NetworkWatcher
-from node_world import MACHINE, wish
-from observed_nodes import inline
+from support.market.node_world import MACHINE, wish
+from support.market.observed_nodes import inline
 
 pytestmark = pytest.mark.slow
 HOUR_S = 3_600

@@ -23,7 +23,7 @@ from cyxnode.scheduler.buyer.auction.auction import Sold, Unsold
 from cyxnode.scheduler.contract.events import Declined, JobEvent, Reached
 from cyxnode.scheduler.contract.market import MarketTopics
 from cyxnode.scheduler.wire.protocols import ORDER as ORDER_PROTOCOL
-from sale_world import ORDER, POOL, UNITS, announce, sale, world
+from support.market.sale_world import ORDER, POOL, UNITS, announce, sale, world
 
 Told = list[tuple[float, JobEvent]]
 

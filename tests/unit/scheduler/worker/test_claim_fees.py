@@ -7,10 +7,10 @@ from cyxnode.ledger.client.policy import SendPolicy
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.contract.instructions import Deposit, Withdraw
-from laptop_world import open_laptop
-from ledger_town import WORKER
-from ledger_world import make_cluster
-from node_world import wish
+from support.chain.ledger_town import WORKER
+from support.chain.ledger_world import make_cluster
+from support.market.laptop_world import open_laptop
+from support.market.node_world import wish
 
 
 async def test_the_needed_balance_counts_rent_signatures_and_priority_fees():

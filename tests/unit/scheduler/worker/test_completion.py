@@ -11,7 +11,7 @@ import trio
 from cyxnode.protocol.errors import PeerUnreachable
 from cyxnode.scheduler.wire.protocols import UPDATE
 from cyxnode.scheduler.worker.training.metering import WorkMeter
-from deal_world import open_deals
+from support.market.deal_world import open_deals
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from cyxnode.protocol.errors import ChainUnreachable, LocalError, TransactionUnk
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.buyer.purchase.purchase import Delivered, Unfinished
 from cyxnode.scheduler.worker.training.drawn_states import PREFIX
-from deal_world import FEE, PAY, PRICE, deposit_of, is_seated, open_deals, sample_order
+from support.market.deal_world import FEE, PAY, PRICE, deposit_of, is_seated, open_deals, sample_order
 
 
 @pytest.mark.parametrize(("instalments", "jurors", "signers"), [(1, 3, 2), (3, 9, 4)])

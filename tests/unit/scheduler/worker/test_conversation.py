@@ -10,7 +10,15 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from conversation_world import (
+from cyxnode.executor.text.model import model_id
+from cyxnode.p2p.memory import stream
+from cyxnode.protocol.contract.instructions import Accept, Close, Notice
+from cyxnode.protocol.errors import LocalError, TransientError
+from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.limits.conversation import CONVERSATION_IDLE_S, CONVERSATIONS_MAX, PIECE_INTERVAL_S
+from cyxnode.protocol.messages.conversation import Prompt
+from cyxnode.scheduler.buyer.conversation import open_conversation
+from support.market.conversation_world import (
     EMBEDDER,
     MODEL,
     ORDER,
@@ -21,16 +29,8 @@ from conversation_world import (
     conversations,
     serving,
 )
-from cyxnode.executor.text.model import model_id
-from cyxnode.p2p.memory import stream
-from cyxnode.protocol.contract.instructions import Accept, Close, Notice
-from cyxnode.protocol.errors import LocalError, TransientError
-from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.limits.conversation import CONVERSATION_IDLE_S, CONVERSATIONS_MAX, PIECE_INTERVAL_S
-from cyxnode.protocol.messages.conversation import Prompt
-from cyxnode.scheduler.buyer.conversation import open_conversation
-from inference_models import ask
-from simulated_models import DIMENSIONS, SimulatedModels
+from support.models.inference_models import ask
+from support.serving.simulated_models import DIMENSIONS, SimulatedModels
 
 LONG = ask("Tell me more", num_predict=40, seed=1)  # the simulated model has 40 tokens to say to it, one every 50 ms
 

@@ -11,7 +11,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from conversation_world import MODEL, ORDER, PRICE, UNITS, conversations
 from cyxnode.protocol.contract.statements import acceptance_message
 from cyxnode.protocol.errors import CyxError, RemoteError
 from cyxnode.protocol.inference import Generated, TokensGenerated
@@ -19,8 +18,9 @@ from cyxnode.protocol.limits.conversation import SIGNING_TIMEOUT_S
 from cyxnode.protocol.messages.deal import AcceptAnswer
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.scheduler.buyer.conversation import Conversation, open_conversation
-from inference_models import ask
-from simulated_models import SimulatedModels
+from support.market.conversation_world import MODEL, ORDER, PRICE, UNITS, conversations
+from support.models.inference_models import ask
+from support.serving.simulated_models import SimulatedModels
 
 ASKED = ask("Tell me more", num_predict=40, seed=2)
 

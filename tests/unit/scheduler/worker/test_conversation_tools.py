@@ -7,7 +7,6 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from conversation_world import MODEL, ORDER, conversations
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import (
     CallDelta,
@@ -21,9 +20,10 @@ from cyxnode.protocol.inference import (
 from cyxnode.protocol.limits import conversation as limits
 from cyxnode.protocol.limits.compute import TURNS_MAX
 from cyxnode.scheduler.buyer.conversation import open_conversation
-from inference_models import ask
-from simulated_models import SimulatedModels
-from tool_tasks import AFTER_CALL, CALL, CALL_TEXT, PNG_SIGNATURE, QUESTION, image_task
+from support.market.conversation_world import MODEL, ORDER, conversations
+from support.models.inference_models import ask
+from support.serving.simulated_models import SimulatedModels
+from support.serving.tool_tasks import AFTER_CALL, CALL, CALL_TEXT, PNG_SIGNATURE, QUESTION, image_task
 
 LARGE = image_task(PNG_SIGNATURE + bytes(1_000_000))
 

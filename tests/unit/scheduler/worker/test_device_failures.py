@@ -8,8 +8,8 @@ import trio
 from cyxnode.executor.inprocess.hash_chain import Misbehavior
 from cyxnode.executor.inprocess.simulated import SimulatedCompute
 from cyxnode.scheduler.contract.events import Troubled
-from deal_world import PAY, PRICE, deposit_of, is_seated, open_deals
-from failing_devices import FailingCompute
+from support.market.deal_world import PAY, PRICE, deposit_of, is_seated, open_deals
+from support.market.failing_devices import FailingCompute
 
 
 @pytest.mark.parametrize(

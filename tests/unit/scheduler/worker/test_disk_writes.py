@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from cyxnode.executor.inprocess.simulated import SimulatedCompute
-from deal_world import open_deals
+from support.market.deal_world import open_deals
 
 
 async def test_the_checkpoints_of_a_paid_instalment_are_deleted_while_the_next_is_computed(autojump_clock):

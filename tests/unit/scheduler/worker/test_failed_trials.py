@@ -8,7 +8,7 @@ import trio
 from cyxnode.protocol.errors import DeviceFailed, ExecutionFailed
 from cyxnode.protocol.limits.trade import EMPTY_AWARDS_MAX
 from cyxnode.scheduler.contract.events import Declined
-from sale_world import announce, sale, world
+from support.market.sale_world import announce, sale, world
 
 
 @pytest.mark.parametrize(

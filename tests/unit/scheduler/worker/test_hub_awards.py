@@ -20,9 +20,9 @@ from cyxnode.scheduler.data.hub import HubFetcher
 from cyxnode.scheduler.data.service import DataService
 from cyxnode.scheduler.wire.protocols import QUEUE
 from cyxnode.scheduler.worker.queue_listing import QueueListing
-from data_world import noise
-from sale_world import ORDER, TRAIN, announce, sale, world
-from slow_hub import SlowHub
+from support.hubs.slow_hub import SlowHub
+from support.market.data_world import noise
+from support.market.sale_world import ORDER, TRAIN, announce, sale, world
 
 FILE = SlowHub().add()
 WEIGHTS = noise(FILE.size, seed=0)

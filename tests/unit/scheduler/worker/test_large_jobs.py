@@ -21,7 +21,7 @@ from cyxnode.scheduler.worker.bidding.quoting import Offer, objection, quote, to
 from cyxnode.scheduler.worker.bidding.throughput import Throughput
 from cyxnode.simulation.workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.clock import VirtualClock
-from sale_world import TRAIN, UNITS, announce, assert_fits, sale, situation, world
+from support.market.sale_world import TRAIN, UNITS, announce, assert_fits, sale, situation, world
 
 MBIT = 125_000
 BF16, BF16_LARGE = pool_id("bf16"), pool_id("bf16-large")

@@ -11,7 +11,7 @@ import trio
 from cyxnode.executor.inprocess.simulated import SimulatedCompute
 from cyxnode.protocol.errors import SlotLost
 from cyxnode.protocol.limits.deal import FAILURES_MAX
-from deal_world import PAY, open_deals
+from support.market.deal_world import PAY, open_deals
 
 
 class RemoteSession:

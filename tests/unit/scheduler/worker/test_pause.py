@@ -13,7 +13,7 @@ from cyxnode.protocol.limits.deal import TURN_IDLE_S
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.contract.records import HOLDS_INPUTS
 from cyxnode.simulation.world.clock import VirtualClock
-from deal_world import DISK_BYTES, PAY, UNITS, is_seated, make_private, open_deals, sample_order
+from support.market.deal_world import DISK_BYTES, PAY, UNITS, is_seated, make_private, open_deals, sample_order
 
 DAY_S = 86_400
 NO_JURY = {"min_jury": 0, "fee": 0}

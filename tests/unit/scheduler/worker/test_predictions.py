@@ -6,8 +6,8 @@ import torch
 
 from cyxnode.protocol.order import continued, encode_order
 from cyxnode.protocol.ports.compute import Order
-from deal_world import PAY, PRICE, deposit_of, open_deals
-from predict_orders import PredictCompute, asked, assert_outputs, posted
+from support.market.deal_world import PAY, PRICE, deposit_of, open_deals
+from support.training.predict_orders import PredictCompute, asked, assert_outputs, posted
 
 WISH, WANTED = asked()
 

@@ -17,8 +17,8 @@ from cyxnode.protocol.messages.deal import Cancel
 from cyxnode.scheduler.data import service as data_service
 from cyxnode.scheduler.wire.protocols import CANCEL
 from cyxnode.simulation.world.world import BALANCE
-from node_world import add_nodes, wish
-from queue_world import GAME, shared_machine
+from support.market.node_world import add_nodes, wish
+from support.market.queue_world import GAME, shared_machine
 
 pytestmark = pytest.mark.slow
 STEPS_PER_S = 20

@@ -6,7 +6,7 @@ from cyxnode.executor.inprocess.simulated import SimulatedCompute, fixed_verdict
 from cyxnode.protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.worker.claims.quorum import QuorumTracker
-from deal_world import FEE, PAY, open_deals
+from support.market.deal_world import FEE, PAY, open_deals
 
 JURY = tuple("abcdefg")
 

@@ -24,8 +24,8 @@ from cyxnode.scheduler.worker.bidding.quoting import (
     quote,
     too_slow,
 )
-from sale_world import announce, situation
-from sample_messages import OFFERED
+from support.market.sale_world import announce, situation
+from support.network.sample_messages import OFFERED
 
 JOB = JobId(bytes(32))
 OFFER = Offer(frozenset({"train"}), 8_000, 50_000, "eu", 1_000, 10_000)

@@ -12,7 +12,7 @@ from cyxnode.protocol.ports.compute import Order
 from cyxnode.protocol.tree import Part
 from cyxnode.scheduler.worker.claims.evidence import ClaimEvidence
 from cyxnode.simulation.workloads import CPU_WORKLOADS, workload_request
-from deal_world import open_deals
+from support.market.deal_world import open_deals
 
 MBIT = 125_000
 RESNET18 = CPU_WORKLOADS["resnet18"]  # a state of 134 MB, and a second for each step

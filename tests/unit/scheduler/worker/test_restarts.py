@@ -8,7 +8,7 @@ import trio
 from cyxnode.executor.inprocess.simulated import SimulatedCompute
 from cyxnode.protocol.contract.instructions import Claim, Judge
 from cyxnode.protocol.errors import ChainUnreachable
-from deal_world import PAY, PRICE, deposit_of, is_seated, open_deals
+from support.market.deal_world import PAY, PRICE, deposit_of, is_seated, open_deals
 
 SOAK = [pytest.mark.long, pytest.mark.soak]
 

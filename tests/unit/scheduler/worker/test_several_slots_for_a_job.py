@@ -7,8 +7,8 @@ from dataclasses import replace
 from cyxnode.protocol.contract.accounts import Purse
 from cyxnode.scheduler.worker.bidding.leases import Leases, slots_needed
 from cyxnode.scheduler.worker.bidding.quoting import Offer, quote
-from fixed_slots import cpu_slot
-from sale_world import announce, situation
+from support.market.fixed_slots import cpu_slot
+from support.market.sale_world import announce, situation
 
 JOB, RICH = bytes(32), Purse(bytes(32), 10**9, 10**9, 0, 10**9, 0, 0, 0, 1)
 OFFER = Offer(frozenset({"train"}), 8_000, 50_000, "", mflop_per_s=1_000, rate_micro_per_s=10_000)

@@ -24,11 +24,11 @@ from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.scheduler.buyer.terms import terms_of
 from cyxnode.scheduler.node import open_node
 from cyxnode.simulation.world import world
-from model_registries import BACKEND
-from node_world import wish
-from queue_world import shared_machine
-from shared_gpu import shared_gpu
-from talkers_world import WISH
+from support.market.node_world import wish
+from support.market.queue_world import shared_machine
+from support.market.talkers_world import WISH
+from support.serving.model_registries import BACKEND
+from support.serving.shared_gpu import shared_gpu
 
 pytestmark = pytest.mark.slow
 STEPS_PER_S = 20

@@ -13,8 +13,8 @@ from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.worker.bidding.leases import Lease, Leases
 from cyxnode.simulation.world.compute import WorldCompute
 from cyxnode.simulation.world.world import BALANCE, STAKE
-from laptop_world import MACHINE, PRICE_PER_STEP, Laptop, open_laptop
-from node_world import wish
+from support.market.laptop_world import MACHINE, PRICE_PER_STEP, Laptop, open_laptop
+from support.market.node_world import wish
 
 pytestmark = pytest.mark.slow
 STEPS = 200

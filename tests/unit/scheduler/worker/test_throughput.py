@@ -12,7 +12,7 @@ from cyxnode.protocol.messages.trade import Bid
 from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.scheduler.buyer.auction.auction import Sold
 from cyxnode.scheduler.worker.bidding.throughput import Throughput
-from sale_world import UNITS, WORK_MFLOP, announce, sale, world
+from support.market.sale_world import UNITS, WORK_MFLOP, announce, sale, world
 
 
 @dataclass

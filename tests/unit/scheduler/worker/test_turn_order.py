@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cyxnode.scheduler.worker.queue.turn_order import Demand, ExpectedTime, Ticket, always_working, forecast
-from sale_world import announce
+from support.market.sale_world import announce
 
 HOUR_MS = 3_600_000
 

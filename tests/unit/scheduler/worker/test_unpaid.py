@@ -18,7 +18,7 @@ from cyxnode.scheduler.wire.protocols import ACCEPT, UNPAID
 from cyxnode.scheduler.worker.bidding.leases import Lease
 from cyxnode.scheduler.worker.claims.cooldown import BuyerCooldown
 from cyxnode.scheduler.worker.training import backlog
-from deal_world import PAY, PRICE, SECOND_BUYER_KEY, deposit_of, is_seated, make_private, open_deals
+from support.market.deal_world import PAY, PRICE, SECOND_BUYER_KEY, deposit_of, is_seated, make_private, open_deals
 
 DAY_S = 86_400
 

@@ -12,7 +12,6 @@ import msgspec
 import pytest
 import trio
 
-from answer_models import TorchModels, answer_order
 from cyxnode.executor.serving.answers.compute import AnswerCompute
 from cyxnode.executor.serving.answers.work import AnswerWork
 from cyxnode.executor.text.model import ModelFiles, model_id
@@ -24,9 +23,10 @@ from cyxnode.protocol.order import ConversationOrder, decode_order, encode_order
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Finding, Models, Order, WorkDone
 from cyxnode.protocol.tree import Part, ShownState
-from inference_models import Heard, ask, random_model
-from process_claims import task_of
-from simulated_models import SimulatedModels
+from support.models.inference_models import Heard, ask, random_model
+from support.serving.answer_models import TorchModels, answer_order
+from support.serving.simulated_models import SimulatedModels
+from support.training.process_claims import task_of
 
 TASK = ask("Hello", "Good day", "Is it é?", num_predict=20, temperature_micro=800_000, seed=3)
 

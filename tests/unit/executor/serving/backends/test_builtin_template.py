@@ -2,9 +2,9 @@
 
 import pytest
 
-from byte_gguf import byte_model, respond, serving
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.inference import InferTask
+from support.models.byte_gguf import byte_model, respond, serving
 
 pytestmark = pytest.mark.slow
 

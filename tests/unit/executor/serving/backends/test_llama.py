@@ -17,8 +17,8 @@ from cyxnode.executor.serving.backends.repeated_text import compare
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, PeerUnreachable
 from cyxnode.protocol.inference import Generated, TokensGenerated, Turn
-from inference_models import Heard, answers, ask, judged
-from small_model import small_model
+from support.models.inference_models import Heard, answers, ask, judged
+from support.models.small_model import small_model
 
 FRANCE = ask("What is the capital of France?", system="You are a helpful assistant.", num_predict=12)
 CLAIM = Generated(0, "a b", (1, 2), 7, 2, "end", 5, b"tracetra")

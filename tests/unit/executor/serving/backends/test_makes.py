@@ -18,8 +18,8 @@ from cyxnode.executor.serving.backends.server import ServerInference, digest_of,
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.inference import Generated, InferTask
-from inference_models import Heard, answers, ask
-from ollama_script import Server
+from support.models.inference_models import Heard, answers, ask
+from support.serving.ollama_script import Server
 
 MODEL = ModelFiles(
     ModelManifest(

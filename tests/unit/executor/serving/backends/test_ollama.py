@@ -14,10 +14,10 @@ from cyxnode.executor.serving.backends.ollama import OllamaInference, open_ollam
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError, PeerUnreachable, TransientError
 from cyxnode.protocol.inference import TokensGenerated, Turn
-from inference_models import Heard, answers, ask, judged
-from ollama_script import DIGEST, END, MANIFEST, MODEL, Send, Server, part, says_good_day
-from patience import HANG_S
-from tool_tasks import image_task
+from support.harness.patience import HANG_S
+from support.models.inference_models import Heard, answers, ask, judged
+from support.serving.ollama_script import DIGEST, END, MANIFEST, MODEL, Send, Server, part, says_good_day
+from support.serving.tool_tasks import image_task
 
 
 @asynccontextmanager

@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from byte_gguf import byte_model, respond, serving
 from cyxnode.executor.serving.answers.compute import AnswerCompute
 from cyxnode.executor.serving.answers.work import AnswerWork
 from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
@@ -25,11 +24,12 @@ from cyxnode.protocol.inference import InferTask, Penalties, Tool, ToolCall
 from cyxnode.protocol.order import AnswerOrder, encode_order
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.ports.compute import Order
-from jury_measurement import discard, measure
-from small_model import loaded_gguf, logits_of, small_model
+from support.models.byte_gguf import byte_model, respond, serving
+from support.models.small_model import loaded_gguf, logits_of, small_model
+from support.serving.jury_measurement import discard, measure
 
 pytestmark = pytest.mark.slow
-TEMPLATES = Path(__file__).parents[4] / "chat_templates"
+TEMPLATES = Path(__file__).parents[4] / "support" / "models" / "chat_templates"
 STORY = InferTask(prompts=("Tell a story.",), num_predict=10, temperature_micro=1_500_000, salt="cached")
 CITY = {"type": "object", "properties": {"city": {"enum": ["Oslo", "Rome"]}}, "required": ["city"]}
 END_TOKEN = 2

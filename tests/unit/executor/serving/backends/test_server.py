@@ -15,9 +15,9 @@ from cyxnode.executor.serving.backends.server import ServerInference, digest_of,
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.inference import ToolCall
-from inference_models import Heard, answers, ask
-from ollama_script import Script, Send, Server
-from tool_tasks import CALL, CALL_TEXT, QUESTION
+from support.models.inference_models import Heard, answers, ask
+from support.serving.ollama_script import Script, Send, Server
+from support.serving.tool_tasks import CALL, CALL_TEXT, QUESTION
 
 MANIFEST = ModelManifest(
     name="big", kind="server", digest=digest_of("big"), tokenizer="model", quantisation="unknown", context_length=4_096

@@ -12,8 +12,8 @@ from cyxnode.executor.limits import MODEL_IDLE_MAX_S, MODEL_MEMORY_WAIT_TIMEOUT_
 from cyxnode.executor.serving.models.memory import LoadedModel, check_fits_budget, choose_evictions, idle
 from cyxnode.executor.serving.models.registry import open_registry
 from cyxnode.protocol.errors import ExecutionFailed
-from inference_models import ask
-from model_registries import CountingSource, names, register_models, used, warm
+from support.models.inference_models import ask
+from support.serving.model_registries import CountingSource, names, register_models, used, warm
 
 MIB = 1024**2
 

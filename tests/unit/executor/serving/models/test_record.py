@@ -15,7 +15,7 @@ from cyxnode.executor.serving.models.record import find_registered, read_registr
 from cyxnode.executor.text.model import model_id
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import MICRO
-from model_registries import gguf_record, register_models
+from support.serving.model_registries import gguf_record, register_models
 
 
 def written(folder: Path, **changes: Any) -> Path:

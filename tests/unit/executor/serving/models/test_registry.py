@@ -13,8 +13,8 @@ from cyxnode.executor.serving.models.record import remove_record, write_record
 from cyxnode.executor.serving.models.registry import open_registry
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.limits.compute import MODELS_OFFERED_MAX
-from inference_models import Heard, ask
-from model_registries import BACKEND, CountingSource, gguf_record, names, register_models, used
+from support.models.inference_models import Heard, ask
+from support.serving.model_registries import BACKEND, CountingSource, gguf_record, names, register_models, used
 
 
 async def test_offers_say_what_the_record_says(tmp_path: Path, autojump_clock: MockClock) -> None:

@@ -17,7 +17,7 @@ from cyxnode.executor.serving.models.sharing import SharedProcesses
 from cyxnode.executor.serving.models.sources import AvailableModel
 from cyxnode.protocol.ports.machine import BlobFile
 from cyxnode.protocol.slots import JobDemand
-from shared_gpu import GB, shared_gpu
+from support.serving.shared_gpu import GB, shared_gpu
 
 
 class MeasuredSource(LlamaSource):

@@ -11,9 +11,9 @@ from cyxnode.executor.serving.models.record import write_record
 from cyxnode.protocol.errors import DeviceBusy, TransientError
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.slots import JobDemand
-from model_registries import names, used
-from ollama_script import Server
-from shared_gpu import GB, shared_gpu
+from support.serving.model_registries import names, used
+from support.serving.ollama_script import Server
+from support.serving.shared_gpu import GB, shared_gpu
 
 POLLED_S = 2 * MODEL_POLL_INTERVAL_S
 

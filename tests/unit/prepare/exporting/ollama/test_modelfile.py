@@ -12,16 +12,16 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 import cyxnode
-from chat_tokenizers import assistant, tokenizer_of, tokenizer_with, user
 from cyxnode.client.requester.adapter import write_adapter_config
 from cyxnode.prepare.readers.chat_forms import REASONING_KEYS, ChatTranscript
 from cyxnode.prepare.readers.chat_template import ChatEncoder
 from cyxnode.prepare.readers.prompting import Prompting
-from ollama_server import ollama_server, run_ollama
-from patience import HANG_S
-from random_adapters import save_adapter
-from tiny_model import save_tiny_model
-from unusual_templates import OWN_TEMPLATES
+from support.harness.patience import HANG_S
+from support.models.chat_tokenizers import assistant, tokenizer_of, tokenizer_with, user
+from support.models.random_adapters import save_adapter
+from support.models.tiny_model import save_tiny_model
+from support.models.unusual_templates import OWN_TEMPLATES
+from support.programs.ollama_server import ollama_server, run_ollama
 
 pytest.importorskip("transformers", reason="needs the extra finetune")
 pytest.importorskip("gguf", reason="needs the extra llama")

@@ -30,7 +30,7 @@ from cyxnode.scheduler.buyer.auction.auction import (
 from cyxnode.scheduler.buyer.auction.bids import BidBook
 from cyxnode.scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from cyxnode.scheduler.contract.events import Declined
-from sale_world import announce
+from support.market.sale_world import announce
 
 ME = NodeId(b"B" * 32)
 JOB = job_id(ME, 1)

@@ -29,7 +29,7 @@ from cyxnode.scheduler.buyer.auction.auction import Sold, Unsold
 from cyxnode.scheduler.contract.events import Declined
 from cyxnode.scheduler.contract.ignore_list import IgnoreList
 from cyxnode.scheduler.wire.party import Party
-from sale_world import ORDER, POOL, ModelData, World, announce, sale, world
+from support.market.sale_world import ORDER, POOL, ModelData, World, announce, sale, world
 
 
 def for_sale() -> Any:

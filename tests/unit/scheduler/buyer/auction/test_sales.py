@@ -16,7 +16,7 @@ from cyxnode.scheduler.buyer.auction.auction import Sold
 from cyxnode.scheduler.buyer.auction.sale import Sale
 from cyxnode.scheduler.wire.party import Party
 from cyxnode.scheduler.wire.protocols import ORDER as PROTOCOL
-from sale_world import ORDER, announce, sale, world
+from support.market.sale_world import ORDER, announce, sale, world
 
 
 async def test_a_winner_gets_the_order_while_it_is_for_sale(autojump_clock: object) -> None:

@@ -9,22 +9,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chronicles import (
-    AT_MS,
-    DECLINES,
-    JOB,
-    JURORS,
-    NAMED,
-    NAMED_ONLY,
-    PLACED,
-    SETTLED,
-    STATES,
-    TROUBLED,
-    WORKED,
-    tell,
-    told,
-    write,
-)  # fmt: skip
 from cyxnode.client.world import SystemClock
 from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.journal import MemoryJournal
@@ -48,7 +32,23 @@ from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.recorder import JobRecorder
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.scheduler.contract.events import Kept, Reached, Record, Sent
-from training_orders import make_order
+from support.market.chronicles import (
+    AT_MS,
+    DECLINES,
+    JOB,
+    JURORS,
+    NAMED,
+    NAMED_ONLY,
+    PLACED,
+    SETTLED,
+    STATES,
+    TROUBLED,
+    WORKED,
+    tell,
+    told,
+    write,
+)  # fmt: skip
+from support.training.training_orders import make_order
 
 
 @pytest.mark.parametrize("state", STATES)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from chronicles import CARRIED, CLAIMED, QUEUED, TROUBLED, told, write
 from cyxnode.client.requester.result import read_result
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.limits.job import JOB_LOG_NOTES_MAX
 from cyxnode.scheduler.buyer.log.job_log import RECORDS, read_job_log
 from cyxnode.scheduler.contract.events import Declined, Reached
+from support.market.chronicles import CARRIED, CLAIMED, QUEUED, TROUBLED, told, write
 
 
 @pytest.mark.parametrize("flag", [True, False])

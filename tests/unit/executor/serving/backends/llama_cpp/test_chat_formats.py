@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from byte_gguf import EOS, byte_model, respond, serving, tokens_of
-from chat_template_comparison import TOOL, compare_templates, read_template, reads
 from cyxnode.executor.serving.backends.llama_cpp.options import Variant
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Image, InferTask, Tool, Turn, merge_calls
 from cyxnode.protocol.token_ids import write_token_ids
-from inference_models import ask
+from support.models.byte_gguf import EOS, byte_model, respond, serving, tokens_of
+from support.models.inference_models import ask
+from support.serving.chat_template_comparison import TOOL, compare_templates, read_template, reads
 
 pytestmark = pytest.mark.slow
 SCHEMA = json.dumps(

@@ -10,15 +10,15 @@ import pytest
 import trio
 import trio.testing
 
-from byte_gguf import CONTEXT_MAX, byte_model, respond, serving
 from cyxnode.executor.serving.backends.llama import LlamaModel
 from cyxnode.executor.serving.backends.llama_cpp.connection import _Inbox
 from cyxnode.executor.serving.backends.llama_cpp.images import check_images
 from cyxnode.executor.serving.backends.llama_cpp.messages import ModelRequest, RequestChunk
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.inference import Image, InferTask, TokensGenerated, Turn
-from inference_models import Heard, ask
-from worker_processes import only_worker
+from support.models.byte_gguf import CONTEXT_MAX, byte_model, respond, serving
+from support.models.inference_models import Heard, ask
+from support.processes.worker_processes import only_worker
 
 SECRET = "My locker code is 4711. " * 20
 ENDLESS = ask("Go on.", num_predict=CONTEXT_MAX - 100)

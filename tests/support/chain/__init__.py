@@ -1,0 +1,1 @@
+"""Local chains, wallets and contracts."""

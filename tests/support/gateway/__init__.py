@@ -1,0 +1,1 @@
+"""Gateways, studios and the browser that drives them."""

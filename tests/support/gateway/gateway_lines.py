@@ -1,0 +1,42 @@
+"""A switchboard in a simulated market, and what is said to it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+
+from cyxnode.executor.text.model import ModelManifest, model_id
+from cyxnode.gateway.routing.market import Market
+from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from cyxnode.gateway.routing.router import Router
+from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.ports.compute import Models
+from cyxnode.protocol.units import MicroCyx, NodeId
+from cyxnode.scheduler.wire.supervision import plain_nursery
+from support.market.conversation_world import MODEL
+from support.market.talkers_world import Talkers, talkers
+
+LONG = "Hello there"  # a prompt whose answer has 40 words
+
+
+@asynccontextmanager
+async def board(
+    budget: int = 0, models: Sequence[ModelManifest] = (), serve: Callable[[str], Models] | None = None
+) -> AsyncIterator[tuple[Router, Talkers]]:
+    async with talkers(*models, serve=serve) as world, plain_nursery() as nursery:
+        yield Router(world.service, Market(world.service), nursery, MicroCyx(budget)), world
+        nursery.cancel_scope.cancel()
+
+
+async def say(
+    here: Router, prompt: str, heard: list[str] | None = None, *stop: str, tokens: int = 20, to: str = "sim"
+) -> CompletedResponse:
+    task = InferTask(prompts=(prompt,), num_predict=tokens, seed=1)
+    return await here.answer(
+        InferenceRequest(to, task, stop), ResponseStream(stop, (heard if heard is not None else []).append)
+    )
+
+
+def workers(here: Router) -> list[NodeId]:
+    """Those with an open line, the first one first."""
+    return [line.worker for lines in here._pools[model_id(MODEL)]._by_choice.values() for line in lines._open]

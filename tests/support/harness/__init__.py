@@ -1,0 +1,1 @@
+"""Plugins of pytest, and utilities that any test may use."""

@@ -1,0 +1,97 @@
+"""Clocks with which a test's outcome does not depend on how busy the machine is."""
+
+import math
+import sys
+import time
+from pathlib import Path
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+REAL_SOCKETS = Path(__file__).parents[2] / "network"
+BUSY_WEIGHT = 0.1  # above zero, so that a task that never waits still meets its deadline
+
+
+class IdleClock(trio.abc.Clock, trio.abc.Instrument):
+    """For peers on real sockets in one process. They share one thread, so one's work, or a wait for the CPU, would
+    use up the timeouts of all others. Time passes while the event loop waits, and hardly at all while it works."""
+
+    def __init__(self):
+        self._waited_s = time.monotonic()
+        self._waiting = None
+
+    def start_clock(self):
+        trio.lowlevel.add_instrument(self)
+
+    def current_time(self):
+        return self._waited_s + BUSY_WEIGHT * time.thread_time()
+
+    def deadline_to_sleep_time(self, deadline):
+        return deadline - self.current_time()
+
+    def before_io_wait(self, timeout):
+        self._waiting = time.monotonic()
+
+    def after_io_wait(self, timeout):
+        self._waited_s += min(time.monotonic() - self._waiting, timeout)
+
+
+def run_on_idle_clock(test, clock, instruments):
+    return trio.run(test, clock=clock or IdleClock(), instruments=instruments)
+
+
+def pytest_addoption(parser):
+    parser.addoption("--task-seed", type=int, default=0, help="seed of the order in which trio runs ready tasks")
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items):
+    for item in items:
+        if item.path.parent == REAL_SOCKETS and item.get_closest_marker("trio"):
+            # pytest-trio obeys the first marker that names a runner, and has added one of its own.
+            item.add_marker(pytest.mark.trio(run=run_on_idle_clock), append=False)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    """Seed the order of trio's tasks, so that a test in virtual time does the same on every run."""
+    trio._core._run._r.seed(item.config.getoption("--task-seed"))
+
+
+pytest_runtest_call = pytest_runtest_setup  # a shared fixture advances the generator only for its first test
+
+
+@pytest.fixture(autouse=True, scope="session")
+def threads_take_no_virtual_time():
+    """Stop a mock clock while a thread of the product, or a file operation, is running.
+
+    The clock jumps whenever all tasks wait. It would otherwise skip more timeouts the slower the machine is.
+    """
+    run_sync = trio.to_thread.run_sync
+    thresholds = []  # the clock's own threshold, once for each running thread
+
+    async def run_with_stopped_clock(clock, *arguments, **options):
+        thresholds.append(thresholds[0] if thresholds else clock.autojump_threshold)
+        clock.autojump_threshold = math.inf
+        try:
+            return await run_sync(*arguments, **options)
+        finally:
+            threshold = thresholds.pop()
+            if not thresholds:
+                clock.autojump_threshold = threshold
+
+    async def run_for_caller(caller, *arguments, **options):
+        clock = trio.lowlevel.current_clock()
+        is_awaited = caller.startswith(("cyxnode.", "trio._path")) and not options.get("abandon_on_cancel")
+        if isinstance(clock, MockClock) and is_awaited:
+            return await run_with_stopped_clock(clock, *arguments, **options)
+        return await run_sync(*arguments, **options)
+
+    def run_in_thread(*arguments, **options):
+        return run_for_caller(sys._getframe(1).f_globals["__name__"], *arguments, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(trio.to_thread, "run_sync", run_in_thread)
+        patch.setattr(trio._path, "run_sync", run_in_thread)
+        yield

@@ -1,0 +1,1 @@
+"""Buyers, workers and jurors in virtual time."""

@@ -1,0 +1,77 @@
+"""SmolLM2-135M-Instruct as the product itself makes it of a hub's weights: a GGUF file, kept in the environment.
+
+`make test` runs this file once, so that tests that run side by side need not.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from hashlib import file_digest
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cyxnode.executor.gguf.location import gguf_file
+from cyxnode.executor.text.model import ModelFiles, ModelManifest
+from cyxnode.protocol.errors import CyxError
+from support.serving.llama_logits import LoadedFile
+
+REPOSITORY = "HuggingFaceTB/SmolLM2-135M-Instruct"
+EMBEDDER = "sentence-transformers/all-MiniLM-L6-v2"  # makes vectors of texts
+KEPT = Path(sys.prefix) / "gguf"
+
+
+@cache
+def small_gguf(quantisation: str = "Q8_0", repository: str = REPOSITORY) -> Path:
+    """The file. Skips the test that asks where there is no hub, or nothing that could use it."""
+    if find_spec("xllamacpp") is None:
+        pytest.skip("NO LLAMA.CPP HERE: python -m cyxnode.install --extras llama")
+    try:
+        return gguf_file(repository, KEPT, print, quantisation)
+    except CyxError as error:
+        pytest.skip(f"NO SMALL MODEL HERE: {error}")
+
+
+def small_model(context: int, quantisation: str = "Q8_0") -> ModelFiles:
+    """The file with its manifest."""
+    path = small_gguf(quantisation)
+    with path.open("rb") as file:
+        digest = file_digest(file, "sha256").digest()
+    manifest = ModelManifest(
+        name="smollm2:135m",
+        kind="gguf",
+        digest=digest,
+        tokenizer="model",
+        quantisation=quantisation,
+        context_length=context,
+    )
+    return ModelFiles(manifest, path=str(path))
+
+
+@contextmanager
+def loaded_gguf(path: Path, context: int = 256) -> Iterator[LoadedFile]:
+    """A file in llama.cpp, in this process."""
+    file = LoadedFile(pytest.importorskip("xllamacpp").xllamacpp.__file__, str(path), context)
+    try:
+        yield file
+    finally:
+        file.free()
+
+
+def logits_of(file: LoadedFile, tokens: list[int]) -> Any:
+    """After each token, as a tensor."""
+    import torch
+
+    return torch.from_numpy(file.logits(tokens))
+
+
+if __name__ == "__main__":
+    try:
+        print(small_gguf(), small_gguf("F16", EMBEDDER))
+    except pytest.skip.Exception as missing:
+        print(missing)

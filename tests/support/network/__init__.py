@@ -1,0 +1,1 @@
+"""Transports, network conditions and sample messages."""

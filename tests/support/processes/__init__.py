@@ -1,0 +1,1 @@
+"""Runs cyxnode as real processes."""

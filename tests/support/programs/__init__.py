@@ -1,0 +1,1 @@
+"""Installs and runs real third-party programs."""

@@ -1,0 +1,1 @@
+"""Real, simulated and scripted model servers."""

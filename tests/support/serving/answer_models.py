@@ -1,0 +1,46 @@
+"""The port Models over small torch models that compute here."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from cyxnode.executor.text.model import ModelFiles, model_id
+from cyxnode.protocol.errors import ExecutionFailed
+from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.messages.presence import ModelOffer
+from cyxnode.protocol.order import AnswerOrder, encode_order
+from cyxnode.protocol.ports.compute import InferenceSession, Order
+from support.serving.inprocess_inference import InProcessInference
+
+
+class TorchModels:
+    """Serves one model; a cheat computes with `really` under its name."""
+
+    def __init__(self, model: ModelFiles, really: ModelFiles | None = None) -> None:
+        self._model, self._really = model, really or model
+        self._backend = InProcessInference()
+
+    def offers(self) -> tuple[ModelOffer, ...]:
+        manifest = self._model.manifest
+        return (
+            ModelOffer(
+                name=manifest.name, kind=manifest.kind, model=model_id(manifest), backend=self._backend.execution_class,
+                quantisation=manifest.quantisation, context_length=manifest.context_length, price=4,
+                tokens_per_s_micro=0, warm=True,
+            ),
+        )  # fmt: skip
+
+    def prepare(self, model: bytes) -> None:
+        """It is here."""
+
+    @asynccontextmanager
+    async def session(self, model: bytes, task: InferTask) -> AsyncIterator[InferenceSession]:
+        if all(offer.model != model for offer in self.offers()):
+            raise ExecutionFailed("the model is not served here")
+        async with self._backend.inference_session(self._really, task) as session:
+            yield session
+
+
+def answer_order(model: bytes, task: InferTask) -> Order:
+    return Order(encode_order(AnswerOrder(model=model, task=task, secret=bytes(32))), {})

@@ -1,0 +1,1 @@
+"""Small training orders, and references to compare their results with."""

@@ -1,0 +1,62 @@
+"""Claims of finished work, as a juror is told of them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+from hashlib import sha256
+from typing import Any
+
+from msgspec import UNSET
+
+from cyxnode.executor.training.case import case_of
+from cyxnode.executor.training.judge import judge
+from cyxnode.executor.training.work import TrainingWork
+from cyxnode.protocol.contract.draw import drawn_units
+from cyxnode.protocol.contract.statements import FLOAT32
+from cyxnode.protocol.envelope.cid import cid_of
+from cyxnode.protocol.messages.deal import ClaimFile
+from cyxnode.protocol.order import order_hash
+from cyxnode.protocol.ports.compute import Finding, JudgingTask, Order, RevealState, WorkDone, WorkSession
+from cyxnode.protocol.tree import Part, ShownState
+from cyxnode.protocol.units import JobId
+from support.training.training_orders import result_of
+
+KEY = b"k" * 32
+
+
+def task_of(order: Order, done: WorkDone, **changes: Any) -> JudgingTask:
+    """The claim for this work, with drawn units. The probe's key is KEY."""
+    claim = ClaimFile(
+        spec_hash=order_hash(order.encoded), units=done.units, charged=done.units, root=done.root, losses=done.losses,
+        result=cid_of(done.result), result_bytes=len(done.result), ended=done.ended,
+        reference_entries=done.reference_entries, fault="order" if done.fault else UNSET,
+    )  # fmt: skip
+    seed = sha256(order.encoded).digest()
+    return replace(
+        JudgingTask(claim, drawn_units(seed, JobId(bytes(32)), done.units), seed, KEY, FLOAT32, 1), **changes
+    )
+
+
+def shown_by(work: WorkSession) -> RevealState:
+    """Without a network between them."""
+
+    async def show(leaf: int, parts: Collection[Part], slices: bytes = b"") -> ShownState:
+        proven = {part: await work.show(leaf, part, slices) for part in parts}
+        one = next(iter(proven.values()))
+        return replace(one, parts={part: each.parts[part] for part, each in proven.items()})
+
+    return show
+
+
+def judged_here(order: Order, task: JudgingTask, done: WorkDone, work: TrainingWork) -> Finding:
+    """A training's finding, with worker and juror in this process."""
+    looking, shown = judge(order, case_of(task, done.result)), None
+    while True:
+        try:
+            wanted = looking.send(shown)
+        except StopIteration as ended:
+            finding: Finding = ended.value
+            return finding
+        proven = [result_of(work.show(wanted.leaf, part, wanted.slices)) for part in wanted.parts] if wanted else []
+        shown = wanted and replace(proven[0], parts={part: one.parts[part] for one in proven for part in one.parts})
