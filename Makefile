@@ -43,7 +43,7 @@ help:
 	@echo 'make test       every test but the long ones (ARGS="-m \"not slow and not long\"" skips those that take over half a second)'
 	@echo 'make test-long  the long tests: networks of real processes, third-party programs, and larger sweeps'
 	@echo 'make test-gpu   the GPU tests, on the CUDA build of PyTorch and a mock driver (make mock-cuda only builds .venv/cuda: 5 GB)'
-	@echo 'make test-machines  real systemd, a Windows buyer under Wine, and miniupnpd; needs root (see docs/testing.md)'
+	@echo 'make test-machines  real systemd, a Windows buyer under Wine, and miniupnpd; needs root (see docs/internals/testing.md)'
 	@echo 'make test-cluster RPC=URL  deploy to a Solana test cluster and run real nodes on it (KEY=FILE pays instead of the faucet)'
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
 	@echo 'make format     rewrite the code in the checked format'

@@ -10,8 +10,8 @@ With --faults, the GPUs differ from their bids, slow down, crash and lose their 
 and the chain runs on the PC that is off most nights. The targets then apply to started jobs and to running nodes.
 
 Heartbeats and polls are slowed down as `weeks/intervals.py` lists, unless --real-intervals is given. With --keep, each
-week's figures are saved in DIR, and a later run of the same code continues with the missing seeds. docs/figures.md
-lists what is not modelled.
+week's figures are saved in DIR, and a later run of the same code continues with the missing seeds.
+docs/reference/figures.md lists what is not modelled.
 """
 
 from __future__ import annotations

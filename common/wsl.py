@@ -1,4 +1,4 @@
-"""Detects WSL2, and names the settings of Windows that a node or a network needs there (docs/wsl.md)."""
+"""Detects WSL2, and names the settings of Windows that a node or a network needs there (docs/guides/wsl.md)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ NAT_PROBLEM = "no other machine can reach WSL2's address in NAT mode, not even f
 NAT_FIX = f"set networkingMode=mirrored under [wsl2] in {_CONFIG_FILE}, or run a VPN such as Tailscale inside WSL"
 SHUTDOWN_PROBLEM = "by default, Windows stops WSL2 and its services soon after the last terminal closes"
 SHUTDOWN_FIX = (
-    f"set instanceIdleTimeout=-1 under [general] and vmIdleTimeout=-1 under [wsl2] in {_CONFIG_FILE}; see docs/wsl.md"
+    f"set instanceIdleTimeout=-1 under [general] and vmIdleTimeout=-1 under [wsl2] in {_CONFIG_FILE}; "
+    "see docs/guides/wsl.md"
 )
 
 
@@ -58,7 +59,7 @@ def firewall_command(ports: Sequence[int]) -> str:
 def settings_text(ports: Sequence[int]) -> str:
     """Return the instructions for a process that other machines should reach on `ports`."""
     lines = [
-        f"note: this is WSL2, with {networking_mode()} networking (see docs/wsl.md).",
+        f"note: this is WSL2, with {networking_mode()} networking (see docs/guides/wsl.md).",
         f"  To be reachable, and to keep running without a terminal, it needs this in {_CONFIG_FILE}:",
         "    [general]",
         "    instanceIdleTimeout=-1",

@@ -1,4 +1,4 @@
-"""Format versions of stored directories, and the migration of their databases (docs/versions.md).
+"""Format versions of stored directories, and the migration of their databases (docs/guides/upgrading.md).
 
 A directory states its version in a `FORMAT` file. The file is read before anything else is opened, because LevelDB
 rewrites its files on opening and a newer store must stay untouched. A directory without the file has version 1.

@@ -1,9 +1,9 @@
 """The data types of inference: tasks, streamed tokens and results.
 
-A task fixes every sampling parameter, including the seed, so that its result can be verified (docs/inference.md). The
-bounds are declared once, in the types. The codec enforces them for peers. For users, `check_task` in
-`executor/text/model.py` enforces them along with the rules that span several fields. There are no floats: `_micro`
-fields have a scale of 10^6.
+A task fixes every sampling parameter, including the seed, so that its result can be verified
+(docs/guides/inference.md). The bounds are declared once, in the types. The codec enforces them for peers. For users,
+`check_task` in `executor/text/model.py` enforces them along with the rules that span several fields. There are no
+floats: `_micro` fields have a scale of 10^6.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What nodes of release 0.4.0 understand: chats of plain text, within lower limits (docs/versions.md)."""
+"""What nodes of release 0.4.0 understand: chats of plain text, within lower limits (docs/guides/upgrading.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tolerant codec of stored records, and the check of a store's format version (docs/versions.md).
+"""The tolerant codec of stored records, and the check of a store's format version (docs/guides/upgrading.md).
 
 A record is a MessagePack map. A field that is missing takes its default and a field that is unknown is skipped, so a
 field with a default can be added without a migration. Any other change raises the format version of its store. Signed

@@ -1,8 +1,8 @@
 """The invariant that a job which has started in a group ends with its weights, and with no second command.
 
-This is promise 8 of docs/contracts.md. No fault of a machine excuses a job, since every simulated fault passes and
-every simulated device computes in the plain mode. Only people do: by cheating, a removal, an eviction or a spending
-limit.
+This is promise 8 of docs/internals/contracts.md. No fault of a machine excuses a job, since every simulated fault
+passes and every simulated device computes in the plain mode. Only people do: by cheating, a removal, an eviction or a
+spending limit.
 """
 
 from __future__ import annotations

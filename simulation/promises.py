@@ -1,4 +1,4 @@
-"""Pure checks of the contract's three promises (docs/contracts.md), applied to every transaction.
+"""Pure checks of the contract's three promises (docs/internals/contracts.md), applied to every transaction.
 
 The amounts are recomputed independently here, so that a mistake in `protocol/contract/money.py` is detected.
 """

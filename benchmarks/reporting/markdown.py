@@ -110,7 +110,7 @@ def run_tables(results: Iterable[str], folder: Path = RESULTS) -> str:
     rows_by_machine: dict[str, list[Sequence[str]]] = {}
     for name in sorted(set(results)):
         for run in read_result(folder / f"{name}.json").get("runs", []):
-            link = f"[`{run['command']}`](../benchmarks/results/{name}.json)"
+            link = f"[`{run['command']}`](../../benchmarks/results/{name}.json)"
             row = (link, run["commit"][:8], run["date"], str(run["load_average"]))
             rows = rows_by_machine.setdefault(run["machine"], [])
             if row not in rows:

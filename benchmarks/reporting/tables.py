@@ -1,4 +1,4 @@
-"""Lists the published figures. `scripts/write_docs.py` writes their tables into the README and docs/figures.md."""
+"""Lists the published figures. `scripts/write_docs.py` writes their tables into the README and the manual."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Text data as one stream of tokens without padding, and an index that says which sequences each batch has.
 
-The buyer and the nodes build a batch with the same code. docs/protocol.md defines the blob, and `token_blob.py` reads
-and writes it.
+The buyer and the nodes build a batch with the same code. docs/internals/protocol.md defines the blob, and
+`token_blob.py` reads and writes it.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ worker's result passes if it is within a multiple of that error.
 
 Otherwise the juror measures the error again, with perturbed rounding and with unfused attention. A result that still
 fails is invalid only if it also fails under much coarser rounding. In the grey zone between the two, the step is
-inconclusive. See docs/figures.md for the calibration.
+inconclusive. See docs/reference/figures.md for the calibration.
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ from .port import State, TrainingPort
 from .update import check_update
 
 WHOLE_MAX = 1e-4
-"""The maximum L2 distance between the gradients, relative to the juror's norm. Calibrated in docs/figures.md."""
+"""The maximum L2 distance between the gradients, relative to the juror's norm; see docs/reference/figures.md."""
 TENSOR_MAX = 1e-3
 """The maximum relative distance for each tensor's gradient."""
 BUFFERS_MAX = 1e-3

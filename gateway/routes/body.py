@@ -82,7 +82,7 @@ def _convert(fields: dict[str, Any], kind: type[T], parent: str = "") -> T:
     except msgspec.ValidationError as error:
         message, _, where = str(error).partition(" - at `$.")
         field = _field_path(parent, where.rstrip("`")[:64]) or "body"
-        raise LocalError(shortened(message, 200), field=field, fix="see docs/gateway.md") from None
+        raise LocalError(shortened(message, 200), field=field, fix="see docs/reference/gateway.md") from None
 
 
 @cache

@@ -1,1 +1,4 @@
-"""Tests a GPU with a sold fine-tuning, and writes an archive that another machine can judge (docs/gpu-test.md)."""
+"""Tests a GPU with a sold fine-tuning, and writes an archive that another machine can judge.
+
+See docs/reference/gpu-test.md.
+"""

@@ -41,14 +41,14 @@ def parse_json(text: str | bytes, field: str, max_bytes: int) -> Any:
             text, object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_constant, parse_float=_parse_number
         )
     except (ValueError, RecursionError) as error:
-        raise LocalError(f"is not JSON: {cause_of(error)}", field=field, fix="see docs/graph.md") from None
+        raise LocalError(f"is not JSON: {cause_of(error)}", field=field, fix="see docs/reference/graph.md") from None
 
 
 def parse_toml(text: str, field: str) -> dict[str, Any]:
     try:
         return load_toml(text)
     except ValueError as error:
-        raise LocalError(f"is not TOML: {cause_of(error)}", field=field, fix="see docs/graph.md") from None
+        raise LocalError(f"is not TOML: {cause_of(error)}", field=field, fix="see docs/reference/graph.md") from None
 
 
 def _check_size(size: int, field: str, max_bytes: int) -> None:

@@ -1,4 +1,4 @@
-"""Reads a model graph (docs/graph.md) from untrusted JSON, without torch.
+"""Reads a model graph (docs/reference/graph.md) from untrusted JSON, without torch.
 
 The topology is checked first, then shapes and sizes. Every refusal is a LocalError that names the path of the field.
 """
@@ -111,7 +111,7 @@ def _check_keys(path: str, value: object, required_keys: set[str]) -> None:
                 f"{path}.{_printable(key)}".lstrip("."), "is not known", f"one of {', '.join(sorted(required_keys))}"
             )
     for key in sorted(required_keys - set(value)):
-        _refuse(f"{path}.{key}".lstrip("."), "is missing", "add it; see docs/graph.md")
+        _refuse(f"{path}.{key}".lstrip("."), "is missing", "add it; see docs/reference/graph.md")
 
 
 def _printable(key: str) -> str:
@@ -169,7 +169,9 @@ def _check_node(position: int, value: object) -> JsonGraphNode:
     if not isinstance(name, str) or not ID_PATTERN.fullmatch(name) or name == INPUT:
         _refuse(f"{path}.id", "is not an id", "a lowercase letter, then lowercase letters, digits or _, 48 at most")
     if not isinstance(kind, str) or kind not in OPS:
-        _refuse(f"{path}.op", f"{ascii(kind)[:40]} is not a supported operation", "see the table in docs/graph.md")
+        _refuse(
+            f"{path}.op", f"{ascii(kind)[:40]} is not a supported operation", "see the table in docs/reference/graph.md"
+        )
     if not isinstance(sources, list) or not all(isinstance(source, str) for source in sources):
         _refuse(f"{path}.in", "is not a list of ids", f'for example ["{INPUT}"]')
     return JsonGraphNode(name, kind, tuple(sources), _check_argument_names(path, kind, value["args"]), position)

@@ -105,7 +105,7 @@ class Spec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
             return "move this table to the top level"
         if suggestion := nearest(key[:60], cls.names() | {*TABLES}, cutoff=0.72):
             return f"rename it to {suggestion}"
-        return "leave it out; docs/settings.md lists the settings"
+        return "leave it out; docs/reference/settings.md lists the settings"
 
     @classmethod
     def _build(

@@ -51,7 +51,7 @@ def _read_document(path: Path) -> Any:
     except LocalError as error:
         message = error.message if isinstance(error, UnreadableFile) else f"{path} {error.message}"
         raise LocalError(
-            message, field="config", fix="give a TOML or JSON file in UTF-8; see docs/settings.md"
+            message, field="config", fix="give a TOML or JSON file in UTF-8; see docs/reference/settings.md"
         ) from None
 
 

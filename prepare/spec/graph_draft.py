@@ -72,7 +72,7 @@ def read_draft(files: Mapping[str, bytes]) -> tuple[GraphDraft, str]:
 
 
 def _parse_file(name: str, content: bytes) -> dict[str, Any]:
-    fix = "open a JSON or TOML file as in docs/graph.md"
+    fix = "open a JSON or TOML file as in docs/reference/graph.md"
     if len(content) > JOB_DOCUMENT_MAX_BYTES:
         raise LocalError(f"has more than {JOB_DOCUMENT_MAX_BYTES:,} bytes", field=name, fix=fix)
     try:

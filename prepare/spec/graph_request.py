@@ -83,7 +83,7 @@ def read_request(path: Path) -> GraphSpec:
     is_toml = path.suffix.lower() == ".toml"
     fields = parse_toml(text, "job") if is_toml else parse_json(text, "job", JOB_DOCUMENT_MAX_BYTES)
     if not isinstance(fields, dict) or isinstance(fields.get("nodes"), list | dict):
-        fix = 'write {"model_definition": GRAPH, "dataset_uri": DATA}; see docs/graph.md'
+        fix = 'write {"model_definition": GRAPH, "dataset_uri": DATA}; see docs/reference/graph.md'
         raise LocalError("is not a job", field="job", fix=fix)
     if any(isinstance(fields.get(name), str) for name in ("job", "model")):
         raise LocalError("is a settings file, not a job file", field="job", fix=f"give it as --config {path}")
@@ -111,7 +111,7 @@ def fields_of_tables(order: dict[str, Any]) -> dict[str, Any]:
         raise LocalError('is missing, or is not "train"', field="kind", fix='write kind = "train"')
     for table, values in order.items():
         if table not in (*_TOML_KEYS, "training") or not isinstance(values, dict):
-            raise LocalError("is not a known table", field=ascii(table[:60])[1:-1], fix="see docs/graph.md")
+            raise LocalError("is not a known table", field=ascii(table[:60])[1:-1], fix="see docs/reference/graph.md")
         for name in sorted(values.keys() - _TOML_KEYS.get(table, values.keys())):
             fix = f"one of {', '.join(sorted(_TOML_KEYS[table]))}"
             raise LocalError("is not known", field=f"{table}.{ascii(name[:60])[1:-1]}", fix=fix)

@@ -22,7 +22,7 @@ class _Graph(Text):
     """A model graph as an object or as JSON text. It is kept as text, because TOML has no null."""
 
     def __init__(self) -> None:
-        super().__init__("a model graph; see docs/graph.md")
+        super().__init__("a model graph; see docs/reference/graph.md")
         self.schema = {"anyOf": [{"type": "object"}, self.schema]}
 
     def canonical(self, value: Any) -> Any:

@@ -1,4 +1,4 @@
-"""The program's arithmetic and deadlines, for bids, receipts and explanations (docs/contracts.md)."""
+"""The program's arithmetic and deadlines, for bids, receipts and explanations (docs/internals/contracts.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The strict MessagePack codec of protocol messages (docs/protocol.md, Encoding).
+"""The strict MessagePack codec of protocol messages (docs/internals/protocol.md, Encoding).
 
 `decode` bounds size, nesting and item counts before any typed value exists, then validates against the message type,
 and last insists on the one canonical encoding: the same value always has the same bytes, so digests of decoded

@@ -1,4 +1,4 @@
-"""The signed wrapper of every message (docs/protocol.md, Envelope).
+"""The signed wrapper of every message (docs/internals/protocol.md, Envelope).
 
 The signature covers the network's genesis hash and the kind, so nothing replays on another network or as another
 kind. It is checked last, after the cheap checks, over the bytes that were received.
@@ -22,7 +22,7 @@ from . import codec
 from .identity import KeyPair, verify
 
 PROTOCOL_VERSION = 3
-"""Incremented when a signed message differs from that of the last release (docs/versions.md)."""
+"""Incremented when a signed message differs from that of the last release (docs/guides/upgrading.md)."""
 
 M = TypeVar("M", bound=msgspec.Struct)
 M_co = TypeVar("M_co", bound=msgspec.Struct, covariant=True)

@@ -1,4 +1,4 @@
-"""The protocol ids that a contract's buyer, worker and jurors use with each other (docs/protocol.md)."""
+"""The protocol ids that a contract's buyer, worker and jurors use with each other (docs/internals/protocol.md)."""
 
 # Served by the buyer to the providers of a members' network.
 QUEUE_BID = "/cyx/1/queue-bid"

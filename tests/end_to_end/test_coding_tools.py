@@ -1,4 +1,4 @@
-"""Claude Code, Codex and opencode as real processes, each with the lines of docs/gateway.md, on a local network.
+"""Claude Code, Codex and opencode as real processes, each set up as the manual says, on a local network.
 
 The model behind it is scripted: their own instructions are longer than what the small models of other tests can read.
 It calls a tool of theirs, reads what that has brought, and says it. They need Node and npm, and are installed once from

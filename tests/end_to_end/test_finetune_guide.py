@@ -1,4 +1,4 @@
-"""The commands that open docs/finetune.md, on real processes: chats, DPO, `cyxnode chat` and the real Ollama."""
+"""The commands that open docs/guides/finetune.md, on real processes: chats, DPO, `cyxnode chat` and the real Ollama."""
 
 import json
 import re
@@ -19,7 +19,7 @@ from support.programs.ollama_server import ollama_server, run_ollama
 
 peft = pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
-GUIDE = Path(__file__).parents[2] / "docs" / "finetune.md"
+GUIDE = Path(__file__).parents[2] / "docs/guides/finetune.md"
 README = GUIDE.parents[1] / "README.md"
 WITHOUT_EXTRAS = """
 import sys

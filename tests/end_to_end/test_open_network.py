@@ -1,4 +1,4 @@
-"""The commands of docs/open-network.md, each host in a network namespace, on an imitated Solana cluster.
+"""The commands of docs/guides/open-network.md, each host in a network namespace, on an imitated Solana cluster.
 
 The guide's model is replaced by a tiny one, since the namespaces have no hub.
 """
@@ -26,7 +26,7 @@ from support.programs.ollama_server import environment
 
 pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
 pytestmark = pytest.mark.long
-GUIDE = Path(__file__).parents[2] / "docs" / "open-network.md"
+GUIDE = Path(__file__).parents[2] / "docs/guides/open-network.md"
 PEERS = [f"peer{number}" for number in range(8)]
 GUIDE_RPC = "https://api.devnet.solana.com"
 RPC = "http://127.0.0.1:9000"

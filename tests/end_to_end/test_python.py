@@ -18,7 +18,7 @@ from cyxnode.protocol.evidence.receipt import verify_receipt
 from support.processes.commands import environment, left_over, until
 
 pytestmark = pytest.mark.long
-PAGE = Path(__file__).parents[2] / "docs" / "python.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/python.md"
 
 
 @pytest.fixture(scope="module")

@@ -68,7 +68,7 @@ def test_an_installation_needs_no_compiler(platform, python, uv_settings, tmp_pa
 
 
 def test_the_documented_uv_command_installs_a_working_program(pip_settings, uv_settings, tmp_path):
-    (line,) = re.findall(r"^uv tool install .*", (ROOT / "docs" / "installing.md").read_text(), re.MULTILINE)
+    (line,) = re.findall(r"^uv tool install .*", (ROOT / "docs/guides/installing.md").read_text(), re.MULTILINE)
     variables = environment(tmp_path) | uv_settings | {"CC": "false", "CXX": "false", "UV_PYTHON": sys.executable}
     variables |= {"UV_TOOL_DIR": str(tmp_path / "tools"), "UV_TOOL_BIN_DIR": str(tmp_path / "bin")}
     variables.pop("PYTHONPATH", None)

@@ -1,4 +1,4 @@
-"""A GPU for PyTorch's real CUDA build on a machine without one. docs/testing.md says what it proves.
+"""A GPU for PyTorch's real CUDA build on a machine without one. docs/internals/testing.md says what it proves.
 
 `make mock-cuda` builds `.venv/cuda`, whose Python has `cuda:0` in every process, sandboxed workers included. It imports
 a copy of this package, so run that target again after a change here. Any other Python can import the package, but has

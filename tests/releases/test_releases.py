@@ -1,4 +1,4 @@
-"""Programs written against a release keep working, and what it stored opens whole (docs/versions.md)."""
+"""Programs written against a release keep working, and what it stored opens whole (docs/guides/upgrading.md)."""
 
 import ast
 import json

@@ -1,1 +1,1 @@
-"""Receipt verifiers, frozen per version with their own message types and constants (docs/versions.md)."""
+"""Receipt verifiers, frozen per version with their own message types and constants (docs/guides/upgrading.md)."""

@@ -1,4 +1,4 @@
-// Dials a node: identify, ping, gossip both ways on one topic, and the records in it decoded as docs/protocol.md says.
+// Dials a node: identify, ping, gossip both ways on one topic, and the records in it decoded as docs/internals/protocol.md says.
 // usage: client.mjs ADDRESS TOPIC GENESIS_HEX RECORDS; prints one JSON object when RECORDS records were heard
 import { createPublicKey, verify } from 'node:crypto'
 import { decode } from '@msgpack/msgpack'

@@ -1,4 +1,4 @@
-// A js-libp2p node that speaks what docs/protocol.md asks for: TCP, Noise, yamux, GossipSub with signed messages.
+// A js-libp2p node that speaks what docs/internals/protocol.md asks for: TCP, Noise, yamux, GossipSub with signed messages.
 import { noise } from '@chainsafe/libp2p-noise'
 import { yamux } from '@chainsafe/libp2p-yamux'
 import { gossipsub } from '@libp2p/gossipsub'

@@ -33,7 +33,7 @@ def results(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("name", tables.WRITERS)
 def test_a_published_table_equals_the_stored_results(name):
-    page = store.ROOT / ("README.md" if name == "headline figures" else "docs/figures.md")
+    page = store.ROOT / ("README.md" if name == "headline figures" else "docs/reference/figures.md")
     expected = f"<!-- generated: {name} -->\n{tables.WRITERS[name]()}\n<!-- end: {name} -->"
     assert expected in page.read_text(), "run: python scripts/write_docs.py"
 

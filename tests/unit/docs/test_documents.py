@@ -65,7 +65,10 @@ def test_the_python_reference_has_every_default_and_describes_every_parameter(wr
         - TrainerNames.__annotations__.keys()
         - {one.former for one in TERMS.values()}
     )
-    pages = "".join((ROOT / "docs" / f"{page}.md").read_text() for page in ("python", "training", "data", "settings"))
+    pages = "".join(
+        (ROOT / "docs" / f"{page}.md").read_text()
+        for page in ("reference/python", "guides/training", "guides/data", "reference/settings")
+    )
     described = re.findall(r"`(\w+)`", "".join(re.findall(r"^\| (`[^|]*) \|", pages, re.MULTILINE)))
     assert {"rank", "after", "gpus"} <= names
     assert not sorted(names - set(described))
@@ -115,7 +118,7 @@ def test_files_and_their_names_exist(path: Path) -> None:
 
 def test_documents_and_sections_that_the_code_names_exist() -> None:
     for path in [path for folder in FOLDERS.split("|") for path in (ROOT / folder).rglob("*.py")]:
-        named = re.findall(r"\b(docs/(?:adr/\d{4}|[\w-]+\.md))(?:, ([\w ]+)\))?", path.read_text())
+        named = re.findall(r"\b(docs/(?:adr/\d{4}|[\w/-]+\.md))(?:, ([\w ]+)\))?", path.read_text())
         for name, section in named:
             found = list(ROOT.glob(f"{name}*"))
             assert found, f"{path.relative_to(ROOT)}: {name} does not exist"
@@ -167,7 +170,7 @@ def test_the_picture_of_the_demo_is_drawn_from_the_recorded_run(writer: ModuleTy
 
 def test_the_reference_names_every_exit_code(writer: ModuleType) -> None:
     cli_reference = importlib.import_module("cli_reference")
-    reference = (ROOT / "docs" / "cli.md").read_text()
+    reference = (ROOT / "docs/reference/cli.md").read_text()
     used = {int(code) for code in re.findall(r"exit_code = (\d+)", (ROOT / "protocol" / "errors.py").read_text())}
     assert used <= {code for code, _ in cli_reference.EXIT_CODES}
     assert all(f"| {code} | " in reference for code in used)
@@ -175,7 +178,7 @@ def test_the_reference_names_every_exit_code(writer: ModuleType) -> None:
 
 def test_every_command_has_a_row_in_the_reference() -> None:
     cli_reference = sys.modules.get("cli_reference") or importlib.import_module("cli_reference")
-    reference = (ROOT / "docs" / "cli.md").read_text()
+    reference = (ROOT / "docs/reference/cli.md").read_text()
     for path, command in cli_reference.commands():
         assert f"### {path}\n" in reference
         for line in cli_reference.option_lines(command).values():

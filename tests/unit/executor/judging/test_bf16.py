@@ -70,7 +70,7 @@ def test_a_subset_of_the_calibration(family):
         assert jobs.outcome_of(judge(gradient)) == "passed"
     assert jobs.outcome_of(judge(job.compute.variant("float32").gradient(before, 20))) == "passed"
     outcomes = {name: jobs.outcome_of(judge(gradient)) for name, gradient in job.cheated_gradients(20)}
-    del outcomes["int8"]  # about as exact as bf16: see docs/figures.md
+    del outcomes["int8"]  # about as exact as bf16: see docs/reference/figures.md
     assert set(outcomes.values()) <= {"grey", "slashed"}, outcomes
     assert outcomes["the gradient of another batch"] == "slashed"
 

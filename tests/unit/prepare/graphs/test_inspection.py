@@ -50,7 +50,7 @@ def findings(document):
 
 
 def test_the_catalogue_has_each_documented_operation_once():
-    table = (ROOT / "docs/graph.md").read_text().partition("| Operation |")[2].partition("\n\n")[0]
+    table = (ROOT / "docs/reference/graph.md").read_text().partition("| Operation |")[2].partition("\n\n")[0]
     names = sorted(operation["name"] for operation in OPERATIONS)
     assert names == sorted(OPS) == sorted(re.findall(r"`([A-Z]\w+)`", table))
 

@@ -124,7 +124,7 @@ async def test_providers_that_are_switched_off_delay_the_next_job_only_until_the
         began_s = trio.current_time()
         receipt = (await buyer.service.submit(job)).receipt
         delay_s = trio.current_time() - began_s - usual_ms / 1_000
-        print(f"{off} off, ordered {after_s} s later: {delay_s:.1f} s longer")  # for docs/figures.md
+        print(f"{off} off, ordered {after_s} s later: {delay_s:.1f} s longer")  # for docs/reference/figures.md
         assert not open_receipt(receipt).award.terms.quorum
         assert delay_s < (150 if (off, after_s) == (2, 0) else 60)
         assert verify_receipt(receipt) and len(receipt["verified_by"]) == signers

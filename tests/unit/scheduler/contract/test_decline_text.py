@@ -60,7 +60,7 @@ def test_the_words_that_select_a_step_are_those_that_workers_send():
 
 
 def test_every_flag_and_command_in_a_step_exists():
-    manual = (Path(__file__).parents[4] / "docs" / "cli.md").read_text()
+    manual = (Path(__file__).parents[4] / "docs/reference/cli.md").read_text()
     steps = " ".join(f"{(text := decline_text(reason.name, hint)).buyer} {text.owner}" for reason, hint in CASES)
     for flag in re.findall(r"--[a-z-]+", steps):
         assert re.search(rf"`{flag}[ `/]", manual), flag

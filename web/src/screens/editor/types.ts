@@ -1,4 +1,4 @@
-/** The documents of the editor's routes. `docs/graph.md` describes the graph. */
+/** The documents of the editor's routes. `docs/reference/graph.md` describes the graph. */
 
 import type { Schemas, WithDocuments } from "../../api";
 
