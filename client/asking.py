@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
-from statistics import median_low
+from statistics import median_high, median_low
 
 import trio
 from msgspec import UNSET, UnsetType, structs
@@ -92,8 +92,8 @@ class ModelProviders:
 
     @property
     def context(self) -> int:
-        """The context length in tokens, which covers prompt and completion."""
-        return self.offer.context_length
+        """The nodes' median context length in tokens, which covers prompt and completion."""
+        return median_high(offer.context_length for offer in self.nodes.values())
 
     @property
     def max_concurrency(self) -> int:
@@ -104,11 +104,18 @@ class ModelProviders:
         """Return the quantisation that a worker has announced, with only the characters that such a name has."""
         return re.sub(r"[^A-Za-z0-9_.-]", "", self.nodes.get(worker, self.offer).quantisation)
 
-    def verifiers_of(self, worker: NodeId) -> frozenset[NodeId]:
-        """Return the other nodes that can verify a worker's responses, because they run the same engine."""
+    def verifiers_of(self, worker: NodeId, tokens: int) -> frozenset[NodeId]:
+        """Return the other nodes that would compute a worker's prompt and response of this length in the same way."""
         if worker not in self.nodes or (engine := self.nodes[worker].engine) == "":
             return frozenset()
-        return frozenset(node for node, offer in self.nodes.items() if offer.engine == engine and node != worker)
+        context = self.nodes[worker].context_length
+        return frozenset(
+            node
+            for node, offer in self.nodes.items()
+            if offer.engine == engine
+            and node != worker
+            and (offer.context_length == context or tokens < min(offer.context_length, context))
+        )
 
     def cost(self, tokens: int) -> int:
         """Return the nodes' median price for `tokens` billable tokens, in micro-CYX."""

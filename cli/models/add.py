@@ -135,7 +135,6 @@ class AddOptions:
 @bundled("options", AddOptions)
 def add(options: AddOptions) -> None:
     """Add a language model to the local registry as MODEL. Running nodes offer it within seconds."""
-    from ...executor.serving.models.gguf import read_gguf_header
     from ...executor.serving.models.record import check_record, write_record
     from .text import model_json, price_text, registry_folder, speed_text
 
@@ -166,10 +165,11 @@ def add(options: AddOptions) -> None:
     manifest = draft.record.manifest
     click.echo(f"added {options.model}, with the model id {registered.id.hex()}")
     click.echo(f"  {manifest.kind}, {manifest.quantisation}, context {manifest.context_length}")
-    if options.context is None and draft.record.path:
-        trained_context = read_gguf_header(Path(draft.record.path)).context_length
-        if trained_context > manifest.context_length:
-            click.echo(f"  the model allows up to --context {trained_context}; its jurors need the same context")
+    if draft.record.extends_context:
+        limit = "its server's" if draft.record.server else "the model's own, within a quarter of the device's memory"
+        click.echo(f"  chats get a longer context: {limit}")
+    elif options.context is None and draft.record.server:
+        click.echo("  if the server has the memory for a longer context, give --context")
     click.echo(f"  {price_text(draft.record)}")
     if draft.record.at_once > 1:
         click.echo(f"  {draft.record.at_once} concurrent conversations, each with its own contract (--max-concurrency)")

@@ -60,7 +60,7 @@ def _table(registered: tuple[RegisteredModel, ...], devices: list[str]) -> list[
         manifest = model.record.manifest
         state = missing_file_text(model) or speed_text(record.tokens_per_s_micro)
         price = format_cyx(record.price_at(record.tokens_per_s_micro))
-        details = manifest.quantisation, str(manifest.context_length), price
+        details = manifest.quantisation, f"{manifest.context_length}{'+' if record.extends_context else ''}", price
         rows.append((manifest.name, model.short_id, manifest.kind, *details, size_text(model), state, device))
     return aligned(rows)
 
@@ -84,6 +84,7 @@ def show(model: str, home: Path, name: str | None, as_json: bool) -> None:
         "id": registered.id.hex(),
         "kind": f"{manifest.kind}, {manifest.quantisation}, tokenizer {manifest.tokenizer}",
         "context": f"{manifest.context_length} tokens of prompt and completion",
+        "chats": "get a longer context if the device allows it" if registered.record.extends_context else "",
         "digest": manifest.digest.hex(),
         "graph": manifest.program_cid or "",
         "weights": manifest.weights_cid or "",

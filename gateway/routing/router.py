@@ -213,7 +213,7 @@ class Router:
             return
         pool = self._pool_of(providers)
         verdicts = dict[NodeId, str]()
-        verifiers = providers.verifiers_of(worker)
+        verifiers = providers.verifiers_of(worker, answer.prompt_tokens + answer.generated_tokens)
         replay_s = answer.generated_tokens / min(map(tokens_per_s, providers.nodes.values()))
         with trio.move_on_after(CONNECTION_WAIT_S + 2 * replay_s):
             while len(verdicts) < 2:

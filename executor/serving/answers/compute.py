@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
+from typing import Protocol, runtime_checkable
 
 from msgspec import UNSET, structs
 
@@ -24,6 +25,13 @@ from .judge import AnswerJudge
 from .work import AnswerWork
 
 _DEFAULT_DATE = "2026-01-01"  # for the chat template if an order has no date, because the nodes' clocks differ
+
+
+@runtime_checkable
+class _LimitsJobs(Protocol):
+    """Models that give a job a shorter context than a conversation."""
+
+    def job_session(self, model: bytes, task: InferTask) -> AbstractAsyncContextManager[InferenceSession]: ...
 
 
 class AnswerCompute:
@@ -85,7 +93,8 @@ class AnswerCompute:
     @asynccontextmanager
     async def _session(self, order: AnswerOrder, task: InferTask) -> AsyncIterator[InferenceSession]:
         self._check_engine(order)
-        async with self._models.session(order.model, task) as session:
+        open_session = self._models.job_session if isinstance(self._models, _LimitsJobs) else self._models.session
+        async with open_session(order.model, task) as session:
             self._check_engine(order)  # the sampler is tested when the model loads
             yield session
 

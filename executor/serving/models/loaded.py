@@ -195,7 +195,7 @@ class LoadedModels:
         source = entry.source or self._sources[entry.registered.record.manifest.kind]
         with self._loading(vram_bytes or self._wanted_server_vram(availability)):
             try:
-                entry.loaded = await source.load(entry.registered, placement)
+                entry.loaded = await source.load(entry.registered.with_context(availability.chat_context), placement)
             except CyxError as error:
                 if not isinstance(error, TransientError):
                     entry.load_failure = (availability.stamp, trio.current_time(), str(error))

@@ -61,6 +61,8 @@ class ModelRecord(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     """The number of conversations that the model's server handles concurrently."""
     tokens_per_s_micro: Annotated[int, Meta(ge=0, le=2**53)] = 0
     """The throughput measured when the model was added, or 0 if it was not measured."""
+    extends_context: bool | UnsetType = UNSET
+    """Whether conversations may have a longer context than the manifest's, because the owner has not chosen one."""
     former_prompt_price: Amount | None = None  # release 0.1.0's price per 1,000 prompt tokens; only displayed
 
     def price_at(self, tokens_per_s_micro: int) -> MicroCyx:
@@ -89,6 +91,12 @@ class RegisteredModel:
     def short_id(self) -> str:
         """The first hex digits of the model's id."""
         return short_id(self.id)
+
+    def with_context(self, context: int) -> RegisteredModel:
+        """Return the model as its back end loads it for a context, or unchanged for 0. The result has another id."""
+        manifest = self.record.manifest
+        manifest = msgspec.structs.replace(manifest, context_length=context or manifest.context_length)
+        return RegisteredModel(msgspec.structs.replace(self.record, manifest=manifest), self.folder)
 
     @property
     def program_path(self) -> Path:

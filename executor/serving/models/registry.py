@@ -15,7 +15,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 
 import structlog
@@ -30,6 +30,8 @@ from ....protocol.messages.presence import ModelOffer
 from ....protocol.ports.compute import InferenceSession
 from ...limits import MODEL_FAILURES_MAX, MODEL_POLL_INTERVAL_S, MODEL_RETRY_S
 from ...text.model import check_task
+from .chat_context import with_chat_context
+from .kinds.llama import LlamaSource
 from .loaded import LoadedModels
 from .proof import run_self_test
 from .record import UnreadableRecord, read_registry, short_id
@@ -124,6 +126,8 @@ class ModelRegistry:
                 raise ExecutionFailed("this node has no backend for it")
             availability = await source.probe(entry.registered)
             self._loaded_models.check(availability)
+            if entry.registered.record.extends_context and isinstance(source, LlamaSource):
+                availability = await with_chat_context(source, self._loaded_models, entry, availability)
         except CyxError as error:
             entry.withdraw(str(error))
             return
@@ -185,8 +189,12 @@ class ModelRegistry:
         except CyxError as error:
             log.warning("model_not_loaded", model=entry.registered.record.manifest.name, cause=str(error))
 
+    def job_session(self, model: bytes, task: InferTask) -> AbstractAsyncContextManager[InferenceSession]:
+        """Open a session with the context that the model's id names, which is the same for a worker and its jurors."""
+        return self.session(model, task, is_job=True)
+
     @asynccontextmanager
-    async def session(self, model: bytes, task: InferTask) -> AsyncIterator[InferenceSession]:
+    async def session(self, model: bytes, task: InferTask, *, is_job: bool = False) -> AsyncIterator[InferenceSession]:
         """Load the model with this id and open a session for `task`.
 
         Entering raises ExecutionFailed if the model is not served here or fails to load, LocalError if the task does
@@ -197,11 +205,11 @@ class ModelRegistry:
         if entry is None:
             raise ExecutionFailed(f"this node does not serve the model {short_id(model)}")
         with hiding_server(entry.registered.record):
-            async with self._session(entry, task) as session:
+            async with self._session(entry, task, is_job=is_job) as session:
                 yield session
 
     @asynccontextmanager
-    async def _session(self, entry: ServedModel, task: InferTask) -> AsyncIterator[InferenceSession]:
+    async def _session(self, entry: ServedModel, task: InferTask, *, is_job: bool) -> AsyncIterator[InferenceSession]:
         name = entry.registered.record.manifest.name
         if entry.reason or entry.availability is None:
             # The reason about a server names its URL, and fixes that only the owner can apply.
@@ -213,7 +221,7 @@ class ModelRegistry:
                 stack.enter_context(entry.in_use())
             loaded = await stack.enter_async_context(self._use(process))
             try:
-                session = await stack.enter_async_context(entry.open_session(loaded, task))
+                session = await stack.enter_async_context(entry.open_session(loaded, task, is_job=is_job))
             except (ExecutionFailed, TransientError) as error:
                 self._session_failed(process, error)
                 raise

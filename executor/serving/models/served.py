@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import structlog
 import trio
@@ -54,6 +54,7 @@ class ServedModel:
     source: ModelSource | None = None  # set only for a model that a buyer has requested (`sharing.py`)
     shared: ServedModel | None = None  # the entry that is loaded in place of such a model
     variant: Variant = BASE_VARIANT
+    context_choices: list[AvailableModel] = field(default_factory=list)  # see `chat_context.py`
     cpu_notice: str = ""  # why the latest load left layers on the CPU, although the node has a GPU
 
     @property
@@ -71,9 +72,14 @@ class ServedModel:
             self.users -= 1
             self.used_s = trio.current_time()
 
-    def open_session(self, loaded: ModelHandle, task: InferTask) -> AbstractAsyncContextManager[InferenceSession]:
+    def open_session(
+        self, loaded: ModelHandle, task: InferTask, *, is_job: bool
+    ) -> AbstractAsyncContextManager[InferenceSession]:
         """Open a session of this model in its loaded process."""
-        return loaded.session(task, self.variant) if isinstance(loaded, LlamaModel) else loaded.session(task)
+        if not isinstance(loaded, LlamaModel):
+            return loaded.session(task)
+        context_limit = self.registered.record.manifest.context_length if is_job else None
+        return loaded.session(task, replace(self.variant, context_limit=context_limit))
 
     @property
     def warm(self) -> bool:
@@ -111,7 +117,7 @@ class ServedModel:
             model=self.registered.id,
             backend=self.availability.backend,
             quantisation=manifest.quantisation,
-            context_length=manifest.context_length,
+            context_length=self.availability.chat_context or manifest.context_length,
             price=record.price_at(self.speed.tokens_per_s_micro),
             tokens_per_s_micro=self.speed.tokens_per_s_micro,
             warm=self.process.warm,

@@ -64,7 +64,7 @@ async def choose_size(
     if header_digest:
         llama.measured_headers[header_digest] = measured
     shortest = measured[min(measured)]
-    vram_bytes = await _idle_vram(llama, models) if shortest.uses_gpu else 0
+    vram_bytes = await idle_vram(llama, models) if shortest.uses_gpu else 0
     limit_bytes = vram_bytes or models.ram_budget_bytes
     for quantisation, file_bytes in allowed_sizes.items():
         reserve_bytes = max(adapter_bytes, round(_ADAPTER_SHARE * file_bytes))
@@ -101,7 +101,7 @@ async def _measure(llama: LlamaSource, paths: Sequence[Path], header: GgufHeader
     return dict(zip(contexts, measured, strict=True))
 
 
-async def _idle_vram(llama: LlamaSource, models: LoadedModels) -> int:
+async def idle_vram(llama: LlamaSource, models: LoadedModels) -> int:
     """Return the VRAM that one model can have, or 0 without a GPU."""
     if models.has_gpu_slot:
         return models.device_bytes

@@ -40,6 +40,7 @@ class AvailableModel:
     thinking: bool = False  # whether it is known to reason before it responds
     at_once: int = 1  # the concurrent conversations that its back end takes, unless its record allows more
     engine: str | UnsetType = UNSET  # as in `ModelOffer`
+    chat_context: int = 0  # the context of its conversations, or 0 for that of its manifest
 
     def enlarged(self, extra_bytes: int) -> AvailableModel:
         """Return the model with more bytes of weights, or with fewer if the number is negative."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -124,7 +124,8 @@ class TextEngine:
         if task.form:
             draw.masks.append(self._schema_mask(active, draw))
         draw.masks.append(_ForcedTokens(active, draw.tokens, self._vocabulary, reasons=bool(self._reasoning_tags)))
-        stream = CompletionStream(active.request, draw, self._vocabulary, self._context, active.emit)
+        context = min(self._context, active.request.variant.context_limit or self._context)
+        stream = CompletionStream(active.request, draw, self._vocabulary, context, active.emit)
         if task.tokenized:
             self._run(active, {"prompt": list(read_token_ids(task, draw.index, self._vocabulary.size))}, draw, stream)
         elif task.plain:
@@ -181,6 +182,8 @@ class TextEngine:
             return bool(errors) or draw.aborted or active.cancelled.is_set()
 
         handle = self._server.handle_completions if task.plain else self._server.handle_chat_completions
+        if stream.context < self._context:
+            body |= _limit_to_context(handle, body, active, stream)
         with self._hook.attach(draw) if self._hook else nullcontext(server_sampling(task, draw.index)) as sampling:
             try:
                 handle(body | sampling, on_event)
@@ -224,6 +227,27 @@ class TextEngine:
                 raise LocalError(message, field="task.form", fix="use another model") from None
             self._generation_prompts[probe] = text
         return self._generation_prompts[probe]
+
+
+def _limit_to_context(
+    handle: Callable[..., object], body: dict[str, Any], active: ActiveRequest, stream: CompletionStream
+) -> dict[str, Any]:
+    """Return the fields that keep a request within a context shorter than the server's. Raises LocalError.
+
+    The server tells a prompt's length only while it reads it. The request itself then finds the prompt in the cache.
+    """
+    prompt_tokens = 0
+
+    def on_event(event: dict[str, Any]) -> bool:
+        nonlocal prompt_tokens
+        prompt_tokens = event.get("prompt_progress", {}).get("total", prompt_tokens)
+        return prompt_tokens >= stream.context or active.cancelled.is_set()
+
+    with suppress(RuntimeError, ValueError, IndexError):  # The request itself reports an error in its prompt.
+        handle(body | {"max_tokens": 1, "seed": 0}, on_event)
+    if prompt_tokens >= stream.context:
+        raise stream.too_long(active.request.index, prompt_tokens)
+    return {"max_tokens": min(body["max_tokens"], stream.context - prompt_tokens), "cache_prompt": prompt_tokens > 0}
 
 
 def _chat_body(task: InferTask, index: int) -> dict[str, Any]:

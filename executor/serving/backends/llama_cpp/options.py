@@ -42,6 +42,7 @@ class Variant:
 
     adapter: str = ""  # one of `LoadOptions.adapters`, or empty for the base model
     stop_tokens: tuple[int, ...] = ()  # end a response, in addition to the model's own end tokens
+    context_limit: int | None = None  # applies if the process has a longer context
 
 
 BASE_VARIANT = Variant()

@@ -35,7 +35,7 @@ class CompletionStream:
         self._request = request
         self._draw = draw
         self._vocabulary = vocabulary
-        self._context = context
+        self.context = context
         self._emit = emit
         self._tool_parser = ToolTextParser(request.task_with_tools) if request.task_with_tools else None
         self._started_s = time.monotonic()
@@ -85,16 +85,16 @@ class CompletionStream:
             return
         shared_tokens = prompt_tokens - len(self._vocabulary.tokenize(prompts[0]))
         for index, prompt in enumerate(prompts):
-            if (count := shared_tokens + len(self._vocabulary.tokenize(prompt))) >= self._context:
-                raise self._too_long(index, count)
+            if (count := shared_tokens + len(self._vocabulary.tokenize(prompt))) >= self.context:
+                raise self.too_long(index, count)
 
-    def _too_long(self, index: int, count: int) -> LocalError:
-        message = f"has {count} tokens including earlier messages, and the context of the model is {self._context}"
-        return LocalError(message, field=f"task.prompts[{index}]", fix=f"at most {self._context - 1}")
+    def too_long(self, index: int, count: int) -> LocalError:
+        message = f"has {count} tokens including earlier messages, and the context of the model is {self.context}"
+        return LocalError(message, field=f"task.prompts[{index}]", fix=f"at most {self.context - 1}")
 
     def _translate(self, error: dict[str, Any]) -> CyxError:
         if error.get("type") == "exceed_context_size_error":
-            return self._too_long(self._draw.index, error["n_prompt_tokens"])
+            return self.too_long(self._draw.index, error["n_prompt_tokens"])
         cause = shortened(error["message"].strip().rpartition("\n")[2], 200)
         if self.has_started:
             return ExecutionFailed(f"llama.cpp could not compute the text: {cause}")
@@ -115,7 +115,7 @@ class CompletionStream:
                 self._calls.append(CallDelta(call["index"], name, function.get("arguments", "")))
 
     def _is_last_token(self) -> bool:
-        if self._token_count >= min(self._request.task.num_predict, self._context - self._prompt_tokens):
+        if self._token_count >= min(self._request.task.num_predict, self.context - self._prompt_tokens):
             return True
         return bool(self._draw.tokens) and self._vocabulary.ends(self._draw.tokens[self._token_count - 1])
 

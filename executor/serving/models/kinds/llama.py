@@ -31,7 +31,7 @@ def draft_gguf(
 ) -> ModelDraft:
     """Build the draft of a GGUF model from its file or any of its shards, reading all its files for their digest.
 
-    Without `context`, the file's context length is used, up to the default limit.
+    Without `context`, jobs get the default context, and conversations as much of the file's own as the node can hold.
     """
     shards = model_shards(path)
     header = read_gguf_header(shards[0])
@@ -49,6 +49,8 @@ def draft_gguf(
         tokenizer="model",
         quantisation=known_quantisation(header.quantisation),
     )
+    if context is None and header.context_length > manifest.context_length and not header.dimensions:
+        location["extends_context"] = True
     return ModelDraft(checked_record(manifest, price, **location))
 
 
@@ -68,7 +70,7 @@ class LlamaSource:
         self._sandbox = sandbox
         self._backend: LlamaInference | None = None
         self._measuring = trio.Lock()
-        self._measured = BoundedDict[tuple[str, int], AvailableModel](4 * REGISTERED_MODELS_MAX)
+        self._measured = BoundedDict[tuple[str, int], AvailableModel](10 * REGISTERED_MODELS_MAX)
         self.measured_headers = BoundedDict[bytes, dict[int, AvailableModel]](REGISTERED_MODELS_MAX)  # by digest
         self._failures = BoundedDict[tuple[str, int], tuple[float, ExecutionFailed]](4 * REGISTERED_MODELS_MAX)
 

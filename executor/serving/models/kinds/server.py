@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET
+
 from .....protocol.causes import shortened
 from .....protocol.errors import ExecutionFailed, LocalError
 from .....protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_LOAD_S
@@ -50,7 +52,13 @@ async def draft_server(name: str, url: str, price: int = 0, *, context: int | No
     )
     return ModelDraft(
         checked_record(
-            manifest, price, server=url, server_model=model, dimensions=dimensions, at_once=SERVER_CONCURRENCY_DEFAULT
+            manifest,
+            price,
+            server=url,
+            server_model=model,
+            dimensions=dimensions,
+            at_once=SERVER_CONCURRENCY_DEFAULT,
+            extends_context=True if context is None and context_lengths[model] > manifest.context_length else UNSET,
         )
     )
 
@@ -68,7 +76,8 @@ class ServerSource:
         server = registered.record.server
         digest = registered.record.manifest.digest
         async with open_server(server, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
-            if name not in await backend.models():
+            contexts = await backend.models()
+            if name not in contexts:
                 raise ExecutionFailed(f"the model server at {server} no longer has {name}")
             if digest not in (digest_of(name), digest_of(name, await template_suffix(backend, name))):
                 fix = "add it again"
@@ -90,6 +99,7 @@ class ServerSource:
             image_tokens=0 if registered.record.dimensions else features.image_tokens,
             thinking=features.thinking,
             server_vram_bytes=vram_bytes,
+            chat_context=min(contexts[name], CONTEXT_MAX) if registered.record.extends_context else 0,
         )
 
     async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> ModelHandle:
