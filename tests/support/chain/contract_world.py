@@ -1,4 +1,4 @@
-"""A small world around the real program in LiteSVM: a treasury, a buyer, a worker, jurors, and the steps of a job.
+"""The real program in LiteSVM with a treasury, a buyer, a worker and jurors, and helpers for the steps of a job.
 
 Every step goes through `InstructionEncoder` of `ledger/contracts/instructions.py`, as in production.
 """
@@ -41,17 +41,17 @@ CLAIM_DEPOSIT = 6_866_666  # of an instalment under `World.terms`: four fees and
 
 
 def keys(name: str) -> KeyPair:
-    """The same key for the same name, in every run."""
+    """Derive a key pair from a name, deterministically."""
     return KeyPair(sha256(name.encode()).digest())
 
 
 def signs(key: KeyPair) -> Keypair:
-    """The key as a signer of transactions."""
+    """Convert a key pair to a transaction signer."""
     return Keypair.from_seed(key.seed)
 
 
 class World(Cluster):
-    """The program, initialised; `buyer` and `worker` with full purses; `jurors` on the Roll of POOL."""
+    """The initialised program. `buyer` and `worker` have funds in escrow, and `jurors` are registered in POOL."""
 
     def __init__(self, jurors: int = 0, *, founded: bool = True, program: bytes | None = None) -> None:
         super().__init__()
@@ -82,13 +82,13 @@ class World(Cluster):
         return initialise(PROGRAM, self.admin.pubkey(), self.config)
 
     def set_authority(self, authority: Pubkey | None) -> None:
-        """Write who may upgrade the program, as the loader does when it deploys one."""
+        """Set the program's upgrade authority, as the loader does on deployment."""
         data = struct.pack("<IQB", 3, 0, authority is not None) + (bytes(authority) if authority else bytes(32))
         lamports = self.svm.minimum_balance_for_rent_exemption(len(data))
         self.svm.set_account(program_data_address(self.program), Account(lamports, data, LOADER_PROGRAM))
 
     def add(self, name: str, *, balance: int = 1_000 * CYX, stake: int = 0, pools: tuple[bytes, ...] = ()) -> KeyPair:
-        """A key with a wallet, a purse, and places on Rolls."""
+        """Create a funded key. With a stake, it also registers as a juror in `pools`."""
         key = keys(name)
         self.fund(key, balance + stake)
         if stake:
@@ -96,7 +96,7 @@ class World(Cluster):
         return key
 
     def fund(self, key: KeyPair, micro_cyx: int) -> None:
-        """SOL for a wallet, and SOL and CYX for its purse."""
+        """Give the key SOL in its wallet, and SOL and CYX in its escrow account."""
         self.by_id[key.node_id] = key
         self.svm.airdrop(Pubkey(key.node_id), SOL)
         gift, admin = ix.Deposit(MicroCyx(micro_cyx), Lamports(SOL // 10)), NodeId(bytes(self.admin.pubkey()))
@@ -110,8 +110,8 @@ class World(Cluster):
     def purse(self, key: KeyPair) -> Purse:
         account = self.svm.get_account(layout.purse_address(PROGRAM, key.node_id))
         assert account is not None
-        beyond = account.lamports - self.svm.minimum_balance_for_rent_exemption(layout.PURSE_BYTES)
-        return layout.decode_purse(bytes(account.data), self.config, slot=self.slot, lamports=beyond)
+        spare_lamports = account.lamports - self.svm.minimum_balance_for_rent_exemption(layout.PURSE_BYTES)
+        return layout.decode_purse(bytes(account.data), self.config, slot=self.slot, lamports=spare_lamports)
 
     def roll(self, pool: bytes = POOL) -> JurorRegistry:
         data = self.data(layout.registry_address(PROGRAM, pool))
@@ -127,37 +127,37 @@ class World(Cluster):
         return found
 
     def again(self, contract: Contract) -> Contract:
-        """The contract as it stands now."""
+        """Read the contract's current state."""
         found = self.find(contract.job)
         assert found is not None
         return found
 
     # sending
 
-    def encode(self, signer: KeyPair, *wished: ix.Instruction) -> list[Instruction]:
-        """One transaction of `signer`, as the client would make it."""
-        found = (self.find(wish.job) for wish in wished if hasattr(wish, "job"))
-        pools = {wish.pool for wish in wished if isinstance(wish, ix.CheckIn)}
+    def encode(self, signer: KeyPair, *instructions: ix.Instruction) -> list[Instruction]:
+        """Encode one transaction of `signer`, as the client would."""
+        found = (self.find(instruction.job) for instruction in instructions if hasattr(instruction, "job"))
+        pools = {instruction.pool for instruction in instructions if isinstance(instruction, ix.CheckIn)}
         return InstructionEncoder(
             PROGRAM, signer.node_id, self.config, {one.job: one for one in found if one is not None},
             {pool: choose_place(self.roll(pool), signer.node_id, self.config, self.slot) for pool in pools},
-        ).encode(wished)  # fmt: skip
+        ).encode(instructions)  # fmt: skip
 
-    def submit(self, signer: KeyPair, *wished: ix.Instruction) -> TransactionMetadata:
-        return self.send(self.encode(signer, *wished), [signs(signer)])
+    def submit(self, signer: KeyPair, *instructions: ix.Instruction) -> TransactionMetadata:
+        return self.send(self.encode(signer, *instructions), [signs(signer)])
 
     # the steps of a job's life
 
     def terms(self, **changes: object) -> Terms:
-        plain = Terms(
+        defaults = Terms(
             number=1, pool=POOL, spec_hash=sha256(b"spec").digest(), price=MicroCyx(50 * CYX), fee=MicroCyx(50_000),
             units=10, instalment=4, memory_mb=MEMORY_MB, min_jury=3, judging_slots=HOUR // 2, last_slot=self.slot + 150,
             work_price=MicroCyx(49 * CYX), work_slots=HOUR, judged_mflop=2**40 + 1, fetch_mb=7,
         )  # fmt: skip
-        return replace(plain, **changes)  # type: ignore[arg-type]
+        return replace(defaults, **changes)  # type: ignore[arg-type]
 
     def award(self, terms: Terms, worker: KeyPair | None = None, buyer: KeyPair | None = None) -> ix.Start:
-        """What a worker needs to start."""
+        """Return a Start instruction with the buyer's signed award."""
         buyer, worker = buyer or self.buyer, worker or self.worker
         message = award_message(self.config.genesis, bytes(PROGRAM), buyer.node_id, worker.node_id, terms)
         return ix.Start(buyer.node_id, terms, buyer.sign(message))
@@ -180,14 +180,14 @@ class World(Cluster):
         return self.again(contract)
 
     def seated(self, contract: Contract | None = None, units: int = 4) -> Contract:
-        """With a new claim and its jury."""
+        """Submit a claim, select its jury and return the contract."""
         contract = self.claimed(contract, units)
         self.advance()
         self.submit(self.buyer, ix.Seat(contract.job))
         return self.again(contract)
 
     def paid(self, contract: Contract | None = None, units: int = 4) -> Contract:
-        """With one more claim that is approved."""
+        """Submit a claim, have it approved and return the contract."""
         contract = self.seated(contract, units)
         self.submit(self.worker, self.approval(contract))
         return self.again(contract)
@@ -198,7 +198,7 @@ class World(Cluster):
         return self.again(contract)
 
     def message(self, contract: Contract) -> bytes:
-        """What approves the open claim."""
+        """Return the message that jurors sign to approve the open claim."""
         claim = contract.claim
         assert claim is not None
         return approval_message(self.config.genesis, bytes(PROGRAM), contract, claim.number, claim.units, claim.digest)
@@ -208,7 +208,7 @@ class World(Cluster):
         return [self.by_id[juror] for juror in contract.claim.jury]
 
     def approval(self, contract: Contract, signers: Sequence[KeyPair] | None = None) -> ix.Judge:
-        """By the first jurors who make a majority, unless others are named."""
+        """Return a Judge instruction signed by `signers`, or by default by the smallest majority of the jury."""
         jury, message = self.jury(contract), self.message(contract)
         signers = jury[: majority(len(jury))] if signers is None else signers
         return ix.Judge(contract.job, tuple((signer.node_id, signer.sign(message)) for signer in signers))

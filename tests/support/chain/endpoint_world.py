@@ -14,7 +14,7 @@ from cyxnode.ledger.local_chain import tick
 
 @asynccontextmanager
 async def public_chain(behavior, cluster, seed=1):
-    """The endpoint, while the cluster's slots advance."""
+    """Yield the endpoint, and advance the cluster's slots in the background."""
     endpoint = PublicEndpoint(cluster, parse_behavior(behavior), seed)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(tick, cluster, lambda: cluster.unix_s)
@@ -23,5 +23,5 @@ async def public_chain(behavior, cluster, seed=1):
 
 
 def connect(endpoint, address="127.0.0.1"):
-    """A client that knows nothing yet, like a new process."""
+    """Return a client with no cached state, as in a new process."""
     return JsonRpc(InMemoryTransport(endpoint, address), "the endpoint")

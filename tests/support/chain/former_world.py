@@ -63,15 +63,17 @@ class FormerWorld(World):
         return [self.by_id[key] for key in layout.first_keys(self.raw[312:], count)]
 
     def _send(
-        self, signer: KeyPair | None, data: bytes, *more: AccountMeta, before: Sequence[Instruction] = ()
+        self, signer: KeyPair | None, data: bytes, *accounts: AccountMeta, before: Sequence[Instruction] = ()
     ) -> None:
         first = [meta(Pubkey(signer.node_id), writable=True, signer=True)] if signer else []
-        self.send([*before, Instruction(PROGRAM, data, [*first, self.account, *more])], [signs(signer or self.buyer)])
+        self.send(
+            [*before, Instruction(PROGRAM, data, [*first, self.account, *accounts])], [signs(signer or self.buyer)]
+        )
 
-    def _signed(self, signers: Sequence[KeyPair], kind: int, said: bytes | None = None) -> list[Instruction]:
+    def _signed(self, signers: Sequence[KeyPair], kind: int, payload: bytes | None = None) -> list[Instruction]:
         raw = self.raw or bytes(layout.CONTRACT_BYTES)
-        said = said or raw[212:216] + b"\0" + raw[248:280]
-        covered = self.config.genesis + bytes(PROGRAM) + self.job + self.worker.node_id + said
+        payload = payload or raw[212:216] + b"\0" + raw[248:280]
+        covered = self.config.genesis + bytes(PROGRAM) + self.job + self.worker.node_id + payload
         message = b"CYX2" + bytes([kind, raw[4], 0, 0]) + sha256(covered).digest()
         return [ed25519([SignedMessage(key.node_id, key.sign(message), message) for key in signers])]
 
@@ -98,10 +100,10 @@ class FormerWorld(World):
         self._send(self.worker, struct.pack("<B3xI", Old.ACCEPT, units), CONFIG, SYSVAR, before=signed)
 
     def old_object(self, early: int = 0) -> None:
-        """`early`: to so many approvals, before there is a verdict."""
-        more, signed = ((CONFIG, SYSVAR), self._signed(self.drawn(early), RIGHT)) if early else ((), ())
+        """Send an objection. With `early`, object to that many approvals before there is a verdict."""
+        accounts, signed = ((CONFIG, SYSVAR), self._signed(self.drawn(early), RIGHT)) if early else ((), ())
         data = struct.pack("<B3xI", Old.OBJECT, 1)
-        self._send(self.buyer, data, _purse(self.buyer.node_id), ROLL, *more, before=signed)
+        self._send(self.buyer, data, _purse(self.buyer.node_id), ROLL, *accounts, before=signed)
 
     def old_withdraw(self) -> None:
         self._send(self.worker, bytes([Old.WITHDRAW_CLAIM]), _purse(self.worker.node_id))
@@ -112,7 +114,7 @@ class FormerWorld(World):
             self._send(juror, bytes([Old.VOTE, 5]), CONFIG)
 
     def old_finish(self) -> None:
-        """Of a contract that no second jury has decided."""
+        """Finish a contract that no second jury has decided."""
         self.advance(slots=216_000)
         parties = self.buyer.node_id, self.worker.node_id, self.config.treasury
         owners = (*parties, *layout.first_keys(self.raw[536:], self.raw[6]))

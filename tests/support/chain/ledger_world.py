@@ -28,17 +28,19 @@ CYX = 10**6
 
 
 def entropy(seed: int = 1) -> Callable[[int], bytes]:
-    """Seeded bytes."""
+    """Return a seeded source of random bytes."""
     return random.Random(seed).randbytes
 
 
 def make_cluster(path: Path | None = None, *, seed: int = 1) -> LocalChain:
-    """A chain at START_S."""
+    """Create a chain whose clock starts at START_S."""
     return LocalChain(entropy(seed), now_unix_s=START_S, path=path)
 
 
 async def founded(path: Path | None = None, *, seed: int = 1, waits: Waits | None = None) -> LocalChain:
-    """A chain with the program, which seats no claim itself. Slots pass with `cluster.advance(cluster.unix_s)`."""
+    """Create a chain with the program and no automatic jury selection. `cluster.advance(cluster.unix_s)` adds a
+    slot.
+    """
     cluster = make_cluster(path, seed=seed)
     await ensure_genesis(cluster, waits=waits, seats_claims=False)
     return cluster
@@ -47,8 +49,10 @@ async def founded(path: Path | None = None, *, seed: int = 1, waits: Waits | Non
 async def open_ledger(
     rpc: FaucetRpc, key: KeyPair, *, balance: int = 1_000 * CYX, stake: int = 0, pools: tuple[bytes, ...] = ()
 ) -> LedgerClient:
-    """The port Ledger as `key` sees it, with a wallet, a purse, and places on Rolls. `rpc` is
-    `DirectRpc(cluster)` for a chain in this process, or what `open_http_rpc(url)` gives."""
+    """Fund `key`, register it as a juror in `pools` and return its ledger client.
+
+    `rpc` is `DirectRpc(cluster)` for a chain in this process, or the client from `open_http_rpc(url)`.
+    """
     await request_airdrop(rpc, key.node_id, SOL)
     await fund_purse(rpc, key.node_id, balance + stake, SOL)
     ledger = LedgerClient(rpc, key, LOCAL_PROGRAM_ID)
@@ -57,7 +61,7 @@ async def open_ledger(
 
 
 def wallet(name: str) -> Keypair:
-    """A key of its own for each name."""
+    """Derive a key pair from a name, deterministically."""
     return Keypair.from_seed(sha256(name.encode()).digest())
 
 
@@ -69,6 +73,6 @@ def payment(cluster: LocalChain, to: Pubkey, lamports: int, *, blockhash: bytes 
 
 
 def lamports_of(cluster: LocalChain, address: Pubkey) -> int:
-    """0 where there is no account."""
+    """Return the account's balance, or 0 if it does not exist."""
     account = cluster.account(bytes(address))
     return account.lamports if account else 0

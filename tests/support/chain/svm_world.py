@@ -57,7 +57,7 @@ def refused(code: int | None, *, index: int | None = None) -> Iterator[None]:
 
 
 def key(name: str) -> Keypair:
-    """The same key for the same name, in every run."""
+    """Derive a key pair from a name, deterministically."""
     return Keypair.from_seed(sha256(name.encode()).digest())
 
 
@@ -66,7 +66,7 @@ def node_id(keypair: Keypair) -> NodeId:
 
 
 class Cluster:
-    """LiteSVM, its clock and slot hashes, and a mint of which the admin makes as much as a test needs."""
+    """LiteSVM with a clock, slot hashes and a token mint that the admin controls."""
 
     def __init__(self) -> None:
         self.svm = LiteSVM().with_mainnet_features()
@@ -101,13 +101,13 @@ class Cluster:
         return result
 
     def wallet(self, name: str, lamports: int = 10**11) -> Keypair:
-        """A key with SOL."""
+        """Create a key and fund it with SOL."""
         keypair = key(name)
         self.svm.airdrop(keypair.pubkey(), lamports)
         return keypair
 
     def new_mint(self, name: str, decimals: int = 6) -> Pubkey:
-        """An SPL mint of the admin."""
+        """Create an SPL mint with the admin as its authority."""
         mint = key(name)
         rent = self.svm.minimum_balance_for_rent_exemption(82)
         create = create_account(
