@@ -1,4 +1,4 @@
-"""Many real hosts with a DHT in one process, joined as strangers join: each knows one of those before it."""
+"""Real hosts with a DHT in one process. Each joins knowing only one of the earlier hosts."""
 
 from __future__ import annotations
 
@@ -27,8 +27,6 @@ GENESIS = b"g" * 32
 
 @dataclass
 class Host:
-    """One peer."""
-
     key: KeyPair
     transport: Libp2pTransport
     dht: Dht
@@ -60,7 +58,7 @@ def capability(sent_at_ms: int, addresses: tuple[str, ...]) -> Capability:
 
 @asynccontextmanager
 async def opened(number: int, *, width: int = 20, serves: bool = True, genesis: bytes = GENESIS) -> AsyncIterator[Host]:
-    """A running host."""
+    """Yield a running host."""
     key = KeyPair(number.to_bytes(32, "big"))
     transport = Libp2pTransport(key)
     async with transport.run():
@@ -70,22 +68,22 @@ async def opened(number: int, *, width: int = 20, serves: bool = True, genesis: 
 
 
 async def join(newcomer: Host, known: Host) -> None:
-    """Be in one another's table."""
+    """Connect two hosts, and wait until `known` is in the newcomer's routing table."""
     await newcomer.transport.connect(known.address)
 
-    async def met() -> None:
+    async def wait_for_table_entry() -> None:
         while not newcomer.dht.table.holds(known.node):
             await newcomer.dht.meet()
             await trio.sleep(0.01)
 
     with trio.fail_after(HANG_S):
-        await met()
+        await wait_for_table_entry()
 
 
 @asynccontextmanager
 async def network(count: int, *, width: int, linger_s: float = 0.2) -> AsyncIterator[list[Host]]:
-    """`count` hosts: each dialled one of the earlier ones and looked for its own place."""
-    plain, discovery.DHT_LINGER_S = discovery.DHT_LINGER_S, linger_s
+    """Yield `count` hosts, each of which has dialled an earlier one and looked up its own id."""
+    original_linger_s, discovery.DHT_LINGER_S = discovery.DHT_LINGER_S, linger_s
     rng = Random(7)
     try:
         async with AsyncExitStack() as stack:
@@ -98,4 +96,4 @@ async def network(count: int, *, width: int, linger_s: float = 0.2) -> AsyncIter
                 hosts.append(newcomer)
             yield hosts
     finally:
-        discovery.DHT_LINGER_S = plain
+        discovery.DHT_LINGER_S = original_linger_s

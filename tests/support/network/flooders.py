@@ -1,4 +1,4 @@
-"""Strangers that do one thing to a network for ever, each with all it has: what floods are made of."""
+"""Hostile peers for flood tests on the in-memory network. Each repeats one kind of traffic until cancelled."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ START_MS = 1_800_000_000_000
 
 @dataclass(slots=True)
 class Flooder:
-    """A node of its own; `victims` are addresses, `topics` what it may gossip on."""
+    """A flooding node. `victims` are the addresses that it dials, and `topics` are those that it publishes on."""
 
     key: KeyPair
     transport: MemoryTransport
@@ -48,11 +48,11 @@ class Flooder:
                 await self.transport.connect(address)
 
     async def say(self, data: bytes) -> None:
-        """Gossip somewhere."""
+        """Publish on a random topic."""
         await self.transport.publish(self.rng.choice(self.topics), data)
 
     def decline(self) -> NoBid:
-        """About a job that does not exist."""
+        """Return a NoBid for a job that does not exist."""
         return NoBid(job=self.rng.randbytes(32), reason=Reason.BUSY, hint="")
 
 
@@ -64,19 +64,19 @@ def _accept(_message: GossipMessage) -> GossipVerdict:
 
 
 async def messages(me: Flooder) -> None:
-    """Well-formed messages about nothing."""
+    """Publish well-formed messages about jobs that do not exist."""
     for _ in range(200):
         await me.say(pack([seal(me.key, me.genesis, me.decline())]))
 
 
 async def garbage(me: Flooder) -> None:
-    """Bytes, as many as fit a message."""
+    """Publish random bytes of the maximum message size."""
     for _ in range(10):
         await me.say(me.rng.randbytes(GOSSIP_MESSAGE_MAX_BYTES))
 
 
 async def wrong_signatures(me: Flooder) -> None:
-    """Messages of another network, and with a flipped bit."""
+    """Publish messages with a flipped bit, some of them signed for another network."""
     for _ in range(50):
         sealed = bytearray(seal(me.key, me.rng.choice([me.genesis, bytes(32)]), me.decline()))
         sealed[-1] ^= 1
@@ -84,7 +84,7 @@ async def wrong_signatures(me: Flooder) -> None:
 
 
 async def sybil_presence(me: Flooder) -> None:
-    """Heartbeats and capabilities of nodes that nobody has staked for, by the hundred."""
+    """Publish heartbeats and capabilities of 100 new keys without a stake."""
     now_ms = START_MS + round(trio.current_time() * 1000)
     sample = next(message for message in MESSAGES if isinstance(message, Heartbeat))
     beat = msgspec.structs.replace(sample, sequence=now_ms, sent_at_ms=now_ms)
@@ -96,21 +96,21 @@ async def sybil_presence(me: Flooder) -> None:
 
 
 async def replays(me: Flooder) -> None:
-    """Whatever was heard on any topic, again and again."""
-    heard: list[GossipMessage] = []
+    """Keep republishing the messages received on any topic."""
+    received_messages: list[GossipMessage] = []
 
-    def hear(message: GossipMessage) -> GossipVerdict:
-        heard.append(message)
+    def record_message(message: GossipMessage) -> GossipVerdict:
+        received_messages.append(message)
         return GossipVerdict.ACCEPT
 
     async def listen(topic: str) -> None:
-        async with me.transport.subscribe(topic, hear):
+        async with me.transport.subscribe(topic, record_message):
             await trio.sleep_forever()
 
     async def repeat() -> None:
         while True:
             await trio.sleep(0.2)
-            for message in me.rng.sample(heard[-200:], min(40, len(heard[-200:]))):
+            for message in me.rng.sample(received_messages[-200:], min(40, len(received_messages[-200:]))):
                 await me.transport.publish(message.topic, message.data)
 
     async with trio.open_nursery() as nursery:
@@ -120,7 +120,7 @@ async def replays(me: Flooder) -> None:
 
 
 async def connections(me: Flooder) -> None:
-    """Dial and hang up."""
+    """Connect and disconnect repeatedly."""
     for _ in range(20):
         await me.meet()
         for node in me.transport.connected():
@@ -128,7 +128,7 @@ async def connections(me: Flooder) -> None:
 
 
 async def silent_streams(me: Flooder) -> None:
-    """Open streams, as many as go, and say nothing on them."""
+    """Open streams and send nothing on them."""
     for node in me.transport.connected():
         for protocol in (DATA, PEERS, SHOW, SUMMONS):
             with suppress(CyxError):
@@ -136,7 +136,7 @@ async def silent_streams(me: Flooder) -> None:
 
 
 async def unread_answers(me: Flooder) -> None:
-    """Ask for much, and read nothing of it."""
+    """Request a large blob and never read the response."""
     for node in me.transport.connected():
         with suppress(CyxError):
             stream = await me.transport.open_stream(node, DATA)
@@ -144,7 +144,7 @@ async def unread_answers(me: Flooder) -> None:
 
 
 async def huge_requests(me: Flooder) -> None:
-    """The largest question there may be, on every protocol, and a frame that is none."""
+    """Send a malformed request of the maximum size on every request protocol."""
     for node in me.transport.connected():
         for protocol in (PEERS, SHOW, SUMMONS):
             with suppress(CyxError):
@@ -152,7 +152,7 @@ async def huge_requests(me: Flooder) -> None:
 
 
 async def slow_requests(me: Flooder) -> None:
-    """Questions that take for ever: a frame a second, and no end."""
+    """Send requests that never end, at one frame per second."""
 
     async def drip(stream: Stream) -> None:
         with suppress(CyxError):
@@ -174,7 +174,7 @@ FLOODS: tuple[Act, ...] = (
 
 
 async def flood(me: Flooder, act: Act) -> None:
-    """`act` for ever, twice a second at most; whoever is thrown out comes back."""
+    """Repeat `act` at most twice a second, and reconnect before each round."""
     while True:
         await me.meet()
         with suppress(CyxError):

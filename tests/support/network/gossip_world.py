@@ -1,4 +1,4 @@
-"""Nodes that gossip over libp2p, and strangers who write what they like on a gossip stream or sit on the wire."""
+"""Nodes that gossip over libp2p, with helpers to write raw gossip frames and to disturb TCP connections."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ GOSSIP, TOPIC = "/meshsub/1.1.0", "t"
 
 
 class Member:
-    """A running node that has joined TOPIC; `heard` grows."""
+    """A running node that subscribes to TOPIC and collects its messages in `heard`."""
 
     def __init__(self, number: int, fast: bool) -> None:
         self.node: Any = Libp2pTransport(key(number), fast_gossip=fast)
@@ -46,7 +46,7 @@ class Member:
         return [message.data for message in self.heard]
 
     async def outbox(self, other: Member) -> Any:
-        """What waits for it, once there is a stream to it."""
+        """Wait for a gossip stream to `other`, and return its outgoing queue."""
         peer, queues = libp2p_id(other.node.node_id), self.pubsub.peer_queues
         await until(lambda: isinstance(queues.get(peer), GossipOutbox))
         return queues[peer]
@@ -58,12 +58,12 @@ class Member:
         self._stopped.set()
 
     async def stop(self) -> None:
-        """End cleanly; a second time does nothing."""
+        """Shut down cleanly. A second call does nothing."""
         self._stop.set()
         await self._stopped.wait()
 
     async def vanish(self) -> None:
-        """Break every connection without a word, then end."""
+        """Abort every TCP connection, then shut down."""
         for group in list(self.node._network.connections.values()):
             for connection in group:
                 await trio.aclose_forcefully(_tcp(connection))
@@ -89,7 +89,7 @@ class Village:
         return member
 
     async def meet(self, *members: Member) -> None:
-        """Connect everyone with everyone, and wait until all know who has joined and whom to forward to."""
+        """Connect all members to each other, and wait until subscriptions have spread and the mesh has formed."""
         for place, late in enumerate(members):
             for early in members[:place]:
                 await late.node.connect(early.node.addresses()[0])
@@ -127,12 +127,12 @@ def publishing(*messages: rpc_pb2.Message) -> bytes:
 
 
 async def gossip_stream(stranger: Member, victim: Member) -> Any:
-    """A raw gossip stream to the victim, beside the stranger's own."""
+    """Open a second, raw gossip stream from `stranger` to `victim`."""
     return await stranger.node._host.new_stream(libp2p_id(victim.node.node_id), [GOSSIP])
 
 
 async def still_serves(victim: Member, friend: Member) -> None:
-    """Requests are answered, and gossip passes both ways."""
+    """Assert that the victim answers requests, and that gossip passes both ways."""
     assert await friend.node.request(victim.node.node_id, ECHO, b"?", timeout_s=HANG_S) == b"?"
     for one, other in ((friend, victim), (victim, friend)):
         data = b"still here %d" % len(other.heard)
@@ -141,7 +141,7 @@ async def still_serves(victim: Member, friend: Member) -> None:
 
 
 class Wire:
-    """A TCP relay to `target` which passes bytes on as `pass_on(count)` says: how many, or 0 to break the line."""
+    """A TCP proxy to `target`. `pass_on(bytes_so_far)` returns how many bytes to forward next, or 0 to disconnect."""
 
     def __init__(self, target: str, pass_on: Callable[[int], int]) -> None:
         self._port, self._pass_on = int(target.split("/")[4]), pass_on
@@ -151,7 +151,7 @@ class Wire:
         self.passed = 0
 
     async def serve(self, task_status: Any) -> None:
-        """Relay connections; started with the address to dial instead."""
+        """Relay connections. The task starts with the proxy's address."""
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
         port = listener.socket.getsockname()[1]
         task_status.started(f"/ip4/127.0.0.1/tcp/{port}/p2p/{self._node}")

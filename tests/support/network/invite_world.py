@@ -40,7 +40,7 @@ def rpc_call(url, method, *params, **options):
 
 
 def invite_to(url):
-    """A true invite to the local chain at `url`."""
+    """Return a valid invite to the local chain at `url`."""
     info = rpc_call(url, "cyx_info").json()["result"]
     return msgspec.structs.replace(SAMPLE, rpc=url, **{key: info[key] for key in ("genesis", "program", "mint")})
 

@@ -1,4 +1,4 @@
-"""A TCP proxy on loopback that imitates a long line: it adds delay and limits bandwidth, and loses nothing."""
+"""A TCP proxy on loopback that imitates a long-distance link: it adds delay and limits bandwidth, without loss."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ def remove(roster: Roster, name: str) -> None:
 
 
 class MemberNetwork:
-    """Starts a founder's node, members and strangers, all of which serve ECHO. Members begin with the first list."""
+    """Starts a founder, members and non-members, all of which serve ECHO. Members begin with the first member list."""
 
     def __init__(self, world: World, *, closed: bool = True) -> None:
         self.world = world

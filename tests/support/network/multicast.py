@@ -1,4 +1,4 @@
-"""Whether this machine hears its own multicast; tests of mDNS say so when they are left out."""
+"""Detects whether multicast loops back on this machine, so that mDNS tests can be skipped with a reason."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ _GROUP, _PORT = "224.0.0.251", 5353
 
 @functools.cache
 def heard() -> bool:
-    """Whether a datagram to the group of mDNS comes back within a second."""
+    """Return whether a datagram sent to the mDNS group comes back within a second."""
     try:
         with (
-            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ear,
-            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as mouth,
+            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as receiver,
+            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender,
         ):
-            for one in (ear, mouth):
-                one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            ear.bind(("", _PORT))
-            joined = struct.pack("4s4s", socket.inet_aton(_GROUP), socket.inet_aton("0.0.0.0"))
-            ear.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, joined)
-            ear.settimeout(1)
-            mouth.sendto(b"cyx", (_GROUP, _PORT))
-            return bool(ear.recv(64))
+            for udp_socket in (receiver, sender):
+                udp_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                udp_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            receiver.bind(("", _PORT))
+            membership = struct.pack("4s4s", socket.inet_aton(_GROUP), socket.inet_aton("0.0.0.0"))
+            receiver.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
+            receiver.settimeout(1)
+            sender.sendto(b"cyx", (_GROUP, _PORT))
+            return bool(receiver.recv(64))
     except OSError:
         return False
 

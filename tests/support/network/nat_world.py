@@ -1,8 +1,6 @@
-"""Small internets out of network namespaces: public hosts on one bridge, and homes behind routers that really
-translate.
+"""Small networks built from network namespaces: public hosts on one bridge, and hosts behind real NAT routers.
 
-Needs CAP_NET_ADMIN, iproute2 and nftables. Where one of them is missing, the tests that use it are skipped and say
-which.
+They need CAP_NET_ADMIN, iproute2 and nftables. If one is missing, the tests are skipped with that reason.
 """
 
 from __future__ import annotations
@@ -54,14 +52,14 @@ table ip loopback {{
 
 
 def why_not() -> str:
-    """Why no namespaces can be made here; empty when they can."""
+    """Return why network namespaces with NAT are unavailable, or an empty string if they work."""
     missing = [tool for tool in ("ip", "nft", "sysctl") if shutil.which(tool) is None]
     if missing:
         return f"no {' and no '.join(missing)} here: apt install iproute2 nftables procps"
     name = f"cyx{os.getpid()}try"
-    made = subprocess.run(["ip", "netns", "add", name], capture_output=True, text=True)
-    if made.returncode:
-        return f"no network namespace can be made here: {made.stderr.strip() or made.stdout.strip()}"
+    result = subprocess.run(["ip", "netns", "add", name], capture_output=True, text=True)
+    if result.returncode:
+        return f"no network namespace can be made here: {result.stderr.strip() or result.stdout.strip()}"
     try:
         rules = subprocess.run(
             ["ip", "netns", "exec", name, "nft", "-f", "-"],
@@ -84,13 +82,16 @@ class NatWorld:
         self._in("net", "ip link set hub up")
 
     def public(self, name: str, address: str) -> None:
-        """A host of the internet: 11.0.0.0/24."""
+        """Add a public host in 11.0.0.0/24."""
         self._make(name)
         self._plug(name, "eth0", address)
 
     def home(self, name: str, outside: str, network: str, *, mapping: str = "") -> None:
-        """A host NETWORK.2 behind a router NETWORK.1 that the world sees at `outside`. `mapping` is nft's word for how
-        it chooses ports: none keeps them, 'fully-random' takes a new one for every connection."""
+        """Add a host NETWORK.2 behind a router NETWORK.1 whose public address is `outside`.
+
+        `mapping` is nft's masquerade flag: the default keeps source ports, and 'fully-random' picks a new one for every
+        connection.
+        """
         router = f"{name}r"
         self._make(router)
         self._make(name)
@@ -100,7 +101,7 @@ class NatWorld:
             self._in(where, f"ip addr add {address} dev {link}")
             self._in(where, f"ip link set {link} up")
         self._in(name, f"ip route add default via {network}.1")
-        # The internet swallows what is sent to private addresses: nobody says that there is nobody.
+        # Packets to private addresses are dropped silently, as on the internet.
         self._in(router, "ip route add blackhole default")
         self._in(router, "sysctl -qw net.ipv4.ip_forward=1")
         subprocess.run(
@@ -111,7 +112,7 @@ class NatWorld:
         )
 
     def forward(self, name: str, port: int, network: str, external_port: int = 0) -> None:
-        """Have a home's router forward a port, as its owner may tell it to."""
+        """Configure port forwarding on a home's router."""
         router = f"{name}r"
         self._in(router, "nft add chain ip nat pre { type nat hook prerouting priority dstnat ; }")
         self._in(
@@ -141,7 +142,7 @@ class NatWorld:
         self._in(name, "ip link set eth0 down")
 
     def close(self) -> None:
-        """Take all namespaces away."""
+        """Delete all namespaces."""
         for name in self._names:
             subprocess.run(["ip", "netns", "del", self._prefix + name], check=False)
 
@@ -200,7 +201,7 @@ class NatPeer:
         raise AssertionError(f"the connections are {found}")
 
     async def until(self, name: str, wanted: Any) -> Any:
-        """Ask until the answer is `wanted`, or satisfies it."""
+        """Poll until the result equals `wanted`, or satisfies it if it is a predicate."""
         found = None
         with trio.move_on_after(HANG_S):
             while True:
@@ -213,20 +214,20 @@ class NatPeer:
 
 @asynccontextmanager
 async def peers(world: NatWorld, **made: tuple[str, str, int, bool]) -> AsyncIterator[dict[str, NatPeer]]:
-    """Peers by name: (namespace, address to listen at, number of the key, whether it relays)."""
+    """Start peers by name. Each is given as (namespace, listen address, key number, whether it relays)."""
     async with trio.open_nursery() as nursery:
-        found = {}
+        peers_by_name = {}
         processes = []
         for name, (namespace, host, number, relay) in made.items():
-            words = [sys.executable, str(PEER), host, str(number), *(["relay"] if relay else [])]
+            arguments = [sys.executable, str(PEER), host, str(number), *(["relay"] if relay else [])]
             run = partial(trio.run_process, stdin=subprocess.PIPE, stdout=subprocess.PIPE, check=False)
-            process = await nursery.start(run, world.command(namespace, *words))
+            process = await nursery.start(run, world.command(namespace, *arguments))
             processes.append(process)
-            found[name] = NatPeer(process)
+            peers_by_name[name] = NatPeer(process)
         try:
-            for peer in found.values():
+            for peer in peers_by_name.values():
                 await peer.answer()
-            yield found
+            yield peers_by_name
         finally:
             for process in processes:
                 with suppress(ProcessLookupError):

@@ -1,5 +1,8 @@
-"""Transports in one process, of which some cannot be dialled: they listen at an address of loopback from which nothing
-ever leaves, so that whoever calls back where they are seen finds nobody."""
+"""Transports in one process, some of which seem unreachable.
+
+Those listen on a loopback address that differs from their source address, so dial-backs to the observed address
+fail.
+"""
 
 from __future__ import annotations
 
@@ -30,12 +33,12 @@ async def echo(_peer: NodeId, payload: bytes) -> bytes:
 
 
 def kinds(one: Libp2pTransport, other: Libp2pTransport) -> list[str]:
-    """The connections between two, as the first of them sees them."""
+    """Return "direct" or "relayed" for each connection that `one` has to `other`."""
     return sorted("relayed" if is_relayed(link) else "direct" for link in links(one._network, other.node_id))
 
 
 def through(transport: Libp2pTransport) -> list[str]:
-    """The addresses that lead through relays."""
+    """Return the transport's relay addresses."""
     return [one for one in transport.addresses() if "/p2p-circuit/" in one]
 
 
@@ -43,18 +46,18 @@ def through(transport: Libp2pTransport) -> list[str]:
 async def reach_world(
     *, relays: int = 2, public: int = 0, hidden: int = 0, joined: bool = True, **options: Any
 ) -> AsyncIterator[tuple[list[Libp2pTransport], list[Libp2pTransport], list[Libp2pTransport]]]:
-    """Relays, nodes that can be dialled, and nodes that cannot; the latter two know the relays, when `joined`."""
-    made = [Libp2pTransport(key(1 + n), relay=True, **options) for n in range(relays)]
-    seen = [Libp2pTransport(key(11 + n), **options) for n in range(public)]
-    unseen = [Libp2pTransport(key(21 + n), host=HIDDEN[n], **options) for n in range(hidden)]
+    """Yield relays, reachable nodes and unreachable nodes. With `joined`, the nodes are connected to the relays."""
+    relay_nodes = [Libp2pTransport(key(1 + n), relay=True, **options) for n in range(relays)]
+    public_nodes = [Libp2pTransport(key(11 + n), **options) for n in range(public)]
+    hidden_nodes = [Libp2pTransport(key(21 + n), host=HIDDEN[n], **options) for n in range(hidden)]
     async with AsyncExitStack() as stack:
-        for transport in (*made, *seen, *unseen):
+        for transport in (*relay_nodes, *public_nodes, *hidden_nodes):
             await stack.enter_async_context(transport.run())
             transport.serve(ECHO, echo)
-        for transport in (*seen, *unseen) if joined else ():
-            for relay in made:
+        for transport in (*public_nodes, *hidden_nodes) if joined else ():
+            for relay in relay_nodes:
                 await transport.connect(relay.addresses()[0])
         if joined:
-            for transport in unseen:
+            for transport in hidden_nodes:
                 await until(lambda transport=transport: len(transport.reach_report.relays) == relays)
-        yield made, seen, unseen
+        yield relay_nodes, public_nodes, hidden_nodes

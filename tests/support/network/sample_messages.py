@@ -1,4 +1,4 @@
-"""One valid message of every kind, always the same: for frozen bytes, and as a starting point of hostile ones."""
+"""One fixed, valid message of every kind, for test vectors and as a basis for malformed messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Running transports of one kind, in memory or over libp2p, and how tests bring them together."""
+"""Helpers that start and connect transports, in memory or over libp2p."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ def accept(_message: GossipMessage) -> GossipVerdict:
 
 
 def hearing(into: list[GossipMessage], validator: GossipValidator = accept) -> GossipValidator:
-    """A validator that also notes what it accepts."""
+    """Wrap a validator so that it appends accepted messages to `into`."""
 
-    def hear(message: GossipMessage) -> GossipVerdict:
+    def validate_and_record(message: GossipMessage) -> GossipVerdict:
         verdict = validator(message)
         if verdict is GossipVerdict.ACCEPT:
             into.append(message)
         return verdict
 
-    return hear
+    return validate_and_record
 
 
 async def echo(_peer: NodeId, payload: bytes) -> bytes:
@@ -70,16 +70,15 @@ class World:
     async def joined(
         self, nodes: list[Any], topic: str, validator: GossipValidator = accept
     ) -> AsyncIterator[list[list[GossipMessage]]]:
-        """Subscribe nodes, and wait until all who are connected with them know. Yields one growing list of messages for
-        each."""
-        heard: list[list[GossipMessage]] = [[] for _ in nodes]
+        """Subscribe the nodes, and wait until their peers know. Yield each node's list of received messages."""
+        inboxes: list[list[GossipMessage]] = [[] for _ in nodes]
 
-        ours = {node.node_id for node in nodes}
+        node_ids = {node.node_id for node in nodes}
         async with AsyncExitStack() as stack:
-            for node, into in zip(nodes, heard, strict=True):
+            for node, into in zip(nodes, inboxes, strict=True):
                 await stack.enter_async_context(node.subscribe(topic, hearing(into, validator)))
-            await until(lambda: all(ours & one.connected() <= subscribers(one, topic) for one in self._running))
-            yield heard
+            await until(lambda: all(node_ids & one.connected() <= subscribers(one, topic) for one in self._running))
+            yield inboxes
 
     async def _run(self, transport: Any, task_status: Any) -> None:
         stop, stopped = self._stops[transport.node_id] = trio.Event(), trio.Event()
@@ -92,7 +91,7 @@ class World:
 
 
 def subscribers(transport: Any, topic: str) -> set[NodeId | None]:
-    """The peers of which a transport knows that they have joined a topic; in memory that is known at once."""
+    """Return the peers that the transport knows to subscribe to a topic. In memory, these are all connected peers."""
     if isinstance(transport, MemoryTransport):
         return set(transport.connected())
     return {node_of_bytes(peer.to_bytes()) for peer in transport._gossip._pubsub.peer_topics.get(topic, ())}
@@ -133,7 +132,7 @@ async def star(world: World, count: int) -> list[Any]:
 
 
 def forwards(one: Any, other: Any, topic: str) -> bool:
-    """Whether `one` hands on to `other` what it hears in a topic: by libp2p, to the mesh alone."""
+    """Return whether `one` forwards a topic's messages to `other`. libp2p forwards only to mesh peers."""
     return isinstance(one, MemoryTransport) or peer_id_bytes(other.node_id) in {
         peer.to_bytes() for peer in one._gossip._router.mesh.get(topic, ())
     }
