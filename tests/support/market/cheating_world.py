@@ -1,4 +1,4 @@
-"""The smallest world in which a cheat shows: equal nodes of which the first is cheapest, one buyer and one job."""
+"""A minimal simulation for tests of cheating: one buyer, one job, and nodes of which the first is the cheapest."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CHEAPEST, OTHER = (Machine(rate, STEPS_PER_S * MFLOP_PER_STEP, 64_000) for rate 
 
 @dataclass(frozen=True)
 class Scene:
-    """Nodes are `n0`, `n1`, …, and the buyer is `requester0`. With `prompts` the job is one of answers."""
+    """A scenario with nodes `n0`, `n1`, … and the buyer `requester0`. With `prompts`, the job is an inference job."""
 
     nodes: int = 4
     seconds: int = 60  # of work
@@ -37,7 +37,7 @@ class Scene:
         )  # fmt: skip
 
     def play(self, **cheats: str) -> Outcome:
-        """With these cheats, by the name of the party. All else is the same each time, the seed included."""
+        """Run the scenario with a fixed seed. `cheats` maps a party's name to its cheat."""
 
         def prepare(world: World) -> None:
             machines = [CHEAPEST] + [OTHER] * (self.nodes - 1)
@@ -47,7 +47,7 @@ class Scene:
                 if peer.name in cheats:
                     corrupt(world, peer, cheats[peer.name])
             edit = world.requesters[0].edit_request
-            world.requesters[0].edit_request = lambda wish: edit(self.wish())
+            world.requesters[0].edit_request = lambda request: edit(self.wish())
             if self.beside is not None:
                 world.nursery.start_soon(self.beside, world)
 
@@ -76,11 +76,11 @@ class Outcome:
 
     @property
     def cost(self) -> int:
-        """What the job's contracts took from its buyer."""
+        """The total that the buyer paid for the job's contracts."""
         return sum(one.spent for one in self.run.contracts if one.job in self.run.jobs[0].contracts)
 
     @property
     def seconds(self) -> float:
-        """Until the job was completed."""
+        """The time from submission to completion."""
         stages = self.run.jobs[0].stages
         return stages["completed"] - stages["submitted"]

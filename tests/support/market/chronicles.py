@@ -81,21 +81,21 @@ TROUBLED = Troubled("the chain is away")
 
 
 def write(journal: Journal, facts: tuple[JobEvent, ...]) -> int:
-    """One more chronicle, a second between two facts; its number."""
-    chronicle = begin_job_log(journal)
+    """Write a new job log with events one second apart, and return its number."""
+    job_log = begin_job_log(journal)
     for second, fact in enumerate(facts):
-        tell(chronicle, AT_MS + 1000 * second, fact)
-    return chronicle.number
+        tell(job_log, AT_MS + 1000 * second, fact)
+    return job_log.number
 
 
-def tell(chronicle: JobLog, at_ms: int, fact: JobEvent) -> None:
-    chronicle.write(at_ms, fact)
-    chronicle.add(at_ms, fact)
+def tell(job_log: JobLog, at_ms: int, fact: JobEvent) -> None:
+    job_log.write(at_ms, fact)
+    job_log.add(at_ms, fact)
 
 
 def told(facts: tuple[JobEvent, ...]) -> JobLog:
-    """The same, written and read."""
+    """Write the events to a new journal, and return the job log that is read back."""
     journal = MemoryJournal()
-    chronicle = read_job_log(journal, write(journal, facts))
-    assert chronicle is not None
-    return chronicle
+    job_log = read_job_log(journal, write(journal, facts))
+    assert job_log is not None
+    return job_log

@@ -48,7 +48,7 @@ def serving(*manifests: ModelManifest, seconds_per_token: float = 0.05) -> Simul
 
 
 class Pretending(SimulatedModels):
-    """Answers with a cheaper model than it says."""
+    """Serves a cheaper model than it advertises."""
 
     def __init__(self) -> None:
         super().__init__([(CHEAPER, 1, 4)])
@@ -62,7 +62,7 @@ class Pretending(SimulatedModels):
 
 @dataclass
 class ConversationWorld:
-    """Everybody's chain, network and disks."""
+    """The chain, the network and the journals of all parties."""
 
     nursery: trio.Nursery
     network: MemoryNetwork[MemoryTransport]
@@ -80,11 +80,11 @@ class ConversationWorld:
         return self.key(name).node_id
 
     async def add(self, name: str, models: Models | None = None) -> ContractWatcher:
-        """Start a process for a key, with whatever its last one left on its disk; a worker if it has `models`."""
+        """Start a process for a key, with the journal of its previous process. With `models`, it is a worker."""
         if self.id(name) not in self.chain.program.purses:
             self.chain.fund(self.id(name), stake=500 * CYX)
-        office: ContractWatcher = await self.nursery.start(self._live, name, models)
-        return office
+        watcher: ContractWatcher = await self.nursery.start(self._live, name, models)
+        return watcher
 
     async def _live(self, name: str, models: Models | None, task_status: Any) -> None:
         key = self.key(name)
@@ -92,20 +92,20 @@ class ConversationWorld:
         journal = self.journals.setdefault(name, MemoryJournal())
         with trio.CancelScope() as self.scopes[name]:
             async with transport.run(), trio.open_nursery() as nursery:
-                for other in [office.party for office in self.offices.values()]:
+                for other in [watcher.party for watcher in self.offices.values()]:
                     other.wire.transport.learn(key.node_id, transport.addresses())
                     transport.learn(other.me, other.wire.transport.addresses())
                 wire = Wire(transport, key, self.chain.program.config.genesis, VirtualClock())
                 ledger = ModelLedger(self.chain, key.node_id)
                 party = Party(wire, ledger, journal, SeededRandomness(random.Random(name)), nursery)
-                office = self.offices[name] = await open_watcher(party)
+                watcher = self.offices[name] = await open_watcher(party)
                 if models is not None:
-                    self.workers[name] = await open_worker(office, models)
-                task_status.started(office)
+                    self.workers[name] = await open_worker(watcher, models)
+                task_status.started(watcher)
                 await trio.sleep_forever()
 
     def kill(self, name: str) -> None:
-        """As a power cut does."""
+        """Stop a process abruptly, as in a power failure."""
         self.scopes[name].cancel()
         self.network.kill(self.id(name))
         self.offices.pop(name, None)
@@ -141,14 +141,14 @@ class ConversationWorld:
                 await self.chain.changed.wait()
 
     def earned(self, name: str) -> int:
-        """Beyond what a purse began with."""
+        """Return the gain in balance and stake since the start."""
         purse = self.chain.program.purses[self.id(name)]
         return purse.balance + purse.stake - 1_500 * CYX
 
 
 @asynccontextmanager
 async def conversations(models: Models | None = None) -> AsyncIterator[ConversationWorld]:
-    """A buyer and one worker."""
+    """Yield a world with one buyer and one worker."""
     async with MemoryNetwork[MemoryTransport](random.Random(7)).run() as network, trio.open_nursery() as nursery:
         world = ConversationWorld(nursery, network)
         await world.add("worker", models or serving())

@@ -24,7 +24,7 @@ MIB = 1024**2
 
 @dataclass(slots=True)
 class DataWorld:
-    """`node(n)` starts one; all know one another."""
+    """Starts nodes that all know each other's addresses."""
 
     network: MemoryNetwork[MemoryTransport]
     stack: AsyncExitStack
@@ -58,7 +58,7 @@ async def data_world() -> AsyncIterator[DataWorld]:
 
 
 async def holding(node: DataService, data: bytes, *askers: NodeId) -> str:
-    """Put a blob there that `askers` may have."""
+    """Store a blob on the node, grant `askers` access and return its CID."""
     cid = await node.store.put(data, until_ms=LATER_MS)
     node.grant(cid, askers, job=JOB, until_ms=LATER_MS)
     return cid

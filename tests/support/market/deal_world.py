@@ -61,11 +61,11 @@ class FlakyLedger(ModelLedger):
             raise ChainUnreachable("the RPC server is away")
         return await super().slot()
 
-    async def submit(self, *wished: Instruction) -> str:
+    async def submit(self, *instructions: Instruction) -> str:
         await self.slot()
-        self.before(wished)
-        transaction = await super().submit(*wished)
-        self.after(wished)
+        self.before(instructions)
+        transaction = await super().submit(*instructions)
+        self.after(instructions)
         return transaction
 
 
@@ -112,7 +112,7 @@ class Deal:
         return self.world.chain.program.contracts[self.job]
 
     def weights(self, units: int | None = None) -> bytes:
-        """What one undisturbed run of a simulated training gives."""
+        """Return the weights of an uninterrupted run of the simulated training job."""
         return states(self.order.encoded, units or self.contract.terms.units)[-1] * 8
 
     async def until(self, holds: Callable[[Contract], object], within_s: float = HOUR) -> Contract:
@@ -125,7 +125,7 @@ class Deal:
         return await self.until(lambda contract: contract.closed, within_s)
 
     async def outcome(self, within_s: float = HOUR) -> Any:
-        """The buyer's, once the contract is closed. Raises what its purchase raised."""
+        """Return the buyer's outcome once the contract is closed, or raise the purchase's error."""
         with trio.fail_after(within_s):
             await self._concluded.wait()
             if isinstance(self._outcome, CyxError):
@@ -134,7 +134,7 @@ class Deal:
         return self._outcome
 
     def follow(self) -> None:
-        """Let the buyer's present process supervise it."""
+        """Have the buyer's current process supervise the contract."""
         buyer, self._concluded = self.world[self.buyer], trio.Event()
 
         async def save(result: Any) -> None:
@@ -155,7 +155,7 @@ class Deal:
 
 @dataclass
 class DealWorld:
-    """Everybody's chain, network and machines. Machines whose name begins with `juror` register as jurors."""
+    """The chain, the network and all machines. Machines whose name begins with `juror` register as jurors."""
 
     nursery: trio.Nursery
     network: MemoryNetwork[MemoryTransport]
@@ -213,7 +213,7 @@ class DealWorld:
                 await trio.sleep_forever()
 
     def kill(self, *names: str) -> None:
-        """As a power cut does."""
+        """Stop the processes abruptly, as in a power failure."""
         for machine in map(self.__getitem__, names):
             assert machine.scope is not None
             machine.scope.cancel()
@@ -221,7 +221,7 @@ class DealWorld:
             self.network.kill(machine.me)
 
     async def restart(self, *names: str, after_s: float = 1) -> None:
-        """New processes, which continue by themselves."""
+        """Start new processes, which resume their contracts."""
         await trio.sleep(after_s)
         for name in names:
             await self.nursery.start(self._run, name)
@@ -236,10 +236,12 @@ class DealWorld:
     ) -> Deal:  # fmt: skip
         """Put a contract on the chain, with `changes` to its terms. `unit_s` is the time that was bid for a unit."""
         number, program = len(self.deals) + 1, self.chain.program
-        order, (buys, works) = order or sample_order(seed=number), (self[buyer], self[worker])
+        order, (buyer_machine, worker_machine) = order or sample_order(seed=number), (self[buyer], self[worker])
         for blob in order.blobs.values():
-            for machine in (buys, works) if work else (buys,):
-                await machine.node.data.of_buyer(buys.me).blobs.put(blob, until_ms=machine.node.records.kept_until_ms())
+            for machine in (buyer_machine, worker_machine) if work else (buyer_machine,):
+                await machine.node.data.of_buyer(buyer_machine.me).blobs.put(
+                    blob, until_ms=machine.node.records.kept_until_ms()
+                )
         units = decode_order(order.encoded).units
         terms = Terms(
             number=number, pool=POOL, spec_hash=order_hash(order.encoded), price=PRICE, fee=FEE, units=units,
@@ -248,14 +250,16 @@ class DealWorld:
             judged_mflop=0, fetch_mb=1,
         )  # fmt: skip
         terms = replace(terms, **changes)
-        message = award_message(program.config.genesis, program.program, buys.me, works.me, terms)
-        program.execute(works.me, [Start(buys.me, terms, buys.key.sign(message))])
-        self.deals.append(deal := Deal(self, job_id(buys.me, number), order, buyer))
-        buys.purchases.offer(deal.job, order.encoded)
+        message = award_message(program.config.genesis, program.program, buyer_machine.me, worker_machine.me, terms)
+        program.execute(worker_machine.me, [Start(buyer_machine.me, terms, buyer_machine.key.sign(message))])
+        self.deals.append(deal := Deal(self, job_id(buyer_machine.me, number), order, buyer))
+        buyer_machine.purchases.offer(deal.job, order.encoded)
         if follow:
             deal.follow()
         if work:
-            works.node.party.nursery.start_soon(supervised, deal.job, works.node.worker.fulfil, deal.contract, order)
+            worker_machine.node.party.nursery.start_soon(
+                supervised, deal.job, worker_machine.node.worker.fulfil, deal.contract, order
+            )
         return deal
 
     def sent(self, kind: type[Any]) -> list[Any]:
@@ -263,7 +267,7 @@ class DealWorld:
         return [one for _, one in self.chain.sent if isinstance(one, kind)]
 
     def gains(self, *names: str) -> tuple[int, ...]:
-        """In balance and stake, since the world began."""
+        """Return each party's gain in balance and stake since the start."""
         purses = [self.chain.program.purses[self[name].me] for name in names]
         return tuple(purse.balance + purse.stake - 1_000 * CYX - STAKE for purse in purses)
 
@@ -293,7 +297,7 @@ def is_seated(contract: Contract) -> bool:
 
 
 def sample_order(units: int = UNITS, seed: int = 1, train: bytes = b"training data") -> Order:
-    """For SimulatedCompute."""
+    """Return an order that SimulatedCompute can run."""
     order, blobs = simulated_order(units, data=train, seed=seed)
     return Order(encode_order(order), blobs)
 

@@ -45,7 +45,7 @@ class FailingWork(SimulatedWork):
 
 @dataclass
 class FailingCompute(SimulatedCompute):
-    """Its device fails for `fails_for_s` once `fails_after` units are reported, or when `fail` is called."""
+    """A machine whose device fails for `fails_for_s` after `fails_after` units, or when `fail` is called."""
 
     fails_after: int = 0
     fails_for_s: float = 0.0
@@ -71,9 +71,9 @@ class FailingCompute(SimulatedCompute):
         self.sessions.append(FailingWork(self, order))
         yield self.sessions[-1]
 
-    async def judge(self, *asked):
+    async def judge(self, *arguments):
         if self.broken:
             await trio.lowlevel.checkpoint()
             self.failures += 1
             raise DeviceFailed("CUDA error: unspecified launch failure")
-        return await super().judge(*asked)
+        return await super().judge(*arguments)

@@ -37,9 +37,9 @@ class Laptop:
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ledger: object = None  # changes the chain as this buyer sees it
 
-    def submit(self, wish, **how):
+    def submit(self, wish, **options):
         async def work(service, run):
-            return await run.run(await service.priced(Quote.of(wish).with_terms(instalment_s=INSTALMENT_S)), **how)
+            return await run.run(await service.priced(Quote.of(wish).with_terms(instalment_s=INSTALMENT_S)), **options)
 
         self._start(work)
 
@@ -82,9 +82,9 @@ class Laptop:
                         self.outcome = error
         done.set()
 
-    def _hear(self, news):
-        if isinstance(news, Stage):
-            self.stages.append(news)
+    def _hear(self, update):
+        if isinstance(update, Stage):
+            self.stages.append(update)
             self.changed.set()
             self.changed = trio.Event()
 
@@ -131,11 +131,11 @@ class Laptop:
         return next(read_job_logs(self.peer.journal, 1))
 
     async def accounts(self):
-        """Its contracts on the chain, also the closed ones whose rent it has not taken back."""
+        """Return the buyer's contracts on the chain, including closed ones whose rent it has not reclaimed."""
         return await self.world.ledger(self.peer.key).contracts(self.peer.node_id)
 
     async def contracts(self):
-        """The open ones."""
+        """Return the buyer's open contracts."""
         return tuple(one for one in await self.accounts() if not one.closed)
 
     async def settled(self):

@@ -14,7 +14,7 @@ TRAIN = b"train" * 1_000
 
 
 async def add_nodes(world: World, count: int, machine: Machine = MACHINE) -> list[Node]:
-    """They are ready, and not yet known to one another."""
+    """Start `count` nodes. They are ready on return, but have not yet discovered each other."""
     nodes = []
     for number in range(len(world.peers), len(world.peers) + count):
         peer = world.new_peer(f"node{number}", machine, micro_cyx=stake_of(machine))
@@ -26,7 +26,7 @@ async def add_nodes(world: World, count: int, machine: Machine = MACHINE) -> lis
 
 
 def wish(steps: int = 100) -> JobRequest:
-    """A training that any of them can do and judge."""
+    """Return a training request that every node can run and verify."""
     order, blobs = simulated_order(steps, data=TRAIN)
     return JobRequest.of_flat(order, blobs, work_mflop=250 * steps, state_bytes=300)
 

@@ -15,7 +15,7 @@ from cyxnode.status.record import EarningsRecord
 
 
 async def inline(call, *arguments, **_):
-    """Virtual time would run on while a thread works."""
+    """Replace `to_thread.run_sync` with a direct call, because virtual time would advance while a thread works."""
     await trio.lowlevel.checkpoint()
     return call(*arguments)
 

@@ -1,6 +1,6 @@
-"""A world with a bug on purpose: a crash of any node counts as a broken law.
+"""A simulation with a deliberate bug: the auditor reports any node crash as an invariant violation.
 
-`python -m planted_world` plays plans like cyxnode.simulation.sweep.process, with this bug in the auditor.
+Run as a module, it executes plans like cyxnode.simulation.sweep.process, with this bug.
 """
 
 from __future__ import annotations

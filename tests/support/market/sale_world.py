@@ -54,7 +54,7 @@ WORK_MFLOP = 100_000
 
 
 def announce(number: int = 1, **changes: object) -> Announce:
-    """A job of 100 s of work on a node of the usual speed, for 1 CYX there."""
+    """Return an announcement of a job that takes 100 s and costs 1 CYX on a default node."""
     fields: dict[str, object] = {
         "number": number, "repetition": 0, "sent_at_ms": 0, "kind": "train", "pool": POOL,
         "spec_hash": order_hash(ORDER), "units": UNITS, "work_mflop": WORK_MFLOP, "data_mb": 1,
@@ -66,13 +66,13 @@ def announce(number: int = 1, **changes: object) -> Announce:
 
 
 def situation(buyer: Purse, own: Purse | None, jurors: int = 20) -> Situation:
-    """Of a free node that asks for 20 jurors, among so many that are all online."""
+    """Return the situation of an idle node that requires 20 jurors, with `jurors` registered and online."""
     return Situation(buyer, own, CONFIG, lambda terms: JurorCount(jurors, jurors, jurors), 20, busy=False, ignored_s=0)
 
 
 @dataclass
 class ModelSession:
-    """An order whose first unit takes `unit_ms`, in virtual time, or `fails` then."""
+    """A fake session whose trial takes `unit_ms` of virtual time, and then returns or raises `fails`."""
 
     attempt_: TrialResult
     fails: CyxError | None = None
@@ -86,7 +86,7 @@ class ModelSession:
 
 @dataclass
 class ModelCompute:
-    """The port Compute, as far as a sale needs it."""
+    """A fake of the parts of the Compute port that a sale uses."""
 
     attempt: TrialResult = field(default_factory=lambda: TrialResult(900, 900_000, 100_000, ""))
     pools: tuple[bytes, ...] = (POOL,)
@@ -103,13 +103,13 @@ class ModelCompute:
     async def work(self, order: Order) -> AsyncIterator[ModelSession]:
         self.opened += 1
         await trio.sleep(self.starts_s)
-        async with trio.open_nursery():  # as one with a process beside it has
+        async with trio.open_nursery():  # A real session has a nursery for its subprocess.
             yield ModelSession(self.attempt, self.fails)
 
 
 @dataclass
 class ModelData:
-    """Blobs by CID, `bytes_per_s` fast; the port breaks off what drips."""
+    """A fake data service. A download takes `delay_s`, and with `drips` it fails as too slow."""
 
     blobs: dict[str, bytes] = field(default_factory=lambda: {cid_of(TRAIN): TRAIN})
     delay_s: float = 0.0
@@ -132,7 +132,7 @@ class ModelData:
 
 @dataclass
 class Seller:
-    """A node that sells, and what came of it."""
+    """A selling node. `engaged` lists the contracts that it has started."""
 
     party: Party
     market: MarketTopics
@@ -158,7 +158,7 @@ class World:
     see: Callable[[ModelLedger], Ledger] = lambda ledger: ledger
 
     async def party(self) -> Party:
-        """Somebody new, connected to all others."""
+        """Add a party that is connected to all others."""
         key = KeyPair(len(self.parties).to_bytes(32, "big"))
         transport = MemoryTransport(self.network, key.node_id)
         await self.nursery.start(_live, transport)
@@ -180,12 +180,12 @@ class World:
         pool: bytes = POOL,
         has_hub_token: bool = False,
     ) -> Seller:
-        """One that works 1,000 MFLOP a second at `rate` micro-CYX. A silent one bids, and does nothing more."""
+        """Add a seller with 1,000 MFLOP/s at `rate` micro-CYX per second. A silent one bids but ignores awards."""
         party, compute, data = await self.party(), ModelCompute(pools=(pool,)), ModelData()
         self.chain.fund(party.me, stake=stake, pools=(POOL,))
         offer = Offer(frozenset(["train"]), 8_000, 50_000, "", 1_000, rate, has_hub_token=has_hub_token)
-        pace = Throughput(party.journal, party.wire.clock, 1_000)
-        bidder = Bidder(party, compute, lambda *_: offer, pace, 3, CONFIG)  # type: ignore[arg-type]
+        throughput = Throughput(party.journal, party.wire.clock, 1_000)
+        bidder = Bidder(party, compute, lambda *_: offer, throughput, 3, CONFIG)  # type: ignore[arg-type]
         engaged: list[tuple[Contract, Order]] = []
 
         async def work(contract: Contract, order: Order, _session: WorkSession) -> None:
@@ -202,21 +202,21 @@ class World:
         return Seller(party, market, bidder, awards, compute, data, engaged)
 
     async def _only_bid(self, market: MarketTopics, bidder: Bidder) -> None:
-        def hear(signed: Signed[msgspec.Struct]) -> None:
+        def on_message(signed: Signed[msgspec.Struct]) -> None:
             if isinstance(signed.message, Announce):
                 bidder.on_announce(Signed(signed.sender, signed.message, signed.raw))
 
-        async with market.subscribe(POOL, hear):
+        async with market.subscribe(POOL, on_message):
             await trio.sleep_forever()
 
     async def buyer(self, *, balance: int = 1_000 * CYX) -> Sales:
-        """One with money."""
+        """Add a buyer with `balance` in escrow."""
         party = await self.party()
         if balance:
             self.chain.fund(party.me, balance=balance)
-        buying = Sales(party, MarketTopics(party))
-        buying.start()
-        return buying
+        sales = Sales(party, MarketTopics(party))
+        sales.start()
+        return sales
 
 
 async def _live(transport: MemoryTransport, task_status: trio.TaskStatus[None]) -> None:
@@ -227,26 +227,26 @@ async def _live(transport: MemoryTransport, task_status: trio.TaskStatus[None]) 
 
 @asynccontextmanager
 async def world(*, see: Callable[[ModelLedger], Ledger] = lambda ledger: ledger) -> AsyncIterator[World]:
-    """An empty one, in which a message takes 20 ms."""
+    """Yield a world with three registered jurors, no parties yet and a latency of 20 ms."""
     network = MemoryNetwork[MemoryTransport](random.Random(1), latency=constant_latency(0.02))
     async with network.run(), trio.open_nursery() as nursery:
-        made = World(network, nursery, see=see)
+        new_world = World(network, nursery, see=see)
         for judge in range(3):
-            made.chain.fund(NodeId(bytes([judge]) * 32), stake=100 * CYX, pools=(POOL,))
-        yield made
+            new_world.chain.fund(NodeId(bytes([judge]) * 32), stake=100 * CYX, pools=(POOL,))
+        yield new_world
         nursery.cancel_scope.cancel()
 
 
-def sale(buying: Sales, announce: Announce, order: bytes = ORDER) -> tuple[Sale, list[tuple[float, JobEvent]]]:
-    """A sale, and its news with their times."""
-    news = list[tuple[float, JobEvent]]()
-    return Sale(buying, announce, order, lambda one: news.append((trio.current_time(), one))), news
+def sale(sales: Sales, announce: Announce, order: bytes = ORDER) -> tuple[Sale, list[tuple[float, JobEvent]]]:
+    """Return a sale, and the list that collects its events with their times."""
+    events = list[tuple[float, JobEvent]]()
+    return Sale(sales, announce, order, lambda one: events.append((trio.current_time(), one))), events
 
 
 def assert_fits(wish: JobRequest, attempt: TrialResult) -> None:
-    """A worker that has tried this request finds nothing against its announcement, at any price."""
-    asked = Quote.of(wish).announce(1, JobId(bytes(32)), CONFIG.waits.judging)
-    assert objection(asked, attempt) == ""
+    """Assert that a worker with this trial result accepts the request's announcement, at any price."""
+    announcement = Quote.of(wish).announce(1, JobId(bytes(32)), CONFIG.waits.judging)
+    assert objection(announcement, attempt) == ""
     for price, work_ms in itertools.product((1, 10**6, 10**10), (1_000, 10**7)):
         bid = Bid(job=bytes(32), price=price, starts_in_ms=0, work_ms=work_ms, done=0, failed=0)
-        assert overstated(asked, terms_of(asked, bid, 0), attempt) == ""
+        assert overstated(announcement, terms_of(announcement, bid, 0), attempt) == ""

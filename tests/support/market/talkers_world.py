@@ -1,4 +1,4 @@
-"""Real nodes that serve one model, in virtual time, and somebody who buys of them."""
+"""Real inference nodes and one buyer, in virtual time."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class ModelCompute(AnswerCompute):
 
 @dataclass
 class Talkers:
-    """A world whose nodes serve `models`; one that is called 'sim' unless there are any."""
+    """A network whose nodes serve `models`, or by default one model named 'sim'."""
 
     world: World
     buyer: Peer
@@ -54,7 +54,7 @@ class Talkers:
     peers: dict[str, Peer] = field(default_factory=dict)
     computes: dict[NodeId, ModelCompute] = field(default_factory=dict)
     scopes: dict[NodeId, trio.CancelScope] = field(default_factory=dict)
-    serve: Callable[[str], Models] | None = None  # what a node of that name has on its shelf, where they differ
+    serve: Callable[[str], Models] | None = None  # returns a node's models by its name, if nodes differ
 
     @property
     def service(self) -> BuyerService:
@@ -62,7 +62,7 @@ class Talkers:
         return self.buyer.service
 
     async def add(self, name: str, *, talks: bool, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Begin a life of a node, with what its last one left on its disk."""
+        """Start a node, with the stored state of its previous process."""
         if name not in self.peers:
             self.peers[name] = self.world.new_peer(name, MACHINE, micro_cyx=STAKE)
         peer, compute = self.peers[name], ModelCompute(self.serve(name) if self.serve else serving(*self.models))
@@ -77,7 +77,7 @@ class Talkers:
                 await trio.sleep_forever()
 
     def kill(self, node: NodeId) -> str:
-        """As a power cut does; returns its name."""
+        """Stop a node abruptly, as in a power failure, and return its name."""
         self.scopes[node].cancel()
         self.world.network.kill(node)
         return next(name for name, peer in self.peers.items() if peer.node_id == node)
@@ -99,9 +99,9 @@ async def talkers(
     async with open_world(PLAN) as world:
         world.min_jurors = min_jurors
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-        here = Talkers(world, buyer, models, serve=serve)
+        network = Talkers(world, buyer, models, serve=serve)
         for number in range(nodes):
-            await world.nursery.start(partial(here.add, talks=talks), f"node{number}")
-        await world.open_requester(buyer, lambda news: None)
+            await world.nursery.start(partial(network.add, talks=talks), f"node{number}")
+        await world.open_requester(buyer, lambda update: None)
         await trio.sleep(5)
-        yield here
+        yield network
