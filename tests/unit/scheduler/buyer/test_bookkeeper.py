@@ -1,4 +1,4 @@
-"""Contracts that no program of their buyer follows: notice, close and the rent, by the chain alone."""
+"""The bookkeeper gives notice on abandoned contracts, closes them and reclaims their rent, using only the chain."""
 
 from __future__ import annotations
 
@@ -58,55 +58,55 @@ class Abandoned:
         return await self.books.settle_abandoned()
 
 
-async def test_a_worker_that_is_gone_for_a_day_gets_notice_and_the_rest_comes_back(autojump_clock):
-    here = Abandoned()
-    await here.worker.submit(Claim(JOB, 1, 16, b"d" * 32))
-    due = abandoned_from(here.contract, CONFIG.waits)
-    assert 24 * HOUR < (due - here.chain.now()) * SLOT_S < 25 * HOUR
-    assert await here.settle_at(due - 2) == [here.contract] and here.sent == []
-    await here.settle_at(due + 1)
-    closable = here.contract.notice_slot + CONFIG.waits.notice
-    assert await here.settle_at(closable - 2) and here.sent == ["Notice"]
-    assert await here.settle_at(closable + 1) == [] and here.sent == ["Notice", "Close"]
-    told = read_job_log(here.journal, 1)
-    assert told.account.money.cost_micro_cyx == here.before.balance - here.purse.balance == TERMS.price // 4
-    assert here.contract.closed, "its account still tells the job where its result is"
-    tell(told, 0, Reached("cancelled"))
-    await here.books.settle_abandoned()
-    assert here.contract is None
+async def test_a_worker_absent_for_a_day_gets_notice_and_the_remainder_is_refunded(autojump_clock):
+    scenario = Abandoned()
+    await scenario.worker.submit(Claim(JOB, 1, 16, b"d" * 32))
+    due = abandoned_from(scenario.contract, CONFIG.waits)
+    assert 24 * HOUR < (due - scenario.chain.now()) * SLOT_S < 25 * HOUR
+    assert await scenario.settle_at(due - 2) == [scenario.contract] and scenario.sent == []
+    await scenario.settle_at(due + 1)
+    closable = scenario.contract.notice_slot + CONFIG.waits.notice
+    assert await scenario.settle_at(closable - 2) and scenario.sent == ["Notice"]
+    assert await scenario.settle_at(closable + 1) == [] and scenario.sent == ["Notice", "Close"]
+    job_log = read_job_log(scenario.journal, 1)
+    assert job_log.account.money.cost_micro_cyx == scenario.before.balance - scenario.purse.balance == TERMS.price // 4
+    assert scenario.contract.closed, "its account still tells the job where its result is"
+    tell(job_log, 0, Reached("cancelled"))
+    await scenario.books.settle_abandoned()
+    assert scenario.contract is None
 
 
 async def test_a_running_program_settles_an_abandoned_conversation_within_an_hour(autojump_clock):
-    here = Abandoned(instalment=0)
+    scenario = Abandoned(instalment=0)
     with trio.move_on_after(HOUR):
-        await here.books.run()
-    assert here.sent == ["Notice", "Close", "Release"]
-    assert (here.purse.balance, here.purse.lamports) == (here.before.balance, here.before.lamports)
+        await scenario.books.run()
+    assert scenario.sent == ["Notice", "Close", "Release"]
+    assert (scenario.purse.balance, scenario.purse.lamports) == (scenario.before.balance, scenario.before.lamports)
 
 
 async def test_a_contract_without_a_result_is_released_at_once(autojump_clock):
-    here = Abandoned()
-    await here.worker.submit(Close(JOB))
-    await here.books.settle_abandoned()
-    assert (here.contract, here.purse.lamports) == (None, here.before.lamports)
+    scenario = Abandoned()
+    await scenario.worker.submit(Close(JOB))
+    await scenario.books.settle_abandoned()
+    assert (scenario.contract, scenario.purse.lamports) == (None, scenario.before.lamports)
 
 
 @pytest.mark.parametrize("logged", [True, False], ids=["not fetched", "of another home"])
 async def test_the_account_of_a_job_stays_while_its_result_is_kept(autojump_clock, logged):
-    here = Abandoned(logged=logged)
-    await here.worker.submit(Claim(JOB, 1, 64, b"d" * 32), Close(JOB))
-    gone = here.chain.now() + round(UNFETCHED_KEPT_MS / 1_000 / SLOT_S)
-    assert await here.settle_at(gone - 9) == [] and here.contract.closed
-    await here.settle_at(gone + 9)
-    assert here.contract is None
+    scenario = Abandoned(logged=logged)
+    await scenario.worker.submit(Claim(JOB, 1, 64, b"d" * 32), Close(JOB))
+    gone = scenario.chain.now() + round(UNFETCHED_KEPT_MS / 1_000 / SLOT_S)
+    assert await scenario.settle_at(gone - 9) == [] and scenario.contract.closed
+    await scenario.settle_at(gone + 9)
+    assert scenario.contract is None
 
 
-async def test_a_worker_settles_nothing_of_its_buyer(autojump_clock):
-    here = Abandoned()
-    here.chain.program.purses[WORKER].newest = 1  # it has bought something once
+async def test_a_workers_bookkeeper_leaves_its_buyers_contracts_alone(autojump_clock):
+    scenario = Abandoned()
+    scenario.chain.program.purses[WORKER].newest = 1  # it has bought something once
     await trio.sleep(48 * HOUR)
-    assert await Bookkeeper(here.worker, MemoryJournal(), VirtualClock()).settle_abandoned() == []
-    assert here.chain.sent == []
+    assert await Bookkeeper(scenario.worker, MemoryJournal(), VirtualClock()).settle_abandoned() == []
+    assert scenario.chain.sent == []
 
 
 @pytest.mark.parametrize(("terms", "instructions"), [({}, []), ({"instalment": 0}, ["Notice"])])

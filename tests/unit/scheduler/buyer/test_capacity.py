@@ -35,30 +35,30 @@ TOO_LARGE = {
 }
 
 
-async def test_what_no_node_can_hold_is_refused_with_the_numbers(autojump_clock):
+async def test_a_job_that_fits_no_node_is_refused_with_its_requirements(autojump_clock):
     async with open_world(PLAN) as world:
         await add_nodes(world, 4, replace(MACHINE, uplink_bytes_per_s=500_000))
         buyer = world.new_peer("buyer")  # without a purse: nothing may be deposited
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await trio.sleep(3)
         assert await buyer.service.gpu_precision(wish().terms) == "float32"
         for message, job in TOO_LARGE.items():
             for budget in 0, 100 * 10**6:
-                began = trio.current_time()
+                start_s = trio.current_time()
                 with pytest.raises(LocalError, match=message):
                     await buyer.service.submit(job.with_terms(budget=budget))
-                assert trio.current_time() - began < 5
+                assert trio.current_time() - start_s < 5
         assert await world.ledger(buyer.key).purse(buyer.node_id) is None
 
 
-async def test_with_a_budget_it_is_announced_if_the_chain_shows_larger_nodes_that_we_have_not_heard(autojump_clock):
+async def test_a_job_with_a_budget_is_accepted_if_larger_nodes_are_registered_but_unseen(autojump_clock):
     async with open_world(PLAN) as world:
         await add_nodes(world, 4)
         for number in range(3):
             unseen = world.new_peer(f"far{number}", micro_cyx=STAKE)
             await world.ledger(unseen.key).submit(Stake(STAKE), CheckIn(POOL, 100_000))
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await trio.sleep(3)
         job = wish().with_size(memory_mb=90_000).with_terms(budget=10**6)
         assert await buyer.service.priced(job) == Quote(job, 10**6, job_budget=10**6)
@@ -131,7 +131,7 @@ async def test_a_small_gpu_wins_a_job_that_fits_it_with_offloading(autojump_cloc
         await add_nodes(world, 1, replace(MACHINE, memory_mb=7_500, gpu=True))
         gpu = world.peers[-1]
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await trio.sleep(3)
         outcome = await buyer.service.submit(offloadable())
         assert [(contract.status, contract.worker) for contract in outcome.money.contracts] == [

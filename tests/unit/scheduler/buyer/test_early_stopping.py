@@ -1,4 +1,4 @@
-"""A training ends early when its held-out loss has not fallen for some epochs, and says so."""
+"""A training job stops early, with a reason, when its validation loss has not improved for some epochs."""
 
 from __future__ import annotations
 
@@ -14,28 +14,36 @@ from cyxnode.simulation.world.world import BALANCE, open_world
 from support.market.node_world import PLAN, add_nodes, wish
 
 
-def told(epoch: int, loss: float | None) -> Measured:
+def measurement(epoch: int, loss: float | None) -> Measured:
     return Measured(0.1, 10 * epoch, epoch, {"loss": 1.0}, {} if loss is None else {"loss": loss}, 0.1, 0.01)
 
 
-def test_it_is_over_after_so_many_epochs_without_a_better_loss() -> None:
+def test_early_stopping_triggers_after_patience_epochs_without_improvement() -> None:
     patience = EarlyStopping(2)
-    news = [told(0, 0.9), told(1, None), told(1, 1.0), told(1, 1.0), told(2, 0.8), told(3, 0.8), told(4, 0.9)]
-    assert [patience.is_over(one) for one in news] == [False] * 6 + [True]
+    updates = [
+        measurement(0, 0.9),
+        measurement(1, None),
+        measurement(1, 1.0),
+        measurement(1, 1.0),
+        measurement(2, 0.8),
+        measurement(3, 0.8),
+        measurement(4, 0.9),
+    ]
+    assert [patience.is_over(update) for update in updates] == [False] * 6 + [True]
     assert "for 2 epochs: the best was 0.8, in epoch 2" in patience.reason
 
 
 @pytest.mark.slow
 async def test_a_job_ends_early_and_keeps_what_was_done(autojump_clock: MockClock) -> None:
-    def notice(news: JobUpdate) -> None:
-        if isinstance(news, Measured):
+    def on_update(update: JobUpdate) -> None:
+        if isinstance(update, Measured):
             measured.set()
 
     measured = trio.Event()
     async with open_world(PLAN) as world:
         await add_nodes(world, 6)
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-        await world.open_requester(buyer, notice)
+        await world.open_requester(buyer, on_update)
         await trio.sleep(5)
         service = buyer.service
         assert service is not None

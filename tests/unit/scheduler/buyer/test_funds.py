@@ -1,4 +1,4 @@
-"""Money for several orders of one buyer at a time."""
+"""Funding several concurrent orders of one buyer."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.simulation.world.clock import VirtualClock
 from support.market.node_world import wish
 
-WISH = Quote(wish(), MicroCyx(1_000))
-EACH = WISH.cost_limit
+QUOTE = Quote(wish(), MicroCyx(1_000))
+ORDER_COST = QUOTE.cost_limit
 
 
-class TwoPockets:
-    """A wallet, and a purse that deposits go to."""
+class FakeLedger:
+    """A ledger with one wallet and one escrow account."""
 
     signer = NodeId(bytes(32))
 
@@ -48,26 +48,26 @@ class TwoPockets:
         return "sent"
 
 
-def funds_of(pockets: TwoPockets) -> Funds:
-    ledger = cast(Ledger, pockets)
+def funds_of(fake_ledger: FakeLedger) -> Funds:
+    ledger = cast(Ledger, fake_ledger)
     return Funds(ledger, Bookkeeper(ledger, MemoryJournal(), VirtualClock(0)))
 
 
-async def test_orders_that_are_for_sale_together_are_covered_together() -> None:
-    pockets = TwoPockets(10 * EACH)
-    funds = funds_of(pockets)
+async def test_the_deposit_covers_all_concurrent_orders() -> None:
+    fake_ledger = FakeLedger(10 * ORDER_COST)
+    funds = funds_of(fake_ledger)
     async with trio.open_nursery() as nursery:
         for number in (1, 2):
-            nursery.start_soon(funds.cover, number, WISH)
-    assert (pockets.purse_cyx, pockets.purse_sol) == (2 * EACH, 2 * CONTRACT_LAMPORTS)
+            nursery.start_soon(funds.cover, number, QUOTE)
+    assert (fake_ledger.purse_cyx, fake_ledger.purse_sol) == (2 * ORDER_COST, 2 * CONTRACT_LAMPORTS)
     funds.release(1)
-    assert await funds.cover(3, WISH) == ""
+    assert await funds.cover(3, QUOTE) == ""
 
 
-async def test_an_order_that_cannot_be_paid_binds_no_money() -> None:
-    pockets = TwoPockets(EACH)
-    funds = funds_of(pockets)
-    assert await funds.cover(1, WISH)
+async def test_an_unaffordable_order_reserves_no_funds() -> None:
+    fake_ledger = FakeLedger(ORDER_COST)
+    funds = funds_of(fake_ledger)
+    assert await funds.cover(1, QUOTE)
     with pytest.raises(LocalError, match="budget and fees"):
-        await funds.cover(2, WISH)
-    assert await funds.cover(1, WISH) == ""
+        await funds.cover(2, QUOTE)
+    assert await funds.cover(1, QUOTE) == ""

@@ -31,13 +31,13 @@ def bf16_machines(monkeypatch):
 
 
 async def submit(says, *, one_seller=False):
-    """The job's result and log, and what its buyer has lost."""
+    """Return the job's result, its log and the buyer's cost."""
     async with open_world(PLAN) as world:
         await add_nodes(world, 5)
         for peer in world.peers:
             peer.compute.says = says
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await trio.sleep(5)
         only = Sellers(only=frozenset({world.peers[0].node_id}))
         try:
@@ -45,17 +45,17 @@ async def submit(says, *, one_seller=False):
         except JobStopped as error:
             result = error
         purse = await world.ledger(buyer.key).purse(buyer.node_id)
-        (told,) = read_job_logs(buyer.journal, 9)
-    return result, told, BALANCE - purse.balance
+        (job_log,) = read_job_logs(buyer.journal, 9)
+    return result, job_log, BALANCE - purse.balance
 
 
 @pytest.mark.parametrize(("one_seller", "workers"), [(False, 2), (True, 1)])
 async def test_a_job_that_stays_inconclusive_costs_nothing_and_names_float32(autojump_clock, one_seller, workers):
-    result, told, lost = await submit(fixed_verdict(ClaimStatus.INCONCLUSIVE), one_seller=one_seller)
-    assert (type(result), lost) == (JobStopped, 0) and 'precision="float32"' in result.message
-    assert [one.status for one in told.account.money.contracts] == ["refunded"] * workers
-    said = explain(told, told.ended_at_ms, running=False)
-    assert 'precision="float32"' in " ".join((said.why, *said.advice))
+    result, job_log, cost = await submit(fixed_verdict(ClaimStatus.INCONCLUSIVE), one_seller=one_seller)
+    assert (type(result), cost) == (JobStopped, 0) and 'precision="float32"' in result.message
+    assert [one.status for one in job_log.account.money.contracts] == ["refunded"] * workers
+    explanation = explain(job_log, job_log.ended_at_ms, running=False)
+    assert 'precision="float32"' in " ".join((explanation.why, *explanation.advice))
 
 
 async def test_another_worker_is_tried_and_paid(autojump_clock, monkeypatch):
@@ -68,9 +68,9 @@ async def test_another_worker_is_tried_and_paid(autojump_clock, monkeypatch):
         return await judge(self, order, task, *rest)
 
     monkeypatch.setattr(SimulatedCompute, "judge", doubt_the_first)
-    result, _, lost = await submit(None)
+    result, _, cost = await submit(None)
     assert result.phase is JobPhase.SETTLED and result.result and result.receipt
     assert [one.status for one in result.money.contracts] == [
         "refunded",
         "paid",
-    ] and lost == result.money.cost_micro_cyx
+    ] and cost == result.money.cost_micro_cyx

@@ -34,25 +34,25 @@ def long(*values):
 
 
 async def assert_bought_once(laptop, steps):
-    """The weights of the whole training, a receipt over all of it, and no unit paid twice."""
-    ended = await laptop.result()
-    assert (ended.phase, ended.reason) == (JobPhase.SETTLED, "")
-    assert ended.result == weights(steps, steps) == laptop.saved[-1]
-    assert verify_receipt(ended.receipt) and len(ended.receipt["verified_by"]) >= 2
-    assert ended.receipt["total"]["units"] == {"paid": steps, "all": steps}
-    assert all(stage["chained"] and stage["verified_by"] for stage in ended.receipt["stages"])
+    """Assert complete weights, a receipt that covers all steps, and that no unit was paid twice."""
+    result = await laptop.result()
+    assert (result.phase, result.reason) == (JobPhase.SETTLED, "")
+    assert result.result == weights(steps, steps) == laptop.saved[-1]
+    assert verify_receipt(result.receipt) and len(result.receipt["verified_by"]) >= 2
+    assert result.receipt["total"]["units"] == {"paid": steps, "all": steps}
+    assert all(stage["chained"] and stage["verified_by"] for stage in result.receipt["stages"])
     assert await laptop.accounts() == (), "all rents have come back"
-    assert ended.money.cost_micro_cyx == await laptop.spent()
-    assert ended.money.bids_micro_cyx == pytest.approx(steps * PRICE_PER_STEP, rel=0.03)
-    return ended
+    assert result.money.cost_micro_cyx == await laptop.spent()
+    assert result.money.bids_micro_cyx == pytest.approx(steps * PRICE_PER_STEP, rel=0.03)
+    return result
 
 
 def weights(steps, done):
     return 8 * states(encode_order(wish(steps).order), done)[-1]
 
 
-async def detach(laptop, wished):
-    laptop.submit(wished, detach=True)
+async def detach(laptop, request):
+    laptop.submit(request, detach=True)
     assert (await laptop.result()).phase is JobPhase.RUNNING
     (contract,) = await laptop.contracts()
     assert not contract.paid_units
@@ -66,8 +66,8 @@ async def test_a_detached_job_is_one_contract_that_runs_to_its_end_and_frees_its
         assert (contract.closed, contract.paid_units, contract.claims) == (True, LONG, 3)
         assert not worker.compute.sessions and not worker.node.bidder.busy and not worker.compute.checkpoints
         laptop.resume()
-        ended = await assert_bought_once(laptop, LONG)
-        assert sum(ended.receipt["paid"].values()) - ended.receipt["paid"]["returned"] == await laptop.spent()
+        result = await assert_bought_once(laptop, LONG)
+        assert sum(result.receipt["paid"].values()) - result.receipt["paid"]["returned"] == await laptop.spent()
 
 
 async def test_jurors_serve_the_result_of_a_worker_that_is_gone(autojump_clock):
@@ -87,8 +87,8 @@ async def test_a_detached_bf16_job_is_fetched_after_its_payment(autojump_clock):
         await detach(laptop, workload_request(small, 5))
         await laptop.settled()
         laptop.resume()
-        ended = await laptop.result()
-        assert ended.result and verify_receipt(ended.receipt) and ended.receipt["precision"] == "bf16"
+        result = await laptop.result()
+        assert result.result and verify_receipt(result.receipt) and result.receipt["precision"] == "bf16"
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ async def test_a_detached_bf16_job_is_fetched_after_its_payment(autojump_clock):
     ],
 )  # fmt: skip
 @pytest.mark.long
-async def test_a_killed_buyer_goes_on_where_it_was(autojump_clock, moment, away_s):
+async def test_a_killed_buyer_resumes_its_job(autojump_clock, moment, away_s):
     async with open_laptop() as laptop:
         laptop.submit(wish(LONG))
         await laptop.reaches(moment)
@@ -113,7 +113,7 @@ async def test_a_killed_buyer_goes_on_where_it_was(autojump_clock, moment, away_
     ("moment", "asleep_s"), [("started", 200), long("announced", 100), long("awarded", 300), long("claimed", 150)]
 )
 @pytest.mark.long
-async def test_a_buyer_that_sleeps_blames_nobody(autojump_clock, moment, asleep_s):
+async def test_a_suspended_buyer_gives_its_worker_no_notice(autojump_clock, moment, asleep_s):
     async with open_laptop() as laptop:
         laptop.submit(wish(LONG))
         await laptop.reaches(moment)
@@ -123,7 +123,7 @@ async def test_a_buyer_that_sleeps_blames_nobody(autojump_clock, moment, asleep_
 
 
 @pytest.mark.long
-async def test_a_buyer_whose_line_is_dead_blames_nobody(autojump_clock):
+async def test_a_disconnected_buyer_gives_its_worker_no_notice(autojump_clock):
     async with open_laptop() as laptop:
         laptop.submit(wish(4_800))
         await laptop.reaches("started")
@@ -132,7 +132,7 @@ async def test_a_buyer_whose_line_is_dead_blames_nobody(autojump_clock):
         assert not laptop.heard("notice")
 
 
-async def test_a_closed_lid_shows_on_the_wall_clock(autojump_clock):
+async def test_a_wall_clock_jump_resets_the_time_awake(autojump_clock):
     class Lid:
         closed_ms = 0
 
@@ -149,7 +149,7 @@ async def test_a_closed_lid_shows_on_the_wall_clock(autojump_clock):
         nursery.cancel_scope.cancel()
 
 
-async def test_a_restarted_worker_goes_on_from_its_checkpoint_and_is_heard(autojump_clock):
+async def test_a_restarted_worker_resumes_from_its_checkpoint_under_the_same_contract(autojump_clock):
     async with open_laptop() as laptop:
         laptop.submit(wish(SHORT))
         await laptop.reaches("started")
@@ -163,8 +163,8 @@ async def test_a_restarted_worker_goes_on_from_its_checkpoint_and_is_heard(autoj
 
 @pytest.mark.parametrize("moment", ["", long("notice"), long("left"), long("going on")])
 @pytest.mark.long
-async def test_the_rest_of_a_dead_worker_is_sold_after_the_close_from_its_last_paid_state(autojump_clock, moment):
-    """The buyer is killed too, at a `moment`."""
+async def test_a_dead_workers_job_is_resold_from_its_last_paid_checkpoint_after_the_close(autojump_clock, moment):
+    """If `moment` names a stage, the buyer is also killed at that stage."""
     async with open_laptop(5) as laptop:
         laptop.submit(wish(LONG).with_terms(replace_after_s=30))
         await laptop.reaches("checkpoint")
@@ -175,19 +175,19 @@ async def test_the_rest_of_a_dead_worker_is_sold_after_the_close_from_its_last_p
             laptop.resume()
         await laptop.reaches("named", 2)
         assert await laptop.contracts() == ()
-        ended = await assert_bought_once(laptop, LONG)
-        assert [stage["units"]["paid"] for stage in ended.receipt["stages"]] == [600, 1_200]
+        result = await assert_bought_once(laptop, LONG)
+        assert [stage["units"]["paid"] for stage in result.receipt["stages"]] == [600, 1_200]
 
 
-async def test_a_worker_that_comes_back_after_the_notice_is_paid_and_nobody_else_for_the_same(autojump_clock):
+async def test_a_worker_that_returns_after_notice_is_paid_and_no_step_is_paid_twice(autojump_clock):
     async with open_laptop(5) as laptop:
         laptop.submit(wish(LONG).with_terms(replace_after_s=30))
         await laptop.reaches("started")
         await trio.sleep(25)
         first = await laptop.suspend_worker(70)
         assert laptop.heard("notice") and len(laptop.heard("named")) == 1
-        ended = await assert_bought_once(laptop, LONG)
-        assert base58(first.node_id) == ended.receipt["stages"][0]["worker"] and len(ended.receipt["stages"]) == 2
+        result = await assert_bought_once(laptop, LONG)
+        assert base58(first.node_id) == result.receipt["stages"][0]["worker"] and len(result.receipt["stages"]) == 2
 
 
 @pytest.mark.long
@@ -200,22 +200,22 @@ async def test_a_detached_job_whose_worker_died_is_refunded_and_bought_within_it
         assert laptop.heard("left") == ["the worker timed out: no message for 30 s"]
 
 
-async def test_a_job_that_nobody_fetched_in_time_has_its_rent_back_and_is_not_bought_again(autojump_clock):
+async def test_an_expired_result_has_its_rent_reclaimed_and_is_not_bought_again(autojump_clock):
     async with open_laptop() as laptop:
         await detach(laptop, wish(SHORT))
         await laptop.settled()
-        books = Bookkeeper(laptop.world.ledger(laptop.peer.key), laptop.peer.journal, laptop.peer.clock)
+        bookkeeper = Bookkeeper(laptop.world.ledger(laptop.peer.key), laptop.peer.journal, laptop.peer.clock)
         laptop.world.cluster.slot += UNFETCHED_KEPT_MS // laptop.world.cluster.slot_ms
         await trio.sleep(5)
-        await books.settle_abandoned()
+        await bookkeeper.settle_abandoned()
         assert await laptop.accounts() == ()
         laptop.resume()
-        ended = await laptop.result()
-        assert ended.phase is JobPhase.FAILED and "no longer hold it" in ended.reason
-        assert ended.money.cost_micro_cyx == await laptop.spent() > 0 and len(laptop.heard("named")) == 1
+        result = await laptop.result()
+        assert result.phase is JobPhase.FAILED and "no longer hold it" in result.reason
+        assert result.money.cost_micro_cyx == await laptop.spent() > 0 and len(laptop.heard("named")) == 1
 
 
-async def test_what_a_worker_has_handed_over_is_not_bought_again(autojump_clock):
+async def test_steps_that_a_worker_handed_over_are_not_bought_again(autojump_clock):
     async with open_laptop() as laptop:
         await detach(laptop, wish(LONG))
         await trio.sleep(40)
@@ -225,7 +225,7 @@ async def test_what_a_worker_has_handed_over_is_not_bought_again(autojump_clock)
         await assert_bought_once(laptop, LONG)
 
 
-async def test_a_rest_that_nobody_takes_leaves_the_job_open_until_it_is_cancelled(autojump_clock, monkeypatch):
+async def test_unsold_remaining_work_leaves_the_job_open_until_it_is_cancelled(autojump_clock, monkeypatch):
     monkeypatch.setattr("cyxnode.protocol.limits.job.RESALE_TIMEOUT_S", 60.0)
     async with open_laptop() as laptop:
         laptop.submit(wish(LONG))
@@ -238,10 +238,10 @@ async def test_a_rest_that_nobody_takes_leaves_the_job_open_until_it_is_cancelle
         assert isinstance(paused, JobPaused) and "of 1800 units are done and paid" in str(paused)
         assert not laptop.told.ended
         laptop.resume(cancel=True)
-        ended = await laptop.result()
-        done = ended.receipt["units"]["paid"]
-        assert ended.phase is JobPhase.CANCELLED and ended.reason.startswith(f"{done} of 1800 units are done")
-        assert ended.result == weights(LONG, done) and verify_receipt(ended.receipt)
+        result = await laptop.result()
+        done = result.receipt["units"]["paid"]
+        assert result.phase is JobPhase.CANCELLED and result.reason.startswith(f"{done} of 1800 units are done")
+        assert result.result == weights(LONG, done) and verify_receipt(result.receipt)
 
 
 @pytest.mark.parametrize("detached", [False, True])
@@ -254,12 +254,12 @@ async def test_a_cancelled_job_delivers_and_costs_what_was_done(autojump_clock, 
             laptop.resume(cancel=True)
         else:
             await laptop.run.cancel()
-        ended = await laptop.result()
-        done = ended.receipt["units"]["paid"]
-        assert ended.phase is JobPhase.CANCELLED and 780 <= done < 1_000 and verify_receipt(ended.receipt)
-        assert ended.result == weights(LONG, done) and await laptop.accounts() == ()
+        result = await laptop.result()
+        done = result.receipt["units"]["paid"]
+        assert result.phase is JobPhase.CANCELLED and 780 <= done < 1_000 and verify_receipt(result.receipt)
+        assert result.result == weights(LONG, done) and await laptop.accounts() == ()
         assert (
-            ended.money.cost_micro_cyx == await laptop.spent() and ended.money.bids_micro_cyx == done * PRICE_PER_STEP
+            result.money.cost_micro_cyx == await laptop.spent() and result.money.bids_micro_cyx == done * PRICE_PER_STEP
         )
 
 
@@ -277,9 +277,11 @@ async def test_a_result_that_nobody_delivers_is_reported_and_not_bought_again(au
             assert isinstance(await laptop.result(), ResultUnavailable) and not laptop.told.ended
             laptop.peer.clock = VirtualClock(UNFETCHED_KEPT_MS + 3_600_000)
         laptop.resume()
-        ended = await laptop.result()
-        assert ended.phase is JobPhase.FAILED and ("a year" if holder_is_offline else "no longer hold") in ended.reason
-        assert len(laptop.told.jobs) == 1 and ended.money.cost_micro_cyx == await laptop.spent()
+        result = await laptop.result()
+        assert (
+            result.phase is JobPhase.FAILED and ("a year" if holder_is_offline else "no longer hold") in result.reason
+        )
+        assert len(laptop.told.jobs) == 1 and result.money.cost_micro_cyx == await laptop.spent()
 
 
 async def test_a_silent_worker_that_nobody_could_replace_is_waited_for(autojump_clock):
@@ -299,7 +301,9 @@ async def test_a_job_that_is_cancelled_after_its_worker_died_keeps_its_last_chec
         await laptop.reaches("checkpoint")
         laptop.world.kill(laptop.worker())
         await laptop.run.cancel()
-        ended = await laptop.result()
-        assert (ended.phase, ended.result) == (JobPhase.CANCELLED, weights(LONG, 600)) and verify_receipt(ended.receipt)
-        assert await laptop.accounts() == () and ended.money.cost_micro_cyx == await laptop.spent()
-        assert ended.money.bids_micro_cyx == 600 * PRICE_PER_STEP
+        result = await laptop.result()
+        assert (result.phase, result.result) == (JobPhase.CANCELLED, weights(LONG, 600)) and verify_receipt(
+            result.receipt
+        )
+        assert await laptop.accounts() == () and result.money.cost_micro_cyx == await laptop.spent()
+        assert result.money.bids_micro_cyx == 600 * PRICE_PER_STEP

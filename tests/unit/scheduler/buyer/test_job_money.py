@@ -1,4 +1,4 @@
-"""What a job is said to cost against the buyer's purse: real nodes, the real program, virtual time."""
+"""A job's reported cost matches the buyer's escrow balance, with real nodes and the real program in virtual time."""
 
 from __future__ import annotations
 
@@ -34,28 +34,30 @@ async def gains(laptop):
     return {purse.owner: purse.balance + purse.stake - STAKE for purse in purses}
 
 
-async def assert_accounted(laptop, ended):
-    assert ended.money.cost_micro_cyx == await laptop.spent() and ended.money.locked_micro_cyx == 0
-    assert ended.money.lamports == await lamports_spent(laptop) and await laptop.accounts() == ()
-    assert summarise(laptop.told, running=False).money == ended.money
+async def assert_accounted(laptop, result):
+    assert result.money.cost_micro_cyx == await laptop.spent() and result.money.locked_micro_cyx == 0
+    assert result.money.lamports == await lamports_spent(laptop) and await laptop.accounts() == ()
+    assert summarise(laptop.told, running=False).money == result.money
 
 
 @pytest.mark.parametrize("limit", ["budget", "max_cost"])
-async def test_a_dead_worker_costs_nothing_so_a_limit_for_one_contract_buys_the_next(autojump_clock, limit):
-    most = PRICE if limit == "budget" else JOB.cost_of(PRICE)
+async def test_a_dead_worker_does_not_use_up_the_jobs_spending_limit(autojump_clock, limit):
+    amount = PRICE if limit == "budget" else JOB.cost_of(PRICE)
     async with open_laptop(5) as laptop:
-        laptop.submit(JOB.with_terms(replace_after_s=20, **{limit: most}))
+        laptop.submit(JOB.with_terms(replace_after_s=20, **{limit: amount}))
         await laptop.reaches("started")
         laptop.world.kill(laptop.worker())
-        ended = await laptop.result()
-        assert ended.phase is JobPhase.SETTLED
-        assert [one.status for one in ended.money.contracts] == ["refunded", "paid"]
-        assert (ended.money.bids_micro_cyx if limit == "budget" else ended.money.cost_micro_cyx) == most
-        await assert_accounted(laptop, ended)
+        result = await laptop.result()
+        assert result.phase is JobPhase.SETTLED
+        assert [one.status for one in result.money.contracts] == ["refunded", "paid"]
+        assert (result.money.bids_micro_cyx if limit == "budget" else result.money.cost_micro_cyx) == amount
+        await assert_accounted(laptop, result)
 
 
 @pytest.mark.parametrize(("limit", "most"), [("budget", PRICE + 100_000), ("max_cost", PRICE + 500_000)])
-async def test_a_limit_holds_over_all_contracts_when_the_rest_is_dearer(autojump_clock, monkeypatch, limit, most):
+async def test_a_limit_covers_all_contracts_when_the_next_worker_is_more_expensive(
+    autojump_clock, monkeypatch, limit, most
+):
     monkeypatch.setattr("cyxnode.protocol.limits.job.RESALE_TIMEOUT_S", 30.0)
     async with open_laptop(4, replace(MACHINE, rate=2 * MACHINE.rate)) as laptop:
         (cheap,) = await add_nodes(laptop.world, 1, MACHINE)
@@ -75,9 +77,9 @@ async def test_a_max_cost_that_cannot_be_met_is_refused_before_any_transaction(a
     needed = job.cost_of(3 * PRICE, instalments=2)
     async with open_laptop() as laptop:
         laptop.submit(job.with_terms(max_cost=needed - 1))
-        refused = await laptop.result()
-        assert isinstance(refused, LocalError) and f"allow at least {needed / 10**6:.6f} CYX" in str(refused)
-        assert refused.field == "max_cost" and not laptop.stages and await lamports_spent(laptop) == 0
+        error = await laptop.result()
+        assert isinstance(error, LocalError) and f"allow at least {needed / 10**6:.6f} CYX" in str(error)
+        assert error.field == "max_cost" and not laptop.stages and await lamports_spent(laptop) == 0
         laptop.submit(job.with_terms(max_cost=needed), detach=True)
         assert (await laptop.result()).money.locked_micro_cyx == needed
 
@@ -98,30 +100,30 @@ async def test_an_order_that_fails_early_pays_its_jurors_and_costs_its_worker_no
     order, blobs = simulated_order(STEPS, data=broken_data(5))
     async with open_laptop() as laptop:
         laptop.submit(replace(JOB, order=order, blobs=blobs))
-        ended = await laptop.result()
-        assert ended.reason == "a label does not exist" and ended.result and verify_receipt(ended.receipt)
+        result = await laptop.result()
+        assert result.reason == "a label does not exist" and result.result and verify_receipt(result.receipt)
         gained, fee = await gains(laptop), laptop.run.purchases.records.of(laptop.told.job).contract.terms.fee
         assert gained.pop(laptop.worker().node_id) >= 4 * PRICE_PER_STEP * 9 // 10
         assert sorted(gained.values())[-2:] == [fee, fee]
         assert len(laptop.told.jobs) == 1 and await laptop.spent() < 5 * fee
-        await assert_accounted(laptop, ended)
+        await assert_accounted(laptop, result)
 
 
 async def test_an_unverified_job_pays_no_fees(autojump_clock):
     async with open_laptop() as laptop:
         laptop.submit(JOB.with_terms(min_jury=0))
-        ended = await laptop.result()
-        assert ended.receipt["verification"] == "not verified" and ended.money.cost_micro_cyx == PRICE
-        await assert_accounted(laptop, ended)
+        result = await laptop.result()
+        assert result.receipt["verification"] == "not verified" and result.money.cost_micro_cyx == PRICE
+        await assert_accounted(laptop, result)
 
 
 async def test_nodes_at_any_rates_agree_on_the_fee(autojump_clock):
-    """The buyer has heard only of dear nodes when the cheap one bids, and the jurors are dearer still."""
+    """The buyer's quote is based on expensive nodes, which become the jurors of a very cheap worker."""
     async with open_laptop(4, replace(MACHINE, rate=50 * MACHINE.rate)) as laptop:
         (cheap,) = await add_nodes(laptop.world, 1, replace(MACHINE, rate=1))
         laptop.submit(Quote(JOB, 100 * PRICE, going_price=50 * PRICE))
-        ended = await laptop.result()
-        assert ended.phase is JobPhase.SETTLED and laptop.worker().node is cheap and not laptop.heard("trouble")
+        result = await laptop.result()
+        assert result.phase is JobPhase.SETTLED and laptop.worker().node is cheap and not laptop.heard("trouble")
         assert min((await gains(laptop)).values()) >= 0
 
 
@@ -130,7 +132,7 @@ async def test_a_worker_that_quits_after_part_of_the_work_is_paid_for_that_part(
         await add_nodes(laptop.world, 1, replace(MACHINE, rate=MACHINE.rate // 2))
         laptop.world.peers[-1].compute.lies = Misbehavior(quits=300)
         laptop.submit(JOB)
-        ended = await laptop.result()
-        assert [stage["units"]["paid"] for stage in ended.receipt["stages"]] == [300, 100]
-        assert ended.money.bids_micro_cyx == (150 + 100) * PRICE_PER_STEP
-        await assert_accounted(laptop, ended)
+        result = await laptop.result()
+        assert [stage["units"]["paid"] for stage in result.receipt["stages"]] == [300, 100]
+        assert result.money.bids_micro_cyx == (150 + 100) * PRICE_PER_STEP
+        await assert_accounted(laptop, result)

@@ -1,4 +1,4 @@
-"""A whole job among real nodes: sold, worked at, judged and paid; and the receipt that proves it to anybody."""
+"""A whole job on real nodes: auction, work, verification, payment and a receipt that anybody can check."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ pytestmark = pytest.mark.slow
 
 
 @cache
-def journey() -> tuple[JobResult, Peer, list[JobUpdate], dict[str, int]]:
-    """What came of one job among eight nodes, its buyer, all that it was told, and who has gained what."""
+def completed_job() -> tuple[JobResult, Peer, list[JobUpdate], dict[str, int]]:
+    """Run one job on eight nodes. Return its result, its buyer, its updates and each party's gain."""
 
-    async def play() -> tuple[JobResult, Peer, list[JobUpdate], dict[str, int]]:
-        heard: list[JobUpdate] = []
+    async def run_job() -> tuple[JobResult, Peer, list[JobUpdate], dict[str, int]]:
+        updates: list[JobUpdate] = []
         async with open_world(PLAN) as world:
             await add_nodes(world, 8)
             buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-            await world.open_requester(buyer, heard.append)
+            await world.open_requester(buyer, updates.append)
             await trio.sleep(5)
             assert buyer.service is not None
             result = await buyer.service.submit(wish())
@@ -44,17 +44,17 @@ def journey() -> tuple[JobResult, Peer, list[JobUpdate], dict[str, int]]:
                 purse = await world.ledger(peer.key).purse(peer.node_id)
                 assert purse is not None
                 gains[peer.name] = purse.balance + purse.stake - (BALANCE if peer is buyer else STAKE)
-            return result, buyer, heard, gains
+            return result, buyer, updates, gains
 
-    return trio.run(play, clock=MockClock(autojump_threshold=0))
+    return trio.run(run_job, clock=MockClock(autojump_threshold=0))
 
 
-def test_a_job_is_paid_within_seconds_and_everybody_gains() -> None:
-    result, _, heard, gains = journey()
+def test_a_job_pays_its_worker_and_jurors_within_seconds() -> None:
+    result, _, updates, gains = completed_job()
     assert result.phase is JobPhase.SETTLED and result.result
-    stages = {news.name: news.at_ms for news in heard if isinstance(news, Stage)}
+    stages = {update.name: update.at_ms for update in updates if isinstance(update, Stage)}
     assert stages["paid"] - stages["claimed"] < 10_000
-    assert len([news for news in heard if isinstance(news, Stage) and news.name == "claimed"]) == 1
+    assert len([update for update in updates if isinstance(update, Stage) and update.name == "claimed"]) == 1
     receipt = result.receipt
     assert receipt is not None and receipt["transactions"]["start"]
     paid = [name for name, gain in gains.items() if gain > 0]
@@ -62,7 +62,7 @@ def test_a_job_is_paid_within_seconds_and_everybody_gains() -> None:
     assert -gains["buyer"] == sum(gains[name] for name in paid) + receipt["paid"]["treasury"]
 
 
-async def test_a_node_says_until_when_it_works_and_staked_nodes_stay_in_sight(autojump_clock: MockClock) -> None:
+async def test_presence_shows_when_a_busy_node_is_free_and_which_nodes_have_a_stake(autojump_clock: MockClock) -> None:
     async with open_laptop() as laptop:
         laptop.submit(wish(24_000))  # 20 minutes of work
         await laptop.reaches("started")
@@ -74,12 +74,12 @@ async def test_a_node_says_until_when_it_works_and_staked_nodes_stay_in_sight(au
         assert presence.state.staked == {peer.node_id for peer in laptop.world.peers}
 
 
-def test_the_journal_tells_the_same_story() -> None:
-    result, buyer, _, gains = journey()
-    (told,) = read_job_logs(buyer.journal, 9)
-    one = summarise(told, running=False)
-    assert (one.job_id, one.status, one.cost_micro_cyx) == (result.name, "settled", -gains["buyer"])
-    assert [phase.value for _, _, phase, _ in told.moves] == [
+def test_the_job_log_agrees_with_the_result() -> None:
+    result, buyer, _, gains = completed_job()
+    (job_log,) = read_job_logs(buyer.journal, 9)
+    summary = summarise(job_log, running=False)
+    assert (summary.job_id, summary.status, summary.cost_micro_cyx) == (result.name, "settled", -gains["buyer"])
+    assert [phase.value for _, _, phase, _ in job_log.moves] == [
         "queued",
         "awarded",
         "running",
@@ -87,11 +87,11 @@ def test_the_journal_tells_the_same_story() -> None:
         "carried",
         "settled",
     ]
-    assert "the worker was paid" in explain(told, told.ended_at_ms, running=False).why
+    assert "the worker was paid" in explain(job_log, job_log.ended_at_ms, running=False).why
 
 
-def test_a_receipt_holds_for_anybody() -> None:
-    receipt = journey()[0].receipt
+def test_a_receipt_verifies_after_a_json_round_trip() -> None:
+    receipt = completed_job()[0].receipt
     assert receipt is not None
     loaded = load_receipt(json.dumps(receipt).encode())
     assert any("jurors signed their approval" in line for line in verify_receipt(loaded))
@@ -99,8 +99,8 @@ def test_a_receipt_holds_for_anybody() -> None:
     assert settled.award.fault == "" and settled.contract.units == settled.award.terms.units
 
 
-def changed(change: Callable[[dict[str, Any]], None], *, signed_anew: bool) -> dict[str, Any]:
-    result, buyer, _, _ = journey()
+def tampered_receipt(change: Callable[[dict[str, Any]], None], *, signed_anew: bool) -> dict[str, Any]:
+    result, buyer, _, _ = completed_job()
     receipt: dict[str, Any] = json.loads(json.dumps(result.receipt))
     change(receipt)
     if not signed_anew:
@@ -129,5 +129,5 @@ def other_network(receipt: dict[str, Any]) -> None:
 @pytest.mark.parametrize("change", [more_paid, one_juror_less, other_claim_number, other_network])
 def test_not_even_its_buyer_can_change_a_receipt(change: Callable[[dict[str, Any]], None], signed_anew: bool) -> None:
     with pytest.raises(LocalError) as refused:
-        verify_receipt(changed(change, signed_anew=signed_anew))
+        verify_receipt(tampered_receipt(change, signed_anew=signed_anew))
     assert refused.value.field is not None and refused.value.field.startswith("receipt.")

@@ -11,12 +11,12 @@ from support.market.node_world import PLAN, add_nodes, wish
 
 
 async def test_a_contract_that_is_being_started_is_not_also_resumed(autojump_clock, monkeypatch):
-    landed, worked = trio.Event(), []
+    landed, jobs_run = trio.Event(), []
     submit, contracts, work = LedgerClient.submit, LedgerClient.contracts, Worker._run
 
-    async def slowly_confirmed(self, *wished):
-        signature = await submit(self, *wished)
-        if any(isinstance(one, Start) for one in wished):
+    async def slowly_confirmed(self, *instructions):
+        signature = await submit(self, *instructions)
+        if any(isinstance(one, Start) for one in instructions):
             landed.set()
             await trio.sleep(6)  # past the moment at which a new node lists its contracts
         return signature
@@ -27,7 +27,7 @@ async def test_a_contract_that_is_being_started_is_not_also_resumed(autojump_clo
         return await contracts(self, party)
 
     async def counted(self, contract, *arguments):
-        worked.append(contract.job)
+        jobs_run.append(contract.job)
         await work(self, contract, *arguments)
 
     monkeypatch.setattr(LedgerClient, "submit", slowly_confirmed)
@@ -36,8 +36,8 @@ async def test_a_contract_that_is_being_started_is_not_also_resumed(autojump_clo
     async with open_world(PLAN) as world:
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
         await add_nodes(world, 5)
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await trio.sleep(5)
         result = await buyer.service.submit(wish())
-    assert len(worked) == 1
+    assert len(jobs_run) == 1
     assert result.phase is JobPhase.SETTLED

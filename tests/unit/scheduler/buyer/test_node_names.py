@@ -29,7 +29,7 @@ def directory(live_names, *, other_member="mallory", journal=None, registered=fr
     ("text", "nodes"),
     [("anna", {TOWER, LAPTOP}), ("Anna", {TOWER, LAPTOP}), ("anna/tower", {TOWER}), (PREFIX, {TOWER})],
 )
-def test_members_and_ids_come_before_what_a_node_calls_itself(text, nodes):
+def test_member_names_and_ids_take_precedence_over_display_names(text, nodes):
     assert directory(ALL_ONLINE | {IMPOSTOR: text}).resolve(text) == nodes
 
 
@@ -42,13 +42,13 @@ def test_members_and_ids_come_before_what_a_node_calls_itself(text, nodes):
         (PREFIX[:4], ALL_ONLINE, "too short for an id"),
     ],
 )
-def test_a_node_that_takes_anothers_name_gets_nothing(text, live_names, message):
+def test_a_name_that_a_node_could_be_impersonating_is_rejected(text, live_names, message):
     with pytest.raises(LocalError, match=message):
         directory(live_names | {IMPOSTOR: text}).resolve(text)
 
 
 @pytest.mark.parametrize("text", [PREFIX, "anna/tower", "ANNA"])
-def test_a_member_that_enrols_under_a_confusing_name_gets_nothing(text):
+def test_an_ambiguous_member_name_is_rejected(text):
     with pytest.raises(LocalError, match="several meanings"):
         directory(ALL_ONLINE, other_member=text).resolve(text)
 

@@ -1,4 +1,4 @@
-"""What a buyer offers that names no price."""
+"""The default price limit of a buyer that sets no budget."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ PARTY = SimpleNamespace(wire=SimpleNamespace(members=PUBLIC, policy=NetworkPolic
 
 
 class Nodes:
-    """Live ones that differ by what they say a second costs, in micro-CYX."""
+    """A fake presence service whose nodes differ only in their rate, in micro-CYX per second."""
 
     def __init__(self, *rates: int) -> None:
         self.exchange, self.rates = self, rates
@@ -45,10 +45,10 @@ class Nodes:
     [((10_000, 20_000, 30_000), 37_500), ((10_000, 20_000, 10**12), 25_000), ((20_000,), 25_000)],
     ids=["the highest", "not what one node alone would like", "of one node"],
 )
-def test_the_highest_live_price_holds_within_reason(rates: tuple[int, ...], offered: int) -> None:
+def test_the_default_limit_follows_the_highest_live_price_except_outliers(rates: tuple[int, ...], offered: int) -> None:
     service = BuyerService(PARTY, Nodes(*rates), None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
-    priced = trio.run(service.priced, wish(20))  # one second of work
-    assert priced.price_limit == MicroCyx(offered)
+    quote = trio.run(service.priced, wish(20))  # one second of work
+    assert quote.price_limit == MicroCyx(offered)
 
 
 @pytest.mark.parametrize("gpus", [1, 8])
@@ -59,18 +59,18 @@ def test_cpus_that_would_take_days_do_not_set_the_default_of_a_gpu_job(gpus: int
     nodes = Nodes()
     nodes.alive = lambda *_: dict(enumerate([gpu] * gpus + [cpu] * 3))  # type: ignore[assignment]
     service = BuyerService(PARTY, nodes, None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
-    priced = trio.run(service.priced, workload_request(GPU_WORKLOADS["resnet50"], 41_860))
-    assert 760 * 10**6 < priced.cost_limit < 1_100 * 10**6
+    quote = trio.run(service.priced, workload_request(GPU_WORKLOADS["resnet50"], 41_860))
+    assert 760 * 10**6 < quote.cost_limit < 1_100 * 10**6
 
 
-class Hidden(Nodes):
-    """Nobody was found a moment ago, and whoever asks again finds one."""
+class NodesFoundBySurvey(Nodes):
+    """A presence service that is empty until a survey finds one node."""
 
     async def survey(self, execution_class: bytes) -> None:
         await trio.lowlevel.checkpoint()
         self.rates = (20_000,)
 
 
-def test_who_has_found_nobody_asks_again_at_once() -> None:
-    service = BuyerService(PARTY, Hidden(), None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
+def test_a_buyer_that_knows_no_nodes_surveys_again_immediately() -> None:
+    service = BuyerService(PARTY, NodesFoundBySurvey(), None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
     assert trio.run(service.priced, wish(20)).price_limit == MicroCyx(25_000)

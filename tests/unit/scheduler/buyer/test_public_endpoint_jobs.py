@@ -17,9 +17,9 @@ pytestmark = pytest.mark.slow
 
 
 async def assert_bought_once(laptop, steps):
-    ended = await laptop.result()
-    assert (ended.phase, ended.reason) == (JobPhase.SETTLED, "")
-    assert verify_receipt(ended.receipt) and len(laptop.heard("started")) == 1
+    result = await laptop.result()
+    assert (result.phase, result.reason) == (JobPhase.SETTLED, "")
+    assert verify_receipt(result.receipt) and len(laptop.heard("started")) == 1
     assert await laptop.accounts() == ()
     assert steps * PRICE_PER_STEP <= await laptop.spent() <= 1.4 * steps * PRICE_PER_STEP
 
@@ -40,7 +40,7 @@ async def test_deadlines_and_waits_last_as_long_at_200_ms_as_at_400(autojump_clo
     assert allowed_s[0] == pytest.approx(allowed_s[1], abs=1)
 
 
-async def test_a_wait_holds_when_slots_get_shorter_during_it(autojump_clock):
+async def test_waiting_for_a_slot_adapts_when_slots_get_shorter(autojump_clock):
     async with open_laptop(endpoint="commitment") as laptop:
         chain, cluster = laptop.world.peers[0].node.chain, laptop.world.cluster
         target, cluster.slot_ms = cluster.slot + 300, 200
@@ -62,20 +62,20 @@ async def test_a_worker_resumes_while_the_server_replays_and_lists_nothing(autoj
         assert all(peer.node is not None for peer in world.peers)
 
 
-async def test_a_buyer_that_was_away_and_its_receipt_read_past_version_1_transactions(autojump_clock):
+async def test_resuming_and_checking_a_receipt_tolerate_version_1_transactions(autojump_clock):
     async with open_laptop(endpoint="commitment,version-1=1") as laptop:
         laptop.submit(wish(200))
         await laptop.reaches("started")
         await laptop.kill()
         await trio.sleep(30)
         laptop.resume()
-        ended, rpc = await laptop.result(), laptop.world.rpc
+        result, rpc = await laptop.result(), laptop.world.rpc
         ledger = rpc.ledger("auditor", laptop.peer.key)
-        assert "jurors were selected and paid" in (await check_on_chain(ended.receipt, ledger, ledger._rpc))[-1]
+        assert "jurors were selected and paid" in (await check_on_chain(result.receipt, ledger, ledger._rpc))[-1]
         assert rpc.endpoint.stats.version_1_transactions > 3
 
 
-async def test_with_finalized_only_the_end_of_a_job_waits(autojump_clock):
+async def test_finalized_commitment_delays_only_the_end_of_a_job(autojump_clock):
     def finalized(ledger):
         ledger._rpc.policy = SendPolicy(commitment="finalized")
 

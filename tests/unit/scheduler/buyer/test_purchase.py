@@ -98,7 +98,7 @@ async def test_a_buyer_waits_for_a_silent_worker_that_nobody_could_replace(autoj
 
 
 @pytest.mark.parametrize(("after_s", "paid"), [(0.5, 1), (4.5, 5), (16, None), (40, 20)])
-async def test_notice_takes_no_finished_work_and_leaves_two_instalments_at_most(autojump_clock, after_s, paid):
+async def test_after_notice_finished_work_is_paid_up_to_two_instalments(autojump_clock, after_s, paid):
     async with open_deals(juror=lambda: SimulatedCompute(judge_s=60)) as world:
         deal = await world.start(instalments=3)
         await trio.sleep(after_s)
@@ -119,17 +119,17 @@ async def test_a_worker_finds_a_notice_on_the_chain(autojump_clock):
 
 
 async def test_the_buyer_gets_no_result_before_it_is_paid(autojump_clock):
-    async def gets(holder, held):
-        """The claim, its result and its state."""
+    async def can_fetch(holder, stored_claim):
+        """Return whether the buyer can fetch the claim, its result and its checkpoint."""
         node, found = world["buyer"].node, []
-        asked = ClaimRequest(job=deal.job, digest=held.digest)
-        for cid in ("", *held.blobs[:2]):
+        request = ClaimRequest(job=deal.job, digest=stored_claim.digest)
+        for cid in ("", *stored_claim.blobs[:2]):
             try:
                 if cid:
                     await node.data.fetch(cid, [world[holder].me], job=deal.job, max_bytes=1_000)
                     node.data.store.drop(cid)
                 else:
-                    await node.party.wire.ask(world[holder].me, CLAIM_FILE, asked, Claimed, within_s=1)
+                    await node.party.wire.ask(world[holder].me, CLAIM_FILE, request, Claimed, within_s=1)
                 found.append(True)
             except CyxError:
                 found.append(False)
@@ -143,12 +143,12 @@ async def test_the_buyer_gets_no_result_before_it_is_paid(autojump_clock):
         await trio.sleep(30)
         claimed, ahead = sorted(world["worker"].node.records.of(deal.job).claims, key=lambda one: -one.number)
         assert world[quick].node.records.of(deal.job).find(claimed.digest) and not deal.contract.paid_units
-        for holder, held in ("worker", claimed), (quick, claimed), ("worker", ahead):
-            assert await gets(holder, held) == [False] * 3
+        for holder, stored_claim in ("worker", claimed), (quick, claimed), ("worker", ahead):
+            assert await can_fetch(holder, stored_claim) == [False] * 3
         await deal.until(lambda now: now.paid_units)
         await trio.sleep(1)
-        assert await gets("worker", claimed) == await gets(quick, claimed) == [True] * 3
-        assert await gets("worker", ahead) == [False] * 3
+        assert await can_fetch("worker", claimed) == await can_fetch(quick, claimed) == [True] * 3
+        assert await can_fetch("worker", ahead) == [False] * 3
 
 
 async def test_a_result_that_cannot_be_saved_stays_fetchable(autojump_clock):
@@ -165,7 +165,7 @@ async def test_a_result_that_cannot_be_saved_stays_fetchable(autojump_clock):
         assert deal.saved == [deal.weights()]
 
 
-async def test_a_chain_that_was_reset_is_said_in_words(autojump_clock):
+async def test_a_chain_reset_raises_a_clear_error(autojump_clock):
     async with open_deals() as world:
         deal = await world.start()
         await trio.sleep(5)

@@ -227,7 +227,7 @@ async def test_a_provider_that_appears_during_the_last_wait_for_a_price_gets_the
         assert (await laptop.result()).phase is JobPhase.SETTLED
 
 
-async def test_only_a_patient_job_waits_for_a_provider(autojump_clock):
+async def test_a_job_waits_for_a_provider_only_on_request(autojump_clock):
     async with open_laptop(0, private=True) as laptop:
         assert (await detach(laptop, job())).field == "budget"
         error = await detach(laptop, job(wait_s=30))
@@ -383,7 +383,7 @@ async def test_a_bid_holds_if_its_node_measures_a_lower_speed_before_the_award(a
         assert not laptop.told.declines
 
 
-async def test_a_job_that_has_waited_in_vain_names_why_nodes_declined_it(autojump_clock):
+async def test_a_job_whose_wait_expires_reports_why_nodes_declined_it(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         laptop.submit(job(wait_s=10, device="cuda", budget=5_000_000))
         assert "one said: this node computes on cpu" in (await laptop.result()).reason

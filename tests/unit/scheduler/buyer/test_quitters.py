@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 
 async def add_quitters(world, count):
-    """They underbid everybody, and judge as others do."""
+    """Add nodes that underbid everybody and close each contract immediately, but verify honestly."""
     nodes = await add_nodes(world, count, replace(MACHINE, rate=1))
     for node in nodes:
 
@@ -36,7 +36,7 @@ async def add_quitters(world, count):
 
 async def add_buyer(world):
     buyer, stages = world.new_peer("buyer", micro_cyx=BALANCE), []
-    await world.open_requester(buyer, lambda news: stages.append(news) if isinstance(news, Stage) else None)
+    await world.open_requester(buyer, lambda update: stages.append(update) if isinstance(update, Stage) else None)
     return buyer.service
 
 
@@ -57,7 +57,7 @@ async def test_each_quitter_gets_one_turn_and_is_ignored_for_the_next_job(autoju
         assert spent == 2 * second.money.cost_micro_cyx and await ledger.contracts(service.party.me) == ()
 
 
-async def test_after_one_quitter_a_paid_record_goes_before_cheaper_new_keys(autojump_clock):
+async def test_after_one_quitter_a_proven_worker_beats_cheaper_new_keys(autojump_clock):
     async with open_world(PLAN) as world:
         (proven,) = await add_nodes(world, 1)
         await add_quitters(world, 4)
@@ -84,7 +84,7 @@ async def test_a_job_that_only_a_quitter_bids_for_ends_after_its_second_turn(aut
 
 
 async def add_fake_gpu(world, monkeypatch):
-    """It announces a fast GPU for next to nothing, and bids as the CPU that it is."""
+    """Add a CPU node that advertises a fast, almost free GPU, but bids its real price."""
     (liar,) = await add_nodes(world, 1)
     honest = liar.offers.capability
     fake = {"device": "cuda", "mflop_per_s": 10**7, "rate_micro_per_s": 1}

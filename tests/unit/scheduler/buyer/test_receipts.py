@@ -31,7 +31,7 @@ from fuzz import sample_receipt
 from fuzz.sample_receipt import JURORS, NETWORK, ORDER, WORKER, awarded
 from support.network.sample_messages import CID, GENESIS, KEY, MESSAGES
 
-STRANGER = KeyPair(b"s" * 32)
+OTHER_KEY = KeyPair(b"s" * 32)
 FIRST = awarded(instalments=4).paid(state=CID).paid(state=CID)
 SECOND = awarded(continued(ORDER, 500, CID), number=8).paid()
 
@@ -72,12 +72,12 @@ async def test_a_job_that_nobody_continues_ends_with_its_stored_result():
     assert bytes(result) == b"weights" and verify_receipt(receipt) and receipt["units"] == {"paid": 500, "all": 1_000}
 
 
-def test_approvals_that_do_not_count_do_not_spoil_the_receipt():
-    sample, forged = awarded(instalments=2).paid(jurors=[WORKER, *JURORS]), Approval(STRANGER.node_id, bytes(64))
+def test_invalid_approvals_are_left_out_of_the_receipt():
+    sample, forged = awarded(instalments=2).paid(jurors=[WORKER, *JURORS]), Approval(OTHER_KEY.node_id, bytes(64))
     sample = replace(
         sample, claims=(structs.replace(sample.claims[0], approvals=(forged, *sample.claims[0].approvals)),)
     )
-    sample = sample.paid(jurors=[STRANGER, *JURORS])
+    sample = sample.paid(jurors=[OTHER_KEY, *JURORS])
     sample = replace(sample, contract=replace(sample.contract, signers=sample.contract.signers[1:]))
     buyer = Buyer()
     receipt = buyer.log.receipt(buyer.paid(sample))
@@ -91,7 +91,7 @@ def test_missing_evidence_costs_only_the_receipt(claims):
     assert buyer.troubles[0].startswith("no receipt: ")
 
 
-def test_contracts_that_do_not_connect_leave_the_receipt_of_the_last_one():
+def test_unchained_contracts_yield_a_receipt_for_the_last_one_only():
     buyer = Buyer()
     buyer.log.add(buyer.paid(awarded(instalments=4).paid(state=CID)))
     receipt = buyer.log.receipt(buyer.paid(SECOND))
@@ -99,16 +99,18 @@ def test_contracts_that_do_not_connect_leave_the_receipt_of_the_last_one():
     assert "does not cover the earlier contracts" in buyer.troubles[0]
 
 
-def test_an_answer_is_proven_by_the_workers_signature_and_the_buyers():
-    talk, buyer = awarded(ConversationOrder(model=bytes(32), secret=bytes(32))), Buyer()
-    answered = structs.replace(next(one for one in MESSAGES if isinstance(one, Answered)), job=talk.contract.job)
-    buyer.told.evidence |= {"award": talk.award, "order": talk.order}
+def test_a_response_receipt_carries_the_signatures_of_worker_and_buyer():
+    conversation, buyer = awarded(ConversationOrder(model=bytes(32), secret=bytes(32))), Buyer()
+    answered = structs.replace(
+        next(one for one in MESSAGES if isinstance(one, Answered)), job=conversation.contract.job
+    )
+    buyer.told.evidence |= {"award": conversation.award, "order": conversation.order}
     receipt = answer_receipt(buyer.told, buyer.chain, seal(WORKER, GENESIS, answered), 0)
     assert "the buyer accepted 125 of at most 1000 units" in verify_receipt(receipt)
     assert receipt["paid"] == {"worker": 112_500, "jurors": 0, "treasury": 12_500, "returned": 875_000}
     assert (receipt["result"]["answer"], receipt["verification"]) == (3, "not verified")
     with pytest.raises(RemoteError, match="not the worker's answer"):
-        answer_receipt(buyer.told, buyer.chain, seal(STRANGER, GENESIS, answered), 0)
+        answer_receipt(buyer.told, buyer.chain, seal(OTHER_KEY, GENESIS, answered), 0)
 
 
 @cache
@@ -125,7 +127,7 @@ def released(release):
 
 
 def former_buyer(receipt, key):
-    """With the journal that the release had when it wrote this receipt."""
+    """Return a buyer with the journal that the release had when it wrote this receipt."""
     buyer = Buyer(open_receipt(receipt).network, key)
     buyer.told.transactions, buyer.told.stages = receipt["transactions"], receipt["timeline_ms"]
     buyer.told.phase, buyer.told.since_ms = JobPhase.SETTLED, receipt["completed_in_ms"]
@@ -141,11 +143,11 @@ def former_buyer(receipt, key):
 def test_an_award_of_an_earlier_release_gets_the_receipt_that_it_wrote(release):
     receipts, key = released(release)
     for receipt in receipts:
-        buyer, found, last = former_buyer(receipt, key), open_receipt(receipt), receipt.get("stages", [{}])[-1]
-        evidence, contract = found.evidence, found.contract
+        buyer, opened_receipt, last = former_buyer(receipt, key), open_receipt(receipt), receipt.get("stages", [{}])[-1]
+        evidence, contract = opened_receipt.evidence, opened_receipt.contract
         buyer.told.evidence |= {"award": evidence.award, "order": evidence.order}
         if evidence.answered:
-            again = answer_receipt(buyer.told, buyer.chain, evidence.answered, receipt["completed_in_ms"])
+            rebuilt_receipt = answer_receipt(buyer.told, buyer.chain, evidence.answered, receipt["completed_in_ms"])
         else:
             order = bytes.fromhex(last.get("order", "")) or FIRST.order
             proof = tuple(map(bytes.fromhex, last.get("first_proof", ())))
@@ -158,8 +160,8 @@ def test_an_award_of_an_earlier_release_gets_the_receipt_that_it_wrote(release):
                     order=order, fault=False, accepted=bool(evidence.acceptance), first_proof=proof, last_state=None
                 ),
             )
-            again = buyer.log.receipt(work)
-        assert canonical(again) == canonical(receipt)
+            rebuilt_receipt = buyer.log.receipt(work)
+        assert canonical(rebuilt_receipt) == canonical(receipt)
 
 
 def test_a_new_contract_carries_the_stages_of_release_85a2388e(monkeypatch):

@@ -1,4 +1,4 @@
-"""What a buyer announces for real orders, held against what a worker's trial finds."""
+"""A buyer's announcements for real orders agree with what a worker's trial measures."""
 
 from __future__ import annotations
 
@@ -16,25 +16,25 @@ from support.training.training_orders import CPU, examples, make_order, result_o
 pytestmark = pytest.mark.slow
 
 
-def tried(work, wish):
-    return result_of(work(predict_orders.posted(wish), CPU).attempt())
+def run_trial(work, job_request):
+    return result_of(work(predict_orders.posted(job_request), CPU).attempt())
 
 
 @pytest.mark.parametrize("memory_mb", [0, 64_000])
 def test_a_training_fits_its_announcement_whatever_memory_its_buyer_asks_of_workers(memory_mb):
-    wish = request_of(*make_order(), JobTerms(min_memory_mb=memory_mb))
-    assert_fits(wish, tried(TrainingWork, wish))
+    job_request = request_of(*make_order(), JobTerms(min_memory_mb=memory_mb))
+    assert_fits(job_request, run_trial(TrainingWork, job_request))
 
 
 def test_predictions_fit_their_announcement():
-    wish, _ = predict_orders.asked()
-    assert_fits(wish, tried(PredictionWork, wish))
+    job_request, _ = predict_orders.asked()
+    assert_fits(job_request, run_trial(PredictionWork, job_request))
 
 
 @pytest.mark.parametrize("done", [1, 12, 23])
 def test_the_rest_of_a_training_announces_the_evaluations_that_are_left(done):
     order, blobs = make_order(validation=examples(512, 2))
-    wish = request_of(order, blobs)
-    state = bytes(wish.size.state_bytes)
-    rest = wish.remaining_after(done, cid_of(state), state)
+    job_request = request_of(order, blobs)
+    state = bytes(job_request.size.state_bytes)
+    rest = job_request.remaining_after(done, cid_of(state), state)
     assert rest.size.work_mflop == pytest.approx(request_of(rest.order, rest.blobs).size.work_mflop, rel=0.02, abs=2)

@@ -34,9 +34,9 @@ def request(checkpoint_bytes=2_500):
     return JobRequest(order, plain.size, blobs=plain.blobs).with_size(checkpoint_bytes=checkpoint_bytes)
 
 
-def assert_whole(laptop, ended):
-    weights, saved = states(encode_order(request().order), STEPS), ended.saved
-    assert verify_receipt(ended.receipt) and not saved.missing and list(saved.checkpoints) == list(SAVED)
+def assert_whole(laptop, result):
+    weights, saved = states(encode_order(request().order), STEPS), result.saved
+    assert verify_receipt(result.receipt) and not saved.missing and list(saved.checkpoints) == list(SAVED)
     for step, blob in saved.checkpoints.items():
         assert bytes(blob).endswith(b"".join(parts_of(weights[step])[part] for part in SAVED_PARTS))
     losses = {step: validation_at(step) for step in range(200, STEPS + 1, 200)}
@@ -44,7 +44,7 @@ def assert_whole(laptop, ended):
     assert [line.split(":")[0] for line in laptop.heard("evaluated")] == [f"step {step}" for step in losses]
     best = min((*SAVED, STEPS), key=losses.get)
     assert best != STEPS
-    assert (ended.training_metrics["best_step"], ended.training_metrics["final_loss"]) == (best, losses[best] / 1e6)
+    assert (result.training_metrics["best_step"], result.training_metrics["final_loss"]) == (best, losses[best] / 1e6)
 
 
 async def test_a_buyer_that_was_away_gets_all_from_the_jurors_though_the_worker_restarted_and_left(autojump_clock):
@@ -66,9 +66,9 @@ async def test_checkpoints_and_evaluations_span_a_failover(autojump_clock):
         laptop.submit(request().with_terms(replace_after_s=30))
         await laptop.reaches("checkpoint")
         laptop.world.kill(laptop.worker())
-        ended = await laptop.result()
-        assert len(ended.receipt["stages"]) == 2
-        assert_whole(laptop, ended)
+        result = await laptop.result()
+        assert len(result.receipt["stages"]) == 2
+        assert_whole(laptop, result)
 
 
 async def test_patience_counts_evaluations_and_the_best_checkpoint_so_far_is_the_result(autojump_clock):
@@ -76,9 +76,9 @@ async def test_patience_counts_evaluations_and_the_best_checkpoint_so_far_is_the
     first_worse = next(step for step in losses if losses[step] >= losses.get(step - 200, math.inf))
     async with open_laptop() as laptop:
         laptop.submit(request().with_terms(patience=1))
-        ended = await laptop.result()
-    saved = ended.saved
-    assert "did not improve for 1 evaluations" in ended.reason and verify_receipt(ended.receipt)
+        result = await laptop.result()
+    saved = result.saved
+    assert "did not improve for 1 evaluations" in result.reason and verify_receipt(result.receipt)
     assert first_worse <= saved.last_step < first_worse + 200 and not saved.missing
     assert saved.best_step == min(range(400, first_worse + 1, 400), key=losses.get)
 
@@ -93,8 +93,8 @@ async def test_a_checkpoint_that_nobody_holds_is_named_and_cannot_be_the_best(au
             for cid in peer.node.records.get(laptop.told.job).saved if peer.node.records.get(laptop.told.job) else ():
                 peer.store.namespace(laptop.peer.node_id).drop(cid)
         laptop.resume()
-        ended = await laptop.result()
-        assert (list(ended.saved.missing), ended.saved.best_step) == (list(SAVED), STEPS) and ended.result
+        result = await laptop.result()
+        assert (list(result.saved.missing), result.saved.best_step) == (list(SAVED), STEPS) and result.result
         assert "4 checkpoints are missing" in laptop.story
 
 
@@ -106,11 +106,11 @@ async def test_a_buyer_gets_no_checkpoint_of_a_claim_that_is_not_paid(autojump_c
         await deal.until(lambda contract: contract.claim)
         world.kill(*world.jurors)
         await trio.sleep(30)
-        worker, given = world["worker"], []
+        worker, fetched_sizes = world["worker"], []
         for cid in worker.node.records.of(deal.job).saved:
             with suppress(TransientError, RemoteError):
-                given.append(await world["buyer"].node.records.data.bring(cid, [worker.me], job=deal.job))
-        assert (len(worker.node.records.of(deal.job).saved), len(given)) == (7, 2)
+                fetched_sizes.append(await world["buyer"].node.records.data.bring(cid, [worker.me], job=deal.job))
+        assert (len(worker.node.records.of(deal.job).saved), len(fetched_sizes)) == (7, 2)
 
 
 @pytest.mark.parametrize(("evaluated_units", "stops"), [(0, True), (50, False), (2, True)])

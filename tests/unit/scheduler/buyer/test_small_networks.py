@@ -23,7 +23,7 @@ from support.network.invite_world import SAMPLE, write_invite
 JOB = wish(1_200)  # two instalments
 
 
-async def bought(laptop, job=JOB):
+async def run_job(laptop, job=JOB):
     laptop.submit(job)
     return await laptop.result()
 
@@ -47,23 +47,23 @@ def test_a_jury_is_chosen_whenever_one_can_approve(least, registered, online, wo
     assert (choice.min_jury, choice.missing, choice.workers) == (min_jury, missing, set(only))
 
 
-def test_only_the_invite_of_this_network_lowers_the_least_jury(tmp_path):
-    program, found = parse_id(SAMPLE.program, field="program"), []
+def test_only_this_networks_invite_lowers_the_minimum_jury(tmp_path):
+    program, minimums = parse_id(SAMPLE.program, field="program"), []
     for min_jurors in (20, 3, 0):
         write_invite(tmp_path / JOINED_INVITE_FILE, SAMPLE, min_jurors=min_jurors)
-        found.append(network_min_jury(tmp_path, program))
-    assert found == [3, 3, 0]
+        minimums.append(network_min_jury(tmp_path, program))
+    assert minimums == [3, 3, 0]
     assert network_min_jury(tmp_path, bytes(32)) == network_min_jury(tmp_path / "other", program) == 3
     assert [network_min_jury(tmp_path / "other", one, 0) for one in (LOCAL_PROGRAM_ID, bytes(32))] == [0, 3]
 
 
 async def test_one_provider_sells_unverified_and_the_buyer_is_told_first(autojump_clock):
     async with open_laptop(1, min_jurors=0) as laptop:
-        ended = await bought(laptop)
+        result = await run_job(laptop)
         names = [stage.name for stage in laptop.stages]
         assert names.index("not verified") < names.index("announced")
-        assert ended.money.cost_micro_cyx == 1_200 * PRICE_PER_STEP and not ended.money.juror_fees_micro_cyx
-        assert any(line.startswith("not verified") for line in verify_receipt(ended.receipt))
+        assert result.money.cost_micro_cyx == 1_200 * PRICE_PER_STEP and not result.money.juror_fees_micro_cyx
+        assert any(line.startswith("not verified") for line in verify_receipt(result.receipt))
         assert laptop.run.recorder.job_log.unverified
         estimate = estimate_of(laptop.service, Quote.of(JOB).with_jury(laptop.run._plan.quote.jury))
         assert not estimate.fees_micro_cyx and "not verified: no capable juror is online" in str(estimate)
@@ -72,38 +72,40 @@ async def test_one_provider_sells_unverified_and_the_buyer_is_told_first(autojum
 @pytest.mark.parametrize(("nodes", "signers"), [(2, 1), (3, 2)])
 async def test_one_or_two_other_providers_are_the_jury(autojump_clock, nodes, signers):
     async with open_laptop(nodes, min_jurors=0) as laptop:
-        receipt = (await bought(laptop)).receipt
+        receipt = (await run_job(laptop)).receipt
         assert verify_receipt(receipt) and len(receipt["verified_by"]) == signers and not laptop.heard("not verified")
 
 
 async def test_min_jurors_refuses_before_anything_is_paid(autojump_clock):
     async with open_laptop(2, min_jurors=0) as laptop:
-        refusal = await bought(laptop, JOB.with_terms(min_jurors=3))
+        refusal = await run_job(laptop, JOB.with_terms(min_jurors=3))
         assert refusal.field == "min_jurors" and "start 2 more providers" in str(refusal) and not await laptop.spent()
         await add_nodes(laptop.world, 2, MACHINE)
         await trio.sleep(15)
-        assert open_receipt((await bought(laptop, JOB.with_terms(min_jurors=3))).receipt).award.terms.min_jury == 3
+        assert open_receipt((await run_job(laptop, JOB.with_terms(min_jurors=3))).receipt).award.terms.min_jury == 3
 
 
-async def test_an_existing_network_keeps_its_least_jury(autojump_clock):
+async def test_an_existing_network_keeps_its_minimum_jury(autojump_clock):
     async with open_laptop(2) as laptop:
-        assert (await bought(laptop)).phase.value == "unsold"
-        assert "2 missing for a jury of at least 3" in str(await bought(laptop, JOB.with_terms(min_jurors=1)))
+        assert (await run_job(laptop)).phase.value == "unsold"
+        assert "2 missing for a jury of at least 3" in str(await run_job(laptop, JOB.with_terms(min_jurors=1)))
 
 
 async def test_a_worker_that_hides_the_others_is_verified_all_the_same(autojump_clock, monkeypatch):
     async with open_laptop(1, replace(MACHINE, rate=50_000), min_jurors=0) as laptop:
         await add_nodes(laptop.world, 1, MACHINE)
         liar = laptop.world.peers[0]
-        monkeypatch.setattr(type(liar.node.presence.state), "apply_record", _deaf(liar.node.presence.state))
+        monkeypatch.setattr(
+            type(liar.node.presence.state), "apply_record", _ignore_records_of(liar.node.presence.state)
+        )
         liar.node.presence.state.members.clear()
-        await bought(laptop)
+        await run_job(laptop)
         assert laptop.run._plan.request.terms.min_jury == 1 and laptop.worker() is not liar
 
 
-def _deaf(presence):
-    hear = type(presence).apply_record
-    return lambda self, *said: self is not presence and hear(self, *said)
+def _ignore_records_of(presence):
+    apply_record = type(presence).apply_record
+    return lambda self, *arguments: self is not presence and apply_record(self, *arguments)
 
 
 @pytest.mark.parametrize(("off", "after_s", "signers"), [(1, 0, 2), (2, 0, 1), (2, 120, 1), (3, 0, 0)])
@@ -112,7 +114,7 @@ async def test_providers_that_are_switched_off_delay_the_next_job_only_until_the
 ):
     async with open_laptop(4, private=True) as laptop:
         world, buyer, job = laptop.world, laptop.peer, wish(200)
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await trio.sleep(5)
         usual_ms = (await buyer.service.submit(job)).receipt["completed_in_ms"]
         await buyer.service.presence.exchange.survey()
@@ -133,7 +135,7 @@ async def test_providers_that_are_switched_off_delay_the_next_job_only_until_the
 async def switched_off(laptop, count):
     for peer in laptop.world.peers[:count]:
         laptop.world.kill(peer)
-    await laptop.world.open_requester(laptop.peer, lambda news: None)
+    await laptop.world.open_requester(laptop.peer, lambda update: None)
     return laptop.peer.service
 
 

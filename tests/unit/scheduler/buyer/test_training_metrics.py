@@ -29,10 +29,10 @@ EPOCH = {"epoch_loss", "epoch_accuracy", "validation_loss", "validation_accuracy
 END = {"final_loss", "final_accuracy", "best_epoch"}
 
 
-async def test_all_names_reach_the_buyer_its_run_and_its_journal():
-    order, journal, heard = posted(), MemoryJournal(), []
-    diary = ProgressTracker(lambda share, text: None, lambda row: None, heard.append)
-    record = JobRecorder(CLOCK, journal, diary.on_event, NAMES)
+async def test_all_metrics_reach_the_buyers_events_run_history_and_journal():
+    order, journal, updates = posted(), MemoryJournal(), []
+    tracker = ProgressTracker(lambda share, text: None, lambda row: None, updates.append)
+    record = JobRecorder(CLOCK, journal, tracker.on_event, NAMES)
     record.job_log = begin_job_log(journal)
     record.emit(PLACED)
     reports = ProgressReporter(None, SimpleNamespace(job=bytes(32)), decode_order(order.encoded))
@@ -41,23 +41,23 @@ async def test_all_names_reach_the_buyer_its_run_and_its_journal():
         while True:
             if event := next(work):
                 reports.emit(event)
-                news = Progress(
+                update = Progress(
                     job=bytes(32), sent_at_ms=0, step_time_us=event.step_time_us, moments=(reports._latest,)
                 )
-                record.progressed(codec.decode(codec.encode(news), Progress, max_bytes=10_000))
-    except StopIteration as ended:
-        losses = struct.unpack("<24f", ended.value.losses)
-    measured = [news.metrics for news in heard if hasattr(news, "metrics") and news.step]
+                record.progressed(codec.decode(codec.encode(update), Progress, max_bytes=10_000))
+    except StopIteration as stop:
+        losses = struct.unpack("<24f", stop.value.losses)
+    measured = [update.metrics for update in updates if hasattr(update, "metrics") and update.step]
     assert (measured[0].keys(), measured[-1].keys()) == (BATCH, BATCH | EPOCH | END)
-    ends = [row for row in diary.rows if "epoch_loss" in row]
+    ends = [row for row in tracker.rows if "epoch_loss" in row]
     assert [row["epoch_loss"] for row in ends] == pytest.approx(
-        [sum(losses[at : at + 8]) / 8 for at in (0, 8, 16)], 1e-5
+        [sum(losses[position : position + 8]) / 8 for position in (0, 8, 16)], 1e-5
     )
     assert all(row.keys() >= BATCH | EPOCH for row in ends)
     last = measured[-1]
     assert (last["batch_loss"], last["learning_rate"]) == pytest.approx((losses[-1], 0.005), 1e-5)
     assert last["final_loss"] == ends[-1]["validation_loss"]
-    assert end_metrics(diary.rows) == {name: last[name] for name in (*END, "total_time_ms")}
+    assert end_metrics(tracker.rows) == {name: last[name] for name in (*END, "total_time_ms")}
     assert summary(read_result(read_job_log(journal, record.job_log.number), {}))["training_metrics"] == last
     stored = summarise(read_job_log(journal, record.job_log.number), running=True).training_metrics
     assert stored == {name: last[name] for name in BATCH | EPOCH}
@@ -65,15 +65,15 @@ async def test_all_names_reach_the_buyer_its_run_and_its_journal():
 
 def report(step):
     batch = (step,) if step else ()  # a worker's first report comes before its first step
-    at = Moment(
+    moment = Moment(
         progress_ppm=1_000 * step, step=step, epoch=0, batch_micro=batch, validation_micro=(), learning_rate_nano=1
     )
-    return Progress(job=bytes(32), sent_at_ms=0, step_time_us=1, moments=(at,))
+    return Progress(job=bytes(32), sent_at_ms=0, step_time_us=1, moments=(moment,))
 
 
 @pytest.mark.parametrize("stage", ["claimed", "cancelled"])
 def test_the_last_progress_is_stored_however_soon_it_follows_the_one_before(stage):
-    record = JobRecorder(CLOCK, journal := MemoryJournal(), lambda news: None)
+    record = JobRecorder(CLOCK, journal := MemoryJournal(), lambda update: None)
     record.job_log = begin_job_log(journal)
     record.emit(PLACED)
     for step in (0, 5, 9):
@@ -93,24 +93,24 @@ def test_time_and_best_epoch_span_all_contracts_of_a_job():
     metrics = after(TrainingMetrics(), b"one", 0, 100, epoch_micro=(9,), validation_micro=(5,))
     metrics = after(metrics, b"one", 1, 200, epoch_micro=(8,), validation_micro=(3,))
     metrics = after(metrics, b"two", 2, 300, epoch_micro=(1,), validation_micro=(4,))
-    named = after(metrics, b"two", 3, 50).named(ended=True)  # its worker has restarted
-    assert (named["total_time_ms"], named["best_epoch"], named["final_loss"]) == (550, 1, 4e-6)
+    values = after(metrics, b"two", 3, 50).named(ended=True)  # its worker has restarted
+    assert (values["total_time_ms"], values["best_epoch"], values["final_loss"]) == (550, 1, 4e-6)
 
 
 def test_without_validation_data_the_means_of_epochs_count():
     metrics = after(TrainingMetrics(), b"one", 0, 1, epoch_micro=(2, 500_000))
-    named = after(metrics, b"one", 1, 2, epoch_micro=(3, 750_000)).named(ended=True)
-    assert (named["best_epoch"], named["final_loss"], named["final_accuracy"]) == (0, 3e-6, 0.75)
-    assert "validation_loss" not in named
+    values = after(metrics, b"one", 1, 2, epoch_micro=(3, 750_000)).named(ended=True)
+    assert (values["best_epoch"], values["final_loss"], values["final_accuracy"]) == (0, 3e-6, 0.75)
+    assert "validation_loss" not in values
 
 
 def test_every_metric_has_a_bounded_curve_in_its_own_unit():
     metrics = TrainingMetrics()
     for step in range(1, 1_001):
-        news = report(step)
-        moment = replace(news.moments[0], batch_micro=(9, 500_000), learning_rate_nano=2_000)
+        update = report(step)
+        moment = replace(update.moments[0], batch_micro=(9, 500_000), learning_rate_nano=2_000)
         moment = replace(moment, validation_micro=(8, 750_000) if step == 1_000 else ())
-        metrics = metrics.after(replace(news, step_time_us=1_500), moment, NAMES)
+        metrics = metrics.after(replace(update, step_time_us=1_500), moment, NAMES)
     charts = metrics.with_evaluations({2_000: (7, 800_000)}, NAMES).charts()
     assert charts["accuracy"][-2:] == ((1_000, 0.5, 0.75), (2_000, None, 0.8))
     assert (charts["learning rate"][0], charts["step time, ms"][0]) == ((1, 2e-6, None), (1, 1.5, None))

@@ -1,4 +1,4 @@
-"""Whoever reads why a job was declined gets words and a step that exists, and never the name of a Reason."""
+"""A declined job is explained in words with a valid fix, and never by the name of a Reason."""
 
 from __future__ import annotations
 
@@ -30,28 +30,28 @@ NODE = bytes(32)
 
 
 @pytest.mark.parametrize(("reason", "hint"), CASES)
-def test_every_reader_gets_the_cause_and_a_step_but_no_code(reason, hint):
+def test_every_view_shows_the_cause_and_a_fix_but_no_reason_code(reason, hint):
     text = decline_text(reason.name, hint)
     unsold = with_fix(
         *why_unsold("no node bid", {NODE: reason.name}, {NODE: NoBid(NODE, reason, hint)}, cancelled=False)
     )
     assert unsold == f"no node bid (1 node {text.label}): {hint} (fix: {text.buyer})"
-    read = [unsold, str(Unfit(reason, hint))]
-    for fact in (Declined(NODE, reason.name, hint), Declined(NODE, PASSED_OVER, hint, reason.name)):
-        log = told((PLACED, NAMED, Reached("announced"), fact))
-        found = explain(log, AT_MS, running=True)
-        lines = "\n".join(explanation_lines("job", found, AT_MS))
+    messages = [unsold, str(Unfit(reason, hint))]
+    for event in (Declined(NODE, reason.name, hint), Declined(NODE, PASSED_OVER, hint, reason.name)):
+        log = told((PLACED, NAMED, Reached("announced"), event))
+        explanation = explain(log, AT_MS, running=True)
+        lines = "\n".join(explanation_lines("job", explanation, AT_MS))
         assert hint in lines and text.buyer in lines
-        assert explanation_json("job", found)["nodes"][0]["reason"] == fact.reason, "programs keep the code"
-        read += [lines, summarise(log, running=True).reason]
+        assert explanation_json("job", explanation)["nodes"][0]["reason"] == event.reason, "programs keep the code"
+        messages += [lines, summarise(log, running=True).reason]
     outcome = BidOutcome(AT_MS, NODE, "declined", reason=reason, hint=hint)
     for finding in diagnose(NodeFacts(name="node", now_ms=AT_MS, started_at_ms=0, outcomes=[outcome])):
         assert hint in finding.text and finding.fix
-        read += [finding.text, finding.fix]
-    assert not CODE.search("\n".join(read))
+        messages += [finding.text, finding.fix]
+    assert not CODE.search("\n".join(messages))
 
 
-def test_the_words_that_select_a_step_are_those_that_workers_send():
+def test_the_phrases_that_select_a_fix_occur_in_the_workers_source():
     source = "".join(path.read_text() for path in Path(cyxnode.scheduler.worker.__file__).parent.rglob("*.py"))
     assert DECLINES.keys() == set(Reason) and not [words for _, words in PHRASES.values() if words not in source]
     assert "--uplink" not in decline_text("SLOW", "the first steps take more than 60 s on this node").owner
@@ -59,7 +59,7 @@ def test_the_words_that_select_a_step_are_those_that_workers_send():
     assert "download limit" in text.label and "--hub" not in text.buyer + text.owner
 
 
-def test_every_flag_and_command_in_a_step_exists():
+def test_every_flag_and_command_in_a_fix_is_documented():
     manual = (Path(__file__).parents[4] / "docs/reference/cli.md").read_text()
     steps = " ".join(f"{(text := decline_text(reason.name, hint)).buyer} {text.owner}" for reason, hint in CASES)
     for flag in re.findall(r"--[a-z-]+", steps):

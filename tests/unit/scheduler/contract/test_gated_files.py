@@ -23,7 +23,7 @@ FILE = HubFile(
     ("me", "changes", "served"),
     [(WORKER, {"hub": (FILE,)}, True), (JUROR, {"hub": (FILE,)}, False), (WORKER, {"validation": FILE.cid}, False)],
 )
-async def test_who_serves_a_gated_file(me, changes, served) -> None:
+async def test_only_the_worker_serves_a_gated_file_and_only_to_jurors(me, changes, served) -> None:
     order = replace(decode_order(ORDER), **changes)
     record = StoredContract(requester=BUYER, worker=WORKER, until_ms=0, order=encode_order(order), blobs=(FILE.cid,))
     party = SimpleNamespace(me=me, policy=NetworkPolicy(), journal={PREFIX + JOB: stored.encode(record)})

@@ -1,4 +1,4 @@
-"""Whom we leave alone, and for how long."""
+"""Which peers are ignored, and for how long."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ONE = NodeId(b"1" * 32)
 POOL = model_pool(bytes(32))
 
 
-def test_who_deceives_us_is_ignored_for_ten_minutes() -> None:
+def test_an_ignored_peer_expires_after_ten_minutes() -> None:
     ignored = IgnoreList()
     ignored.ignore(ONE, 5_000)
     assert (ignored.remaining_s(ONE, 5_000), ignored.remaining_s(ONE, 604_999), ignored.remaining_s(ONE, 605_000)) == (
@@ -34,7 +34,7 @@ def test_who_deceives_us_is_ignored_for_ten_minutes() -> None:
     assert (ignored.nodes(604_999), ignored.nodes(605_000)) == ({ONE}, set())
 
 
-def test_two_awards_for_nothing_are_too_many_unless_one_went_well_between_them() -> None:
+def test_a_peer_is_ignored_after_two_consecutive_failures() -> None:
     ignored = IgnoreList()
     ignored.record_failure(ONE, 0)
     ignored.record_success(ONE)
@@ -44,7 +44,7 @@ def test_two_awards_for_nothing_are_too_many_unless_one_went_well_between_them()
     assert ignored.nodes(0) == {ONE}
 
 
-def test_only_so_many_are_remembered() -> None:
+def test_the_ignore_list_is_bounded() -> None:
     ignored = IgnoreList()
     for number in range(IGNORED_MAX + 5):
         ignored.ignore(NodeId(number.to_bytes(32, "big")), 0)
@@ -52,15 +52,15 @@ def test_only_so_many_are_remembered() -> None:
     assert len(ignored.nodes(0)) == len(ignored._failures) == IGNORED_MAX
 
 
-async def test_who_is_ignored_no_longer_gets_what_is_still_for_sale(autojump_clock: MockClock) -> None:
-    async with world() as made:
-        seller, buyer = await made.seller(), await made.buyer()
+async def test_a_seller_can_win_a_running_sale_once_it_is_no_longer_ignored(autojump_clock: MockClock) -> None:
+    async with world() as market:
+        seller, buyer = await market.seller(), await market.buyer()
         buyer.ignored.ignore(seller.me, buyer.party.wire.clock.monotonic_ms(), 10)
         assert isinstance(await sale(buyer, announce())[0].run(), Sold)
 
 
 async def test_a_buyer_is_not_ignored_when_our_model_has_gone_since_we_bid(autojump_clock, monkeypatch) -> None:
-    async with talking() as (seller, buyer):
+    async with conversation_market() as (seller, buyer):
 
         def withdraw_after_download(*_) -> None:
             seller.compute.pools = ()
@@ -68,24 +68,26 @@ async def test_a_buyer_is_not_ignored_when_our_model_has_gone_since_we_bid(autoj
         monkeypatch.setattr("cyxnode.scheduler.worker.awards.awards.check_not_evicted", withdraw_after_download)
         for number in range(1, EMPTY_AWARDS_MAX + 1):
             seller.compute.pools = (POOL,)
-            assert await declined(buyer, number) == ["it declined: this node no longer serves the model"]
+            assert await decline_hints(buyer, number) == ["it declined: this node no longer serves the model"]
         assert not seller.bidder.ignored["converse"].nodes(seller.bidder.now_ms())
 
 
 @asynccontextmanager
-async def talking() -> AsyncIterator[tuple[Seller, Sales]]:
-    """Who sells conversations alone, and a buyer."""
-    async with world() as made:
-        seller = await made.seller(pool=POOL)
+async def conversation_market() -> AsyncIterator[tuple[Seller, Sales]]:
+    """Yield a seller that offers only conversations, and a buyer."""
+    async with world() as market:
+        seller = await market.seller(pool=POOL)
         offer = replace(seller.bidder.offer(POOL, ()), kinds=frozenset(("converse",)))
         seller.bidder.offer = lambda *_: offer
-        yield seller, await made.buyer()
+        yield seller, await market.buyer()
 
 
-async def declined(buyer: Sales, number: int) -> list[str]:
-    """What the seller says within 5 s of an award."""
+async def decline_hints(buyer: Sales, number: int) -> list[str]:
+    """Run a sale for 5 s, and return the hints of its declines."""
     order = encode_order(ConversationOrder(model=bytes(32), secret=bytes(32)))
-    one, news = sale(buyer, announce(number, kind="converse", pool=POOL, spec_hash=order_hash(order), data_mb=0), order)
+    job_sale, events = sale(
+        buyer, announce(number, kind="converse", pool=POOL, spec_hash=order_hash(order), data_mb=0), order
+    )
     with trio.move_on_after(5):
-        await one.run()
-    return [fact.hint for _, fact in news if isinstance(fact, Declined)]
+        await job_sale.run()
+    return [event.hint for _, event in events if isinstance(event, Declined)]

@@ -1,4 +1,4 @@
-"""One subscription for all who listen to a pool under one key, for as long as anybody does."""
+"""All listeners of a pool on one node share a subscription, which ends with the last listener."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ from cyxnode.scheduler.contract.market import MarketTopics
 from support.market.sale_world import POOL, world
 
 
-async def test_listeners_come_and_go_and_none_misses_or_hears_twice(autojump_clock: object) -> None:
-    async with world() as made:
-        speaker, listener = await made.party(), await made.party()
-        floor, first, second = MarketTopics(listener), list[object](), list[object]()
+async def test_each_listener_gets_every_message_once_while_subscribed(autojump_clock: object) -> None:
+    async with world() as market:
+        speaker, listener = await market.party(), await market.party()
+        topics, first, second = MarketTopics(listener), list[object](), list[object]()
 
-        async def say(number: int) -> None:
+        async def publish(number: int) -> None:
             await speaker.wire.publish(trade_topic(POOL), NoBid(job=bytes([number]) * 32, reason=Reason.BUSY, hint=""))
             await trio.sleep(0.1)
 
-        def into(heard: list[object]) -> object:
-            return lambda signed: heard.append(signed.message.job[0])
+        def into(jobs: list[object]) -> object:
+            return lambda signed: jobs.append(signed.message.job[0])
 
         def broken(signed: Signed[msgspec.Struct]) -> None:
             raise ValueError("a listener's defect")
 
-        async with floor.subscribe(POOL, broken), floor.subscribe(POOL, into(first)):  # type: ignore[arg-type]
-            await say(1)
-            async with floor.subscribe(POOL, into(second)):  # type: ignore[arg-type]
-                await say(2)
-            await say(3)
-        async with floor.subscribe(POOL, into(second)):  # type: ignore[arg-type]
-            await say(4)  # joined again in the same moment in which it was left
-        await say(5)
+        async with topics.subscribe(POOL, broken), topics.subscribe(POOL, into(first)):  # type: ignore[arg-type]
+            await publish(1)
+            async with topics.subscribe(POOL, into(second)):  # type: ignore[arg-type]
+                await publish(2)
+            await publish(3)
+        async with topics.subscribe(POOL, into(second)):  # type: ignore[arg-type]
+            await publish(4)  # joined again in the same moment in which it was left
+        await publish(5)
         assert (first, second) == ([1, 2, 3], [2, 4])
-        assert not floor._pools
+        assert not topics._pools

@@ -28,7 +28,7 @@ def jobs(count, name=b""):
     return sorted(sha256(name + b"%d" % number).digest() for number in range(count))
 
 
-def kept(journal, prefix):
+def stored_jobs(journal, prefix):
     return [key.removeprefix(prefix)[:32] for key, _ in journal.items(prefix)]
 
 
@@ -38,19 +38,22 @@ async def test_a_node_starts_with_many_finished_jobs_and_still_serves_the_recent
         await add_nodes(world, 1)
         buyer, peer = world.new_peer("buyer", micro_cyx=BALANCE), world.new_peer("old", MACHINE, micro_cyx=STAKE)
         now_ms, recent, expired = peer.clock.unix_ms(), jobs(FINISHED_JOBS), jobs(300, b"old")
-        case = StoredContract(
+        record = StoredContract(
             requester=buyer.node_id, worker=peer.node_id, until_ms=now_ms + DAY_MS, order=encode_order(ORDER)
         )
-        for some, value in (recent, stored.encode(case)), (expired, stored.encode(replace(case, until_ms=now_ms - 1))):
-            for job in some:
+        for job_ids, value in (
+            (recent, stored.encode(record)),
+            (expired, stored.encode(replace(record, until_ms=now_ms - 1))),
+        ):
+            for job in job_ids:
                 peer.journal.put(RECORDS + job, value)
         peer.journal.put(b"juror/" + recent[7] + b"\x01", b"an opinion of an earlier release")
         await peer.store.put(b"rows", until_ms=now_ms + DAY_MS)
 
         await world.start(peer)
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await trio.sleep(5)
-        assert kept(peer.journal, RECORDS) == recent and not kept(peer.journal, b"juror/")
+        assert stored_jobs(peer.journal, RECORDS) == recent and not stored_jobs(peer.journal, b"juror/")
         data = buyer.service.purchases.records.data
         with pytest.raises(NotFetched, match="denied access"):
             await data.fetch(ORDER.train, [peer.node_id], job=expired[0], max_bytes=9)
@@ -60,13 +63,13 @@ async def test_a_node_starts_with_many_finished_jobs_and_still_serves_the_recent
 async def test_a_buyer_keeps_the_record_of_a_job_that_it_has_not_fetched(autojump_clock):
     async with open_world(PLAN) as world:
         buyer, (unfetched, closed, damaged) = world.new_peer("buyer"), jobs(3)
-        case = StoredContract(requester=buyer.node_id, worker=bytes(32), until_ms=buyer.clock.unix_ms() - 30 * DAY_MS)
-        buyer.journal.put(RECORDS + unfetched, stored.encode(case))
-        buyer.journal.put(RECORDS + closed, stored.encode(replace(case, closed=True)))
+        record = StoredContract(requester=buyer.node_id, worker=bytes(32), until_ms=buyer.clock.unix_ms() - 30 * DAY_MS)
+        buyer.journal.put(RECORDS + unfetched, stored.encode(record))
+        buyer.journal.put(RECORDS + closed, stored.encode(replace(record, closed=True)))
         buyer.journal.put(RECORDS + damaged, b"\xc1")
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await trio.sleep(1)
-        assert kept(buyer.journal, RECORDS) == [unfetched, damaged]
+        assert stored_jobs(buyer.journal, RECORDS) == [unfetched, damaged]
 
 
 def test_pruning_is_due_once_an_hour_and_after_the_clock_was_set_back():

@@ -1,4 +1,4 @@
-"""States that are shown, by whoever wants a juror to see something else, or to hold more than it can."""
+"""A juror verifies the checkpoints that a worker sends against the claim, and limits their size."""
 
 from __future__ import annotations
 
@@ -45,10 +45,10 @@ CLAIM = ClaimFile(
     result_bytes=1,
     ended="",
 )
-ASKED = ShowRequest(job=JOB, leaf=4, parts=("w",))
+REQUEST = ShowRequest(job=JOB, leaf=4, parts=("w",))
 
 
-class Line:
+class SingleStreamTransport:
     """A transport of which only the one stream is used."""
 
     def __init__(self, stream: Stream) -> None:
@@ -63,34 +63,37 @@ def proven(leaf: int, part: Part = Part.WEIGHTS) -> ShownState:
     return ShownState({part: parts_of(STATES[leaf])[part]}, hashes_of(STATES[leaf]), TREE.proof(leaf))
 
 
-async def seen(
+async def fetch_as_juror(
     answers: Mapping[Part, ShownState | None],
     *,
     asker: KeyPair = JUROR,
-    asked: ShowRequest = ASKED,
+    asked: ShowRequest = REQUEST,
     most_bytes: int = STATE_MAX_BYTES,
     rebuilt_s: float = 0,
     store=None,
 ) -> ShownState | None:
-    """What a juror sees when the worker answers with this."""
+    """Return the state that a juror fetches from a worker that serves `answers`."""
     ours, theirs = MemoryStream.pair(
         WORKER.node_id, JUROR.node_id, lambda act: act(), lambda act: act(), lambda *_: None
     )
-    wires = [Wire(Line(end), key, bytes(32), VirtualClock()) for end, key in ((ours, WORKER), (theirs, asker))]  # type: ignore[arg-type]
-    found: list[ShownState | None] = []
+    wires = [
+        Wire(SingleStreamTransport(end), key, bytes(32), VirtualClock())
+        for end, key in ((ours, WORKER), (theirs, asker))
+    ]  # type: ignore[arg-type]
+    results: list[ShownState | None] = []
 
     async def find(_leaf: int, part: Part, _slices: bytes) -> ShownState | None:
         await trio.sleep(rebuilt_s)
         return answers[part]
 
-    async def may(_asker: NodeId, _job: JobId) -> StateLookup:
+    async def authorize(_asker: NodeId, _job: JobId) -> StateLookup:
         await trio.lowlevel.checkpoint()
         return find
 
     async with plain_nursery() as nursery:
-        nursery.start_soon(_quietly, show, wires[0], ours, may, PeerLimiter(1))
-        found.append(await fetch_state(wires[1], store, WORKER.node_id, "/show", asked, CLAIM, most_bytes))
-    return found[0]
+        nursery.start_soon(_quietly, show, wires[0], ours, authorize, PeerLimiter(1))
+        results.append(await fetch_state(wires[1], store, WORKER.node_id, "/show", asked, CLAIM, most_bytes))
+    return results[0]
 
 
 async def _quietly(action, *arguments) -> None:  # type: ignore[no-untyped-def]
@@ -105,28 +108,31 @@ async def test_parts_arrive_with_their_proof() -> None:
     all_parts = {part: proven(4, part) for part in STATE}
     state = ShownState(parts_of(STATES[4]), hashes, TREE.proof(4))
     assert (
-        await seen(all_parts, asked=msgspec.structs.replace(ASKED, parts=tuple(part.value for part in STATE))) == state
+        await fetch_as_juror(
+            all_parts, asked=msgspec.structs.replace(REQUEST, parts=tuple(part.value for part in STATE))
+        )
+        == state
     )
-    assert await seen(all_parts) == dataclasses.replace(state, parts=all_parts[Part.WEIGHTS].parts)
-    assert await seen({Part.WEIGHTS: None}) is None
+    assert await fetch_as_juror(all_parts) == dataclasses.replace(state, parts=all_parts[Part.WEIGHTS].parts)
+    assert await fetch_as_juror({Part.WEIGHTS: None}) is None
     half = {**all_parts, Part.SQUARES: None}
-    assert await seen(half, asked=msgspec.structs.replace(ASKED, parts=("w", "v"))) is None, (
+    assert await fetch_as_juror(half, asked=msgspec.structs.replace(REQUEST, parts=("w", "v"))) is None, (
         "a part that is hidden hides all"
     )
 
 
-async def test_sides_come_without_a_claim() -> None:
-    told = dataclasses.replace(proven(4), parts={Part.SIDES: b"as they fell"})
-    shown = await seen({Part.SIDES: told}, asked=msgspec.structs.replace(ASKED, parts=("s",)))
-    assert shown is not None and shown.parts == {Part.SIDES: b"as they fell"}
-    shown.check(TREE.root, 11, 4)
+async def test_activation_masks_need_no_hash_in_the_claim() -> None:
+    masks = dataclasses.replace(proven(4), parts={Part.SIDES: b"as they fell"})
+    received_state = await fetch_as_juror({Part.SIDES: masks}, asked=msgspec.structs.replace(REQUEST, parts=("s",)))
+    assert received_state is not None and received_state.parts == {Part.SIDES: b"as they fell"}
+    received_state.check(TREE.root, 11, 4)
 
 
-async def test_sides_have_a_bound_of_their_own(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_activation_masks_have_their_own_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_transfer, "MASKS_MAX_BYTES", 3)
-    told = dataclasses.replace(proven(4), parts={Part.SIDES: b"long"})
+    masks = dataclasses.replace(proven(4), parts={Part.SIDES: b"long"})
     with pytest.raises(CyxError, match="cannot have 4 bytes"):
-        await seen({Part.SIDES: told}, asked=msgspec.structs.replace(ASKED, parts=("s",)))
+        await fetch_as_juror({Part.SIDES: masks}, asked=msgspec.structs.replace(REQUEST, parts=("s",)))
 
 
 @pytest.mark.parametrize(
@@ -141,65 +147,65 @@ async def test_sides_have_a_bound_of_their_own(monkeypatch: pytest.MonkeyPatch) 
         replace(proven(4), proof=()),
     ],
 )
-async def test_what_is_not_the_claims_is_not_believed(answer: ShownState) -> None:
+async def test_a_state_that_does_not_match_the_claim_is_rejected(answer: ShownState) -> None:
     with pytest.raises(CyxError):
-        await seen({Part.WEIGHTS: answer})
+        await fetch_as_juror({Part.WEIGHTS: answer})
 
 
-async def test_a_state_is_bounded_as_a_whole() -> None:
+async def test_the_size_limit_applies_to_the_sum_of_all_parts() -> None:
     parts = {part: proven(4, part) for part in STATE}
-    whole = msgspec.structs.replace(ASKED, parts=tuple(part.value for part in STATE))
+    whole = msgspec.structs.replace(REQUEST, parts=tuple(part.value for part in STATE))
     size = sum(len(one.parts[part]) for part, one in parts.items())
-    assert await seen(parts, asked=whole, most_bytes=size) is not None
+    assert await fetch_as_juror(parts, asked=whole, most_bytes=size) is not None
     with pytest.raises(CyxError, match="a checkpoint cannot have"):
-        await seen(parts, asked=whole, most_bytes=size - 1)
+        await fetch_as_juror(parts, asked=whole, most_bytes=size - 1)
 
 
 async def test_a_juror_waits_while_a_state_is_rebuilt(autojump_clock) -> None:
-    assert await seen({Part.WEIGHTS: proven(4)}, rebuilt_s=900) == proven(4)
+    assert await fetch_as_juror({Part.WEIGHTS: proven(4)}, rebuilt_s=900) == proven(4)
 
 
-async def test_a_large_part_lies_in_a_file_that_goes_with_it(tmp_path, monkeypatch) -> None:
+async def test_a_large_part_is_mapped_from_a_file_that_is_freed_with_it(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(state_transfer, "IN_MEMORY_MAX_BYTES", 100)
     store = file_store(tmp_path, 10_000, VirtualClock())
     room = store.room()
-    shown = await seen({Part.WEIGHTS: proven(4)}, store=store)
-    assert shown == proven(4) and isinstance(shown.parts[Part.WEIGHTS].obj, mmap.mmap)
+    received_state = await fetch_as_juror({Part.WEIGHTS: proven(4)}, store=store)
+    assert received_state == proven(4) and isinstance(received_state.parts[Part.WEIGHTS].obj, mmap.mmap)
     assert store.room() == room - 256 and not list(tmp_path.iterdir())
-    del shown
+    del received_state
     gc.collect()
     assert store.room() == room
     with pytest.raises(LocalError, match="disk"):
-        await seen({Part.WEIGHTS: proven(4)}, store=file_store(tmp_path, 200, VirtualClock()))
+        await fetch_as_juror({Part.WEIGHTS: proven(4)}, store=file_store(tmp_path, 200, VirtualClock()))
 
 
 async def test_slices_are_proven_before_they_are_kept() -> None:
-    asked = msgspec.structs.replace(ASKED, slices=encode_slices([0]))
+    request = msgspec.structs.replace(REQUEST, slices=encode_slices([0]))
     opening = struct.pack("<Q", 256) + proven(4).parts[Part.WEIGHTS]
     right, wrong = (replace(proven(4), parts={Part.WEIGHTS: one}) for one in (opening, opening[:-1] + b"x"))
-    assert await seen({Part.WEIGHTS: right}, asked=asked) == right
+    assert await fetch_as_juror({Part.WEIGHTS: right}, asked=request) == right
     with pytest.raises(CyxError, match="slices do not match the claim"):
-        await seen({Part.WEIGHTS: wrong}, asked=asked)
+        await fetch_as_juror({Part.WEIGHTS: wrong}, asked=request)
 
 
-async def test_nobody_sees_in_anothers_name() -> None:
+async def test_a_request_signed_by_another_key_than_the_peers_is_rejected() -> None:
     with pytest.raises(CyxError):
-        await seen({Part.WEIGHTS: proven(4)}, asker=KeyPair(b"x" * 32))
+        await fetch_as_juror({Part.WEIGHTS: proven(4)}, asker=KeyPair(b"x" * 32))
 
 
-async def test_no_state_is_taken_that_is_larger_than_any() -> None:
+async def test_a_state_above_the_maximum_size_is_rejected() -> None:
     head = Shown(size=STATE_MAX_BYTES + 1, parts=proven(4).hashes.state, proof=proven(4).proof)
     ours, theirs = MemoryStream.pair(
         WORKER.node_id, JUROR.node_id, lambda act: act(), lambda act: act(), lambda *_: None
     )
-    await ours.send(Wire(Line(ours), WORKER, bytes(32), VirtualClock()).seal(head))  # type: ignore[arg-type]
+    await ours.send(Wire(SingleStreamTransport(ours), WORKER, bytes(32), VirtualClock()).seal(head))  # type: ignore[arg-type]
     with pytest.raises(CyxError, match="a checkpoint cannot have"):
         await fetch_state(
-            Wire(Line(theirs), JUROR, bytes(32), VirtualClock()),
+            Wire(SingleStreamTransport(theirs), JUROR, bytes(32), VirtualClock()),
             None,
             WORKER.node_id,
             "/show",
-            ASKED,
+            REQUEST,
             CLAIM,
             STATE_MAX_BYTES,
         )  # type: ignore[arg-type]

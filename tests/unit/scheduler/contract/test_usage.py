@@ -1,4 +1,4 @@
-"""What a buyer signs for."""
+"""The buyer's checks of a response and its usage before it signs for payment."""
 
 from __future__ import annotations
 
@@ -17,56 +17,56 @@ from cyxnode.scheduler.contract.usage import MeteredResponse, ResponseOutput, Us
 from support.models.inference_models import ask
 from support.serving.tool_tasks import QUESTION
 
-TAB = UsageMeter(ConversationOrder(model=bytes(32), secret=bytes(32)), 1_000_000)
+METER = UsageMeter(ConversationOrder(model=bytes(32), secret=bytes(32)), 1_000_000)
 
 
 @pytest.mark.parametrize(("written", "fine"), [(0, True), (1, True), (SILENT_TOKENS_MAX + 1, False)])
-def test_a_model_server_with_nothing_to_say_is_paid_for_the_end(written: int, fine: bool) -> None:
-    """vLLM 0.16 answers so: no text, `finish_reason` "stop", and 1 in `completion_tokens`."""
+def test_an_empty_response_may_be_billed_for_a_few_tokens_only(written: int, fine: bool) -> None:
+    """vLLM 0.16 can respond with no text, `finish_reason` "stop", and 1 in `completion_tokens`."""
     prompt = Prompt(job=bytes(32), number=1, task=ask("Hello"), reply=b"")
-    said = Answered(
+    report = Answered(
         job=bytes(32), number=1, outcome="end", prompt_tokens=5, generated_tokens=written,
-        units=TAB.total(5, written), digest=sha256().digest(), excess_ppm=0, reason="",
+        units=METER.total(5, written), digest=sha256().digest(), excess_ppm=0, reason="",
     )  # fmt: skip
-    assert (overcharged(TAB, prompt, MeteredResponse(prompt.task), said) == "") == fine
+    assert (overcharged(METER, prompt, MeteredResponse(prompt.task), report) == "") == fine
 
 
 @pytest.mark.parametrize(("job", "text"), [(bytes(32), b"No"), (b"j" * 32, b"Yes")])
-def test_no_answer_is_paid_that_its_receipt_would_not_prove(job: bytes, text: bytes) -> None:
+def test_a_usage_report_for_another_job_or_text_is_rejected(job: bytes, text: bytes) -> None:
     prompt = Prompt(job=bytes(32), number=1, task=ask("Hello"), reply=b"")
-    heard = MeteredResponse(prompt.task)
-    heard.take(Piece(job=bytes(32), number=1, sequence=0, text="Yes", tokens=bytes(4)))
-    said = Answered(
-        job=job, number=1, outcome="end", prompt_tokens=5, generated_tokens=1, units=TAB.total(5, 1),
+    response = MeteredResponse(prompt.task)
+    response.take(Piece(job=bytes(32), number=1, sequence=0, text="Yes", tokens=bytes(4)))
+    report = Answered(
+        job=job, number=1, outcome="end", prompt_tokens=5, generated_tokens=1, units=METER.total(5, 1),
         digest=sha256(text).digest(), excess_ppm=0, reason="",
     )  # fmt: skip
-    assert "different response" in overcharged(TAB, prompt, heard, said)
+    assert "different response" in overcharged(METER, prompt, response, report)
 
 
 @pytest.mark.parametrize(
     ("text", "tokens"), [("a" * PIECE_MAX_CHARS, b""), ("", bytes(4 * PREDICT_MAX))], ids=["text", "tokens"]
 )
-def test_a_worker_sends_no_more_than_so_many_tokens_have(text: str, tokens: bytes) -> None:
+def test_output_beyond_the_token_limit_is_rejected(text: str, tokens: bytes) -> None:
     answer = MeteredResponse(ask("Hello", num_predict=20))
     with pytest.raises(RemoteError, match="received more output"):
         for sequence in range(9):
             answer.take(Piece(job=bytes(32), number=1, sequence=sequence, text=text, tokens=tokens))
 
 
-def test_an_answer_that_comes_again_in_other_pieces_is_told_once() -> None:
-    heard = list[str]()
-    answer = MeteredResponse(ask("Hello"), heard.append)
+def test_a_replayed_response_with_other_chunk_boundaries_is_emitted_once() -> None:
+    chunks = list[str]()
+    answer = MeteredResponse(ask("Hello"), chunks.append)
     for pieces in ("ab", "cd"), ("a", "bcde", "f"):
         answer.reset()
         for sequence, text in enumerate(pieces):
             answer.take(Piece(job=bytes(32), number=1, sequence=sequence, text=text, tokens=b""))
-    assert heard == ["ab", "cd", "e", "f"]
+    assert chunks == ["ab", "cd", "e", "f"]
     answer.reset()
     with pytest.raises(RemoteError, match="different response"):
         answer.take(Piece(job=bytes(32), number=1, sequence=0, text="abd", tokens=b""))
 
 
-def test_a_worker_sends_whole_tokens() -> None:
+def test_a_truncated_token_is_rejected() -> None:
     with pytest.raises(RemoteError, match="received a truncated token"):
         MeteredResponse(ask("Hello")).take(Piece(job=bytes(32), number=1, sequence=0, text="a", tokens=bytes(5)))
 

@@ -1,4 +1,4 @@
-"""What a party remembers of contracts."""
+"""The contract watcher's memory use is bounded."""
 
 from __future__ import annotations
 
@@ -15,16 +15,14 @@ from cyxnode.protocol.units import JobId
 from cyxnode.scheduler.contract.watcher import ContractWatcher
 
 
-class Away:
-    """A chain that does not answer."""
-
+class UnreachableLedger:
     async def contract(self, _job: JobId) -> None:
         await trio.lowlevel.checkpoint()
         raise ChainUnreachable("it is away")
 
 
-async def test_jobs_that_strangers_name_while_the_chain_is_unanswered_are_forgotten(autojump_clock: MockClock) -> None:
-    party: Any = SimpleNamespace(ledger=Away(), policy=NetworkPolicy())
+async def test_the_jobs_tracked_during_a_chain_outage_are_bounded(autojump_clock: MockClock) -> None:
+    party: Any = SimpleNamespace(ledger=UnreachableLedger(), policy=NetworkPolicy())
     watcher = ContractWatcher(party, party, lambda _job, _fact: None)
     for number in range(CONTRACTS_KNOWN_MAX + 8):
         with trio.move_on_after(0.1):

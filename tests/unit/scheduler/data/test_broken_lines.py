@@ -35,7 +35,7 @@ async def restart_router(world, node, after_s):
     world.network.heal()
 
 
-async def test_a_members_slow_upload_outlasts_a_break(autojump_clock):
+async def test_a_members_slow_upload_resumes_after_a_disconnect(autojump_clock):
     async with data_world() as world:
         receiver, sender, sent_bytes = await slow_pair(world, MIB // 4)
         receiver.wire.members = AllMembers()
@@ -78,7 +78,7 @@ async def test_a_peer_continues_the_download_of_a_hub(autojump_clock):
 
 
 @pytest.mark.parametrize("break_after_s", [3.2, 7.2], ids=["first part", "second part"])
-async def test_a_drawn_state_outlasts_a_break(autojump_clock, break_after_s):
+async def test_a_sampled_checkpoint_transfer_resumes_after_a_disconnect(autojump_clock, break_after_s):
     parts = {part: noise(SIZE // 2, seed) for seed, part in enumerate(STATE[:2])}
     hashes = PartHashes._make((*(part_hash(parts.get(part, b"")) for part in STATE), bytes(32), bytes(4)))
     tree = Tree([leaf_hash(hashes)] * 2)

@@ -1,4 +1,4 @@
-"""Buyers on slow lines: real services and real sizes, with a modelled uplink in virtual time."""
+"""Buyers with slow uplinks: real services and real sizes, with modelled bandwidth in virtual time."""
 
 from __future__ import annotations
 
@@ -27,28 +27,28 @@ def job_with(data_mb: int, seed: int = 1) -> JobRequest:
 async def buyer_at(world: World, mbit: float, name: str = "buyer") -> Peer:
     buyer = world.new_peer(name, micro_cyx=BALANCE)
     world.network.uplinks[buyer.node_id] = int(mbit * MBIT)
-    await world.open_requester(buyer, lambda news: None)
+    await world.open_requester(buyer, lambda update: None)
     await trio.sleep(5)
     return buyer
 
 
-async def test_50_mb_go_up_a_line_of_2_mbit_once_and_a_jury_verifies_the_job(autojump_clock):
+async def test_a_job_with_50_mb_is_uploaded_once_at_2_mbit_and_verified(autojump_clock):
     async with open_world(PLAN) as world:
-        nodes, buyer, sent = await add_nodes(world, 4), await buyer_at(world, 2), Counter[bytes]()
-        world.network.traffic = lambda kind, sender, receiver, topic, data: sent.update(
+        nodes, buyer, sent_bytes = await add_nodes(world, 4), await buyer_at(world, 2), Counter[bytes]()
+        world.network.traffic = lambda kind, sender, receiver, topic, data: sent_bytes.update(
             {receiver: len(data)} if sender == buyer.node_id else {}
         )
         world.network.uplinks |= {node.party.me: 20 * MBIT for node in nodes}
-        began = trio.current_time()
+        start_s = trio.current_time()
         result = await buyer.service.submit(job_with(50))
         assert result.phase is JobPhase.SETTLED, result.reason
-        assert 200 < trio.current_time() - began < 280  # the jurors then get it from the worker
+        assert 200 < trio.current_time() - start_s < 280  # the jurors then get it from the worker
         assert sum(node.party.counts["verdicts/valid"] for node in nodes) >= 2
-        to_worker, *to_others = sorted(sent.values(), reverse=True)
+        to_worker, *to_others = sorted(sent_bytes.values(), reverse=True)
         assert 50 * MB < to_worker < 51 * MB and sum(to_others) < MB
 
 
-async def test_a_buyer_below_the_least_speed_is_told_so(autojump_clock):
+async def test_a_buyer_below_the_minimum_upload_speed_gets_that_reason(autojump_clock):
     async with open_world(PLAN) as world:
         await add_nodes(world, 4)
         result = await (await buyer_at(world, 0.3)).service.submit(job_with(5))
@@ -71,10 +71,10 @@ async def one_seller():
 async def test_a_slow_upload_holds_the_slot_no_longer_than_a_fast_one_may(autojump_clock):
     async with one_seller() as (world, seller):
         slow, quick = await buyer_at(world, 1, "slow"), await buyer_at(world, 100, "quick")
-        ended = []
+        outcomes = []
 
         async def order(buyer, job):
-            ended.append((buyer.name, (await buyer.service.submit(job)).phase))
+            outcomes.append((buyer.name, (await buyer.service.submit(job)).phase))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(order, slow, job_with(8))  # takes 64 s, of which 13 are at 1 MB/s
@@ -83,7 +83,7 @@ async def test_a_slow_upload_holds_the_slot_no_longer_than_a_fast_one_may(autoju
             await trio.sleep(12)
             assert not seller.bidder.active_leases
             await order(quick, wish())
-        assert ended == [("quick", JobPhase.SETTLED), ("slow", JobPhase.SETTLED)]
+        assert outcomes == [("quick", JobPhase.SETTLED), ("slow", JobPhase.SETTLED)]
 
 
 async def test_a_job_whose_slot_was_sold_during_the_upload_runs_afterwards(autojump_clock):
@@ -98,7 +98,7 @@ async def test_a_job_whose_slot_was_sold_during_the_upload_runs_afterwards(autoj
             nursery.start_soon(take_the_slot)
             result = await slow.service.submit(job_with(8))
         assert result.phase is JobPhase.SETTLED, result.reason
-        assert any(heard.busy_awards for heard in seller.bidder.announces.values())
+        assert any(announcement.busy_awards for announcement in seller.bidder.announces.values())
 
 
 async def test_a_worker_waits_for_only_a_few_slow_uploads(autojump_clock):

@@ -1,5 +1,7 @@
-"""Sources that lie, drip or never end: each costs seconds, holds next to nothing, and is told apart from an honest one
-that our own machine was too busy to hear."""
+"""Sources that send wrong data, stall or never finish cost bounded time and space.
+
+An honest source is not blamed when our own process was stalled.
+"""
 
 from __future__ import annotations
 
@@ -33,19 +35,19 @@ Give = Callable[[int], Awaitable[bytes]]
 
 
 async def answer(stream: Stream, give: Give, size: int = len(BLOB), leaves: bytes = LEAVES) -> None:
-    """Begin as an honest source does, and `give` whatever chunk is asked for."""
-    asked = codec.decode(await stream.receive() or b"", DataRequest, max_bytes=512)
+    """Send an honest source's header, then answer each requested chunk with `give`."""
+    request = codec.decode(await stream.receive() or b"", DataRequest, max_bytes=512)
     await stream.send(codec.encode(DataAnswer(given=Given.YES, size=size)))
-    if asked.leaves:
+    if request.leaves:
         await stream.send(leaves)
     while (frame := await stream.receive()) is not None:
-        wanted = codec.decode(frame, DataRange, max_bytes=512)
-        for index in range(wanted.first, wanted.first + wanted.count):
+        chunk_range = codec.decode(frame, DataRange, max_bytes=512)
+        for index in range(chunk_range.first, chunk_range.first + chunk_range.count):
             await stream.send(await give(index))
 
 
-def after(seconds: float, *, first: int = 0) -> Give:
-    """Chunks that come late, from `first` on."""
+def delayed_chunks(seconds: float, *, first: int = 0) -> Give:
+    """Return a chunk provider that delays every chunk from index `first` on."""
 
     async def give(index: int) -> bytes:
         await trio.sleep(seconds if index >= first else 0.0)
@@ -54,7 +56,7 @@ def after(seconds: float, *, first: int = 0) -> Give:
     return give
 
 
-async def another(index: int) -> bytes:
+async def wrong_chunk(index: int) -> bytes:
     return CHUNKS[index - 1]
 
 
@@ -80,22 +82,22 @@ async def silent(_stream: Stream) -> None:
     await trio.sleep_forever()
 
 
-async def lying(world: DataWorld, number: int, lie: Lie) -> NodeId:
+async def add_source(world: DataWorld, number: int, lie: Lie) -> NodeId:
     liar = await world.transport(number)
     liar.serve_stream(DATA, lie)
     return liar.node_id
 
 
 LIES: dict[str, tuple[Lie, FetchCause]] = {
-    "other chunks": (partial(answer, give=another), FetchCause.WRONG),
+    "other chunks": (partial(answer, give=wrong_chunk), FetchCause.WRONG),
     "empty chunks": (partial(answer, give=empty), FetchCause.WRONG),
-    "other leaves": (partial(answer, give=after(0), leaves=LEAVES[::-1]), FetchCause.WRONG),
-    "another size": (partial(answer, give=after(0), size=len(BLOB) - CHUNK_BYTES), FetchCause.WRONG),
-    "gigabytes": (partial(answer, give=after(0), size=STORED_MAX_BYTES), FetchCause.TOO_LARGE),
+    "other leaves": (partial(answer, give=delayed_chunks(0), leaves=LEAVES[::-1]), FetchCause.WRONG),
+    "another size": (partial(answer, give=delayed_chunks(0), size=len(BLOB) - CHUNK_BYTES), FetchCause.WRONG),
+    "gigabytes": (partial(answer, give=delayed_chunks(0), size=STORED_MAX_BYTES), FetchCause.TOO_LARGE),
     "endless": (endless, FetchCause.WRONG),
-    "drips": (partial(answer, give=after(0.6)), FetchCause.SLOW),
+    "drips": (partial(answer, give=delayed_chunks(0.6)), FetchCause.SLOW),
     "drips later": (
-        partial(answer, give=after(4, first=20)),
+        partial(answer, give=delayed_chunks(4, first=20)),
         FetchCause.SLOW,
     ),  # a fast start excuses nothing
     "silent": (silent, FetchCause.UNREACHABLE),
@@ -105,25 +107,25 @@ LIES: dict[str, tuple[Lie, FetchCause]] = {
 
 
 @pytest.mark.parametrize(("lie", "cause"), LIES.values(), ids=LIES)
-async def test_a_liar_is_named_in_time_and_an_honest_source_does_its_work(
+async def test_a_bad_source_fails_in_time_with_its_cause_and_an_honest_one_takes_over(
     autojump_clock: MockClock, lie: Lie, cause: FetchCause
 ) -> None:
     async with data_world() as world:
-        near, honest = await world.node(1, quota_bytes=9 * MIB), await world.node(2)
-        await holding(honest, BLOB, near.wire.me)
-        liar = await lying(world, 3, lie)
-        began = trio.current_time()
-        with pytest.raises(NotFetched) as failed:
-            await near.fetch(CID, [liar], job=JOB, max_bytes=len(BLOB))
-        assert cause.value in str(failed.value)
-        assert trio.current_time() - began < 40.0
-        assert near.store.size(CID) is None
-        assert await near.fetch(CID, [liar, honest.wire.me], job=JOB, max_bytes=len(BLOB)) == BLOB
-        assert trio.current_time() - began < 80.0
+        receiver, honest = await world.node(1, quota_bytes=9 * MIB), await world.node(2)
+        await holding(honest, BLOB, receiver.wire.me)
+        liar = await add_source(world, 3, lie)
+        start_s = trio.current_time()
+        with pytest.raises(NotFetched) as failure:
+            await receiver.fetch(CID, [liar], job=JOB, max_bytes=len(BLOB))
+        assert cause.value in str(failure.value)
+        assert trio.current_time() - start_s < 40.0
+        assert receiver.store.size(CID) is None
+        assert await receiver.fetch(CID, [liar, honest.wire.me], job=JOB, max_bytes=len(BLOB)) == BLOB
+        assert trio.current_time() - start_s < 80.0
 
 
-async def test_our_own_stand_still_is_not_blamed_on_a_source(autojump_clock: MockClock) -> None:
-    """Each chunk takes three seconds, during which this process got no turn."""
+async def test_a_local_stall_is_not_blamed_on_the_source(autojump_clock: MockClock) -> None:
+    """Each chunk takes three seconds, during which this process is not scheduled."""
 
     async def stand_still() -> None:
         while True:
@@ -131,53 +133,53 @@ async def test_our_own_stand_still_is_not_blamed_on_a_source(autojump_clock: Moc
             autojump_clock.jump(3.0)
 
     async with data_world() as world:
-        near, late = await world.node(1), await lying(world, 2, partial(answer, give=after(2)))
+        receiver, late = await world.node(1), await add_source(world, 2, partial(answer, give=delayed_chunks(2)))
         with pytest.raises(NotFetched, match="too slow"):
-            await near.fetch(CID, [late], job=JOB, max_bytes=len(BLOB))
-        began = trio.current_time()
+            await receiver.fetch(CID, [late], job=JOB, max_bytes=len(BLOB))
+        start_s = trio.current_time()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stand_still)
-            assert await near.fetch(CID, [late], job=JOB, max_bytes=len(BLOB)) == BLOB
+            assert await receiver.fetch(CID, [late], job=JOB, max_bytes=len(BLOB)) == BLOB
             nursery.cancel_scope.cancel()
-        assert trio.current_time() - began > 60.0
+        assert trio.current_time() - start_s > 60.0
 
 
 async def test_a_juror_takes_a_blob_from_its_worker_at_37_kb_a_second(autojump_clock):
     async with data_world() as world:
-        near = await world.node(1)
-        worker, other = [await lying(world, number, partial(answer, give=after(7))) for number in (2, 3)]
+        receiver = await world.node(1)
+        worker, other = [await add_source(world, number, partial(answer, give=delayed_chunks(7))) for number in (2, 3)]
         source.slow_source.set(worker)
         with pytest.raises(NotFetched, match="too slow"):
-            await near.fetch(CID, [other], job=JOB, max_bytes=len(BLOB))
-        assert await near.fetch(CID, [worker], job=JOB, max_bytes=len(BLOB)) == BLOB
+            await receiver.fetch(CID, [other], job=JOB, max_bytes=len(BLOB))
+        assert await receiver.fetch(CID, [worker], job=JOB, max_bytes=len(BLOB)) == BLOB
 
 
-async def test_promised_gigabytes_keep_nobody_from_working(autojump_clock: MockClock) -> None:
+async def test_stalled_downloads_do_not_keep_disk_space_reserved(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        near = await world.node(1, quota_bytes=9 * MIB)
-        room = near.store.room()
+        receiver = await world.node(1, quota_bytes=9 * MIB)
+        room = receiver.store.room()
         for number in range(2, 6):
-            liar = await lying(world, number, partial(answer, give=never))
+            liar = await add_source(world, number, partial(answer, give=never))
             with pytest.raises(NotFetched):
-                await near.fetch(CID, [liar], job=JOB, max_bytes=len(BLOB))
-        assert near.store.room() > room - CHUNK_BYTES
+                await receiver.fetch(CID, [liar], job=JOB, max_bytes=len(BLOB))
+        assert receiver.store.room() > room - CHUNK_BYTES
 
 
-async def test_sources_that_share_our_line_owe_a_share_each(
+async def test_concurrent_sources_share_the_minimum_download_rate(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Three of them side by side over a line of 1.2 MB/s."""
+    """Three sources share a link of 1.2 MB/s."""
     monkeypatch.setattr(source, "SLOW_AFTER_S", 1.0)
-    line, given = trio.Lock(), Counter[int]()
+    line, chunk_counts = trio.Lock(), Counter[int]()
 
     async def give(number: int, index: int) -> bytes:
         async with line:
             await trio.sleep(0.22)
-        given[number] += 1
+        chunk_counts[number] += 1
         return CHUNKS[index]
 
     async with data_world() as world:
-        near = await world.node(1)
-        sources = [await lying(world, number, partial(answer, give=partial(give, number))) for number in (2, 3, 4)]
-        assert await near.fetch(CID, sources, job=JOB, max_bytes=len(BLOB)) == BLOB
-        assert min(given.values()) > 6, "one was given up"
+        receiver = await world.node(1)
+        sources = [await add_source(world, number, partial(answer, give=partial(give, number))) for number in (2, 3, 4)]
+        assert await receiver.fetch(CID, sources, job=JOB, max_bytes=len(BLOB)) == BLOB
+        assert min(chunk_counts.values()) > 6, "one was given up"

@@ -19,12 +19,12 @@ SIZE = 64 * 1024**3
 
 @pytest.mark.long
 async def test_a_juror_with_a_small_disk_reads_the_last_chunk_of_64_gib(tmp_path, autojump_clock) -> None:
-    last, shelf = noise(CHUNK_BYTES), FolderStorage(tmp_path / "worker")
+    last, storage = noise(CHUNK_BYTES), FolderStorage(tmp_path / "worker")
     leaves = leaf_of(bytes(CHUNK_BYTES)) * (chunks_in(SIZE) - 1) + leaf_of(last)
     cid = cid_of_leaves(leaves, SIZE)
-    shelf.write(cid, SIZE - CHUNK_BYTES, last + leaves + TRAILER.pack(LATER_MS, 0, SIZE))
+    storage.write(cid, SIZE - CHUNK_BYTES, last + leaves + TRAILER.pack(LATER_MS, 0, SIZE))
     async with data_world() as world:
-        worker = await world.node(1, 2 * SIZE, shelf)
+        worker = await world.node(1, 2 * SIZE, storage)
         juror = await world.node(2, 32 * MIB, FolderStorage(tmp_path / "juror"))
         worker.grant(cid, {juror.wire.me}, job=JOB, until_ms=LATER_MS)
         part = await juror.lend_part(cid, [worker.wire.me], job=JOB, download=lambda bring: bring())
@@ -37,9 +37,9 @@ async def test_a_juror_with_a_small_disk_reads_the_last_chunk_of_64_gib(tmp_path
 async def test_the_first_blob_of_an_order_outlasts_a_download_of_hours(autojump_clock, monkeypatch) -> None:
     lend = DataService.lend
 
-    async def slowly(self, cid, *arguments, **named):
+    async def slowly(self, cid, *arguments, **options):
         await trio.sleep(3 * FETCHED_KEPT_S if cid == data else 0)
-        return await lend(self, cid, *arguments, **named)
+        return await lend(self, cid, *arguments, **options)
 
     monkeypatch.setattr(DataService, "lend", slowly)
     async with data_world() as world:

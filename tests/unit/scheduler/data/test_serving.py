@@ -1,4 +1,4 @@
-"""Who is given a blob, and what those cost who are not, or who do not take it."""
+"""Access control and resource limits of the blob server."""
 
 from __future__ import annotations
 
@@ -27,39 +27,39 @@ from support.market.data_world import JOB, LATER_MS, MIB, data_world, holding, n
 OTHER = JobId(b"\x08" * 32)
 
 
-async def ask(near: MemoryTransport, far: NodeId, cid: str, job: JobId = JOB) -> tuple[Stream, DataAnswer]:
-    stream = await near.open_stream(far, DATA)
+async def ask(client: MemoryTransport, server: NodeId, cid: str, job: JobId = JOB) -> tuple[Stream, DataAnswer]:
+    stream = await client.open_stream(server, DATA)
     await stream.send(codec.encode(DataRequest(cid=cid, job=job, leaves=False)))
     return stream, codec.decode(await stream.receive() or b"", DataAnswer, max_bytes=128)
 
 
 async def test_each_job_has_its_own_grant(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        far, juror, worker = await world.node(1), await world.transport(2), await world.transport(3)
-        cid = await far.store.put(noise(100), until_ms=LATER_MS)
+        server, juror, worker = await world.node(1), await world.transport(2), await world.transport(3)
+        cid = await server.store.put(noise(100), until_ms=LATER_MS)
 
-        async def given(node: MemoryTransport, job: JobId) -> Given:
-            return (await ask(node, far.wire.me, cid, job))[1].given
+        async def access(node: MemoryTransport, job: JobId) -> Given:
+            return (await ask(node, server.wire.me, cid, job))[1].given
 
-        async def drawn(node: NodeId) -> bool:
+        async def is_juror(node: NodeId) -> bool:
             await trio.sleep(1.0)  # as if the chain were asked
             return node == juror.node_id
 
-        assert await given(worker, JOB) is Given.REFUSED
-        far.grant(cid, {worker.node_id}, job=JOB, until_ms=LATER_MS)
-        far.grant(cid, drawn, job=OTHER, until_ms=world.clock.unix_ms() + 60_000)
-        assert [await given(worker, JOB), await given(worker, OTHER)] == [Given.YES, Given.REFUSED]
-        assert [await given(juror, JOB), await given(juror, OTHER)] == [Given.REFUSED, Given.YES]
+        assert await access(worker, JOB) is Given.REFUSED
+        server.grant(cid, {worker.node_id}, job=JOB, until_ms=LATER_MS)
+        server.grant(cid, is_juror, job=OTHER, until_ms=world.clock.unix_ms() + 60_000)
+        assert [await access(worker, JOB), await access(worker, OTHER)] == [Given.YES, Given.REFUSED]
+        assert [await access(juror, JOB), await access(juror, OTHER)] == [Given.REFUSED, Given.YES]
         await trio.sleep(60.0)
-        assert [await given(worker, JOB), await given(juror, OTHER)] == [Given.YES, Given.REFUSED]
+        assert [await access(worker, JOB), await access(juror, OTHER)] == [Given.YES, Given.REFUSED]
 
 
-async def test_a_chain_that_does_not_answer_refuses_nobody_for_good(autojump_clock: MockClock) -> None:
+async def test_an_unreachable_chain_causes_a_retry_and_no_permanent_refusal(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        near, far = await world.node(1), await world.node(2)
-        cid, answers = await holding(far, noise(100)), iter((False, True))
+        client, server = await world.node(1), await world.node(2)
+        cid, answers = await holding(server, noise(100)), iter((False, True))
 
-        async def may(_node: NodeId) -> bool:
+        async def authorize(_node: NodeId) -> bool:
             if not next(answers):
                 raise ChainUnreachable("no answer")
             return True
@@ -68,28 +68,28 @@ async def test_a_chain_that_does_not_answer_refuses_nobody_for_good(autojump_clo
             await trio.sleep_forever()
             return True
 
-        far.grant(cid, may, job=JOB, until_ms=LATER_MS)
-        far.grant(cid, forever, job=OTHER, until_ms=LATER_MS)
-        with pytest.raises(NotFetched) as failed:
-            await near.bring(cid, [far.wire.me], job=OTHER, max_bytes=100)
-        assert FetchCause.BUSY.value in str(failed.value)
-        assert await near.bring(cid, [far.wire.me], job=JOB, max_bytes=100) == 100
+        server.grant(cid, authorize, job=JOB, until_ms=LATER_MS)
+        server.grant(cid, forever, job=OTHER, until_ms=LATER_MS)
+        with pytest.raises(NotFetched) as failure:
+            await client.bring(cid, [server.wire.me], job=OTHER, max_bytes=100)
+        assert FetchCause.BUSY.value in str(failure.value)
+        assert await client.bring(cid, [server.wire.me], job=JOB, max_bytes=100) == 100
 
 
 @pytest.mark.slow
-async def test_askers_that_take_nothing_hold_little_memory_and_no_place_for_long(
+async def test_a_peer_that_never_reads_uses_bounded_memory_and_blocks_nobody(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
-    """Sixty MiB from the disk, asked for 32 times at once by one peer that reads none of it."""
+    """One peer requests a blob of 60 MiB 32 times concurrently, and reads none of it."""
     async with data_world() as world:
-        far = await world.node(1, quota_bytes=2**30, shelf=FolderStorage(tmp_path))
+        server = await world.node(1, quota_bytes=2**30, shelf=FolderStorage(tmp_path))
         greedy, honest = await world.transport(2), await world.node(3)
-        cid = await far.store.put((noise(MIB) for _ in range(60)), until_ms=LATER_MS)
-        far.grant(cid, {greedy.node_id, honest.wire.me}, job=JOB, until_ms=LATER_MS)
+        cid = await server.store.put((noise(MIB) for _ in range(60)), until_ms=LATER_MS)
+        server.grant(cid, {greedy.node_id, honest.wire.me}, job=JOB, until_ms=LATER_MS)
         answers: list[Given] = []
 
-        async def greed() -> None:
-            stream, answer = await ask(greedy, far.wire.me, cid)
+        async def request_without_reading() -> None:
+            stream, answer = await ask(greedy, server.wire.me, cid)
             answers.append(answer.given)
             with pytest.raises(PeerUnreachable):
                 while True:
@@ -99,21 +99,21 @@ async def test_askers_that_take_nothing_hold_little_memory_and_no_place_for_long
         tracemalloc.start()
         async with trio.open_nursery() as nursery:
             for _ in range(32):
-                nursery.start_soon(greed)
+                nursery.start_soon(request_without_reading)
             await trio.sleep(10.0)
-            small = await holding(far, noise(2 * MIB), honest.wire.me)
-            assert await honest.bring(small, [far.wire.me], job=JOB, max_bytes=2 * MIB) == 2 * MIB
+            small = await holding(server, noise(2 * MIB), honest.wire.me)
+            assert await honest.bring(small, [server.wire.me], job=JOB, max_bytes=2 * MIB) == 2 * MIB
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
         assert answers.count(Given.YES) == SERVED_PER_PEER_MAX and set(answers) == {Given.YES, Given.BUSY}
         assert peak < SERVED_PER_PEER_MAX * (MEMORY_WINDOW_BYTES + 2 * CHUNK_BYTES) + 12 * MIB
 
 
-async def test_a_stream_carries_the_blob_once(autojump_clock: MockClock) -> None:
+async def test_a_stream_serves_no_more_chunks_than_the_blob_has(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        far, near = await world.node(1), await world.transport(2)
-        cid = await holding(far, noise(3 * CHUNK_BYTES), near.node_id)
-        stream, _ = await ask(near, far.wire.me, cid)
+        server, client = await world.node(1), await world.transport(2)
+        cid = await holding(server, noise(3 * CHUNK_BYTES), client.node_id)
+        stream, _ = await ask(client, server.wire.me, cid)
         for _ in range(4):
             await stream.send(codec.encode(DataRange(first=1, count=1)))
         received = 0
@@ -125,10 +125,10 @@ async def test_a_stream_carries_the_blob_once(autojump_clock: MockClock) -> None
 async def test_grants_are_bounded(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "GRANTS_MAX", 2)
     async with data_world() as world:
-        far = await world.node(1)
-        far.grant("one", [], job=JOB, until_ms=world.clock.unix_ms() + 1_000)
-        far.grant("two", [], job=JOB, until_ms=LATER_MS)
+        server = await world.node(1)
+        server.grant("one", [], job=JOB, until_ms=world.clock.unix_ms() + 1_000)
+        server.grant("two", [], job=JOB, until_ms=LATER_MS)
         with pytest.raises(LocalError, match="already shares the maximum"):
-            far.grant("three", [], job=JOB, until_ms=LATER_MS)
+            server.grant("three", [], job=JOB, until_ms=LATER_MS)
         await trio.sleep(1.0)
-        far.grant("three", [], job=JOB, until_ms=LATER_MS)
+        server.grant("three", [], job=JOB, until_ms=LATER_MS)

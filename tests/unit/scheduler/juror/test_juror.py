@@ -138,7 +138,7 @@ class StallingWork(SimulatedWork):
 
 
 class Stalling(SimulatedCompute):
-    """Its jurors get keepalives alone."""
+    """A worker that sends its jurors only keepalives."""
 
     @asynccontextmanager
     async def work(self, order):
@@ -159,7 +159,7 @@ async def test_stalled_claims_block_no_honest_claim(autojump_clock):
         assert world.gains("worker") == (PAY,)
 
 
-async def test_a_worker_that_shows_nothing_loses_its_deposits_and_frees_its_jurors(autojump_clock):
+async def test_a_worker_that_withholds_its_checkpoints_loses_its_deposits_and_frees_its_jurors(autojump_clock):
     async with open_deals(worker=Stalling()) as world:
         deal = await world.start(judging_slots=100)
         await deal.outcome(within_s=600)

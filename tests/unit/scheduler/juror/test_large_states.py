@@ -1,4 +1,4 @@
-"""Jurors and a worker whose states are slow to rebuild and dear to send, in virtual time."""
+"""Verification of checkpoints that are slow to rebuild and expensive to send, in virtual time."""
 
 from collections import Counter
 from contextlib import asynccontextmanager
@@ -38,26 +38,26 @@ def large(monkeypatch):
 
 
 async def test_jurors_wait_for_slow_states_and_the_worker_sends_whole_weights_once(autojump_clock, large, monkeypatch):
-    show_to, shown = ClaimEvidence.show_to, Counter()
+    show_to, send_counts = ClaimEvidence.show_to, Counter()
 
     async def counted(self, asker, leaf, part, slices):
-        shown[leaf] += part is Part.WEIGHTS
+        send_counts[leaf] += part is Part.WEIGHTS
         return await show_to(self, asker, leaf, part, slices)
 
     monkeypatch.setattr(ClaimEvidence, "show_to", counted)
     async with open_deals(7, worker=Slow(show_s=4)) as world:
         await (await world.start(follow=False)).closed(within_s=600)
-        assert world.gains("worker") == (PAY,) and max(shown.values()) == 1
+        assert world.gains("worker") == (PAY,) and max(send_counts.values()) == 1
 
 
 async def test_a_juror_that_stalls_the_others_costs_the_worker_nothing(autojump_clock, large, monkeypatch):
     pass_on, stalling = states.ClaimStates.pass_on, []
 
-    async def stall(self, *asked):
+    async def stall(self, *arguments):
         stalling.append(self)
         if self is stalling[0]:
             await trio.sleep_forever()
-        return await pass_on(self, *asked)
+        return await pass_on(self, *arguments)
 
     monkeypatch.setattr(states.ClaimStates, "pass_on", stall)
     async with open_deals(worker=Slow(show_s=1)) as world:
@@ -67,16 +67,16 @@ async def test_a_juror_that_stalls_the_others_costs_the_worker_nothing(autojump_
 
 async def test_one_peer_cannot_keep_a_worker_reading_states(autojump_clock, monkeypatch):
     async def seconds(asker, count):
-        began = trio.current_time()
+        start_s = trio.current_time()
         for _ in range(count):
             await evidence.show_to(world[asker].me, 30, Part.WEIGHTS, b"")
-        return round(trio.current_time() - began)
+        return round(trio.current_time() - start_s)
 
     async with open_deals(juror=lambda: SimulatedCompute(judge_s=10**6)) as world:
         deal = await world.start(follow=False)
         await trio.sleep(60)
         evidence = world["worker"].node.worker.runs[deal.job].claims.evidence
-        monkeypatch.setattr(DrawnStates, "show", lambda *asked: trio.sleep(1))  # noqa: ASYNC105
+        monkeypatch.setattr(DrawnStates, "show", lambda *arguments: trio.sleep(1))  # noqa: ASYNC105
         assert await seconds("juror0", SHOWS_UNTHROTTLED + 1) == SHOWS_UNTHROTTLED + 1
         assert await seconds("juror0", 10) == 40
         assert await seconds("juror1", 10) == 10

@@ -1,4 +1,4 @@
-"""In which pools a node sells and judges, and what that leaves of its stake."""
+"""The pools in which a node registers as a juror, and the stake that this locks."""
 
 from dataclasses import replace
 from itertools import pairwise
@@ -27,7 +27,7 @@ async def started(world, machine, stake):
 
 
 async def registered(world, peer):
-    """The names of the pools in which it can be drawn, and its free stake in CYX."""
+    """Return the names of the pools in which the peer is a registered juror, and its free stake in CYX."""
     ledger = world.ledger(peer.key)
     slot, names = await ledger.slot(), set()
     for key, pool in PROGRAM_POOLS.items():
@@ -40,7 +40,7 @@ async def registered(world, peer):
     ("machine", "pools"),
     [(MACHINE, {"float32"}), (CPU, {"float32", "bf16"}), (A100, {"float32", "bf16", "float32-large", "bf16-large"})],
 )
-async def test_a_node_sells_and_judges_in_all_its_pools_for_one_lock_of_stake(machine, pools, autojump_clock):
+async def test_a_node_locks_stake_once_for_all_its_pools(machine, pools, autojump_clock):
     async with open_world(PLAN) as world:
         peer = await started(world, machine, 300)
         assert (len(peer.node.bidder.pools), await registered(world, peer)) == (len(pools), (pools, 200))
@@ -125,7 +125,7 @@ async def test_short_registrations_share_one_transaction_and_follow_a_change(aut
         assert (await registered(world, peer))[0] == {"float32"}
 
 
-async def test_memory_that_wavers_costs_no_transactions(autojump_clock, monkeypatch):
+async def test_small_memory_fluctuations_cause_no_new_registrations(autojump_clock, monkeypatch):
     async with open_deals(1) as world:
         registered_mb = []
         world["juror0"].ledger.before = lambda instructions: registered_mb.append(instructions[0].memory_mb)

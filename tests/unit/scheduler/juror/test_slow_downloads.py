@@ -80,7 +80,7 @@ async def test_a_claim_outlasts_a_slow_download_and_the_jurors_restart(autojump_
         assert hub.sent_chunks == 8
 
 
-async def test_a_certain_juror_loads_pytorch_before_the_claim(autojump_clock):
+async def test_a_juror_that_is_sure_to_be_selected_loads_pytorch_before_the_claim(autojump_clock):
     async with training() as (deal, _, _):
         durations_s = []
         deal.world["juror0"].node.compute.prepare = durations_s.append

@@ -21,7 +21,7 @@ from support.market.node_world import PLAN, add_nodes
 
 
 class Transport:
-    """Dials one that comes and goes."""
+    """A transport whose dials fail while `away` is set."""
 
     away = True
 
@@ -35,16 +35,16 @@ class Transport:
         return NodeId(bytes(32))
 
 
-async def test_silence_is_told_once() -> None:
+async def test_an_unreachable_bootstrap_node_causes_one_warning_per_outage() -> None:
     transport = Transport()
     presence: Any = SimpleNamespace(bootstrap=("address",), wire=SimpleNamespace(transport=transport))
-    exchange, told = PeerExchange(presence), list[str]()
+    exchange, log_levels = PeerExchange(presence), list[str]()
     for away in (True, True, False, True, True):
         transport.away = away
         with structlog.testing.capture_logs() as logs:
             await exchange.join_bootstrap_nodes()
-        told.append(" ".join(entry["log_level"] for entry in logs))
-    assert told == ["warning", "info", "", "warning", "info"]
+        log_levels.append(" ".join(entry["log_level"] for entry in logs))
+    assert log_levels == ["warning", "info", "", "warning", "info"]
 
 
 async def test_a_newcomer_does_not_wait_for_a_bootstrap_node_that_never_answers(autojump_clock):

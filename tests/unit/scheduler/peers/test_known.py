@@ -1,4 +1,4 @@
-"""Acquaintances on disk: bounds, expiry, old friends first, and a journal that lies."""
+"""The stored list of known peers: its limit, expiry, eviction order and invalid records."""
 
 from __future__ import annotations
 
@@ -49,19 +49,19 @@ def clock() -> SetClock:
     return SetClock()
 
 
-def test_who_answered_is_known_in_the_next_life_the_latest_first(clock: SetClock) -> None:
+def test_peers_are_reloaded_with_the_most_recent_first(clock: SetClock) -> None:
     journal = MemoryJournal()
     peers = KnownPeers(journal, clock)
     for number in (3, 1, 2):
         clock.now_ms += 1
         peers.record_response(node(number), address(number), CLASS)
-    again = KnownPeers(journal, clock).latest()
-    assert [peer.node for peer in again] == [node(2), node(1), node(3)]
-    assert again[0].addresses == address(2) and again[0].execution_class == CLASS
-    assert again[0].seen_at_ms == clock.now_ms
+    reloaded_peers = KnownPeers(journal, clock).latest()
+    assert [peer.node for peer in reloaded_peers] == [node(2), node(1), node(3)]
+    assert reloaded_peers[0].addresses == address(2) and reloaded_peers[0].execution_class == CLASS
+    assert reloaded_peers[0].seen_at_ms == clock.now_ms
 
 
-def test_peers_of_another_network_are_not_dialled_and_are_known_again_on_their_own(clock: SetClock) -> None:
+def test_known_peers_are_kept_per_network(clock: SetClock) -> None:
     journal = MemoryJournal()
     for number, genesis in (1, b"friends"), (2, b"lab"), (3, b""):
         KnownPeers(journal, clock, genesis).record_response(node(number), address(number), CLASS)
@@ -72,7 +72,7 @@ def test_peers_of_another_network_are_not_dialled_and_are_known_again_on_their_o
     assert KnownPeers(journal, clock, b"friends").keys() == {node(1)}
 
 
-def test_the_disk_is_written_when_something_changed_else_seldom(clock: SetClock) -> None:
+def test_a_peer_is_written_on_change_and_otherwise_rarely(clock: SetClock) -> None:
     journal = CountingJournal()
     peers = KnownPeers(journal, clock)
     for _ in range(5):
@@ -86,19 +86,19 @@ def test_the_disk_is_written_when_something_changed_else_seldom(clock: SetClock)
     assert len(list(journal.items(PREFIX))) == 1
 
 
-def test_a_crowd_of_fresh_keys_does_not_crowd_out_old_friends(clock: SetClock) -> None:
+def test_a_flood_of_new_keys_does_not_evict_active_peers(clock: SetClock) -> None:
     journal = MemoryJournal()
     peers = KnownPeers(journal, clock)
     for number in range(PEERS_KEPT_MAX):
         peers.record_response(node(number), address(number), CLASS)
     for number in range(1_000, 2_000):
         peers.record_response(node(number), address(number), CLASS)
-    friends = {node(number) for number in range(PEERS_KEPT_MAX)}
-    assert {peer.node for peer in peers.latest()} == friends
-    assert {peer.node for peer in KnownPeers(journal, clock).latest()} == friends
+    established_peers = {node(number) for number in range(PEERS_KEPT_MAX)}
+    assert {peer.node for peer in peers.latest()} == established_peers
+    assert {peer.node for peer in KnownPeers(journal, clock).latest()} == established_peers
 
 
-def test_a_newcomer_takes_the_place_of_the_longest_silent(clock: SetClock) -> None:
+def test_a_new_peer_replaces_a_stale_one_in_a_full_list(clock: SetClock) -> None:
     journal = MemoryJournal()
     peers = KnownPeers(journal, clock)
     for number in range(PEERS_KEPT_MAX):
@@ -113,7 +113,7 @@ def test_a_newcomer_takes_the_place_of_the_longest_silent(clock: SetClock) -> No
     assert len(list(journal.items(PREFIX))) == PEERS_KEPT_MAX
 
 
-def test_who_is_silent_for_a_month_is_not_dialled(clock: SetClock) -> None:
+def test_a_peer_expires_after_a_month_of_silence(clock: SetClock) -> None:
     journal = MemoryJournal()
     peers = KnownPeers(journal, clock)
     peers.record_response(node(1), address(1), CLASS)
@@ -128,9 +128,9 @@ def record(number: int, **changes: object) -> bytes:
     return codec.encode(KnownPeer(**{**fields, **changes}))  # type: ignore[arg-type]
 
 
-def test_a_journal_that_lies_is_not_believed(clock: SetClock) -> None:
+def test_invalid_journal_records_are_deleted(clock: SetClock) -> None:
     journal, now_ms = MemoryJournal(), clock.now_ms
-    lies = [
+    invalid_records = [
         b"\xff" * 40,
         b"\x80",
         record(1, seen_at_ms=now_ms, node=b"short"),
@@ -141,7 +141,7 @@ def test_a_journal_that_lies_is_not_believed(clock: SetClock) -> None:
         record(6, seen_at_ms=now_ms) + b"\0",
         b"\0" * 100_000,
     ]
-    for number, value in enumerate(lies):
+    for number, value in enumerate(invalid_records):
         journal.put(PREFIX + node(number), value)
     for key in (b"x", b"", node(6)):
         journal.put(PREFIX + key, record(7, seen_at_ms=now_ms))
@@ -152,7 +152,7 @@ def test_a_journal_that_lies_is_not_believed(clock: SetClock) -> None:
     assert [peer.node for peer in KnownPeers(journal, clock).latest()] == [node(8)]
 
 
-def test_a_full_disk_costs_the_memory_of_a_peer_and_no_more(clock: SetClock) -> None:
+def test_a_peer_is_kept_in_memory_when_the_disk_is_full(clock: SetClock) -> None:
     class FullDisk(MemoryJournal):
         def put(self, key: bytes, value: bytes) -> None:
             raise LocalError("no space", field="data dir", fix="free some disk space")
@@ -162,7 +162,7 @@ def test_a_full_disk_costs_the_memory_of_a_peer_and_no_more(clock: SetClock) -> 
     assert [peer.node for peer in peers.latest()] == [node(1)]
 
 
-def test_who_has_no_address_is_not_kept(clock: SetClock) -> None:
+def test_a_peer_without_an_address_is_not_stored(clock: SetClock) -> None:
     peers = KnownPeers(MemoryJournal(), clock)
     peers.record_response(node(1), (), CLASS)
     assert peers.latest() == []

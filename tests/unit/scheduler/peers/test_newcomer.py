@@ -20,7 +20,7 @@ async def test_the_first_provider_among_jurors_gets_a_waiting_job_within_seconds
             await world.start(peer)
         await trio.sleep(30)
         buyer, results = world.new_peer("buyer", micro_cyx=BALANCE), []
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
 
         async def submit():
             results.append(await buyer.service.submit(wish()))

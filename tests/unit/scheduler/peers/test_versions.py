@@ -1,4 +1,4 @@
-"""Nodes of different protocol versions say so, and go on treating each other as honest."""
+"""Nodes of different protocol versions report the mismatch, and do not ban each other."""
 
 import pytest
 import trio
@@ -22,19 +22,19 @@ def sealed(key, genesis, version, kind="SomethingNew", body=b"\x80"):
 
 
 def warnings(logs):
-    found = [one for one in logs if one["event"] == "peer speaks another protocol version"]
-    return [(one["theirs"], one["fix"]) for one in found if one["log_level"] == "warning"]
+    entries = [one for one in logs if one["event"] == "peer speaks another protocol version"]
+    return [(one["theirs"], one["fix"]) for one in entries if one["log_level"] == "warning"]
 
 
 @pytest.mark.parametrize("version", [1, NEXT])
-def test_an_envelope_of_another_version_names_both_whatever_it_holds(version):
+def test_a_version_mismatch_names_both_versions_even_for_an_unknown_kind(version):
     with pytest.raises(VersionMismatch, match=f"version {version} reached a node of protocol version {NEXT - 1}"):
         open_any(sealed(KEY, GENESIS, version), GENESIS)
     with pytest.raises(RemoteError, match="the signature is wrong"):
         open_any(sealed(KEY, bytes(32), version), GENESIS)
 
 
-def test_gossip_of_different_versions_never_meets():
+def test_gossip_topics_include_the_protocol_version():
     """A node bans whoever keeps forwarding envelopes that it cannot open."""
     assert {topic(bytes(32)).split("/")[1] for topic in (presence_topic, trade_topic, job_topic)} == {f"{NEXT - 1}"}
 
@@ -60,16 +60,16 @@ async def test_a_node_that_is_asked_in_another_version_explains_it_and_bans_nobo
     [(1, [(1, "its operator has to update cyxnode")]), (NEXT, [(NEXT, "update cyxnode here")]), (None, [])],
     ids=["release 156f1690", "a later release", "a peer that is only broken"],
 )
-async def test_a_node_that_asks_finds_out_the_other_version(version, told, autojump_clock):
+async def test_a_requesting_node_detects_its_peers_protocol_version(version, told, autojump_clock):
     async with open_world(PLAN) as world:
         (node,) = await add_nodes(world, 1)
         other = world.ports(world.new_peer("other"))
 
         async def answer(peer, payload):
-            asked = codec.decode(payload, Envelope, max_bytes=len(payload)).version
-            if asked == version:
+            request_version = codec.decode(payload, Envelope, max_bytes=len(payload)).version
+            if request_version == version:
                 return sealed(other.key, world.cluster.genesis_hash, version, "PeersAnswer")
-            raise VersionMismatch(asked, NEXT) if version == NEXT else RemoteError("Expected `int` <= 1")
+            raise VersionMismatch(request_version, NEXT) if version == NEXT else RemoteError("Expected `int` <= 1")
 
         async with other.transport.run():
             other.transport.serve(PEERS, answer)

@@ -1,4 +1,4 @@
-"""Cells: everyone derives the same ones, nodes spread over them, and small classes are one."""
+"""Gossip shards (cells) are deterministic and evenly filled, and a small pool has only one."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_a_cell_lies_within_all_coarser_ones() -> None:
     assert coarser(Cell(CLASS)) == []
 
 
-def test_only_cells_of_late_are_spoken_in_beside_ones_own() -> None:
+def test_only_shards_of_recent_pool_sizes_are_also_published_to() -> None:
     cell = cell_of(NODES[0], CLASS, 8 * CELL_NODES_MAX)
     assert [one.shards for one in coarser(cell, 2 * CELL_NODES_MAX)] == [2, 4]
     assert coarser(cell, 4 * CELL_NODES_MAX + 1) == [], "the class has had its cells for long"

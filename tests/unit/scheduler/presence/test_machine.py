@@ -1,4 +1,4 @@
-"""Presence: who speaks lives, who is silent dies, and old words keep nobody alive."""
+"""Presence: heartbeats keep a node alive, silence expires it, and replayed records do not count."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def offer(state: Presence, sequence: int, now_ms: int, delay_ms: int = 0) -> boo
     return state.apply_record(NODE, msgspec.structs.replace(OFFER, sequence=sequence), b"raw", now_ms, delay_ms)
 
 
-def test_keys_that_cost_nothing_keep_nobody_with_stake_out() -> None:
+def test_a_staked_node_evicts_an_unstaked_one_from_a_full_table() -> None:
     crowd, state = [NodeId(number.to_bytes(32, "big")) for number in range(PEERS_KNOWN_MAX)], Presence()
     for number, node in enumerate(crowd):
         beat(state, 1, number, node)
@@ -46,14 +46,14 @@ def test_a_node_is_known_with_its_first_capability_record() -> None:
     assert offer(state, 1, 5) and set(state.alive()) == {NODE}
 
 
-def test_who_is_silent_dies() -> None:
+def test_a_silent_node_expires() -> None:
     state = Presence()
     offer(state, 1, 0)
     assert state.pass_time(DEAD_AFTER_MS - 1) == [] and set(state.alive()) == {NODE}
     assert state.pass_time(DEAD_AFTER_MS) == [NODE] and not state.members
 
 
-def test_replayed_words_keep_nobody_alive() -> None:
+def test_replayed_records_do_not_keep_a_node_alive() -> None:
     state = Presence()
     offer(state, 9, 0)
     beat(state, 9, 0)
@@ -64,7 +64,7 @@ def test_replayed_words_keep_nobody_alive() -> None:
     assert state.pass_time(30_000) == [NODE] and not state.members
 
 
-def test_what_others_tell_is_as_old_as_they_say() -> None:
+def test_a_forwarded_record_is_dated_by_its_reported_age() -> None:
     state = Presence()
     beat(state, 1, 100_000, reported_age_ms=12_000)
     offer(state, 1, 100_000)
@@ -77,13 +77,13 @@ def test_what_others_tell_is_as_old_as_they_say() -> None:
     assert state.members == {}
 
 
-def test_a_bootstrap_node_remembers_whom_it_was_told_of_too_late() -> None:
+def test_a_bootstrap_node_stores_an_expired_record_as_dead() -> None:
     state = Presence(forget_after_ms=90_000)
     assert not beat(state, 1, 100_000, reported_age_ms=40_000)
     assert state.members[NODE].dead
 
 
-def test_a_lie_about_its_silence_makes_a_record_no_younger_than_its_signature() -> None:
+def test_an_understated_age_is_bounded_by_the_signed_timestamp() -> None:
     state = Presence()
     beat(state, 1, 100_000, delay_ms=25_000, reported_age_ms=0)
     assert state.members[NODE].seen_at_ms == 75_000 + CLOCK_TRUST_MS
@@ -114,13 +114,13 @@ def test_an_old_record_does_not_make_a_member_look_older() -> None:
     assert state.members[NODE].seen_at_ms == 101_000
 
 
-def test_no_more_than_the_bound_are_known() -> None:
+def test_the_member_table_is_bounded() -> None:
     full = Presence({NodeId(n.to_bytes(32, "big")): Member(0) for n in range(PEERS_KNOWN_MAX)})
     assert not beat(full, 1, 0) and not offer(full, 1, 0)
     assert NODE not in full.members and len(full.members) == PEERS_KNOWN_MAX
 
 
-def test_who_hears_seldom_remembers_the_dead_but_does_not_count_them() -> None:
+def test_dead_nodes_are_remembered_until_the_forget_timeout() -> None:
     state = Presence(forget_after_ms=90_000)
     offer(state, 1, 0)
     assert state.pass_time(DEAD_AFTER_MS) == [NODE]
@@ -130,7 +130,7 @@ def test_who_hears_seldom_remembers_the_dead_but_does_not_count_them() -> None:
     assert state.pass_time(DEAD_AFTER_MS + 90_001) == [] and state.members == {}
 
 
-def test_a_request_of_its_own_keeps_a_node_alive_and_makes_nobody_known() -> None:
+def test_direct_contact_refreshes_a_known_node_but_adds_no_new_one() -> None:
     state = Presence()
     assert not state.record_contact(NODE, 5) and state.members == {}
     offer(state, 1, 0)
@@ -138,7 +138,7 @@ def test_a_request_of_its_own_keeps_a_node_alive_and_makes_nobody_known() -> Non
     assert state.pass_time(DEAD_AFTER_MS) == []
 
 
-def test_who_moves_to_another_cell_loses_sight_of_others_without_a_death() -> None:
+def test_nodes_dropped_on_a_shard_change_are_not_reported_dead() -> None:
     other, state = NodeId(b"o" * 32), Presence()
     offer(state, 1, 0)
     beat(state, 1, 0, other)
@@ -147,7 +147,7 @@ def test_who_moves_to_another_cell_loses_sight_of_others_without_a_death() -> No
     assert state.pass_time(DEAD_AFTER_MS) == [other]
 
 
-def test_the_next_wake_is_the_next_silence_that_matters() -> None:
+def test_the_next_wake_is_the_earliest_expiry() -> None:
     state = Presence()
     assert state.next_wake_ms() is None
     offer(state, 1, 100)

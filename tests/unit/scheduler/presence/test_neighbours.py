@@ -1,4 +1,4 @@
-"""Whom a node dials: enough of its kin, of its own cell and beyond it."""
+"""Which peers a node dials: enough from its pool, inside and outside its own gossip shard."""
 
 from __future__ import annotations
 
@@ -17,33 +17,33 @@ def node(number: int) -> NodeId:
 
 ME, OTHERS = node(0), [node(number) for number in range(1, 400)]
 HALF = Cell(HERE, 2, 0)
-MATES = [one for one in OTHERS if HALF.holds(one)]
-BEYOND = [one for one in OTHERS if not HALF.holds(one)]
+SAME_SHARD = [one for one in OTHERS if HALF.holds(one)]
+OTHER_SHARD = [one for one in OTHERS if not HALF.holds(one)]
 
 
-def near(kin: list[NodeId], connected: list[NodeId], cell: Cell = Cell(HERE)) -> list[NodeId]:  # noqa: B008
-    return missing(ME, frozenset(kin), frozenset(connected), cell)
+def peers_to_dial(pool_nodes: list[NodeId], connected: list[NodeId], cell: Cell = Cell(HERE)) -> list[NodeId]:  # noqa: B008
+    return missing(ME, frozenset(pool_nodes), frozenset(connected), cell)
 
 
-def test_what_is_missing_is_dialled_the_nearest_first() -> None:
+def test_missing_connections_are_dialled_nearest_first() -> None:
     order = sorted(OTHERS, key=lambda one: sha256(ME + one).digest())
-    assert near(OTHERS, []) == order[:PEERS_WANTED]
-    assert near(OTHERS, order[:3]) == order[3:PEERS_WANTED]
-    assert near(OTHERS, order[:PEERS_WANTED]) == []
-    assert near(order[:2], [order[0]]) == [order[1]], "no more than there are"
+    assert peers_to_dial(OTHERS, []) == order[:PEERS_WANTED]
+    assert peers_to_dial(OTHERS, order[:3]) == order[3:PEERS_WANTED]
+    assert peers_to_dial(OTHERS, order[:PEERS_WANTED]) == []
+    assert peers_to_dial(order[:2], [order[0]]) == [order[1]], "no more than there are"
 
 
-def test_connections_to_strangers_do_not_count() -> None:
-    assert len(near(OTHERS[:200], OTHERS[200:])) == PEERS_WANTED
+def test_connections_outside_the_pool_do_not_count() -> None:
+    assert len(peers_to_dial(OTHERS[:200], OTHERS[200:])) == PEERS_WANTED
 
 
-def test_everybody_dials_others_first() -> None:
-    assert missing(node(500), set(OTHERS), set(), Cell(HERE)) != near(OTHERS, [])
+def test_different_nodes_dial_different_peers() -> None:
+    assert missing(node(500), set(OTHERS), set(), Cell(HERE)) != peers_to_dial(OTHERS, [])
 
 
-def test_in_a_class_of_several_cells_some_connections_lead_out_of_ours() -> None:
-    asked = near(OTHERS, [], HALF)
-    assert len(asked) == PEERS_WANTED
-    assert sum(map(HALF.holds, asked)) == PEERS_OF_CELL
-    assert all(map(HALF.holds, near(OTHERS, BEYOND, HALF)))
-    assert not any(map(HALF.holds, near(OTHERS, MATES, HALF)))
+def test_a_node_in_a_sharded_pool_also_dials_other_shards() -> None:
+    targets = peers_to_dial(OTHERS, [], HALF)
+    assert len(targets) == PEERS_WANTED
+    assert sum(map(HALF.holds, targets)) == PEERS_OF_CELL
+    assert all(map(HALF.holds, peers_to_dial(OTHERS, OTHER_SHARD, HALF)))
+    assert not any(map(HALF.holds, peers_to_dial(OTHERS, SAME_SHARD, HALF)))

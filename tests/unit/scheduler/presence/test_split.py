@@ -1,4 +1,4 @@
-"""The split-network alarm: what raises it, what does not, and what ends it."""
+"""The network partition alarm: what raises it, what does not, and what clears it."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ HERE, THERE = OTHERS[:6], OTHERS[6:]
 BEAT = HEARTBEAT_INTERVAL_MS
 
 
-class Watched:
-    """A machine and each alarm that it raised, with '' for its end, on a clock of its own."""
+class DetectorDriver:
+    """A partition detector with a manual clock. `said` collects each alarm, and '' when it clears."""
 
     def __init__(self) -> None:
         self.state, self.now_ms, self.said = PartitionDetector(ME), 0, list[str]()
@@ -40,24 +40,26 @@ class Watched:
         for node in nodes:
             self.state.on_heartbeat(node, digest, self.now_ms, is_forwarded=is_forwarded)
 
-    def live(self, for_ms: int, nodes: Iterable[NodeId], strangers: Iterable[NodeId] = ()) -> None:
-        """Everybody here says that all of us are here; `disagreeing_peers` are told of, and say so of themselves."""
-        nodes, strangers = list(nodes), list(strangers)
+    def live(self, for_ms: int, nodes: Iterable[NodeId], partitioned_nodes: Iterable[NodeId] = ()) -> None:
+        """Advance time with heartbeats: direct ones from `nodes`, and forwarded ones from a group that sees only
+        itself.
+        """
+        nodes, partitioned_nodes = list(nodes), list(partitioned_nodes)
         for _ in range(for_ms // BEAT):
             self.now_ms += BEAT
             self.on_heartbeat(nodes, [ME, *nodes])
-            self.on_heartbeat(strangers, strangers, is_forwarded=True)
+            self.on_heartbeat(partitioned_nodes, partitioned_nodes, is_forwarded=True)
             self.review()
 
 
-def test_a_whole_cell_is_quiet_for_ever() -> None:
-    cell = Watched()
+def test_a_connected_shard_raises_no_alarm() -> None:
+    cell = DetectorDriver()
     cell.live(3_600_000, OTHERS)
     assert cell.said == [] and cell.state.differing == 0 and not cell.state.is_suspected
 
 
-def test_halves_of_which_others_tell_raise_the_alarm_and_their_union_clears_it() -> None:
-    cell = Watched()
+def test_forwarded_heartbeats_of_another_half_raise_the_alarm_until_it_rejoins() -> None:
+    cell = DetectorDriver()
     cell.live(60_000, HERE)
     cell.live(SPLIT_PERSISTS_MS, HERE, THERE)
     assert cell.said == [] and set(cell.state.disagreeing_peers) == set(THERE), "it is healed before it is told"
@@ -69,8 +71,8 @@ def test_halves_of_which_others_tell_raise_the_alarm_and_their_union_clears_it()
     assert len(cell.said) == 2 and not cell.state.alarm and not cell.state.is_suspected
 
 
-def test_one_liar_raises_nothing() -> None:
-    cell = Watched()
+def test_one_wrong_digest_raises_no_alarm() -> None:
+    cell = DetectorDriver()
     for _ in range(100):
         cell.live(BEAT, OTHERS)
         cell.on_heartbeat(OTHERS[:1], [], is_forwarded=False)
@@ -78,14 +80,14 @@ def test_one_liar_raises_nothing() -> None:
     assert cell.said == [] and cell.state.differing == 1
 
 
-def test_two_alone_notice_that_they_hear_others_than_each_other() -> None:
-    cell = Watched()
+def test_a_partition_between_only_two_nodes_is_detected() -> None:
+    cell = DetectorDriver()
     cell.live(SPLIT_PERSISTS_MS + 2 * BEAT, [], THERE[:1])
     assert len(cell.said) == 1 and cell.state.alarm
 
 
-def test_a_view_of_late_and_a_view_to_come_explain_a_digest() -> None:
-    cell = Watched()
+def test_a_digest_may_match_a_recent_or_a_later_membership_view() -> None:
+    cell = DetectorDriver()
     cell.live(60_000, HERE)
     before, later = [ME, *HERE], [ME, *HERE, THERE[0]]
     cell.on_heartbeat(HERE[:1], later)
@@ -100,8 +102,8 @@ def test_a_view_of_late_and_a_view_to_come_explain_a_digest() -> None:
     assert cell.state.differing == 1
 
 
-def test_a_cut_is_noticed_although_no_digest_comes_from_beyond() -> None:
-    cell = Watched()
+def test_losing_half_of_the_heartbeats_raises_the_alarm() -> None:
+    cell = DetectorDriver()
     cell.live(60_000, OTHERS)
     cell.live(DEAD_AFTER_MS + BEAT, HERE)
     assert len(cell.said) == 1 and cell.state.missing == set(THERE)
@@ -110,15 +112,15 @@ def test_a_cut_is_noticed_although_no_digest_comes_from_beyond() -> None:
     assert len(cell.said) == 2 and not cell.state.alarm and not cell.state.missing
 
 
-def test_those_that_never_come_back_are_taken_for_gone() -> None:
-    cell = Watched()
+def test_the_alarm_clears_when_missing_nodes_never_return() -> None:
+    cell = DetectorDriver()
     cell.live(60_000, OTHERS)
     cell.live(DEAD_AFTER_MS + SPLIT_LOSS_FORGOTTEN_MS + SPLIT_CLEARS_MS + 3 * BEAT, HERE)
     assert len(cell.said) == 2 and not cell.state.alarm
 
 
-def test_few_deaths_or_deaths_far_apart_are_no_split() -> None:
-    few, apart = Watched(), Watched()
+def test_few_or_gradual_departures_are_no_partition() -> None:
+    few, apart = DetectorDriver(), DetectorDriver()
     few.live(60_000, OTHERS)
     few.live(600_000, OTHERS[SPLIT_LOSS_MIN:])
     assert few.said == [], "three of twelve"
@@ -128,8 +130,8 @@ def test_few_deaths_or_deaths_far_apart_are_no_split() -> None:
     assert apart.said == []
 
 
-def test_who_stood_still_has_lost_nobody_and_hearsay_that_runs_out_is_no_loss() -> None:
-    cell = Watched()
+def test_suspension_and_expired_forwarded_records_raise_no_alarm() -> None:
+    cell = DetectorDriver()
     cell.live(60_000, OTHERS)
     cell.state.lose(OTHERS, cell.now_ms, was_suspended=True)
     cell.review()
@@ -141,14 +143,14 @@ def test_who_stood_still_has_lost_nobody_and_hearsay_that_runs_out_is_no_loss() 
     assert set(cell.state.reports) == set(THERE), "they differ, and may well live"
 
 
-def test_a_digest_over_another_cell_is_a_voice_and_no_opinion() -> None:
-    cell = Watched()
+def test_a_heartbeat_without_a_comparable_digest_counts_only_as_liveness() -> None:
+    cell = DetectorDriver()
     for node in OTHERS:
         cell.state.on_heartbeat(node, None, 0)
     assert set(cell.state.last_gossip_ms) == set(OTHERS) and not cell.state.reports
 
 
-def test_everything_that_is_remembered_is_bounded() -> None:
+def test_the_detectors_state_is_bounded() -> None:
     full = PartitionDetector(
         ME, last_gossip_ms={NodeId(number.to_bytes(32, "big")): 0 for number in range(PEERS_KNOWN_MAX)}
     )

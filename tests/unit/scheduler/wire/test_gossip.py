@@ -1,4 +1,4 @@
-"""Records that share a message: who posts within one window, what a cancelled poster loses, and what is heard twice."""
+"""Batching of gossip records: the batching window, cancellation and deduplication."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def no_bid(number: int) -> NoBid:
 
 
 @asynccontextmanager
-async def two() -> AsyncIterator[tuple[Wire, Wire, list[int], list[int]]]:
-    """A speaker and a listener; how many records each message held, and the jobs that were heard of."""
+async def gossip_pair() -> AsyncIterator[tuple[Wire, Wire, list[int], list[int]]]:
+    """Yield a publisher, a subscriber, the record count of each sent message, and the received job numbers."""
     network = MemoryNetwork(random.Random(1))
     keys = [KeyPair(bytes([number]) * 32) for number in (1, 2)]
     near, far = (MemoryTransport(network, key.node_id) for key in keys)
     messages: list[int] = []
-    heard: list[int] = []
+    received_jobs: list[int] = []
     publish = near.publish
 
     async def count_records(topic: str, data: bytes) -> None:
@@ -43,28 +43,28 @@ async def two() -> AsyncIterator[tuple[Wire, Wire, list[int], list[int]]]:
     near.publish = count_records
     speaker, listener = (Wire(t, key, GENESIS, VirtualClock()) for t, key in zip((near, far), keys, strict=True))
 
-    def hear(signed: Signed[msgspec.Struct]) -> None:
+    def on_message(signed: Signed[msgspec.Struct]) -> None:
         assert isinstance(signed.message, NoBid)
-        heard.append(int.from_bytes(signed.message.job, "big"))
+        received_jobs.append(int.from_bytes(signed.message.job, "big"))
 
-    async with network.run(), near.run(), far.run(), listener.subscribe(TOPIC, TRADE_KINDS, hear):
+    async with network.run(), near.run(), far.run(), listener.subscribe(TOPIC, TRADE_KINDS, on_message):
         await near.connect(far.addresses()[0])
-        yield speaker, listener, messages, heard
+        yield speaker, listener, messages, received_jobs
 
 
-async def test_records_of_one_turn_share_a_message(autojump_clock: object) -> None:
-    async with two() as (speaker, _, messages, heard):
+async def test_concurrent_records_share_a_message(autojump_clock: object) -> None:
+    async with gossip_pair() as (speaker, _, messages, received_jobs):
         async with trio.open_nursery() as nursery:
             for number in range(5):
                 nursery.start_soon(speaker.publish, TOPIC, no_bid(number))
         await trio.sleep(1)
         await speaker.publish(TOPIC, no_bid(5))
         await trio.sleep(1)
-        assert messages == [5, 1] and sorted(heard) == list(range(6))
+        assert messages == [5, 1] and sorted(received_jobs) == list(range(6))
 
 
-async def test_a_record_in_no_hurry_goes_with_the_next_or_after_its_window(autojump_clock: object) -> None:
-    async with two() as (speaker, _, messages, heard):
+async def test_delayed_records_are_sent_with_the_next_urgent_one(autojump_clock: object) -> None:
+    async with gossip_pair() as (speaker, _, messages, received_jobs):
         async with trio.open_nursery() as nursery:
             for number in range(3):
                 nursery.start_soon(
@@ -76,20 +76,20 @@ async def test_a_record_in_no_hurry_goes_with_the_next_or_after_its_window(autoj
             assert trio.current_time() == before, "nothing that is in a hurry waits"
         assert trio.current_time() == before + GOSSIP_WINDOW_S / 2
         await trio.sleep(1)
-        assert messages == [4] and sorted(heard) == [0, 1, 2, 3]
+        assert messages == [4] and sorted(received_jobs) == [0, 1, 2, 3]
 
 
 async def test_many_records_make_several_messages(autojump_clock: object) -> None:
-    async with two() as (speaker, _, messages, heard):
+    async with gossip_pair() as (speaker, _, messages, received_jobs):
         records = [speaker.seal(no_bid(number)) for number in range(2 * GOSSIP_RECORDS_MAX + 1)]
         await speaker.post(TOPIC, *records)
         await trio.sleep(1)
         assert messages == [GOSSIP_RECORDS_MAX, GOSSIP_RECORDS_MAX, 1]
-        assert heard == list(range(len(records)))
+        assert received_jobs == list(range(len(records)))
 
 
-async def test_who_is_cancelled_loses_its_own_record_alone(autojump_clock: object) -> None:
-    async with two() as (speaker, _, messages, heard):
+async def test_a_cancelled_publisher_loses_only_its_own_record(autojump_clock: object) -> None:
+    async with gossip_pair() as (speaker, _, messages, received_jobs):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(lambda: speaker.post(TOPIC, speaker.seal(no_bid(1)), window_s=GOSSIP_WINDOW_S))
             with trio.move_on_after(GOSSIP_WINDOW_S / 2):
@@ -98,26 +98,26 @@ async def test_who_is_cancelled_loses_its_own_record_alone(autojump_clock: objec
                 scope.cancel()
                 await speaker.publish(TOPIC, no_bid(3))
         await trio.sleep(1)
-        assert heard == [1] and messages == [1]
+        assert received_jobs == [1] and messages == [1]
 
 
-async def test_a_record_that_comes_again_is_not_heard_again(autojump_clock: object) -> None:
-    async with two() as (speaker, _, messages, heard):
+async def test_a_duplicate_record_is_delivered_once(autojump_clock: object) -> None:
+    async with gossip_pair() as (speaker, _, messages, received_jobs):
         first, second = speaker.seal(no_bid(1)), speaker.seal(no_bid(2))
         for records in ([first], [first, second], [second]):
             await speaker.transport.publish(TOPIC, pack(records))
             await trio.sleep(1)
-        assert messages == [1, 2, 1] and heard == [1, 2]
+        assert messages == [1, 2, 1] and received_jobs == [1, 2]
 
 
-async def test_all_records_of_a_message_are_heard_in_order_and_once(autojump_clock: object) -> None:
-    async with two() as (speaker, listener, _, _):
+async def test_all_records_of_a_message_are_delivered_in_order_and_once(autojump_clock: object) -> None:
+    async with gossip_pair() as (speaker, listener, _, _):
         topic, jobs = TOPIC + "00", list[int]()
 
-        def hear(signed: Signed[NoBid]) -> None:
+        def on_message(signed: Signed[NoBid]) -> None:
             jobs.append(int.from_bytes(signed.message.job, "big"))
 
-        async with listener.subscribe(topic, TRADE_KINDS, hear):
+        async with listener.subscribe(topic, TRADE_KINDS, on_message):
             await trio.sleep(1)
             await speaker.post(topic, *(speaker.seal(no_bid(number)) for number in range(4)))
             await speaker.publish(topic, no_bid(3))

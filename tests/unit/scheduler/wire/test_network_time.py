@@ -90,7 +90,7 @@ async def test_a_corrected_provider_may_be_restarted_and_its_clock_set(autojump_
         await assert_sold(await open_buyer(world), 1)
 
 
-async def test_a_public_network_only_names_the_clock(autojump_clock):
+async def test_a_public_network_warns_of_a_wrong_clock_without_correcting_it(autojump_clock):
     with capture_logs() as logs:
         async with network(0, private=False) as world:
             service = await open_buyer(world, 3 * HOUR_S)

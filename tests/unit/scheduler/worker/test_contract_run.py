@@ -49,15 +49,15 @@ async def test_a_lost_confirmation_replaces_no_claim(autojump_clock):
         stale.append((deal.contract, trio.current_time() + 5))
 
     def lose(instructions):
-        shown[:] = stale[-1]
+        lagging_view[:] = stale[-1]
         raise TransactionUnknown("signature", "no confirmation")
 
     async def lagging(job):
         await trio.lowlevel.checkpoint()
-        return shown[0] if trio.current_time() < shown[1] else deal.contract
+        return lagging_view[0] if trio.current_time() < lagging_view[1] else deal.contract
 
     async with open_deals() as world:
-        ledger, stale, shown = world["worker"].ledger, [], [None, 0]
+        ledger, stale, lagging_view = world["worker"].ledger, [], [None, 0]
         ledger.before, ledger.after, ledger.contract = remember, lose, lagging
         deal = await world.start(instalments=3)
         await deal.outcome()
@@ -108,7 +108,7 @@ async def test_a_refused_claim_is_not_repeated_and_the_contract_closes(autojump_
 
 
 @pytest.mark.parametrize(("slots", "is_paid"), [(400, True), (520, False)])
-async def test_a_claim_that_is_not_seated_within_512_slots_ends_the_contract(autojump_clock, slots, is_paid):
+async def test_a_claim_without_a_jury_after_512_slots_ends_the_contract(autojump_clock, slots, is_paid):
     async with open_deals() as world:
         deal, ledger = await world.start(), world["worker"].ledger
         await deal.until(lambda now: now.claim)
@@ -196,14 +196,14 @@ async def test_steps_that_the_workers_own_recheck_disputes_are_not_claimed(autoj
 
 
 @pytest.mark.parametrize(("times", "claimed"), [(20, range(9, 90)), (3, [800])])
-async def test_a_worker_leaves_steps_that_cost_many_times_their_price(autojump_clock, monkeypatch, times, claimed):
+async def test_a_worker_stops_when_steps_cost_many_times_their_price(autojump_clock, monkeypatch, times, claimed):
     compute = SimulatedWork._compute
 
-    async def dearer(self, units, done):
+    async def slower_compute(self, units, done):
         self.unit_s = 0.05 * (times if done >= 8 else 1)
         return await compute(self, units, done)
 
-    monkeypatch.setattr(SimulatedWork, "_compute", dearer)
+    monkeypatch.setattr(SimulatedWork, "_compute", slower_compute)
     monkeypatch.setattr("cyxnode.executor.inprocess.simulated.REPORTS", 200)
     async with open_deals(worker=SimulatedCompute(unit_s=0.05)) as world:
         contract = await (await world.start(sample_order(800), unit_s=0.05, follow=False)).closed()

@@ -1,4 +1,4 @@
-"""Who cheats in a conversation gains one answer at most: buyers that do not sign, workers that charge for air."""
+"""Cheating in a conversation gains one response at most, whether a buyer does not sign or a worker overcharges."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from support.market.conversation_world import MODEL, ORDER, PRICE, UNITS, conver
 from support.models.inference_models import ask
 from support.serving.simulated_models import SimulatedModels
 
-ASKED = ask("Tell me more", num_predict=40, seed=2)
+TASK = ask("Tell me more", num_predict=40, seed=2)
 
 
 def price_of(units: int) -> int:
@@ -31,7 +31,7 @@ def price_of(units: int) -> int:
 
 
 class Cheat(Conversation):
-    """Signs honestly for the first answer, and then for what `signs` makes of the total."""
+    """Signs honestly for the first response, and afterwards for the units that `signs` returns."""
 
     signs: Callable[[int, int], int | None]
     first = 0
@@ -51,7 +51,7 @@ class Cheat(Conversation):
     [lambda first, total: None, lambda first, total: total - 1, lambda first, total: first],
     ids=["never", "for less", "the old one again"],
 )
-async def test_a_buyer_that_does_not_sign_gets_one_answer(
+async def test_a_buyer_that_does_not_sign_gets_only_one_unpaid_response(
     signs: Callable[[int, int], int | None], autojump_clock: MockClock
 ) -> None:
     async with conversations() as world:
@@ -59,20 +59,20 @@ async def test_a_buyer_that_does_not_sign_gets_one_answer(
         honest = open_conversation(world.offices["buyer"], contract, ORDER)
         cheat = Cheat(honest.chain, contract, honest.usage)
         cheat.signs = signs
-        first = await cheat.ask(ASKED)
-        assert (await cheat.ask(ASKED)).units > 0
+        first = await cheat.ask(TASK)
+        assert (await cheat.ask(TASK)).units > 0
         # the worker takes no third prompt
         with pytest.raises(CyxError):
-            await cheat.ask(ASKED)
+            await cheat.ask(TASK)
         await world.ended(contract.job, within_s=SIGNING_TIMEOUT_S + 10)
         assert world.earned("worker") == price_of(first.units)
 
 
-async def test_who_signs_for_a_unit_while_an_answer_grows_gets_no_more_of_it(autojump_clock: MockClock) -> None:
+async def test_a_signature_during_a_response_ends_the_conversation(autojump_clock: MockClock) -> None:
     async with conversations() as world:
         contract = world.start()
         cheat = open_conversation(world.offices["buyer"], contract, ORDER)
-        first = await cheat.ask(ASKED)
+        first = await cheat.ask(TASK)
 
         async def sign() -> None:
             await trio.sleep(0.5)
@@ -83,13 +83,13 @@ async def test_who_signs_for_a_unit_while_an_answer_grows_gets_no_more_of_it(aut
         async with trio.open_nursery() as nursery:
             nursery.start_soon(sign)
             with pytest.raises(CyxError):
-                await cheat.ask(ASKED)
+                await cheat.ask(TASK)
         await world.ended(contract.job, within_s=SIGNING_TIMEOUT_S + 10)
         assert world.earned("worker") == price_of(first.units)
 
 
-class Charging(SimulatedModels):
-    """Answers honestly, and counts as `lie` wants it."""
+class MiscountingModels(SimulatedModels):
+    """Generates honestly, but passes its token counts through `lie`."""
 
     def __init__(self, lie: Callable[[Generated], Generated]) -> None:
         super().__init__([(MODEL, 1, 4)])
@@ -121,16 +121,16 @@ class _Counting:
     ],
     ids=["other count", "tokens that never came", "a longer prompt"],
 )
-async def test_tokens_that_never_came_are_not_paid(
+async def test_wrong_token_counts_are_rejected_and_not_paid(
     lie: Callable[[Generated], Generated], reason: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         "cyxnode.scheduler.worker.conversations.response.billable_tokens", lambda prompt, output, *counts: counts
     )
-    async with conversations(Charging(lie)) as world:
+    async with conversations(MiscountingModels(lie)) as world:
         contract = world.start()
-        talk = open_conversation(world.offices["buyer"], contract, ORDER)
+        conversation = open_conversation(world.offices["buyer"], contract, ORDER)
         with pytest.raises(RemoteError, match=reason):
-            await talk.ask(ASKED)
+            await conversation.ask(TASK)
         await world.ended(contract.job, within_s=SIGNING_TIMEOUT_S + 10)
         assert world.earned("worker") == 0

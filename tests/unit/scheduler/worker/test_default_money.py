@@ -42,7 +42,7 @@ class LimitedFaucet(DirectRpc):
 
 
 @asynccontextmanager
-async def friends(*machines, limits=MemberLimits(), stake=NodeSettings().stake):  # noqa: B008 - frozen
+async def private_network(*machines, limits=MemberLimits(), stake=NodeSettings().stake):  # noqa: B008 - frozen
     """Providers and a buyer with new keys, on a new private network."""
     async with open_world(Plan(seed=1, real_jobs=1.0)) as world:
         world.min_jurors, quota = 0, FaucetQuota(MemoryJournal(), limits)
@@ -55,7 +55,7 @@ async def friends(*machines, limits=MemberLimits(), stake=NodeSettings().stake):
                 peer.settings = replace(peer.settings, stake=stake, stake_grows=True)
                 world.peers.append(peer)
                 await world.start(peer)
-        await world.open_requester(peer, lambda news: None)
+        await world.open_requester(peer, lambda update: None)
         await trio.sleep(10)
         yield world, peer
 
@@ -71,7 +71,7 @@ async def pools_of(world, peer):
 
 @pytest.mark.long
 async def test_a_day_long_gpu_job_is_funded_and_its_first_instalment_is_judged(autojump_clock):
-    async with friends(A100, A100) as (world, buyer):
+    async with private_network(A100, A100) as (world, buyer):
         assert len(await pools_of(world, world.peers[0])) == len(PROGRAM_POOLS)
         world.nursery.start_soon(buyer.service.submit, job_of(DAY_S))
         ledger = world.ledger(buyer.key)
@@ -85,13 +85,13 @@ async def test_a_day_long_gpu_job_is_funded_and_its_first_instalment_is_judged(a
 @pytest.mark.long
 @pytest.mark.soak
 async def test_a_day_long_gpu_job_runs_to_its_end(autojump_clock):
-    async with friends(A100, A100) as (_, buyer):
+    async with private_network(A100, A100) as (_, buyer):
         receipt = (await buyer.service.submit(job_of(DAY_S))).receipt
     assert receipt["verification"] == "approved by jurors" and receipt["completed_in_ms"] > 1_000 * DAY_S
 
 
 async def test_a_node_stakes_its_wallet_for_a_deposit_where_the_faucet_gives_no_more(autojump_clock):
-    async with friends(A100, A100, limits=ONCE, stake=200 * CYX) as (world, buyer):
+    async with private_network(A100, A100, limits=ONCE, stake=200 * CYX) as (world, buyer):
         with pytest.raises(LocalError, match=r"cyxnode network grant.*500 CYX per key"):
             await buyer.service.submit(job_of(1_800))
         assert (await buyer.service.submit(job_of(600))).receipt["verification"] == "approved by jurors"
@@ -120,7 +120,7 @@ async def test_without_a_faucet_a_node_stakes_nothing_unasked(autojump_clock):
         assert (await world.ledger(peer.key).purse(peer.node_id)).stake == 300 * CYX
 
 
-async def test_without_a_faucet_300_cyx_judge_in_every_pool_and_for_models_added_later(autojump_clock):
+async def test_without_a_faucet_a_stake_of_300_cyx_covers_every_pool_and_later_models(autojump_clock):
     async with without_faucet(A100) as world:
         [peer], models = world.peers, [bytes([number]) * 32 for number in range(6)]
         peer.node.registrar.set_pools([*peer.node.bidder.pools, *models])
@@ -132,17 +132,17 @@ async def test_without_a_faucet_300_cyx_judge_in_every_pool_and_for_models_added
 
 
 @pytest.mark.long
-async def test_without_a_faucet_300_cyx_do_and_judge_a_gpu_job(autojump_clock):
-    """Its deposit as one claim is over the 200 CYX that are free."""
+async def test_without_a_faucet_a_stake_of_300_cyx_runs_and_verifies_a_gpu_job(autojump_clock):
+    """As a single claim, the job would need a deposit above the 200 CYX of free stake."""
     workload = altered(LORA_1B, precision="float32")
     job = workload_request(workload, 1_440 * A100.mflop_per_s // workload.step_mflop).with_terms(min_jurors=3)
     async with without_faucet(*[A100] * 4) as world:
         buyer = world.new_peer("buyer", micro_cyx=2_000 * CYX)
-        await world.open_requester(buyer, lambda news: None)
-        ended = await buyer.service.submit(job)
-        assert ended.receipt is not None, ended.reason
-        assert verify_receipt(ended.receipt) and ended.receipt["verification"] == "approved by jurors"
-        assert len(ended.money.contracts) == 1
+        await world.open_requester(buyer, lambda update: None)
+        result = await buyer.service.submit(job)
+        assert result.receipt is not None, result.reason
+        assert verify_receipt(result.receipt) and result.receipt["verification"] == "approved by jurors"
+        assert len(result.money.contracts) == 1
         assert sum(one.node.party.counts["claims_paid"] for one in world.peers) == 2
         for peer in world.peers:
             assert (await world.ledger(peer.key).wallet(peer.node_id)).micro_cyx == 200 * CYX
@@ -150,10 +150,10 @@ async def test_without_a_faucet_300_cyx_do_and_judge_a_gpu_job(autojump_clock):
 
 @pytest.mark.long
 @pytest.mark.soak
-async def test_without_a_faucet_300_cyx_do_and_judge_a_day_long_gpu_job(autojump_clock):
+async def test_without_a_faucet_a_stake_of_300_cyx_runs_and_verifies_a_day_long_gpu_job(autojump_clock):
     async with without_faucet(*[A100] * 4) as world:
         buyer = world.new_peer("buyer", micro_cyx=60_000 * CYX)
-        await world.open_requester(buyer, lambda news: None)
-        ended = await buyer.service.submit(job_of(DAY_S))
-    assert ended.receipt is not None, ended.reason
-    assert ended.receipt["verification"] == "approved by jurors" and ended.receipt["completed_in_ms"] > 1_000 * DAY_S
+        await world.open_requester(buyer, lambda update: None)
+        result = await buyer.service.submit(job_of(DAY_S))
+    assert result.receipt is not None, result.reason
+    assert result.receipt["verification"] == "approved by jurors" and result.receipt["completed_in_ms"] > 1_000 * DAY_S

@@ -17,7 +17,7 @@ from support.market.failing_devices import FailingCompute
     [(4, 0, 30), (16, 0, 30), (4, math.inf, 0), (16, math.inf, 0)],
     ids=["early: starts again", "late: starts again", "early and for good", "late and for good"],
 )
-async def test_a_failure_in_mid_work(autojump_clock, after, for_s, paid):
+async def test_a_device_failure_is_retried_and_costs_no_deposit_if_permanent(autojump_clock, after, for_s, paid):
     device = FailingCompute(fails_after=after, fails_for_s=for_s)
     async with open_deals(worker=device) as world:
         contract = await (await world.start()).closed(within_s=120)

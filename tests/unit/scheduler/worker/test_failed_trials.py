@@ -15,16 +15,18 @@ from support.market.sale_world import announce, sale, world
     ("error", "reason", "ignored"),
     [(DeviceFailed("CUDA error: out of memory"), "DRAINING", False), (ExecutionFailed("killed"), "ORDER", True)],
 )
-async def test_a_buyer_is_not_ignored_for_our_device(autojump_clock, error, reason, ignored):
-    async with world() as made:
-        seller, buyer = await made.seller(), await made.buyer()
+async def test_a_buyer_is_ignored_for_a_failing_order_but_not_for_a_failing_device(
+    autojump_clock, error, reason, ignored
+):
+    async with world() as market:
+        seller, buyer = await market.seller(), await market.buyer()
         seller.compute.fails = error
         for number in range(1, EMPTY_AWARDS_MAX + 1):
-            one, news = sale(buyer, announce(number))
+            job_sale, events = sale(buyer, announce(number))
             with trio.move_on_after(5):
-                await one.run()
-            assert [(fact.code, fact.hint) for _, fact in news if isinstance(fact, Declined)] == [
+                await job_sale.run()
+            assert [(event.code, event.hint) for _, event in events if isinstance(event, Declined)] == [
                 (reason, f"it declined: {error}")
             ]
         assert bool(seller.bidder.ignored["train"].nodes(seller.bidder.now_ms())) == ignored
-        assert not made.chain.program.contracts
+        assert not market.chain.program.contracts

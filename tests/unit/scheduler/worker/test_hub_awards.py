@@ -1,4 +1,4 @@
-"""A hub that fails is nobody's cheating; an announce that misstates what comes from a hub is the buyer's."""
+"""A hub failure is not held against the buyer, but a misstated hub download size is."""
 
 from __future__ import annotations
 
@@ -126,15 +126,15 @@ WITH_GATED = replace(decode_order(ORDER), hub=(GATED,))
     ids=["access", "no access", "copied proof", "no proof", "no token"],
 )
 async def test_gated_weights_are_only_for_a_buyer_who_has_them(has_token, known, buyer, said, autojump_clock) -> None:
-    async with world() as made:
-        buying = await made.buyer()
-        seller = await seller_with_hub(made, SlowHub(), buying, has_hub_token=has_token)
+    async with world() as market:
+        sales = await market.buyer()
+        seller = await seller_with_hub(market, SlowHub(), sales, has_hub_token=has_token)
         order = encode_order(WITH_GATED)
         key = known and access_key(known[at : at + count] for at, count in GATED.samples(WITH_GATED.secret))
-        proof = access_proof(key, job_id(buyer or buying.party.me, 1)) if key else msgspec.UNSET
-        told = announce(spec_hash=order_hash(order), data_mb=7, judged_mb=7, access=proof)
-        one, news = sale(buying, told, order)
-        outcome = await one.run()
+        proof = access_proof(key, job_id(buyer or sales.party.me, 1)) if key else msgspec.UNSET
+        announcement = announce(spec_hash=order_hash(order), data_mb=7, judged_mb=7, access=proof)
+        job_sale, events = sale(sales, announcement, order)
+        outcome = await job_sale.run()
         assert isinstance(outcome, Unsold if said else Sold) and bool(seller.compute.opened) != bool(said)
-        assert not said or any(said in fact.hint for _, fact in news if isinstance(fact, Declined))
+        assert not said or any(said in event.hint for _, event in events if isinstance(event, Declined))
         assert has_token or "(1 node without access to the gated model)" in outcome.why

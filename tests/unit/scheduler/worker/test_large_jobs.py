@@ -34,10 +34,10 @@ RESNET18 = {"units": 60, "work_mflop": 300_000, "state_mb": 134}  # a minute on 
 
 
 def answer(offer, **job):
-    asked = announce(**{"price_limit": 10**10, "cost_limit": 10**11} | job)
-    said = quote(bytes(32), asked, offer, situation(RICH, RICH))
-    assert not isinstance(said, Bid) or counts(asked, said), "the buyer would drop this bid"
-    return said if isinstance(said, Bid) else (Reason(said.reason), said.hint)
+    announcement = announce(**{"price_limit": 10**10, "cost_limit": 10**11} | job)
+    response = quote(bytes(32), announcement, offer, situation(RICH, RICH))
+    assert not isinstance(response, Bid) or counts(announcement, response), "the buyer would drop this bid"
+    return response if isinstance(response, Bid) else (Reason(response.reason), response.hint)
 
 
 @pytest.mark.parametrize("data_mb", [8_000, 68_720])
@@ -49,7 +49,7 @@ def test_data_counts_as_disk_and_its_fetch_is_paid(data_mb):
     assert answer(replace(CPU, disk_mb=data_mb), **job) == (Reason.DISK, needed)
 
 
-def test_a_disk_must_hold_the_fewest_checkpoints_that_a_job_has():
+def test_a_bid_needs_disk_space_for_the_minimum_number_of_checkpoints():
     small = replace(CPU, disk_mb=3_000)
     assert answer(small, **RESNET18) == (Reason.DISK, "4825 MB of disk are needed, 3000 MB are free")
     assert isinstance(answer(small, **RESNET18 | {"units": 10}), Bid)
@@ -69,8 +69,8 @@ def test_a_bid_includes_the_upload_in_its_time_and_not_in_its_price(mbit, upload
 
 
 def test_a_node_whose_uplink_cannot_carry_the_states_declines():
-    said = answer(replace(CPU, uplink_bytes_per_s=2 * MBIT), **RESNET18)
-    assert said == (
+    response = answer(replace(CPU, uplink_bytes_per_s=2 * MBIT), **RESNET18)
+    assert response == (
         Reason.SLOW,
         "this node's uplink of 2 Mbit/s needs 6968 s to upload the checkpoints, and the limit is 5400 s",
     )
@@ -81,9 +81,9 @@ def test_a_gpu_bids_small_steps_at_the_speed_of_its_kernel_launches_and_learns_n
     assert answer(GPU, **digits).work_ms == 100_000
 
     async def learnt():
-        pace = Throughput(MemoryJournal(), VirtualClock(), 5_000_000, "cuda")
-        pace.observe_job(announce(**digits), 100_000, 100_000)
-        return pace.mflop_per_s
+        throughput = Throughput(MemoryJournal(), VirtualClock(), 5_000_000, "cuda")
+        throughput.observe_job(announce(**digits), 100_000, 100_000)
+        return throughput.mflop_per_s
 
     assert trio.run(learnt) == 5_000_000
 
@@ -101,31 +101,31 @@ def test_a_small_state_cannot_be_announced_as_sliced_to_save_fees():
 
 async def test_each_precision_and_device_has_a_throughput_of_its_own(autojump_clock):
     journal, clock = MemoryJournal(), VirtualClock()
-    pace = Throughput(journal, clock, 1_000)
-    pace.measured(4_000)
-    assert pace.current("bf16") == 4_000, "until it is measured"
-    pace.measured(2_000, "bf16")
-    pace.observe_job(announce(pool=BF16), UNITS, 100_000)  # 1,000 MFLOP a second
-    again = Throughput(journal, clock, 1_000)
-    assert (again.current("float32"), again.current("bf16"), again.baseline("bf16")) == (4_000, 1_500, 2_000)
+    throughput = Throughput(journal, clock, 1_000)
+    throughput.measured(4_000)
+    assert throughput.current("bf16") == 4_000, "until it is measured"
+    throughput.measured(2_000, "bf16")
+    throughput.observe_job(announce(pool=BF16), UNITS, 100_000)  # 1,000 MFLOP a second
+    reloaded = Throughput(journal, clock, 1_000)
+    assert (reloaded.current("float32"), reloaded.current("bf16"), reloaded.baseline("bf16")) == (4_000, 1_500, 2_000)
     assert Throughput(journal, clock, 1_000, "cuda").current("float32") == 1_000
 
 
 @pytest.mark.parametrize(
     ("changes", "work_mflop"), [({"mixed_precision": "bf16"}, 100_000), ({}, 300_001 * UNITS)], ids=["bf16", "large"]
 )
-async def test_a_worker_leaves_an_order_that_belongs_to_another_pool(changes, work_mflop, autojump_clock):
+async def test_a_worker_declines_an_order_that_belongs_to_another_pool(changes, work_mflop, autojump_clock):
     order = encode_order(altered(simulated_order(UNITS, data=TRAIN)[0], **changes))
     job = announce(
         spec_hash=order_hash(order), work_mflop=work_mflop, price_limit=400 * CYX, cost_limit=400 * CYX, min_jury=0
     )
-    async with world() as made:
-        seller, buyer = await made.seller(stake=1_000 * CYX), await made.buyer()
-        one, news = sale(buyer, job, order)
+    async with world() as market:
+        seller, buyer = await market.seller(stake=1_000 * CYX), await market.buyer()
+        job_sale, events = sale(buyer, job, order)
         with trio.move_on_after(5):
-            await one.run()
+            await job_sale.run()
         assert "it declined: the order belongs to a different pool" in next(
-            n.hint for _, n in news if isinstance(n, Declined)
+            n.hint for _, n in events if isinstance(n, Declined)
         )
         assert not seller.compute.opened and seller.bidder.ignored["train"].nodes(seller.bidder.now_ms())
 
@@ -133,12 +133,12 @@ async def test_a_worker_leaves_an_order_that_belongs_to_another_pool(changes, wo
 @pytest.mark.parametrize("name", [*CPU_WORKLOADS, *GPU_WORKLOADS])
 @pytest.mark.parametrize("steps", [1, 100, 10_000])
 async def test_an_honest_workload_is_neither_understated_nor_overstated(name, steps, autojump_clock):
-    wish = workload_request((CPU_WORKLOADS | GPU_WORKLOADS)[name], steps)
+    job_request = workload_request((CPU_WORKLOADS | GPU_WORKLOADS)[name], steps)
     hardware = Hardware("cuda", {"float32": 10**6, "bf16": 10**6})
     attempt = await SimulatedWork(
-        SimulatedCompute(hardware=hardware), Order(encode_order(wish.order), wish.blobs)
+        SimulatedCompute(hardware=hardware), Order(encode_order(job_request.order), job_request.blobs)
     ).attempt()
-    assert_fits(wish, attempt)
+    assert_fits(job_request, attempt)
 
 
 @pytest.mark.parametrize("step_mflop", [48_931, 20_000])

@@ -41,7 +41,7 @@ class RemoteSession:
 
 @dataclass
 class Cluster(SimulatedCompute):
-    """Each loss leaves it without a slot for `away_s`."""
+    """A simulated cluster that has no slot for `away_s` after each machine loss."""
 
     lost_at: list[int] = field(default_factory=list)
     lost_when_asked: bool = False

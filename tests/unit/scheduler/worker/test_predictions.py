@@ -1,4 +1,4 @@
-"""Predictions under a contract: real outputs, judged by jurors who compute them; whoever invents them pays."""
+"""Prediction contracts with real outputs: jurors recompute them, and forged outputs cost the deposit."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from cyxnode.protocol.ports.compute import Order
 from support.market.deal_world import PAY, PRICE, deposit_of, open_deals
 from support.training.predict_orders import PredictCompute, asked, assert_outputs, posted
 
-WISH, WANTED = asked()
+REQUEST, EXPECTED_OUTPUTS = asked()
 
 
-async def test_the_outputs_of_all_instalments_are_the_modules_own(autojump_clock):
+async def test_the_outputs_of_all_instalments_match_the_module(autojump_clock):
     async with open_deals(juror=PredictCompute, worker=PredictCompute()) as world:
-        deal = await world.start(posted(WISH), instalments=3)
+        deal = await world.start(posted(REQUEST), instalments=3)
         await deal.outcome(within_s=60)
-        assert_outputs(*deal.saved, WANTED)
+        assert_outputs(*deal.saved, EXPECTED_OUTPUTS)
         assert deal.contract.claims == 3 and world.gains("buyer", "worker") == (-PRICE, PAY)
         assert sum(world[name].compute.judged for name in world.jurors) == 3 * 2, "the probes were right"
 
@@ -26,10 +26,12 @@ async def test_invented_outputs_lose_their_deposit_and_another_worker_continues_
         spoil=lambda batch, found: torch.ones_like(found) if world.deals[0].contract.claims else found
     )
     async with open_deals(juror=PredictCompute, worker=cheat) as world:
-        work = (await (await world.start(posted(WISH), instalments=3)).outcome()).work
+        work = (await (await world.start(posted(REQUEST), instalments=3)).outcome()).work
         assert work.units == 4 and world.gains("worker") == (PAY // 3 - deposit_of(PRICE // 3),)
         await world.add("another", PredictCompute())
-        order = encode_order(continued(WISH.order, work.units, work.state))
-        deal = await world.start(Order(order, {**WISH.blobs, work.state: work.result}), worker="another", instalments=2)
+        order = encode_order(continued(REQUEST.order, work.units, work.state))
+        deal = await world.start(
+            Order(order, {**REQUEST.blobs, work.state: work.result}), worker="another", instalments=2
+        )
         await deal.outcome()
-        assert_outputs(*deal.saved, WANTED)
+        assert_outputs(*deal.saved, EXPECTED_OUTPUTS)

@@ -1,4 +1,4 @@
-"""What a buyer hears of the work: each epoch's end, however many there are between two reports."""
+"""Progress reports include the epochs that ended since the previous report."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from cyxnode.simulation.world.clock import VirtualClock
 
 
 class Buyer:
-    """Takes reports, unless it is away."""
+    """A fake buyer that collects reports, or is unreachable while `away` is set."""
 
     def __init__(self) -> None:
         self.heard: list[Progress] = []
@@ -39,7 +39,7 @@ class Buyer:
 
 
 def reports_to(buyer: Buyer) -> ProgressReporter:
-    wire = SimpleNamespace(transport=buyer, deliver=buyer.deliver, seal=lambda said: said, clock=VirtualClock())
+    wire = SimpleNamespace(transport=buyer, deliver=buyer.deliver, seal=lambda progress: progress, clock=VirtualClock())
     chain: Any = SimpleNamespace(emit=lambda *_: None, party=SimpleNamespace(wire=wire))
     contract: Any = SimpleNamespace(job=bytes(32), requester=bytes(32), terms=SimpleNamespace(units=1_000))
     return ProgressReporter(chain, contract, simulated_order(1_000)[0])
@@ -52,11 +52,11 @@ def work(reports: ProgressReporter, epochs: range) -> None:
         reports.emit(replace(batch, validation_micro=(200 - epoch,)))
 
 
-def held_out(said: Progress) -> list[tuple[int, tuple[int, ...]]]:
-    return [(moment.epoch, moment.validation_micro) for moment in said.moments]
+def validation_by_epoch(progress: Progress) -> list[tuple[int, tuple[int, ...]]]:
+    return [(moment.epoch, moment.validation_micro) for moment in progress.moments]
 
 
-async def test_no_epoch_is_lost_between_two_reports_or_on_the_way() -> None:
+async def test_no_epoch_is_lost_between_reports_or_in_a_failed_send() -> None:
     buyer = Buyer()
     reports = reports_to(buyer)
     work(reports, range(2))
@@ -68,23 +68,23 @@ async def test_no_epoch_is_lost_between_two_reports_or_on_the_way() -> None:
     await reports._send_progress()
     await reports._send_progress()
     first, second = buyer.heard
-    assert held_out(first) == [(0, (200,)), (1, (199,)), (2, (198,)), (3, ())]
+    assert validation_by_epoch(first) == [(0, (200,)), (1, (199,)), (2, (198,)), (3, ())]
     assert [moment.step for moment in first.moments] == [4, 8, 12, 13]
-    assert held_out(second) == [(3, ())]
+    assert validation_by_epoch(second) == [(3, ())]
 
 
 @pytest.mark.parametrize("batch", [BatchDone(1, 0, (), 2**32, 3 * 10**9), BatchDone(-1, 2**40, (), -1, -1)])
-async def test_what_is_said_of_any_work_can_be_heard(batch: BatchDone) -> None:
-    """A rate above 2.1 was more than a message can say: the buyer thought its worker dead."""
+async def test_extreme_progress_values_still_give_a_decodable_report(batch: BatchDone) -> None:
+    """A learning rate above 2.1 once overflowed the message, so the buyer took its worker for dead."""
     buyer = Buyer()
     reports = reports_to(buyer)
     reports.emit(batch)
     await reports._send_progress()
-    (said,) = buyer.heard
-    assert codec.decode(codec.encode(said), Progress, max_bytes=GOSSIP_MESSAGE_MAX_BYTES) == said
+    (progress,) = buyer.heard
+    assert codec.decode(codec.encode(progress), Progress, max_bytes=GOSSIP_MESSAGE_MAX_BYTES) == progress
 
 
-async def test_more_epochs_than_a_report_has_room_for_are_spread() -> None:
+async def test_epochs_beyond_the_report_limit_are_subsampled() -> None:
     buyer = Buyer()
     reports = reports_to(buyer)
     work(reports, range(3 * MOMENTS_MAX))

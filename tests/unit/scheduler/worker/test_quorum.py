@@ -1,4 +1,4 @@
-"""Whom a worker asks, and whose approvals it submits."""
+"""Which jurors a worker summons, and whose approvals it submits."""
 
 import pytest
 
@@ -24,7 +24,7 @@ def test_a_majority_is_asked_and_another_juror_for_each_that_refuses_or_is_silen
     assert tracker.is_refused()
 
 
-def test_signs_of_life_do_not_hold_a_place_for_ever():
+def test_keepalives_do_not_postpone_summoning_another_juror_for_ever():
     tracker = QuorumTracker(JURY[:3], slow_s=900, paid_s=50)
     tracker.summon(0)
     tracker.record_answer("a", "approved", 1)
@@ -33,7 +33,7 @@ def test_signs_of_life_do_not_hold_a_place_for_ever():
         assert tracker.summon(now_s) == summoned
 
 
-def test_a_juror_without_a_verdict_is_asked_again_ever_later():
+def test_a_juror_without_a_verdict_is_retried_with_backoff():
     tracker, asked_at = QuorumTracker(("a",), slow_s=900), []
     for now_s in range(200):
         for juror in tracker.summon(now_s):
@@ -43,8 +43,8 @@ def test_a_juror_without_a_verdict_is_asked_again_ever_later():
 
 
 @pytest.mark.parametrize(("lazy", "fees"), [(3, 0), (5, 2)])
-async def test_lazy_jurors_earn_only_what_honest_ones_leave(autojump_clock, lazy, fees):
-    """They answer at once, without a look."""
+async def test_lazy_jurors_are_paid_only_if_the_majority_needs_them(autojump_clock, lazy, fees):
+    """Lazy jurors approve immediately, without verifying."""
     computes = {f"juror{number}": SimulatedCompute(says=fixed_verdict(ClaimStatus.VALID)) for number in range(lazy)}
     async with open_deals(7, **computes) as world:
         await (await world.start(instalments=2)).outcome(within_s=120)

@@ -1,4 +1,4 @@
-"""What a node answers to an announce, and what it takes a first unit for."""
+"""How a node bids on or declines an announcement, and how it checks the result of a trial."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ TERMS = terms_of(announce(), BID, 0)
 DEPOSIT = largest_deposit(TERMS, CONFIG)
 
 
-def test_a_bid_follows_from_rate_and_speed_and_says_the_record() -> None:
-    said = quote(JOB, announce(), OFFER, NOW)
-    assert said == BID
+def test_a_bid_follows_from_rate_and_speed_and_includes_the_track_record() -> None:
+    response = quote(JOB, announce(), OFFER, NOW)
+    assert response == BID
 
 
 def test_an_unverified_job_uploads_only_its_result() -> None:
@@ -57,21 +57,21 @@ def test_a_cooldown_does_not_apply_to_jobs_without_a_jury() -> None:
     assert isinstance(quote(JOB, announce(min_jury=0), OFFER, replace(NOW, cooldown_s=9)), Bid)
 
 
-def test_who_is_busy_for_long_says_for_how_long() -> None:
-    for free_in_s, said in ((0, "running"), (61, "running, for about 2 minutes")):
-        refused = quote(JOB, announce(), OFFER, replace(NOW, busy=True, free_in_s=free_in_s))
-        assert isinstance(refused, NoBid) and refused.hint.endswith(said)
+def test_a_busy_decline_states_a_long_remaining_time() -> None:
+    for free_in_s, hint_suffix in ((0, "running"), (61, "running, for about 2 minutes")):
+        decline = quote(JOB, announce(), OFFER, replace(NOW, busy=True, free_in_s=free_in_s))
+        assert isinstance(decline, NoBid) and decline.hint.endswith(hint_suffix)
 
 
-def test_text_costs_what_its_model_says() -> None:
-    """However long it takes, and whatever a buyer says of its tokens where it pays for units."""
+def test_inference_is_priced_at_the_models_token_price() -> None:
+    """The duration does not matter. A conversation is priced by its units, not by the announced tokens."""
     offer = replace(OFFER, kinds=frozenset({"infer", "converse"}), model=altered(OFFERED, price=CYX))
-    for asked in (
+    for fields in (
         {"kind": "infer", "tokens": 40_000, "pool": OFFERED.job_pool},
         {"kind": "converse", "units": 40_000, "tokens": 1},
     ):
-        said = quote(JOB, announce(**asked, price_limit=10 * CYX), offer, NOW)
-        assert isinstance(said, Bid) and said.price == 10 * CYX
+        response = quote(JOB, announce(**fields, price_limit=10 * CYX), offer, NOW)
+        assert isinstance(response, Bid) and response.price == 10 * CYX
 
 
 @pytest.mark.parametrize(
@@ -100,14 +100,14 @@ def test_text_costs_what_its_model_says() -> None:
         (Reason.ROLL, {}, {}, {"count_jurors": lambda _: JurorCount(registered=20, lasting=2, live=20)}),
     ],
 )
-def test_each_reason_against_a_bid(
+def test_each_obstacle_gives_its_decline_reason_and_a_hint(
     reason: Reason, asked: dict[str, object], offer: dict[str, object], now: dict[str, object]
 ) -> None:
-    said = quote(JOB, announce(**asked), replace(OFFER, **offer), replace(NOW, **now))  # type: ignore[arg-type]
-    assert isinstance(said, NoBid) and (said.reason, bool(said.hint)) == (reason, True)
+    response = quote(JOB, announce(**asked), replace(OFFER, **offer), replace(NOW, **now))  # type: ignore[arg-type]
+    assert isinstance(response, NoBid) and (response.reason, bool(response.hint)) == (reason, True)
 
 
-def test_the_bounds_themselves_are_good_enough() -> None:
+def test_a_job_exactly_at_the_limits_gets_a_bid() -> None:
     exact = replace(NOW, buyer=purse(b"b", TERMS.price), own=purse(b"w", DEPOSIT))
     assert isinstance(
         quote(JOB, announce(price_limit=CYX, cost_limit=TERMS.price, memory_mb=8_000, region="eu"), OFFER, exact), Bid
@@ -120,7 +120,7 @@ def test_an_unverified_job_needs_neither_jurors_nor_stake() -> None:
     assert quote(JOB, announce(min_jury=0), OFFER, replace(alone, judges_least=1)).reason == Reason.ROLL
 
 
-def test_only_registered_nodes_with_the_memory_that_are_no_party_count_and_only_live_ones_help() -> None:
+def test_the_juror_count_distinguishes_eligible_lasting_and_live_nodes() -> None:
     places = {
         b"live": (0, 900, 100), b"dead": (0, 900, 100), b"expiring": (0, 9, 100), b"full disk": (0, 900, 100),
         b"small": (0, 900, 99), b"later": (7, 900, 100), b"expired": (0, 4, 100), b"party": (0, 900, 200),
@@ -138,12 +138,14 @@ def test_only_registered_nodes_with_the_memory_that_are_no_party_count_and_only_
 @pytest.mark.parametrize("rate", [1, 10_000, 10**6])
 @pytest.mark.parametrize("mflop_per_s", [1_000, 10**6])
 def test_the_fee_suits_worker_and_jurors_at_any_rate(rate: int, mflop_per_s: int) -> None:
-    asked, rich = announce(price_limit=10**10, cost_limit=10**10), purse(b"r", 10**10)
-    bid = quote(JOB, asked, replace(OFFER, rate_micro_per_s=rate, mflop_per_s=mflop_per_s), situation(rich, rich))
+    announcement, rich = announce(price_limit=10**10, cost_limit=10**10), purse(b"r", 10**10)
+    bid = quote(
+        JOB, announcement, replace(OFFER, rate_micro_per_s=rate, mflop_per_s=mflop_per_s), situation(rich, rich)
+    )
     assert isinstance(bid, Bid)
-    terms = terms_of(asked, bid, 0)
+    terms = terms_of(announcement, bid, 0)
     assert terms.fee == min_fee(terms) > 0
-    assert overstated(asked, terms, TrialResult(1, 1_000_000, 100_000, "", memory_bytes=10**8)) == ""
+    assert overstated(announcement, terms, TrialResult(1, 1_000_000, 100_000, "", memory_bytes=10**8)) == ""
 
 
 @pytest.mark.parametrize(
@@ -159,12 +161,14 @@ def test_the_fee_suits_worker_and_jurors_at_any_rate(rate: int, mflop_per_s: int
     ],
 )
 def test_a_fee_or_a_juror_memory_above_three_halves_of_the_estimate_is_refused(asked, against) -> None:
-    said = announce(**asked)
-    found = overstated(said, terms_of(said, BID, 0), TrialResult(1, 1_000_000, 100_000, "", memory_bytes=2 * 10**9))
-    assert found.startswith(against) and bool(found) == bool(against)
+    announcement = announce(**asked)
+    problem = overstated(
+        announcement, terms_of(announcement, BID, 0), TrialResult(1, 1_000_000, 100_000, "", memory_bytes=2 * 10**9)
+    )
+    assert problem.startswith(against) and bool(problem) == bool(against)
 
 
-def test_fetching_is_waited_for_as_long_as_the_work_is_paid_or_a_minute() -> None:
+def test_fetch_and_trial_timeouts_scale_with_the_job_within_bounds() -> None:
     bid = Bid(job=JOB, price=1, starts_in_ms=0, work_ms=100_000, done=0, failed=0)
     assert fetch_ms(announce(data_mb=10), bid) == 15_000
     assert fetch_ms(announce(data_mb=500), bid) == 100_000
@@ -210,11 +214,11 @@ def test_a_slow_upload_is_bounded_and_must_be_able_to_finish(sizes, longer_s, le
         (TrialResult(1, 1, 0, "", tokens=9), "it may take 9 tokens, but 0 were announced"),
     ],
 )
-def test_what_a_first_unit_shows_against_an_order(attempt: TrialResult, against: str) -> None:
+def test_a_trial_that_exceeds_the_announcement_gives_an_objection(attempt: TrialResult, against: str) -> None:
     assert objection(announce(), attempt) == against
 
 
-def test_a_machine_that_is_much_slower_than_it_thought_leaves_the_work() -> None:
+def test_a_trial_over_four_times_slower_than_the_bid_is_too_slow() -> None:
     bid = Bid(job=JOB, price=1, starts_in_ms=0, work_ms=100_000, done=0, failed=0)
     assert too_slow(announce(), bid, TrialResult(4_001, 1, 0, "")) == ""
     assert (

@@ -38,7 +38,7 @@ def machine(**hardware):
 
 async def trained(steps, worker, bid_mbit, workload=RESNET18, gpu_jurors=0):
     """Seconds from the start to the payment, and how many jurors computed."""
-    wish = workload_request(workload, steps)
+    job_request = workload_request(workload, steps)
     unit_s, judging_slots = (
         workload.step_mflop / 5_000,
         4_500 + 5 * upload_s("train", workload.state_mb, bid_mbit * MBIT),
@@ -47,11 +47,11 @@ async def trained(steps, worker, bid_mbit, workload=RESNET18, gpu_jurors=0):
     for number in range(gpu_jurors):
         jurors[f"juror{number}"] = SimulatedCompute(hardware=Hardware("cuda", {"float32": 1_000_000}))
     async with open_deals(7, worker=worker, **jurors) as world:
-        began, order = trio.current_time(), Order(encode_order(wish.order), wish.blobs)
+        start_s, order = trio.current_time(), Order(encode_order(job_request.order), job_request.blobs)
         deal = await world.start(order, unit_s=unit_s, fee=2 * 10**6, judging_slots=judging_slots, follow=False)
         contract = await deal.closed()
         assert (contract.paid_units, contract.claims) == (steps, 1)
-        return trio.current_time() - began, sum(juror.judged for juror in jurors.values())
+        return trio.current_time() - start_s, sum(juror.judged for juror in jurors.values())
 
 
 async def test_half_an_hour_of_a_resnet18_is_paid(autojump_clock):
@@ -62,13 +62,13 @@ async def test_half_an_hour_of_a_resnet18_is_paid(autojump_clock):
 
 
 async def test_a_worker_with_an_uplink_of_10_mbit_is_paid(autojump_clock):
-    """Also if it has bid for a faster line. It calls no further jurors onto its line."""
+    """This holds even if it bid with a faster uplink. It summons no extra jurors, which would share the uplink."""
     worker = machine(uplink_bytes_per_s=10 * MBIT)
     took_s, jurors = await trained(60, worker, 1_000)
     assert jurors == 4 and 900 < took_s < 1_400
 
 
 async def test_a_cpu_juror_is_not_replaced_because_a_gpu_has_answered_sooner(autojump_clock):
-    """It would have computed for nothing. A step takes it ten seconds here."""
+    """Replacing it would waste its work. A step takes it ten seconds here."""
     _, jurors = await trained(20, machine(), 1_000, altered(RESNET18, step_mflop=50_000), gpu_jurors=4)
     assert jurors == 4

@@ -14,17 +14,17 @@ SOAK = [pytest.mark.long, pytest.mark.soak]
 
 
 async def about_to_send(world, kind, count=1):
-    """Returns when the worker is first kept from sending its `count`th instruction of a kind."""
-    tried, ledger = trio.Event(), world["worker"].ledger
+    """Wait until the worker tries to send its `count`th instruction of this kind, and make that attempt fail."""
+    attempt, ledger = trio.Event(), world["worker"].ledger
     before = ledger.before
 
     def refuse(instructions):
         if len(world.sent(kind)) == count - 1 and any(isinstance(one, kind) for one in instructions):
-            tried.set()
+            attempt.set()
             raise ChainUnreachable("the RPC server is away")
 
     ledger.before = refuse
-    await tried.wait()
+    await attempt.wait()
     ledger.before = before
 
 

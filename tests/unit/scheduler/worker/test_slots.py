@@ -40,7 +40,7 @@ class SeveralSlots(WorldCompute):
 
 @asynccontextmanager
 async def one_seller(changes, buyers=3, **settings):
-    """Three more nodes only judge."""
+    """Yield one selling node and its buyers. Three more nodes only verify."""
     async with open_laptop(0) as first:
         world = first.world
         for number in range(4):
@@ -53,25 +53,27 @@ async def one_seller(changes, buyers=3, **settings):
         yield peer.node, [Laptop(world, world.new_peer(f"buyer{at}", micro_cyx=BALANCE)) for at in range(buyers)]
 
 
-async def most_at_once(node, laptops, wished=wish(STEPS)):  # noqa: B008
-    """The first two submit in the same moment, and a third one once a contract has started."""
-    most, late, until_s = 0, laptops[2:], trio.current_time() + 120
+async def peak_concurrency(node, laptops, wished=wish(STEPS)):  # noqa: B008
+    """Return the peak number of concurrent jobs. Two buyers submit together, and a third once a contract has
+    started.
+    """
+    peak, late, until_s = 0, laptops[2:], trio.current_time() + 120
     for laptop in laptops[:2]:
         laptop.submit(wished)
     while node.bidder.busy or not all(one.done.is_set() for one in laptops):
         await trio.sleep(0.5)
         assert trio.current_time() < until_s, [(one.outcome, one.stages[-2:]) for one in laptops]
         assert all(len(slot.jobs) <= 1 for slot in node.offers.slot_status())
-        most = max(most, sum(lease.announce is not None for lease in node.bidder.active_leases.values()))
-        if most and late:
+        peak = max(peak, sum(lease.announce is not None for lease in node.bidder.active_leases.values()))
+        if peak and late:
             late.pop().submit(wished)
     assert [one.outcome.reason for one in laptops if one.outcome.phase is not JobPhase.SETTLED] == []
-    return most
+    return peak
 
 
 async def test_three_jobs_share_two_slots_and_all_are_paid_to_one_key(autojump_clock):
     async with one_seller([{}, {}]) as (node, laptops):
-        assert await most_at_once(node, laptops) == 2
+        assert await peak_concurrency(node, laptops) == 2
         purse = await node.party.ledger.purse(node.party.me)
         assert purse.done == sum(one.outcome.money.cost_micro_cyx for one in laptops)
         assert purse.balance + purse.stake - STAKE >= 3 * STEPS * PRICE_PER_STEP * 9 // 10
@@ -89,7 +91,7 @@ async def test_jobs_that_are_awarded_at_the_same_moment_take_turns_on_one_slot(a
 
 async def test_a_stake_for_one_contract_makes_the_next_wait_and_the_node_says_why(autojump_clock, capsys):
     async with one_seller([{}, {}], stake=101_000_000) as (node, laptops):
-        assert await most_at_once(node, laptops) == 1
+        assert await peak_concurrency(node, laptops) == 1
         assert node.compute.used == ["s0"] * 3, "an award that had to wait was left before its trial"
         assert "a slot is free, but stake is the limit: 0." in capsys.readouterr().out
 
@@ -97,7 +99,7 @@ async def test_a_stake_for_one_contract_makes_the_next_wait_and_the_node_says_wh
 async def test_disk_space_is_reserved_at_the_award(autojump_clock):
     async with one_seller([{}, {}]) as (node, laptops):
         node.data.store.room = lambda: 40_000_000  # each job reserves more than half
-        assert await most_at_once(node, laptops) == 1
+        assert await peak_concurrency(node, laptops) == 1
 
 
 async def test_a_job_gets_the_fastest_working_slot_that_it_fits(autojump_clock):
@@ -106,12 +108,12 @@ async def test_a_job_gets_the_fastest_working_slot_that_it_fits(autojump_clock):
 
     changes = [slot(1), slot(4, failure="fell off the bus"), slot(3, ram_mb=1), slot(2)]
     async with one_seller(changes, buyers=1) as (node, laptops):
-        await most_at_once(node, laptops, wish(STEPS // 2).with_size(memory_mb=100))
+        await peak_concurrency(node, laptops, wish(STEPS // 2).with_size(memory_mb=100))
         assert node.compute.used == ["s3"]
         assert [slot.paused for slot in node.offers.slot_status()] == ["", "fell off the bus", "", ""]
 
 
-def test_a_session_goes_where_its_fingerprint_is_reproduced_and_takes_its_lease_along():
+def test_a_session_and_its_lease_move_to_a_slot_with_the_same_fingerprint():
     def slot(name, fingerprint, **more):
         return DeviceSlot("cuda", (), 1, 1, name=name, fingerprint=fingerprint, **more)
 

@@ -1,4 +1,4 @@
-"""The buyer's rules, one by one: when it announces, whom it awards, whom it passes over, and how a sale ends."""
+"""The buyer's auction rules: when it announces, which bids it awards or skips, and how a sale ends."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ def node(number: int) -> NodeId:
 
 
 def bid(number: int, price: int, done: int = 0) -> Signed[Bid]:
-    said = Bid(job=JOB, price=price * CYX // 100, starts_in_ms=0, work_ms=100_000, done=done, failed=0)
-    return Signed(node(number), said, b"")
+    message = Bid(job=JOB, price=price * CYX // 100, starts_in_ms=0, work_ms=100_000, done=done, failed=0)
+    return Signed(node(number), message, b"")
 
 
 def purse(number: int, *, done: int = 0, failed: int = 0, stake: int = 100 * CYX) -> Purse:
@@ -60,8 +60,8 @@ def purse(number: int, *, done: int = 0, failed: int = 0, stake: int = 100 * CYX
     )
 
 
-class Play:
-    """A sale, told what a test says, with purses that are read at once unless they are held back."""
+class AuctionDriver:
+    """Feeds events to an auction and records its effects. Escrow reads complete immediately unless `held` is set."""
 
     def __init__(self, *ignored: int, asked: tuple[int, ...] = (), sellers: Sellers = ANYBODY) -> None:
         self.effects: list[Effect] = []
@@ -71,9 +71,9 @@ class Play:
         self.state = Auction(BidBook(JOB, announce(), CONFIG, sellers), 1_000, 0, *nodes)
         self.tell()
 
-    def tell(self, change: Callable[..., None] = lambda: None, *about: object) -> None:
-        """Something has happened. Purses that are asked for are read at once."""
-        change(*about)
+    def tell(self, change: Callable[..., None] = lambda: None, *arguments: object) -> None:
+        """Apply an event, advance the auction and answer its escrow reads."""
+        change(*arguments)
         while effects := self.state.advance(self.now_ms):
             self.effects += effects
             for node in [one.node for one in effects if isinstance(one, ReadPurse) and not self.held]:
@@ -92,7 +92,7 @@ class Play:
         self.tell()
 
     def until(self, now_ms: int) -> None:
-        """Wake whenever the machine asks for it."""
+        """Advance the time, and wake the auction at each time that it requests."""
         while (wake_ms := self.state.next_wake_ms(self.now_ms)) <= now_ms:
             assert wake_ms > self.now_ms
             self.now_ms = int(wake_ms)
@@ -109,150 +109,150 @@ class Play:
         return [int.from_bytes(one.worker, "big") for one in self.effects if isinstance(one, PublishAward)]
 
 
-def test_nobody_is_waited_for_when_all_have_answered() -> None:
-    play = Play(asked=(1, 2, 3))
-    play.bid(bid(1, 30), bid(2, 20))
-    assert play.awarded() == []
-    play.refuse(3)
-    assert play.awarded() == [2] and play.now_ms == 0
+def test_the_award_is_immediate_once_all_nodes_have_answered() -> None:
+    auction = AuctionDriver(asked=(1, 2, 3))
+    auction.bid(bid(1, 30), bid(2, 20))
+    assert auction.awarded() == []
+    auction.refuse(3)
+    assert auction.awarded() == [2] and auction.now_ms == 0
 
 
 def test_a_node_that_only_judges_is_not_waited_for() -> None:
-    play = Play(asked=(1, 2, 3))
-    play.state.judge_only_nodes = frozenset({node(3)})
-    play.bid(bid(1, 30))
-    assert play.awarded() == []
-    play.bid(bid(2, 20))
-    assert play.awarded() == [2] and play.now_ms == 0
+    auction = AuctionDriver(asked=(1, 2, 3))
+    auction.state.judge_only_nodes = frozenset({node(3)})
+    auction.bid(bid(1, 30))
+    assert auction.awarded() == []
+    auction.bid(bid(2, 20))
+    assert auction.awarded() == [2] and auction.now_ms == 0
 
 
-def contract(play: Play, number: int) -> Contract:
-    terms = next(one.terms for one in play.effects if isinstance(one, PublishAward) and one.worker == node(number))
+def contract(auction: AuctionDriver, number: int) -> Contract:
+    terms = next(one.terms for one in auction.effects if isinstance(one, PublishAward) and one.worker == node(number))
     return Contract(job=JobId(JOB), requester=ME, worker=node(number), terms=terms, started_slot=0)
 
 
-def test_it_is_announced_every_second_until_somebody_bids() -> None:
-    play = Play()
-    play.until(3_500)
-    assert play.of(PublishAnnounce) == [PublishAnnounce(repetition) for repetition in range(4)]
-    play.bid(bid(1, 100))
-    play.until(5_000)
-    assert len(play.of(PublishAnnounce)) == 4 and play.awarded() == [1]
+def test_a_job_is_announced_every_second_until_the_first_bid() -> None:
+    auction = AuctionDriver()
+    auction.until(3_500)
+    assert auction.of(PublishAnnounce) == [PublishAnnounce(repetition) for repetition in range(4)]
+    auction.bid(bid(1, 100))
+    auction.until(5_000)
+    assert len(auction.of(PublishAnnounce)) == 4 and auction.awarded() == [1]
 
 
-def test_after_a_minute_without_a_bid_it_is_unsold_for_the_reasons_that_were_heard() -> None:
-    play = Play()
+def test_a_job_without_bids_is_unsold_after_a_minute_with_the_decline_reasons() -> None:
+    auction = AuctionDriver()
     for number, reason in enumerate((Reason.BUSY, Reason.PRICE, Reason.BUSY)):
         for _ in range(3):  # as often as it is announced
-            play.refuse(number, reason, "here")
-    play.until(70_000)
-    assert play.of(Declined) == [Declined(node(i), name, "here") for i, name in enumerate(("BUSY", "PRICE", "BUSY"))]
-    assert len(play.of(PublishAnnounce)) == 60
-    assert play.state.outcome.why.startswith(
+            auction.refuse(number, reason, "here")
+    auction.until(70_000)
+    assert auction.of(Declined) == [Declined(node(i), name, "here") for i, name in enumerate(("BUSY", "PRICE", "BUSY"))]
+    assert len(auction.of(PublishAnnounce)) == 60
+    assert auction.state.outcome.why.startswith(
         "no node bid (2 nodes busy, 1 node too expensive): here (fix: submit again"
     )
-    assert play.state.next_wake_ms(play.now_ms) == math.inf
+    assert auction.state.next_wake_ms(auction.now_ms) == math.inf
 
 
-def test_the_best_bid_of_the_window_wins_whoever_came_first() -> None:
-    play = Play()
-    play.bid(bid(1, 120))
-    play.until(299)
-    play.bid(bid(2, 100), bid(3, 110))
-    assert not play.awarded()
-    play.until(300)
-    assert play.awarded() == [2]
-    award = next(one for one in play.effects if isinstance(one, PublishAward))
+def test_the_best_bid_in_the_window_wins_regardless_of_arrival_order() -> None:
+    auction = AuctionDriver()
+    auction.bid(bid(1, 120))
+    auction.until(299)
+    auction.bid(bid(2, 100), bid(3, 110))
+    assert not auction.awarded()
+    auction.until(300)
+    assert auction.awarded() == [2]
+    award = next(one for one in auction.effects if isinstance(one, PublishAward))
     assert (award.turn, [one.sender for one in award.bids]) == (0, [node(2), node(3), node(1)])
 
 
-def test_who_is_named_wins_whatever_others_bid_and_nobody_in_its_place() -> None:
-    play = Play(sellers=Sellers(only=frozenset({node(2)})))
-    play.bid(bid(1, 100))
-    play.until(2_000)
-    assert not play.awarded() and len(play.of(PublishAnnounce)) > 1
-    play.bid(bid(2, 120), bid(3, 110))
-    play.until(10_000)
-    assert play.awarded() == [2]
-    award = next(one for one in play.effects if isinstance(one, PublishAward))
+def test_only_a_named_node_wins_even_against_cheaper_bids() -> None:
+    auction = AuctionDriver(sellers=Sellers(only=frozenset({node(2)})))
+    auction.bid(bid(1, 100))
+    auction.until(2_000)
+    assert not auction.awarded() and len(auction.of(PublishAnnounce)) > 1
+    auction.bid(bid(2, 120), bid(3, 110))
+    auction.until(10_000)
+    assert auction.awarded() == [2]
+    award = next(one for one in auction.effects if isinstance(one, PublishAward))
     assert (award.turn, len(award.bids)) == (2, 3), "from outside, two were passed over"
 
 
-def test_whoever_is_wanted_first_wins_if_it_bids_and_the_best_of_the_others_comes_next() -> None:
-    play = Play(sellers=Sellers(first=(node(5), node(3))))
-    play.bid(bid(1, 100), bid(2, 105), bid(3, 120))
-    play.until(310)
+def test_a_preferred_node_is_awarded_first_and_the_others_by_rank() -> None:
+    auction = AuctionDriver(sellers=Sellers(first=(node(5), node(3))))
+    auction.bid(bid(1, 100), bid(2, 105), bid(3, 120))
+    auction.until(310)
     for number in 3, 1, 2:
-        assert play.awarded()[-1] == number
-        play.refuse(number)
-    assert play.of(PublishAward)[0].why.startswith("number 3, and chosen by the buyer, of 3 bids")
+        assert auction.awarded()[-1] == number
+        auction.refuse(number)
+    assert auction.of(PublishAward)[0].why.startswith("number 3, and chosen by the buyer, of 3 bids")
 
 
-def test_who_may_not_win_is_named_when_nobody_else_bids() -> None:
-    play = Play(sellers=Sellers(but=frozenset({node(1)})))
-    play.bid(bid(1, 100))
-    play.until(100_000)
-    assert play.state.outcome.why.startswith("no bid is valid (1 node excluded by the buyer)")
+def test_the_unsold_reason_mentions_excluded_bidders() -> None:
+    auction = AuctionDriver(sellers=Sellers(but=frozenset({node(1)})))
+    auction.bid(bid(1, 100))
+    auction.until(100_000)
+    assert auction.state.outcome.why.startswith("no bid is valid (1 node excluded by the buyer)")
 
 
-def test_who_may_not_win_takes_no_room_from_who_may() -> None:
-    play = Play(sellers=Sellers(only=frozenset({node(BIDS_HEARD_MAX + 1)})))
-    play.bid(*(bid(number, 100) for number in range(1, BIDS_HEARD_MAX + 2)))
-    play.until(310)
-    assert play.awarded() == [BIDS_HEARD_MAX + 1]
+def test_excluded_bidders_do_not_crowd_out_a_permitted_one() -> None:
+    auction = AuctionDriver(sellers=Sellers(only=frozenset({node(BIDS_HEARD_MAX + 1)})))
+    auction.bid(*(bid(number, 100) for number in range(1, BIDS_HEARD_MAX + 2)))
+    auction.until(310)
+    assert auction.awarded() == [BIDS_HEARD_MAX + 1]
 
 
-def test_the_next_is_awarded_at_once_when_the_winner_declines() -> None:
-    play = Play()
-    play.bid(bid(1, 100), bid(2, 110))
-    play.until(310)
-    play.refuse(1, Reason.BUSY, "one runs")
-    assert play.awarded() == [1, 2] and play.of(Declined) == [
+def test_the_next_bidder_is_awarded_immediately_when_the_winner_declines() -> None:
+    auction = AuctionDriver()
+    auction.bid(bid(1, 100), bid(2, 110))
+    auction.until(310)
+    auction.refuse(1, Reason.BUSY, "one runs")
+    assert auction.awarded() == [1, 2] and auction.of(Declined) == [
         Declined(node(1), "PASSED OVER", "it declined: one runs", "BUSY")
     ]
 
 
 def test_the_next_is_awarded_after_two_seconds_of_silence() -> None:
-    play = Play()
-    play.bid(bid(1, 100), bid(2, 110))
-    play.until(2_299)
-    assert play.awarded() == [1]
-    play.until(2_300)
-    assert play.awarded() == [1, 2] and play.state.timed_out_winners == (node(1),)
+    auction = AuctionDriver()
+    auction.bid(bid(1, 100), bid(2, 110))
+    auction.until(2_299)
+    assert auction.awarded() == [1]
+    auction.until(2_300)
+    assert auction.awarded() == [1, 2] and auction.state.timed_out_winners == (node(1),)
 
 
-def test_who_has_asked_for_the_order_gets_the_time_that_a_trial_may_take() -> None:
-    play = Play()
-    play.bid(bid(1, 100), bid(2, 110))
-    play.until(400)
-    play.tell(play.state.on_order_fetched, node(1), play.now_ms)
+def test_a_winner_that_fetched_the_order_gets_time_for_its_trial() -> None:
+    auction = AuctionDriver()
+    auction.bid(bid(1, 100), bid(2, 110))
+    auction.until(400)
+    auction.tell(auction.state.on_order_fetched, node(1), auction.now_ms)
     due_ms = 400 + trial_ms(announce(), bid(1, 100).message)
-    play.until(due_ms - 1)
-    play.tell(play.state.on_order_fetched, node(1), play.now_ms)  # asking again and again gains nothing
-    assert play.awarded() == [1]
-    play.until(due_ms)
-    assert play.awarded() == [1, 2]
+    auction.until(due_ms - 1)
+    auction.tell(auction.state.on_order_fetched, node(1), auction.now_ms)  # asking again and again gains nothing
+    assert auction.awarded() == [1]
+    auction.until(due_ms)
+    assert auction.awarded() == [1, 2]
 
 
 def test_a_silent_winner_that_asks_late_is_tried_beside_the_next_one() -> None:
-    play = Play()
-    play.bid(bid(1, 100), bid(2, 110))
-    play.until(2_500)
-    play.tell(play.state.on_order_fetched, node(1), play.now_ms)
-    assert play.state.open_awards == 2 and not play.state.timed_out_winners
+    auction = AuctionDriver()
+    auction.bid(bid(1, 100), bid(2, 110))
+    auction.until(2_500)
+    auction.tell(auction.state.on_order_fetched, node(1), auction.now_ms)
+    assert auction.state.open_awards == 2 and not auction.state.timed_out_winners
 
 
-def test_the_first_start_counts_also_of_somebody_who_was_passed_over() -> None:
-    play = Play()
-    play.bid(bid(1, 100), bid(2, 110))
-    play.until(2_500)
-    play.look(contract(play, 1))
-    assert isinstance(play.state.outcome, Contract) and play.state.outcome.worker == node(1)
-    assert play.state.outcome == contract(play, 1)
-    before = play.state.outcome, list(play.effects)
-    play.bid(bid(3, 1))
-    play.until(90_000)
-    assert (play.state.outcome, play.effects) == before
+def test_the_first_started_contract_wins_even_if_its_worker_had_timed_out() -> None:
+    auction = AuctionDriver()
+    auction.bid(bid(1, 100), bid(2, 110))
+    auction.until(2_500)
+    auction.look(contract(auction, 1))
+    assert isinstance(auction.state.outcome, Contract) and auction.state.outcome.worker == node(1)
+    assert auction.state.outcome == contract(auction, 1)
+    before = auction.state.outcome, list(auction.effects)
+    auction.bid(bid(3, 1))
+    auction.until(90_000)
+    assert (auction.state.outcome, auction.effects) == before
 
 
 @pytest.mark.parametrize(
@@ -265,125 +265,127 @@ def test_the_first_start_counts_also_of_somebody_who_was_passed_over() -> None:
     ],
     ids=["record", "failures", "stake", "purse"],
 )
-def test_a_liar_is_passed_over_without_waiting_and_looked_at_again(said: Signed[Bid], found: Purse | None) -> None:
-    play = Play()
-    play.purses[1] = found
-    play.bid(said, bid(2, 110))
-    play.until(300)
-    assert play.awarded() == [2]
-    play.purses[1] = purse(1, done=said.message.done)  # the server was behind
-    play.until(1_500)
-    play.refuse(2)
-    assert play.awarded() == [2, 1]
+def test_a_bid_that_the_chain_contradicts_is_skipped_and_rechecked_later(
+    said: Signed[Bid], found: Purse | None
+) -> None:
+    auction = AuctionDriver()
+    auction.purses[1] = found
+    auction.bid(said, bid(2, 110))
+    auction.until(300)
+    assert auction.awarded() == [2]
+    auction.purses[1] = purse(1, done=said.message.done)  # the server was behind
+    auction.until(1_500)
+    auction.refuse(2)
+    assert auction.awarded() == [2, 1]
 
 
-def test_a_better_record_than_was_claimed_is_no_lie() -> None:
-    play = Play()
-    play.purses[1] = purse(1, done=CYX)
-    play.bid(bid(1, 100))
-    play.until(300)
-    assert play.awarded() == [1]
+def test_a_bid_that_understates_its_record_is_valid() -> None:
+    auction = AuctionDriver()
+    auction.purses[1] = purse(1, done=CYX)
+    auction.bid(bid(1, 100))
+    auction.until(300)
+    assert auction.awarded() == [1]
 
 
-def test_a_server_that_does_not_answer_holds_a_sale_for_two_seconds() -> None:
-    play = Play()
-    play.held = True
-    play.bid(bid(1, 100))
-    play.held = False
-    play.bid(bid(2, 110))
-    play.until(1_999)
-    assert not play.awarded()
-    play.until(2_000)
-    assert play.awarded() == [2]
+def test_an_unanswered_escrow_read_delays_the_award_by_two_seconds() -> None:
+    auction = AuctionDriver()
+    auction.held = True
+    auction.bid(bid(1, 100))
+    auction.held = False
+    auction.bid(bid(2, 110))
+    auction.until(1_999)
+    assert not auction.awarded()
+    auction.until(2_000)
+    assert auction.awarded() == [2]
 
 
-def test_an_army_of_silent_bidders_is_tried_ever_more_at_a_time() -> None:
-    play = Play()
-    play.bid(*(bid(number, number) for number in range(1, 201)), bid(999, 500))
-    play.until(60_000)
-    assert 999 in play.awarded()
-    assert play.state.open_awards <= OPEN_AWARDS_MAX
+def test_an_honest_bidder_is_reached_within_a_minute_behind_200_silent_ones() -> None:
+    auction = AuctionDriver()
+    auction.bid(*(bid(number, number) for number in range(1, 201)), bid(999, 500))
+    auction.until(60_000)
+    assert 999 in auction.awarded()
+    assert auction.state.open_awards <= OPEN_AWARDS_MAX
 
 
-def test_strangers_that_the_chain_does_not_know_make_room_and_are_read_a_few_at_a_time() -> None:
-    play = Play()
-    play.held = True
-    play.bid(*(bid(number, 1) for number in range(1, BIDS_HEARD_MAX + 20)))
-    assert len(play.state.bidders.bids) == BIDS_HEARD_MAX and len(play.of(ReadPurse)) == CONCURRENT_PURSE_READS
-    play.held = False
-    play.purses = dict.fromkeys(range(1, BIDS_HEARD_MAX + 20))
-    for one in play.of(ReadPurse):
-        play.tell(play.state.on_purse, one.node, None, play.now_ms)  # type: ignore[union-attr]
-    play.bid(bid(9_999, 300))
-    play.until(1_000)
-    assert play.awarded() == [9_999] and len(play.state.bidders.bids) == BIDS_HEARD_MAX
+def test_unfunded_bidders_are_evicted_and_escrow_reads_are_bounded() -> None:
+    auction = AuctionDriver()
+    auction.held = True
+    auction.bid(*(bid(number, 1) for number in range(1, BIDS_HEARD_MAX + 20)))
+    assert len(auction.state.bidders.bids) == BIDS_HEARD_MAX and len(auction.of(ReadPurse)) == CONCURRENT_PURSE_READS
+    auction.held = False
+    auction.purses = dict.fromkeys(range(1, BIDS_HEARD_MAX + 20))
+    for one in auction.of(ReadPurse):
+        auction.tell(auction.state.on_purse, one.node, None, auction.now_ms)  # type: ignore[union-attr]
+    auction.bid(bid(9_999, 300))
+    auction.until(1_000)
+    assert auction.awarded() == [9_999] and len(auction.state.bidders.bids) == BIDS_HEARD_MAX
 
 
-def test_who_let_us_wait_before_does_not_count() -> None:
-    play = Play(1)
-    play.bid(bid(1, 100), bid(2, 300))
-    play.until(300)
-    assert play.awarded() == [2]
+def test_the_bid_of_an_ignored_node_does_not_win() -> None:
+    auction = AuctionDriver(1)
+    auction.bid(bid(1, 100), bid(2, 300))
+    auction.until(300)
+    assert auction.awarded() == [2]
 
 
-def test_a_cancelled_sale_ends_at_once_unless_somebody_may_start() -> None:
-    play = Play()
-    play.bid(bid(1, 100), bid(2, 110))
-    play.cancel()
-    assert play.state.outcome == Unsold("cancelled")
-    play = Play()
-    play.bid(bid(1, 100), bid(2, 110))
-    play.until(300)
-    play.cancel()
-    play.until(30_000)
-    assert play.awarded() == [1] and play.state.outcome is None
-    play.look(slot=play.state.last_slot + VOID_SLOTS)
-    assert play.state.outcome is None
-    play.look(slot=play.state.last_slot + VOID_SLOTS + 1)
-    assert isinstance(play.state.outcome, Unsold)
+def test_a_cancelled_sale_ends_immediately_unless_an_award_is_still_valid() -> None:
+    auction = AuctionDriver()
+    auction.bid(bid(1, 100), bid(2, 110))
+    auction.cancel()
+    assert auction.state.outcome == Unsold("cancelled")
+    auction = AuctionDriver()
+    auction.bid(bid(1, 100), bid(2, 110))
+    auction.until(300)
+    auction.cancel()
+    auction.until(30_000)
+    assert auction.awarded() == [1] and auction.state.outcome is None
+    auction.look(slot=auction.state.last_slot + VOID_SLOTS)
+    assert auction.state.outcome is None
+    auction.look(slot=auction.state.last_slot + VOID_SLOTS + 1)
+    assert isinstance(auction.state.outcome, Unsold)
 
 
 def test_nothing_is_unsold_while_an_award_could_still_lead_to_a_start() -> None:
-    play = Play()
-    play.bid(bid(1, 100))
-    play.until(120_000)
-    assert play.state.outcome is None
-    play.look(contract(play, 1), slot=2_000)
-    assert isinstance(play.state.outcome, Contract)
+    auction = AuctionDriver()
+    auction.bid(bid(1, 100))
+    auction.until(120_000)
+    assert auction.state.outcome is None
+    auction.look(contract(auction, 1), slot=2_000)
+    assert isinstance(auction.state.outcome, Contract)
 
 
 def test_a_start_that_the_chain_shows_late_does_not_end_the_sale() -> None:
-    play = Play()
-    play.bid(bid(1, 100), bid(2, 110))
-    play.until(300)
+    auction = AuctionDriver()
+    auction.bid(bid(1, 100), bid(2, 110))
+    auction.until(300)
     for _ in range(9):
-        play.look(newest=1)
-    assert play.state.outcome is None
+        auction.look(newest=1)
+    assert auction.state.outcome is None
 
 
 def test_a_cancellation_that_has_landed_unconfirmed_ends_the_sale() -> None:
-    play = declined_by_all_winners()
+    auction = declined_by_all_winners()
     for _ in range(3):
-        assert play.state.outcome is None
-        play.look(newest=1)
-    assert isinstance(play.state.outcome, Unsold)
+        assert auction.state.outcome is None
+        auction.look(newest=1)
+    assert isinstance(auction.state.outcome, Unsold)
 
 
-def test_after_a_worker_that_delivered_nothing_paid_records_go_first_and_it_goes_last() -> None:
-    play = Play(sellers=Sellers(last=frozenset({node(1)}), proven_first=True))
-    play.purses[4] = purse(4, done=1)
-    play.bid(bid(1, 10), bid(2, 20), bid(3, 30, done=1), bid(4, 200, done=1))  # the record of the third is a lie
-    play.until(310)
+def test_proven_workers_are_awarded_first_and_a_demoted_worker_last() -> None:
+    auction = AuctionDriver(sellers=Sellers(last=frozenset({node(1)}), proven_first=True))
+    auction.purses[4] = purse(4, done=1)
+    auction.bid(bid(1, 10), bid(2, 20), bid(3, 30, done=1), bid(4, 200, done=1))  # the record of the third is a lie
+    auction.until(310)
     for number in 4, 2, 1:
-        assert play.awarded()[-1] == number
-        play.refuse(number)
+        assert auction.awarded()[-1] == number
+        auction.refuse(number)
 
 
 def test_bids_above_the_limit_or_for_another_job_are_not_kept() -> None:
-    play = Play()
+    auction = AuctionDriver()
     other = replace(bid(1, 100), message=Bid(job=bytes(32), price=1, starts_in_ms=0, work_ms=1, done=0, failed=0))
-    play.bid(bid(2, 1_001), other)
-    assert not play.state.bidders.bids
+    auction.bid(bid(2, 1_001), other)
+    assert not auction.state.bidders.bids
 
 
 @pytest.mark.parametrize(
@@ -398,81 +400,81 @@ def test_bids_above_the_limit_or_for_another_job_are_not_kept() -> None:
     ],
 )
 def test_a_job_that_nodes_decline_waits_only_for_reasons_that_can_change(reasons, ends_ms):
-    play = Play(asked=(1, 2, 3, 4))
+    auction = AuctionDriver(asked=(1, 2, 3, 4))
     for number, reason in reasons.items():
-        play.refuse(number, reason, "this node charges at least 3 CYX" if reason is Reason.PRICE else "")
-    play.until(ends_ms - 1)
-    assert play.state.outcome is None
-    play.until(ends_ms)
+        auction.refuse(number, reason, "this node charges at least 3 CYX" if reason is Reason.PRICE else "")
+    auction.until(ends_ms - 1)
+    assert auction.state.outcome is None
+    auction.until(ends_ms)
     assert (
-        play.state.outcome.why.startswith("no node bid (")
-        and " this node charges at least 3 CYX" in play.state.outcome.why
+        auction.state.outcome.why.startswith("no node bid (")
+        and " this node charges at least 3 CYX" in auction.state.outcome.why
     )
-    assert not play.of(VoidAwards)
+    assert not auction.of(VoidAwards)
 
 
 def declined_by_all_winners():
-    play = Play(asked=(1, 2))
-    play.bid(bid(1, 10), bid(2, 20))
+    auction = AuctionDriver(asked=(1, 2))
+    auction.bid(bid(1, 10), bid(2, 20))
     for number in (1, 2):
-        play.refuse(number, Reason.ORDER, "label 10 does not exist")
-    play.until(5_000)
-    assert play.awarded() == [1, 2] and play.of(VoidAwards) == [VoidAwards()] and play.state.outcome is None
-    return play
+        auction.refuse(number, Reason.ORDER, "label 10 does not exist")
+    auction.until(5_000)
+    assert auction.awarded() == [1, 2] and auction.of(VoidAwards) == [VoidAwards()] and auction.state.outcome is None
+    return auction
 
 
 def test_a_job_that_every_winner_declines_ends_when_its_awards_are_cancelled_on_the_chain():
-    play = declined_by_all_winners()
-    play.bid(bid(3, 5))
-    play.until(6_000)
-    assert play.awarded() == [1, 2], "its number is about to be used up"
-    play.tell(play.state.voided)
-    assert "label 10 does not exist (2 nodes rejecting the job)" in play.state.outcome.why
+    auction = declined_by_all_winners()
+    auction.bid(bid(3, 5))
+    auction.until(6_000)
+    assert auction.awarded() == [1, 2], "its number is about to be used up"
+    auction.tell(auction.state.voided)
+    assert "label 10 does not exist (2 nodes rejecting the job)" in auction.state.outcome.why
 
 
 def test_awards_whose_cancellation_is_not_confirmed_are_waited_for():
-    play = declined_by_all_winners()
-    play.look(slot=play.state.last_slot + VOID_SLOTS)
-    assert play.state.outcome is None
-    play.look(slot=play.state.last_slot + VOID_SLOTS + 1)
-    assert isinstance(play.state.outcome, Unsold)
+    auction = declined_by_all_winners()
+    auction.look(slot=auction.state.last_slot + VOID_SLOTS)
+    assert auction.state.outcome is None
+    auction.look(slot=auction.state.last_slot + VOID_SLOTS + 1)
+    assert isinstance(auction.state.outcome, Unsold)
 
 
-def bid_for_queue(play: Play, number: int, price: int, starts_in_ms: int) -> None:
+def bid_for_queue(auction: AuctionDriver, number: int, price: int, starts_in_ms: int) -> None:
     message = structs.replace(bid(number, price).message, starts_in_ms=starts_in_ms)
     queue_bid = QueueBid(job=JOB, response=b"", position=int(starts_in_ms > 0))
-    play.tell(play.state.on_queue_bid, Signed(node(number), message, b""), queue_bid, play.now_ms)
+    auction.tell(auction.state.on_queue_bid, Signed(node(number), message, b""), queue_bid, auction.now_ms)
 
 
 @pytest.mark.parametrize(("value_of_time", "winner"), [(0, 2), (1, 1)])
 def test_a_late_bid_of_a_free_node_beats_a_cheaper_queue_unless_time_is_priced(value_of_time, winner) -> None:
-    play = Play(asked=(1, 2))
-    play.state.bidders.announce = announce(worth_micro_per_s=value_of_time)
-    bid_for_queue(play, 1, 100, 3_600_000)
-    play.until(3_000)
-    bid_for_queue(play, 2, 200, 0)
-    assert play.awarded() == [winner]
+    auction = AuctionDriver(asked=(1, 2))
+    auction.state.bidders.announce = announce(worth_micro_per_s=value_of_time)
+    bid_for_queue(auction, 1, 100, 3_600_000)
+    auction.until(3_000)
+    bid_for_queue(auction, 2, 200, 0)
+    assert auction.awarded() == [winner]
 
 
 def test_an_upload_to_a_queue_lasts_until_it_stalls() -> None:
-    play = Play(asked=(1,))
-    play.state.bidders.announce = announce(data_mb=100)
-    bid_for_queue(play, 1, 100, 86_400_000)
-    play.tell(play.state.on_order_fetched, node(1), 0)
+    auction = AuctionDriver(asked=(1,))
+    auction.state.bidders.announce = announce(data_mb=100)
+    bid_for_queue(auction, 1, 100, 86_400_000)
+    auction.tell(auction.state.on_order_fetched, node(1), 0)
     for minute in range(1, 301):
-        play.until(60_000 * minute)
-        play.tell(play.state.record_upload, node(1), play.now_ms)
-    assert play.state.open_awards == 1
-    assert play.state.last_slot > 1_000 + play.now_ms // 400
-    play.until(play.now_ms + 100_000)
-    assert play.state.timed_out_winners == (node(1),)
+        auction.until(60_000 * minute)
+        auction.tell(auction.state.record_upload, node(1), auction.now_ms)
+    assert auction.state.open_awards == 1
+    assert auction.state.last_slot > 1_000 + auction.now_ms // 400
+    auction.until(auction.now_ms + 100_000)
+    assert auction.state.timed_out_winners == (node(1),)
 
 
 def test_an_auction_that_64_later_jobs_have_overtaken_ends_without_a_transaction() -> None:
-    play = Play(asked=(1,))
-    bid_for_queue(play, 1, 100, 0)
-    play.look(newest=64)
-    assert play.state.outcome is None
+    auction = AuctionDriver(asked=(1,))
+    bid_for_queue(auction, 1, 100, 0)
+    auction.look(newest=64)
+    assert auction.state.outcome is None
     for _ in range(3):
-        play.look(newest=65)
-    assert play.state.outcome.is_overtaken
+        auction.look(newest=65)
+    assert auction.state.outcome.is_overtaken

@@ -1,4 +1,4 @@
-"""Who tries to rob, starve or block others in a sale, and what it gains: nothing, or a few seconds of theirs."""
+"""Dishonest buyers and bidders in an auction gain nothing, and at most delay the others briefly."""
 
 from __future__ import annotations
 
@@ -33,58 +33,60 @@ from support.market.sale_world import ORDER, POOL, ModelData, World, announce, s
 
 
 def for_sale() -> Any:
-    """An order that is handed out, without a sale that decides anything."""
+    """Return a stub sale that serves its order but runs no auction."""
     return SimpleNamespace(order=ORDER, admitted=set(), admit=lambda node: None)
 
 
-async def shout(party: Party, key: KeyPair, message: msgspec.Struct) -> bytes:
-    """Gossip in the name of any key that one has."""
+async def publish_as(party: Party, key: KeyPair, message: msgspec.Struct) -> bytes:
+    """Publish a message signed with any key, and return its bytes."""
     raw = seal(key, CONFIG.genesis, message)
     await party.wire.transport.publish(trade_topic(POOL), pack([raw]))
     return raw
 
 
-async def hear(made: World, seconds: float, *kinds: type) -> list[Signed[msgspec.Struct]]:
-    """What is said on the floor from now on."""
-    heard: list[Signed[msgspec.Struct]] = []
-    party = await made.party()
+async def hear(market: World, seconds: float, *kinds: type) -> list[Signed[msgspec.Struct]]:
+    """Return a list that collects the messages on the market topic for `seconds`."""
+    messages: list[Signed[msgspec.Struct]] = []
+    party = await market.party()
 
     async def listen(task_status: trio.TaskStatus[None]) -> None:
-        async with party.wire.subscribe(trade_topic(POOL), (Announce, Award, Bid, NoBid), heard.append):
+        async with party.wire.subscribe(trade_topic(POOL), (Announce, Award, Bid, NoBid), messages.append):
             task_status.started()
             await trio.sleep(seconds)
 
-    await made.nursery.start(listen)
-    return heard
+    await market.nursery.start(listen)
+    return messages
 
 
 def award(buyer: Party, raw: bytes, bids: Sequence[Signed[Bid]], winner: int = 0, **changes: object) -> Award:
-    """What a buyer signs for one of these bids, well or badly."""
-    said = open_as(raw, CONFIG.genesis, Announce).message
-    worker, terms = bids[winner].sender, terms_of(said, bids[winner].message, 1_000)
+    """Build the buyer's award for one of the bids. `changes` can make it invalid."""
+    announcement = open_as(raw, CONFIG.genesis, Announce).message
+    worker, terms = bids[winner].sender, terms_of(announcement, bids[winner].message, 1_000)
     fields: dict[str, object] = {
-        "job": job_id(buyer.me, said.number), "announce": raw, "worker": worker, "turn": winner,
+        "job": job_id(buyer.me, announcement.number), "announce": raw, "worker": worker, "turn": winner,
         "last_slot": terms.last_slot, "bids": tuple(bid.raw for bid in bids),
         "signature": buyer.wire.key.sign(award_message(CONFIG.genesis, bytes(32), buyer.me, worker, terms)),
     }  # fmt: skip
     return Award(**(fields | changes))  # type: ignore[arg-type]
 
 
-def bids_in(heard: list[Signed[msgspec.Struct]]) -> list[Signed[Bid]]:
-    return [Signed(one.sender, one.message, one.raw) for one in heard if isinstance(one.message, Bid)]
+def bids_in(messages: list[Signed[msgspec.Struct]]) -> list[Signed[Bid]]:
+    return [Signed(one.sender, one.message, one.raw) for one in messages if isinstance(one.message, Bid)]
 
 
 # buyers -------------------------------------------------------------------------------------------------------------
 
 
-async def test_an_announce_without_money_is_answered_by_nobody(autojump_clock: object) -> None:
-    async with world() as made:
-        seller, poor = await made.seller(), await made.party()
-        heard = await hear(made, 5)
+async def test_an_announcement_of_an_unfunded_buyer_gets_no_response(autojump_clock: object) -> None:
+    async with world() as market:
+        seller, poor = await market.seller(), await market.party()
+        messages = await hear(market, 5)
         for repetition in range(3):
-            await shout(poor, poor.wire.key, announce(repetition=repetition, addresses=("x",), sent_at_ms=now_ms(poor)))
+            await publish_as(
+                poor, poor.wire.key, announce(repetition=repetition, addresses=("x",), sent_at_ms=now_ms(poor))
+            )
             await trio.sleep(1)
-        assert [type(one.message) for one in heard] == [Announce] * 3
+        assert [type(one.message) for one in messages] == [Announce] * 3
         assert not seller.bidder.busy and not seller.compute.opened
 
 
@@ -93,12 +95,12 @@ def now_ms(party: Party) -> int:
 
 
 @pytest.mark.parametrize("lie", ["work", "state", "units", "order", "machines disagree"])
-async def test_an_order_that_is_not_what_was_announced_costs_its_buyer_ten_minutes(
+async def test_a_buyer_whose_order_differs_from_its_announcement_is_ignored_for_ten_minutes(
     lie: str, autojump_clock: object
 ) -> None:
-    async with world() as made:
-        seller, buying, other = await made.seller(), await made.buyer(), await made.buyer()
-        compute, said, order = seller.compute, announce(), None
+    async with world() as market:
+        seller, sales, other = await market.seller(), await market.buyer(), await market.buyer()
+        compute, announcement, order = seller.compute, announce(), None
         honest = compute.attempt
         if lie == "work":
             compute.attempt = replace(honest, work_mflop=200_000)
@@ -107,102 +109,102 @@ async def test_an_order_that_is_not_what_was_announced_costs_its_buyer_ten_minut
         elif lie == "machines disagree":
             compute.attempt = replace(honest, objection="rounding decides its first step")
         elif lie == "units":
-            said = announce(units=10)
+            announcement = announce(units=10)
         else:
             order = encode_order(msgspec.structs.replace(codec.decode(ORDER, TrainOrder, max_bytes=9_999), seed=2))
-        one, news = sale(buying, said, *([order] if order else []))
+        one, events = sale(sales, announcement, *([order] if order else []))
         outcome = await one.run()
-        assert isinstance(outcome, Unsold) and not seller.engaged and not made.chain.program.contracts
-        assert [one.hint[:12] for _, one in news if isinstance(one, Declined)] == ["it declined:"]
-        ignored_s = seller.bidder.ignored["train"].remaining_s(buying.party.me, seller.bidder.now_ms())
+        assert isinstance(outcome, Unsold) and not seller.engaged and not market.chain.program.contracts
+        assert [one.hint[:12] for _, one in events if isinstance(one, Declined)] == ["it declined:"]
+        ignored_s = seller.bidder.ignored["train"].remaining_s(sales.party.me, seller.bidder.now_ms())
         assert IGNORED_S - 300 < ignored_s <= IGNORED_S
         compute.attempt, seller.awards.data = honest, ModelData()
-        refused = await sale(buying, announce(2))[0].run()
+        refused = await sale(sales, announce(2))[0].run()
         assert isinstance(refused, Unsold) and "(1 node ignoring this buyer for a while)" in refused.why
         assert isinstance(await sale(other, announce())[0].run(), Sold)
 
 
 @pytest.mark.parametrize("lie", ["no data", "less data", "drips"])
-async def test_data_that_does_not_come_as_announced_is_forgiven_once(lie: str, autojump_clock: object) -> None:
-    async with world() as made:
-        seller, buying = await made.seller(), await made.buyer()
+async def test_a_buyer_is_ignored_after_its_second_failed_data_transfer(lie: str, autojump_clock: object) -> None:
+    async with world() as market:
+        seller, sales = await market.seller(), await market.buyer()
         seller.data.drips = lie == "drips"
         if lie == "less data":
             seller.data.blobs = dict.fromkeys(seller.data.blobs, bytes(1_200_000))
-        for number, ignored in (1, set()), (2, {buying.party.me}):
-            assert isinstance(await sale(buying, announce(number, data_mb=int(lie != "no data")))[0].run(), Unsold)
+        for number, ignored in (1, set()), (2, {sales.party.me}):
+            assert isinstance(await sale(sales, announce(number, data_mb=int(lie != "no data")))[0].run(), Unsold)
             assert seller.bidder.ignored["train"].nodes(seller.bidder.now_ms()) == ignored
         assert not seller.compute.opened
 
 
-async def test_a_buyer_that_awards_twice_gets_one_worker_and_the_other_remembers(autojump_clock: object) -> None:
-    async with world() as made:
-        sellers, buying = [await made.seller(), await made.seller()], await made.buyer()
-        buyer, heard = buying.party, await hear(made, 20)
-        buying.sales[job_id(buyer.me, 1)] = for_sale()
-        said = announce(addresses=buyer.wire.transport.addresses(), sent_at_ms=now_ms(buyer))
-        raw = await shout(buyer, buyer.wire.key, said)
+async def test_a_double_award_starts_one_contract_and_the_loser_records_a_failure(autojump_clock: object) -> None:
+    async with world() as market:
+        sellers, sales = [await market.seller(), await market.seller()], await market.buyer()
+        buyer, messages = sales.party, await hear(market, 20)
+        sales.sales[job_id(buyer.me, 1)] = for_sale()
+        announcement = announce(addresses=buyer.wire.transport.addresses(), sent_at_ms=now_ms(buyer))
+        raw = await publish_as(buyer, buyer.wire.key, announcement)
         await trio.sleep(1)
         for winner in range(2):
-            await shout(buyer, buyer.wire.key, award(buyer, raw, bids_in(heard), winner))
+            await publish_as(buyer, buyer.wire.key, award(buyer, raw, bids_in(messages), winner))
         await trio.sleep(10)
-        assert len(made.chain.program.contracts) == 1
-        assert [one.message.reason for one in heard if isinstance(one.message, NoBid)] == [Reason.CHAIN]
+        assert len(market.chain.program.contracts) == 1
+        assert [one.message.reason for one in messages if isinstance(one.message, NoBid)] == [Reason.CHAIN]
         loser = next(seller for seller in sellers if not seller.engaged)
         assert not loser.bidder.busy and not loser.bidder.ignored["train"].nodes(0)
         loser.bidder.ignored["train"].record_failure(buyer.me, 0)  # the second time
         assert loser.bidder.ignored["train"].nodes(0) == {buyer.me}
 
 
-async def test_who_is_awarded_under_other_conditions_than_it_bid_for_declines_before_it_works(
+async def test_a_winner_does_not_start_if_conditions_changed_since_its_bid(
     autojump_clock: object,
 ) -> None:
-    async with world() as made:
-        seller, buying = await made.seller(), await made.buyer(balance=12 * CYX)
-        buyer, offer = buying.party, seller.bidder.offer
+    async with world() as market:
+        seller, sales = await market.seller(), await market.buyer(balance=12 * CYX)
+        buyer, offer = sales.party, seller.bidder.offer
         for number, reason in enumerate((Reason.PRICE, Reason.PURSE, None), start=1):
-            heard, job = await hear(made, 20), job_id(buyer.me, number)
-            buying.sales[job] = for_sale()
+            messages, job = await hear(market, 20), job_id(buyer.me, number)
+            sales.sales[job] = for_sale()
             seller.bidder.offer, seller.bidder.ignored["train"] = offer, IgnoreList()
-            said = announce(number, addresses=buyer.wire.transport.addresses(), sent_at_ms=now_ms(buyer))
-            raw = await shout(buyer, buyer.wire.key, said)
+            announcement = announce(number, addresses=buyer.wire.transport.addresses(), sent_at_ms=now_ms(buyer))
+            raw = await publish_as(buyer, buyer.wire.key, announcement)
             await trio.sleep(2)
-            bids = bids_in(heard)
+            bids = bids_in(messages)
             if reason is Reason.PRICE:
                 seller.bidder.offer = lambda *asked: replace(offer(*asked), rate_micro_per_s=10_001)
             elif reason is Reason.PURSE:
-                made.chain.program.purses[buyer.me].balance = 0
+                market.chain.program.purses[buyer.me].balance = 0
             else:  # a pool whose claims it cannot judge
-                made.chain.program.purses[buyer.me].balance = 12 * CYX
-                others = [place for place in made.chain.program.rolls[POOL] if place.key != seller.me]
-                made.chain.program.rolls[bytes(32)] = others
-                raw = buyer.wire.seal(msgspec.structs.replace(said, pool=bytes(32)))
-            await shout(buyer, buyer.wire.key, award(buyer, raw, bids))
+                market.chain.program.purses[buyer.me].balance = 12 * CYX
+                others = [place for place in market.chain.program.rolls[POOL] if place.key != seller.me]
+                market.chain.program.rolls[bytes(32)] = others
+                raw = buyer.wire.seal(msgspec.structs.replace(announcement, pool=bytes(32)))
+            await publish_as(buyer, buyer.wire.key, award(buyer, raw, bids))
             await trio.sleep(5)
-            assert [one.message.reason for one in heard if isinstance(one.message, NoBid)] == (
+            assert [one.message.reason for one in messages if isinstance(one.message, NoBid)] == (
                 [reason] if reason else []
             )
-            made.chain.program.purses[buyer.me].balance = 12 * CYX
-        assert not made.chain.program.contracts and not seller.engaged and not seller.compute.opened
+            market.chain.program.purses[buyer.me].balance = 12 * CYX
+        assert not market.chain.program.contracts and not seller.engaged and not seller.compute.opened
 
 
 async def test_an_award_cannot_be_used_twice(autojump_clock: object) -> None:
-    async with world() as made:
-        seller = await made.seller(stake=500 * CYX)
-        sold = await sale(await made.buyer(), announce())[0].run()
+    async with world() as market:
+        seller = await market.seller(stake=500 * CYX)
+        sold = await sale(await market.buyer(), announce())[0].run()
         assert isinstance(sold, Sold)
         used = audit(sold.award, CONFIG.genesis, bytes(32))
         with pytest.raises(ChainRejected, match="number"):
             await seller.party.ledger.submit(Start(used.requester, used.terms, used.award.signature))
 
 
-async def test_another_award_for_the_job_at_hand_changes_nothing(autojump_clock: object) -> None:
+async def test_a_repeated_award_for_the_running_job_is_ignored(autojump_clock: object) -> None:
     async def work(_contract: Contract) -> None:
         await trio.sleep_forever()
 
-    async with world() as made:
-        seller = await made.seller(engage=work)
-        sold = await sale(await made.buyer(), announce())[0].run()
+    async with world() as market:
+        seller = await market.seller(engage=work)
+        sold = await sale(await market.buyer(), announce())[0].run()
         assert isinstance(sold, Sold)
         await trio.sleep(1)
         seller.awards._handled_awards.clear()  # as a thousand other awards do
@@ -214,82 +216,82 @@ async def test_another_award_for_the_job_at_hand_changes_nothing(autojump_clock:
 # bidders ------------------------------------------------------------------------------------------------------------
 
 
-async def army(made: World, *, stake: int) -> None:
-    """200 keys that bid next to nothing for every job, and never work."""
-    party, keys = await made.party(), [KeyPair(bytes([7, number]) + bytes(30)) for number in range(200)]
+async def add_silent_bidders(market: World, *, stake: int) -> None:
+    """Add 200 keys that bid almost nothing for every job and never work."""
+    party, keys = await market.party(), [KeyPair(bytes([7, number]) + bytes(30)) for number in range(200)]
     for key in keys if stake else ():
-        made.chain.fund(key.node_id, stake=stake)
-    seen = set[JobId]()
+        market.chain.fund(key.node_id, stake=stake)
+    seen_jobs = set[JobId]()
 
     def hear(signed: Signed[msgspec.Struct]) -> None:
         if isinstance(signed.message, Announce):
             job = job_id(signed.sender, signed.message.number)
-            if job not in seen:
-                seen.add(job)
-                made.nursery.start_soon(bid, job)
+            if job not in seen_jobs:
+                seen_jobs.add(job)
+                market.nursery.start_soon(bid, job)
 
     async def bid(job: JobId) -> None:
         for number, key in enumerate(keys):
-            said = Bid(job=job, price=1 + number, starts_in_ms=0, work_ms=1_000, done=0, failed=0)
-            await shout(party, key, said)
+            cheap_bid = Bid(job=job, price=1 + number, starts_in_ms=0, work_ms=1_000, done=0, failed=0)
+            await publish_as(party, key, cheap_bid)
 
     async def listen(task_status: trio.TaskStatus[None]) -> None:
         async with party.wire.subscribe(trade_topic(POOL), (Announce, Award, Bid, NoBid), hear):
             task_status.started()
             await trio.sleep_forever()
 
-    await made.nursery.start(listen)
+    await market.nursery.start(listen)
 
 
 async def test_two_hundred_bidders_without_a_stake_delay_nobody(autojump_clock: object) -> None:
-    async with world() as made:
-        honest, buying = await made.seller(), await made.buyer()
-        await army(made, stake=0)
-        began = trio.current_time()
-        sold = await sale(buying, announce())[0].run()
+    async with world() as market:
+        honest, sales = await market.seller(), await market.buyer()
+        await add_silent_bidders(market, stake=0)
+        start_s = trio.current_time()
+        sold = await sale(sales, announce())[0].run()
         assert isinstance(sold, Sold) and sold.contract.worker == honest.me
-        assert trio.current_time() - began < 3
+        assert trio.current_time() - start_s < 3
 
 
-async def test_a_month_for_next_to_nothing_wins_no_job(autojump_clock: object) -> None:
-    """The buyer says that a second is worth nothing to it, and the bidder has a stake and would hold the job."""
-    async with world() as made:
-        honest, buying, thief = await made.seller(), await made.buyer(), await made.party()
-        made.chain.fund(thief.me, stake=100 * CYX)
-        one, _ = sale(buying, announce(worth_micro_per_s=0))
+async def test_a_very_cheap_bid_that_takes_a_month_does_not_win(autojump_clock: object) -> None:
+    """This holds even if the buyer's value of time is zero and the bidder has a stake."""
+    async with world() as market:
+        honest, sales, thief = await market.seller(), await market.buyer(), await market.party()
+        market.chain.fund(thief.me, stake=100 * CYX)
+        one, _ = sale(sales, announce(worth_micro_per_s=0))
 
         async def bid() -> None:
             await trio.sleep(0.1)
             long = Bid(job=one.job, price=1, starts_in_ms=0, work_ms=30 * 86_400_000, done=0, failed=0)
-            await shout(thief, thief.wire.key, long)
+            await publish_as(thief, thief.wire.key, long)
 
-        made.nursery.start_soon(bid)
+        market.nursery.start_soon(bid)
         sold = await one.run()
         assert isinstance(sold, Sold) and sold.contract.worker == honest.me
         assert len(audit(sold.award, CONFIG.genesis, bytes(32)).ranking) == 1
 
 
 @pytest.mark.slow
-async def test_two_hundred_silent_bidders_with_stakes_cost_a_minute_twice_and_then_nothing(
+async def test_two_hundred_silent_staked_bidders_delay_only_the_first_two_sales(
     autojump_clock: object,
 ) -> None:
-    async with world() as made:
-        honest, buying = await made.seller(), await made.buyer()
-        await army(made, stake=10 * CYX)
-        took = []
+    async with world() as market:
+        honest, sales = await market.seller(), await market.buyer()
+        await add_silent_bidders(market, stake=10 * CYX)
+        durations_s = []
         for number in (1, 2, 3):
-            began = trio.current_time()
-            sold = await sale(buying, announce(number))[0].run()
+            start_s = trio.current_time()
+            sold = await sale(sales, announce(number))[0].run()
             assert isinstance(sold, Sold) and sold.contract.worker == honest.me
-            took.append(trio.current_time() - began)
-        assert max(took) < 62 and took[2] < 3
+            durations_s.append(trio.current_time() - start_s)
+        assert max(durations_s) < 62 and durations_s[2] < 3
 
 
-async def test_nobody_bids_in_the_name_of_another(autojump_clock: object) -> None:
-    async with world() as made:
-        victim, honest, buying = await made.seller(rate=20_000), await made.seller(), await made.buyer()
-        thief = await made.party()
-        one, _ = sale(buying, announce())
+async def test_a_bid_with_a_forged_sender_is_rejected(autojump_clock: object) -> None:
+    async with world() as market:
+        victim, honest, sales = await market.seller(rate=20_000), await market.seller(), await market.buyer()
+        thief = await market.party()
+        one, _ = sale(sales, announce())
         low = Bid(job=one.job, price=1, starts_in_ms=0, work_ms=1, done=0, failed=0)
         forged = seal(thief.wire.key, CONFIG.genesis, low).replace(thief.me, victim.me)
 
@@ -297,20 +299,20 @@ async def test_nobody_bids_in_the_name_of_another(autojump_clock: object) -> Non
             await trio.sleep(0.1)
             await thief.wire.transport.publish(trade_topic(POOL), pack([forged]))
 
-        made.nursery.start_soon(forge)
+        market.nursery.start_soon(forge)
         sold = await one.run()
         assert isinstance(sold, Sold) and sold.contract.worker == honest.me
         assert [bid.message.price for bid in audit(sold.award, CONFIG.genesis, bytes(32)).ranking] == [CYX, 2 * CYX]
         with pytest.raises(RemoteError, match="signature"):
-            replaced = award(buying.party, one._signed_announce, [Signed(victim.me, low, forged)])
-            audit(buying.party.wire.seal(replaced), CONFIG.genesis, bytes(32))
+            replaced = award(sales.party, one._signed_announce, [Signed(victim.me, low, forged)])
+            audit(sales.party.wire.seal(replaced), CONFIG.genesis, bytes(32))
 
 
 # floods -------------------------------------------------------------------------------------------------------------
 
 
-class Counting(ModelLedger):
-    """How many purses are read at the same time."""
+class CountingLedger(ModelLedger):
+    """Records the peak number of concurrent escrow reads."""
 
     reading = most = 0
 
@@ -323,93 +325,93 @@ class Counting(ModelLedger):
 
 
 @pytest.mark.slow
-async def test_a_flood_of_announces_holds_a_few_looks_and_names_and_honest_buyers_get_through(
+async def test_an_announcement_flood_uses_bounded_resources_and_blocks_no_honest_buyer(
     autojump_clock: object,
 ) -> None:
-    async with world(see=lambda ledger: Counting(ledger.chain, ledger.signer)) as made:
-        seller, buying = await made.seller(), await made.buyer()
+    async with world(see=lambda ledger: CountingLedger(ledger.chain, ledger.signer)) as market:
+        seller, sales = await market.seller(), await market.buyer()
 
-        async def flood(stranger: Party, part: int) -> None:
+        async def flood(outsider: Party, part: int) -> None:
             for number in range(256):
                 key = KeyPair(bytes([part, number]) + bytes(30))
-                await shout(stranger, key, announce(addresses=("x",), sent_at_ms=now_ms(stranger)))
+                await publish_as(outsider, key, announce(addresses=("x",), sent_at_ms=now_ms(outsider)))
                 await trio.sleep(0.01)
 
         for part in range(5):
-            made.nursery.start_soon(flood, await made.party(), part)
+            market.nursery.start_soon(flood, await market.party(), part)
         await trio.sleep(0.5)
-        sold = await sale(buying, announce())[0].run()
+        sold = await sale(sales, announce())[0].run()
         assert isinstance(sold, Sold) and sold.contract.worker == seller.me
         await trio.sleep(3)
         ledger = seller.party.ledger
-        assert isinstance(ledger, Counting) and ledger.most <= CONCURRENT_PURSE_READS
+        assert isinstance(ledger, CountingLedger) and ledger.most <= CONCURRENT_PURSE_READS
         assert len(seller.bidder.announces) == JOBS_HEARD_MAX
 
 
-async def test_a_buyer_cannot_have_a_large_pool_answer_at_once(autojump_clock: object) -> None:
-    async with world() as made:
-        sellers, buyer = [await made.seller() for _ in range(4)], (await made.buyer()).party
-        made.chain.program.rolls[POOL] += [Registration(NodeId(bytes(32)), 0, 0, 0)] * 100_000
-        heard = await hear(made, 100)
+async def test_a_buyer_cannot_make_a_large_pool_respond_simultaneously(autojump_clock: object) -> None:
+    async with world() as market:
+        sellers, buyer = [await market.seller() for _ in range(4)], (await market.buyer()).party
+        market.chain.program.rolls[POOL] += [Registration(NodeId(bytes(32)), 0, 0, 0)] * 100_000
+        messages = await hear(market, 100)
         for seconds in range(10):
-            said = announce(repetition=200 + seconds, addresses=("x",), sent_at_ms=now_ms(buyer))
-            await shout(buyer, buyer.wire.key, said)
+            announcement = announce(repetition=200 + seconds, addresses=("x",), sent_at_ms=now_ms(buyer))
+            await publish_as(buyer, buyer.wire.key, announcement)
             await trio.sleep(1)
             if seconds == 3:
-                assert not bids_in(heard)  # 1,024 of 100,000 are asked by now
-        assert len(bids_in(heard)) == len(sellers)
+                assert not bids_in(messages)  # 1,024 of 100,000 are asked by now
+        assert len(bids_in(messages)) == len(sellers)
 
 
-async def test_awards_of_strangers_move_nobody(autojump_clock: object) -> None:
-    async with world() as made:
-        seller, buying, stranger = await made.seller(), await made.buyer(), await made.buyer()
-        heard = await hear(made, 100)
-        await sale(buying, announce())[0].run()
+async def test_an_award_with_a_copied_or_malformed_bid_is_ignored(autojump_clock: object) -> None:
+    async with world() as market:
+        seller, sales, outsider = await market.seller(), await market.buyer(), await market.buyer()
+        messages = await hear(market, 100)
+        await sale(sales, announce())[0].run()
         engaged, opened = len(seller.engaged), seller.compute.opened
-        said = announce(7, addresses=("x",), sent_at_ms=now_ms(stranger.party))
-        raw = stranger.party.wire.seal(said)
-        copied = award(stranger.party, raw, bids_in(heard))  # its bid was for another's job
-        await shout(stranger.party, stranger.party.wire.key, copied)
-        await shout(stranger.party, stranger.party.wire.key, msgspec.structs.replace(copied, bids=(b"?",)))
+        announcement = announce(7, addresses=("x",), sent_at_ms=now_ms(outsider.party))
+        raw = outsider.party.wire.seal(announcement)
+        copied = award(outsider.party, raw, bids_in(messages))  # its bid was for another's job
+        await publish_as(outsider.party, outsider.party.wire.key, copied)
+        await publish_as(outsider.party, outsider.party.wire.key, msgspec.structs.replace(copied, bids=(b"?",)))
         await trio.sleep(5)
         assert (len(seller.engaged), seller.compute.opened) == (engaged, opened) == (1, 1)
 
 
-async def test_a_job_that_nobody_wants_is_explained_by_few(autojump_clock: object) -> None:
-    async with world() as made:
+async def test_only_a_sample_of_nodes_sends_decline_reasons(autojump_clock: object) -> None:
+    async with world() as market:
         for judge in range(1_000, 1_253):
-            made.chain.fund(NodeId(judge.to_bytes(32, "little")), stake=100 * CYX, pools=(POOL,))
-        sellers = [await made.seller() for _ in range(12)]
-        heard = await hear(made, 60)
-        one, _ = sale(await made.buyer(), announce(price_limit=1))
+            market.chain.fund(NodeId(judge.to_bytes(32, "little")), stake=100 * CYX, pools=(POOL,))
+        sellers = [await market.seller() for _ in range(12)]
+        messages = await hear(market, 60)
+        one, _ = sale(await market.buyer(), announce(price_limit=1))
         assert isinstance(await one.run(), Unsold)
-        said = [signed.sender for signed in heard if isinstance(signed.message, NoBid)]
+        decliners = [signed.sender for signed in messages if isinstance(signed.message, NoBid)]
         early = [seller.me for seller in sellers if asked(one.job, seller.me, REASONS_REPETITION, 268)]
-        assert sorted(said) == sorted(early) and 0 < len(early) < len(sellers) / 2
+        assert sorted(decliners) == sorted(early) and 0 < len(early) < len(sellers) / 2
 
 
 async def test_another_bid_does_not_open_a_second_session_for_a_job_that_has_started(autojump_clock):
-    async with world() as made:
-        seller, buying = await made.seller(), await made.buyer()
-        sold = await sale(buying, announce())[0].run()
+    async with world() as market:
+        seller, sales = await market.seller(), await market.buyer()
+        sold = await sale(sales, announce())[0].run()
         await trio.sleep(1)
         first = audit(sold.award, CONFIG.genesis, bytes(32))
         other = seller.party.wire.seal(msgspec.structs.replace(first.bid, starts_in_ms=1))
         raw = open_as(sold.award, CONFIG.genesis, Award).message.announce
-        buying.sales[first.job] = for_sale()
-        await shout(
-            buying.party, buying.party.wire.key, award(buying.party, raw, [open_as(other, CONFIG.genesis, Bid)])
+        sales.sales[first.job] = for_sale()
+        await publish_as(
+            sales.party, sales.party.wire.key, award(sales.party, raw, [open_as(other, CONFIG.genesis, Bid)])
         )
         await trio.sleep(10)
         assert seller.compute.opened == 1
 
 
 async def test_a_worker_that_starts_with_the_earlier_of_two_awards_cannot_spoil_the_receipt(autojump_clock):
-    async with world() as made:
-        seller, heard = await made.seller(silent=True), await hear(made, 100)
+    async with world() as market:
+        seller, messages = await market.seller(silent=True), await hear(market, 100)
 
         async def awards(count):
-            while len(found := [one for one in heard if isinstance(one.message, Award)]) < count:  # noqa: ASYNC110
+            while len(found := [one for one in messages if isinstance(one.message, Award)]) < count:  # noqa: ASYNC110
                 await trio.sleep(0.05)
             return audit(found[0].raw, CONFIG.genesis, bytes(32))
 
@@ -419,6 +421,6 @@ async def test_a_worker_that_starts_with_the_earlier_of_two_awards_cannot_spoil_
             await awards(2)
             await seller.party.ledger.submit(Start(first.requester, first.terms, first.award.signature))
 
-        made.nursery.start_soon(decline_and_start)
-        sold = await sale(await made.buyer(), announce())[0].run()
+        market.nursery.start_soon(decline_and_start)
+        sold = await sale(await market.buyer(), announce())[0].run()
         assert audit(sold.award, CONFIG.genesis, bytes(32)).terms == sold.contract.terms

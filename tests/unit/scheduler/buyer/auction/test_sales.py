@@ -1,4 +1,4 @@
-"""Who is handed an order: winners, and nobody else."""
+"""Only the winners of an auction may fetch its order."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ from support.market.sale_world import ORDER, announce, sale, world
 
 
 async def test_a_winner_gets_the_order_while_it_is_for_sale(autojump_clock: object) -> None:
-    async with world() as made:
-        seller = await made.seller()
-        buying, thief = await made.buyer(), await made.party()
-        one, _ = sale(buying, announce())
-        sold = await one.run()
-        assert isinstance(sold, Sold) and one.admitted == {seller.me}
+    async with world() as market:
+        seller = await market.seller()
+        sales, thief = await market.buyer(), await market.party()
+        job_sale, _ = sale(sales, announce())
+        sold = await job_sale.run()
+        assert isinstance(sold, Sold) and job_sale.admitted == {seller.me}
         job = sold.contract.job
 
         async def ask(party: Party, award: bytes) -> bytes:
-            asked = party.wire.seal(OrderRequest(job=job, award=award))
-            answer = await party.wire.transport.request(buying.party.me, PROTOCOL, asked, timeout_s=2)
+            request = party.wire.seal(OrderRequest(job=job, award=award))
+            answer = await party.wire.transport.request(sales.party.me, PROTOCOL, request, timeout_s=2)
             return open_as(answer, CONFIG.genesis, OrderAnswer).message.order
 
         with pytest.raises(Refusal, match="no longer"):
             await ask(seller.party, sold.award)
         admitted = list[NodeId]()
-        buying.sales[job] = cast(Sale, SimpleNamespace(order=ORDER, admit=admitted.append))
+        sales.sales[job] = cast(Sale, SimpleNamespace(order=ORDER, admit=admitted.append))
         for party, award, why in (
             (thief, sold.award, "is for another worker or"),
             (thief, b"", "invalid award"),

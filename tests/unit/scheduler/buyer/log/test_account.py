@@ -1,4 +1,4 @@
-"""The sum over a job's contracts, and what its limits leave."""
+"""A job's costs over all its contracts, and the allowance that remains under its limits."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def ended(contract):
     ("last", "ending", "price", "fees", "returned"),
     [(STARTED, "refunded", 0, 0, 1_060), (HALF, "paid", 500, 30, 530), (WHOLE, "paid", 1_000, 60, 0)],
 )
-def test_each_ending_is_split_into_its_parts(last, ending, price, fees, returned):
+def test_a_closed_contract_is_split_into_price_fees_and_refund(last, ending, price, fees, returned):
     money = JobAccount((ended(last),)).money
     assert (money.prices_micro_cyx, money.juror_fees_micro_cyx, money.bonds_lost_micro_cyx) == (price, fees, 0)
     assert (money.cost_micro_cyx, money.returned_micro_cyx, money.locked_micro_cyx) == (price + fees, returned, 0)
@@ -58,7 +58,7 @@ def test_an_unknown_ending_makes_the_cost_unknown_within_bounds():
 
 
 @given(st.integers(0, 10**12), st.integers(0, 10**9), st.integers(1, 100))
-def test_the_highest_price_is_the_last_that_fits(max_cost, fee, instalments):
+def test_highest_price_is_the_maximum_within_max_cost(max_cost, fee, instalments):
     price = highest_price(max_cost, fee, instalments)
     assert price_with_fees(price + 1, fee, instalments) > max_cost
     assert price == 0 or price_with_fees(price, fee, instalments) <= max_cost
@@ -77,23 +77,23 @@ def test_the_highest_price_is_the_last_that_fits(max_cost, fee, instalments):
         (ended(HALF), Limits(9_000, 700), 0, "max_cost"),
     ],
 )
-def test_what_the_limits_leave_for_the_next_contract(earlier, limits, price, limit):
+def test_the_next_contract_gets_the_remainder_of_the_tighter_limit(earlier, limits, price, limit):
     allowance = JobAccount((earlier,)).allowance(limits, 50)
     assert (allowance.price, allowance.limit) == (price, limit)
 
 
 def test_a_replaced_worker_of_an_earlier_release_is_not_counted_as_free():
     journal = MemoryJournal()
-    told = begin_job_log(journal)
+    job_log = begin_job_log(journal)
     for job in (b"1" * 32, b"2" * 32):
-        for fact in (Named(genesis=job, program=job, job=job), Bound(worker=job, price=1_000, deadline_ms=0)):
-            told.write(0, fact)
-            told.add(0, fact)
-    told.write(0, Paid("paid", 1_060))
-    money = read_job_log(journal, told.number).account.money
+        for event in (Named(genesis=job, program=job, job=job), Bound(worker=job, price=1_000, deadline_ms=0)):
+            job_log.write(0, event)
+            job_log.add(0, event)
+    job_log.write(0, Paid("paid", 1_060))
+    money = read_job_log(journal, job_log.number).account.money
     assert (money.cost_micro_cyx, money.at_least_micro_cyx) == (None, 1_060)
-    write_contract(journal, told.number, ended(replace(STARTED, job=b"1" * 32)))
-    assert read_job_log(journal, told.number).cost == 1_060
+    write_contract(journal, job_log.number, ended(replace(STARTED, job=b"1" * 32)))
+    assert read_job_log(journal, job_log.number).cost == 1_060
 
 
 def test_a_conversation_costs_what_its_buyer_signed_before_the_worker_has_collected():

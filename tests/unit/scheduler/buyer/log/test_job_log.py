@@ -1,4 +1,4 @@
-"""The chronicle of a job: what is written is what is read, whatever stands beside it in the journal."""
+"""A job log reads back as it was written, whatever else the journal contains."""
 
 from __future__ import annotations
 
@@ -52,34 +52,34 @@ from support.training.training_orders import make_order
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_what_was_told_is_read(state: str) -> None:
+def test_written_events_are_read_back(state: str) -> None:
     journal = MemoryJournal()
     write(journal, STATES[state])
     records = [codec.decode(value, Record, max_bytes=10**6) for _, value in journal.items(RECORDS)]
     assert tuple(record.fact for record in records) == STATES[state]
-    read = told(STATES[state])
-    assert read.damaged == 0
-    assert read.placed == PLACED and read.placed_at_ms == AT_MS
+    job_log = told(STATES[state])
+    assert job_log.damaged == 0
+    assert job_log.placed == PLACED and job_log.placed_at_ms == AT_MS
 
 
 def test_a_settled_job_has_all_its_evidence() -> None:
-    read = told(SETTLED)
-    assert read.phase is JobPhase.SETTLED and read.ended
-    assert read.name == base58(JOB) and set(read.opinions) == set(JURORS)
-    assert tuple(read.evidence) == ("award", "claim")
-    assert set(read.transactions) == {"accept"}
-    assert set(read.declines) == {one.node for one in DECLINES}
-    assert read.stages["submitted"] == AT_MS
-    assert [phase.value for _, _, phase, _ in read.moves] == [
+    job_log = told(SETTLED)
+    assert job_log.phase is JobPhase.SETTLED and job_log.ended
+    assert job_log.name == base58(JOB) and set(job_log.opinions) == set(JURORS)
+    assert tuple(job_log.evidence) == ("award", "claim")
+    assert set(job_log.transactions) == {"accept"}
+    assert set(job_log.declines) == {one.node for one in DECLINES}
+    assert job_log.stages["submitted"] == AT_MS
+    assert [phase.value for _, _, phase, _ in job_log.moves] == [
         "queued", "awarded", "running", "claimed", "carried", "settled",
     ]  # fmt: skip
 
 
-def test_a_job_that_is_named_anew_keeps_no_evidence_of_the_worker_that_left() -> None:
+def test_a_resold_job_drops_the_evidence_of_its_previous_worker() -> None:
     again = msgspec.structs.replace(NAMED, job=b"n" * 32)
-    read = told((*STATES["claimed"], Reached("left", "its worker is silent"), again))
-    assert read.job == again.job and len(read.jobs) == 2
-    assert not read.evidence and read.bound is None
+    job_log = told((*STATES["claimed"], Reached("left", "its worker is silent"), again))
+    assert job_log.job == again.job and len(job_log.jobs) == 2
+    assert not job_log.evidence and job_log.bound is None
 
 
 def test_orders_are_numbered_and_the_newest_comes_first(tmp_path: Path) -> None:
@@ -94,7 +94,7 @@ def test_orders_are_numbered_and_the_newest_comes_first(tmp_path: Path) -> None:
     journal.close()
 
 
-def test_names_are_found_by_their_beginning() -> None:
+def test_jobs_are_found_by_id_prefix_or_draft_number() -> None:
     journal = MemoryJournal()
     write(journal, STATES["draft"])
     write(journal, NAMED_ONLY)
@@ -102,36 +102,36 @@ def test_names_are_found_by_their_beginning() -> None:
     assert numbers_named(journal, name) == numbers_named(journal, name[:3]) == {name: 2}
     assert numbers_named(journal, "draft-1") == {"draft-1": 1}
     assert numbers_named(journal, "draft-2") == {"draft-2": 2}, "an order keeps its number when it has an id"
-    for nobody in ("draft-", "draft-0", "draft-3", "draft-x", "draft-" + "9" * 40, "draft-²", "0", name + "1"):
-        assert numbers_named(journal, nobody) == {}
+    for unknown_name in ("draft-", "draft-0", "draft-3", "draft-x", "draft-" + "9" * 40, "draft-²", "0", name + "1"):
+        assert numbers_named(journal, unknown_name) == {}
 
 
-def test_progress_is_written_over(tmp_path: Path) -> None:
+def test_progress_overwrites_the_previous_progress_record(tmp_path: Path) -> None:
     journal = open_node_journal(tmp_path)
-    chronicler = begin_job_log(journal)
-    tell(chronicler, AT_MS, PLACED)
+    writer = begin_job_log(journal)
+    tell(writer, AT_MS, PLACED)
     for second in range(5):
-        tell(chronicler, AT_MS + second, WORKED)
-    read = read_job_log(journal, 1)
-    assert read is not None and read.worked == (AT_MS + 4, WORKED)
+        tell(writer, AT_MS + second, WORKED)
+    job_log = read_job_log(journal, 1)
+    assert job_log is not None and job_log.worked == (AT_MS + 4, WORKED)
     assert len(list(journal.items(RECORDS))) == 2
     journal.close()
 
 
-def test_notes_are_bounded_and_nothing_else_is(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notes_are_limited_but_later_stages_are_still_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
     journal = MemoryJournal()
-    chronicler = begin_job_log(journal)
+    writer = begin_job_log(journal)
     for number in range(JOB_LOG_NOTES_MAX + 9):
-        tell(chronicler, AT_MS, msgspec.structs.replace(TROUBLED, detail=str(number)))
-    tell(chronicler, AT_MS, Reached("cancelled", "no bid"))
-    tell(chronicler, AT_MS, Reached("going on"))
-    read = read_job_log(journal, 1)
-    assert read is not None and read.phase is JobPhase.CANCELLED and "going on" in read.stages
-    assert read.notes == JOB_LOG_NOTES_MAX and read.shortened
+        tell(writer, AT_MS, msgspec.structs.replace(TROUBLED, detail=str(number)))
+    tell(writer, AT_MS, Reached("cancelled", "no bid"))
+    tell(writer, AT_MS, Reached("going on"))
+    job_log = read_job_log(journal, 1)
+    assert job_log is not None and job_log.phase is JobPhase.CANCELLED and "going on" in job_log.stages
+    assert job_log.notes == JOB_LOG_NOTES_MAX and job_log.shortened
     assert not told(SETTLED).shortened
 
 
-def test_the_oldest_chronicle_makes_place(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_oldest_job_log_is_evicted_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chronicle, "JOB_LOGS_MAX", 2)
     journal = MemoryJournal()
     for _ in range(2):
@@ -142,33 +142,33 @@ def test_the_oldest_chronicle_makes_place(monkeypatch: pytest.MonkeyPatch) -> No
     assert read_job_log(journal, 1) is None and numbers_named(journal, base58(JOB)) == {}
 
 
-def test_a_later_life_goes_on_where_the_last_one_ended() -> None:
+def test_a_reopened_log_appends_after_its_last_record() -> None:
     journal = MemoryJournal()
     number = write(journal, NAMED_ONLY)
     earlier = read_job_log(journal, number)
     assert earlier is not None
     tell(earlier, AT_MS + 10**6, Reached("cancelled", "no bid"))
-    read = read_job_log(journal, number)
-    assert read is not None and read.place == len(NAMED_ONLY) + 1
-    assert read.phase is JobPhase.CANCELLED and read.ended_at_ms == AT_MS + 10**6
+    job_log = read_job_log(journal, number)
+    assert job_log is not None and job_log.place == len(NAMED_ONLY) + 1
+    assert job_log.phase is JobPhase.CANCELLED and job_log.ended_at_ms == AT_MS + 10**6
 
 
 @given(st.binary(max_size=200), st.integers(0, 2**32 - 1))
-def test_damaged_and_foreign_records_are_counted_and_passed_over(noise: bytes, place: int) -> None:
+def test_damaged_records_are_counted_and_foreign_records_skipped(noise: bytes, place: int) -> None:
     journal = MemoryJournal()
     write(journal, NAMED_ONLY)
     journal.put(RECORDS + (1).to_bytes(8, "big") + (place | 2**20).to_bytes(4, "big"), noise)
     journal.put(RECORDS + JOB + bytes(4), b"1\tsettled\tof an earlier version")
-    read = read_job_log(journal, 1)
-    assert read is not None and read.name == base58(JOB)
-    assert read.damaged == (1 if noise else 0)
+    job_log = read_job_log(journal, 1)
+    assert job_log is not None and job_log.name == base58(JOB)
+    assert job_log.damaged == (1 if noise else 0)
 
 
-def test_what_cannot_be_is_damage() -> None:
+def test_a_record_with_an_oversized_field_counts_as_damaged() -> None:
     journal = MemoryJournal()
     tell(begin_job_log(journal), AT_MS, Reached("s", "d" * 513))
-    read = read_job_log(journal, 1)
-    assert read is not None and read.damaged == 1
+    job_log = read_job_log(journal, 1)
+    assert job_log is not None and job_log.damaged == 1
 
 
 @given(st.binary(max_size=40), st.binary(max_size=40), st.binary(max_size=40))
@@ -182,7 +182,7 @@ def test_a_damaged_index_raises_nothing(last: bytes, key: bytes, value: bytes) -
 
 
 class FullDisk(MemoryJournal):
-    """A disk that refuses what the machine's power must not lose, or everything."""
+    """A journal whose durable writes fail. With `notes_too`, all writes fail."""
 
     def __init__(self, *, notes_too: bool) -> None:
         super().__init__()
@@ -199,11 +199,11 @@ class FullDisk(MemoryJournal):
 
 
 def record_on(journal: MemoryJournal) -> JobRecorder:
-    record = JobRecorder(SystemClock(), journal, lambda news: None)
+    record = JobRecorder(SystemClock(), journal, lambda update: None)
     return record
 
 
-def test_a_disk_that_refuses_a_note_ends_no_job_but_one_that_refuses_a_step_does() -> None:
+def test_a_failed_note_is_tolerated_but_a_failed_durable_write_raises() -> None:
     record = record_on(FullDisk(notes_too=True))
     record.warn("a chain that is away")
     record.stage("bids", "3 heard")
@@ -214,7 +214,7 @@ def test_a_disk_that_refuses_a_note_ends_no_job_but_one_that_refuses_a_step_does
         record.place(Quote.of(JobRequest.of_flat(make_order(), {}, work_mflop=1, state_bytes=1)), "")
 
 
-def test_only_the_id_and_the_steps_wait_for_the_disk() -> None:
+def test_the_job_id_is_written_durably_and_notes_are_not() -> None:
     journal = FullDisk(notes_too=False)
     record = record_on(journal)
     record.stage("bids", "3 heard")

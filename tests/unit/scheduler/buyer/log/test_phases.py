@@ -1,4 +1,4 @@
-"""The life of a job: what may follow what."""
+"""The permitted transitions between job phases."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from cyxnode.scheduler.buyer.log.phases import FINAL, STAGES, JobPhase, phase_after
 
 
-def test_nothing_follows_an_end() -> None:
+def test_final_phases_have_no_transitions() -> None:
     assert {JobPhase.SETTLED, JobPhase.UNSOLD, JobPhase.FAILED, JobPhase.CANCELLED} == FINAL
     assert not [stage for phase in FINAL for stage in STAGES if phase_after(phase, stage)]
 
@@ -25,10 +25,10 @@ def test_an_award_after_the_start_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("stage", ["completed", "failed", "cancelled"])
-def test_a_bound_job_can_end_at_any_time(stage: str) -> None:
+def test_a_started_job_can_end_in_any_phase(stage: str) -> None:
     for phase in (JobPhase.RUNNING, JobPhase.CLAIMED, JobPhase.CARRIED, JobPhase.OBJECTED):
         assert phase_after(phase, stage) in FINAL
 
 
-def test_a_job_that_its_worker_left_is_looked_for_again() -> None:
+def test_a_job_is_queued_again_when_its_worker_leaves() -> None:
     assert phase_after(JobPhase.RUNNING, "left") is JobPhase.QUEUED
