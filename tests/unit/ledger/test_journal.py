@@ -1,4 +1,4 @@
-"""One suite for all journals, and what only a disk can do."""
+"""The behaviour that all journal backends share, and the failure handling of those on disk."""
 
 from __future__ import annotations
 
@@ -36,20 +36,20 @@ def test_a_record_is_read_back_and_the_last_one_wins(journal: Journal) -> None:
     assert journal.get(b"job/2") is None
 
 
-def test_an_empty_record_is_forgotten(journal: Journal) -> None:
+def test_an_empty_value_deletes_the_record(journal: Journal) -> None:
     for value in (b"v", b"", b""):
         journal.put(b"k", value)
     assert journal.get(b"k") is None
     assert list(journal.items(b"")) == []
 
 
-def test_items_are_in_key_order_and_of_the_prefix_alone(journal: Journal) -> None:
+def test_items_are_filtered_by_prefix_and_sorted_by_key(journal: Journal) -> None:
     for key in (b"b/2", b"a/9", b"b/10", b"b/1", b"c", b"b"):
         journal.put(key, key)
     assert [key for key, _ in journal.items(b"b/")] == [b"b/1", b"b/10", b"b/2"]
 
 
-def test_a_prefix_of_highest_bytes_has_an_end(journal: Journal) -> None:
+def test_a_prefix_of_ff_bytes_can_be_iterated(journal: Journal) -> None:
     journal.put(b"\xff\xff\x01", b"in")
     journal.put(b"\xff\x01", b"out")
     assert [key for key, _ in journal.items(b"\xff\xff")] == [b"\xff\xff\x01"]
@@ -57,7 +57,7 @@ def test_a_prefix_of_highest_bytes_has_an_end(journal: Journal) -> None:
 
 @contextmanager
 def full_disk(most_bytes: int) -> Iterator[None]:
-    """No file may grow beyond this: what is more is written in part, as on a disk that is full."""
+    """Limit the file size, so that larger writes fail part of the way, as on a full disk."""
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (most_bytes, limits[1]))
     try:
@@ -67,7 +67,7 @@ def full_disk(most_bytes: int) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("open_journal", [open_node_journal, open_buyer_journal])
-def test_what_is_written_after_a_full_disk_outlives_the_process(tmp_path: Path, open_journal: Any) -> None:
+def test_writes_after_a_full_disk_survive_a_reopen(tmp_path: Path, open_journal: Any) -> None:
     journal = open_journal(tmp_path / "journal")
     journal.put(b"before", b"1")
     with full_disk(20_000):
@@ -77,9 +77,9 @@ def test_what_is_written_after_a_full_disk_outlives_the_process(tmp_path: Path, 
         assert journal.get(b"before") == b"1"
     journal.put(b"after", b"2")
     journal.close()
-    again = open_journal(tmp_path / "journal")
-    assert list(again.items(b"")) == [(b"after", b"2"), (b"before", b"1")]
-    again.close()
+    reopened = open_journal(tmp_path / "journal")
+    assert list(reopened.items(b"")) == [(b"after", b"2"), (b"before", b"1")]
+    reopened.close()
 
 
 def test_closing_twice_is_harmless(journal: Journal) -> None:
@@ -163,5 +163,5 @@ def test_importing_the_journal_does_not_import_solana() -> None:
     import sys
 
     code = "import sys, cyxnode.ledger.journal; print(sorted({'solana', 'solders'} & set(sys.modules)))"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.strip() == "[]"
+    process = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert process.stdout.strip() == "[]"

@@ -1,4 +1,4 @@
-"""A look into a journal that another process writes to, or was killed over: whole, and without a trace."""
+"""Copying a journal gives a consistent snapshot and changes nothing, even if its writer is running or was killed."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ def written_at_least(process: subprocess.Popen[bytes]) -> int:
     return int(process.stdout.readline())
 
 
-def looked(path: Path) -> int:
-    """How many records a copy holds: the first ones, each whole."""
+def count_copied_records(path: Path) -> int:
+    """Assert that a copy holds an intact prefix of the records, and return their number."""
     with open_copy(path) as journal:
         records = list(journal.items(b"n/"))
     for number, (key, value) in enumerate(records):
@@ -54,22 +54,22 @@ def looked(path: Path) -> int:
 
 @pytest.mark.long
 @needs_plyvel
-def test_what_was_written_before_the_look_is_in_it_also_after_a_kill(
+def test_a_copy_has_all_earlier_records_during_writes_and_after_a_kill(
     tmp_path: Path, writer: subprocess.Popen[bytes]
 ) -> None:
     for _ in range(12):
         for _ in range(60):
             number = written_at_least(writer)
-        writer.stdin.write(b"\n")  # it writes during the look, but cannot outrun a slow copy for ever
+        writer.stdin.write(b"\n")  # It writes during the copy, but cannot outrun a slow copy for ever.
         writer.stdin.flush()
-        assert looked(tmp_path) > number
+        assert count_copied_records(tmp_path) > number
     writer.send_signal(signal.SIGKILL)
     writer.wait()
-    assert looked(tmp_path) > number
+    assert count_copied_records(tmp_path) > number
 
 
 @needs_plyvel
-def test_a_look_leaves_the_journal_as_it_is(tmp_path: Path) -> None:
+def test_a_copy_leaves_the_original_journal_unchanged(tmp_path: Path) -> None:
     journal = LevelJournal(tmp_path)
     journal.put(b"a", b"1")
     before = {one.name: one.read_bytes() for one in tmp_path.iterdir()}
@@ -82,7 +82,7 @@ def test_a_look_leaves_the_journal_as_it_is(tmp_path: Path) -> None:
 
 
 @needs_plyvel
-def test_what_is_no_journal_is_refused_by_its_own_name(tmp_path: Path) -> None:
+def test_a_missing_or_damaged_journal_is_reported_by_its_original_path(tmp_path: Path) -> None:
     with pytest.raises(LocalError, match="does not exist"), open_copy(tmp_path / "none"):
         pass
     journal = LevelJournal(tmp_path / "journal")
@@ -93,7 +93,7 @@ def test_what_is_no_journal_is_refused_by_its_own_name(tmp_path: Path) -> None:
         open_copy(tmp_path / "journal").__enter__()
 
 
-def test_files_that_never_rest_are_given_up_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_copying_gives_up_if_the_files_keep_changing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "000001.ldb").write_bytes(b"")
     pauses = []
 

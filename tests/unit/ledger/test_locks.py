@@ -11,7 +11,7 @@ from cyxnode.protocol.errors import LocalError
 pytestmark = pytest.mark.parametrize("kind", [PosixFileLock, SqliteFileLock])
 
 
-def test_one_holds_it_at_a_time_and_nothing_is_left(kind, tmp_path):
+def test_a_lock_is_exclusive_and_can_remove_its_file(kind, tmp_path):
     first, second = kind(tmp_path / "a.lock"), kind(tmp_path / "a.lock")
     assert not second.held_by_another() and not any(tmp_path.iterdir())
     assert first.acquire() and first.acquire() and not first.held_by_another()
@@ -22,7 +22,7 @@ def test_one_holds_it_at_a_time_and_nothing_is_left(kind, tmp_path):
     assert not any(tmp_path.iterdir())
 
 
-def test_a_killed_holder_leaves_it_free(kind, tmp_path):
+def test_a_lock_is_released_when_its_holder_is_killed(kind, tmp_path):
     code = f"import pathlib, cyxnode.ledger.locks as m; a = m.{kind.__name__}(pathlib.Path('a')); input(a.acquire())"
     lock, pipe = kind(tmp_path / "a"), subprocess.PIPE
     with subprocess.Popen([sys.executable, "-c", code], cwd=tmp_path, stdin=pipe, stdout=pipe) as holder:

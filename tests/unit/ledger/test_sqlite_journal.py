@@ -43,7 +43,7 @@ def writer(path, name, count):
 
 
 @pytest.mark.slow
-def test_processes_that_count_at_once_never_take_the_same_number(tmp_path):
+def test_concurrent_processes_never_take_the_same_counter_value(tmp_path):
     writers = [writer(tmp_path / "journal", name, 40) for name in "abc"]
     for process in writers:
         process.stdin.write(b"\n")
@@ -103,7 +103,7 @@ def test_an_exception_keeps_the_records_and_frees_the_lock(tmp_path, monkeypatch
     [lambda raw: raw[: len(raw) // 2], lambda raw: b"", lambda raw: raw[::-1], lambda raw: raw.replace(b"v77", b"v78")],
     ids=["cut", "emptied", "overwritten", "one byte"],
 )
-def test_damage_is_named_with_a_way_to_go_on(tmp_path, damage):
+def test_damage_is_reported_with_a_fix_that_works(tmp_path, damage):
     folder = tmp_path / "my home" / "journal"
     with closing(open_buyer_journal(folder)) as journal:
         for number in range(100):

@@ -54,7 +54,7 @@ def address(text):
     return parse_id(text, field="address")
 
 
-async def test_single_accounts():
+async def test_a_single_account_is_parsed_and_its_slot_remembered():
     rpc, params, transport = replaying("getAccountInfo")
     assert await rpc.get_account(address(params[0])) is None
     assert rpc.seen_slot == 74
@@ -65,20 +65,20 @@ async def test_single_accounts():
     assert (mint.lamports, read_mint(mint.data)) == (1_461_600, (0, 6))
 
 
-async def test_several_accounts():
-    found = []
+async def test_multiple_accounts_are_parsed_including_missing_ones():
+    results = []
     for index in range(3):
         rpc, params, _ = replaying("getMultipleAccounts", index)
-        found.append(await rpc.get_accounts([address(one) for one in params[0]]))
-    assert [[one and one.lamports for one in both] for both in found] == [
+        results.append(await rpc.get_accounts([address(one) for one in params[0]]))
+    assert [[one and one.lamports for one in both] for both in results] == [
         [1_000_000_000, 2_039_280],
         [9_998_528_400, None],
         [None, None],
     ]
-    assert read_token_account(found[0][1].data).amount == 500_000_000
+    assert read_token_account(results[0][1].data).amount == 500_000_000
 
 
-async def test_an_answer_from_an_older_slot_is_no_answer(autojump_clock):
+async def test_a_response_from_an_older_slot_raises_rpc_behind(autojump_clock):
     rpc, params, _ = replaying("getAccountInfo")
     await rpc.genesis_hash()
     rpc.require_slot(74 + 47)
@@ -86,7 +86,7 @@ async def test_an_answer_from_an_older_slot_is_no_answer(autojump_clock):
         await rpc.get_account(address(params[0]))
 
 
-async def test_program_accounts():
+async def test_program_accounts_are_filtered_and_parsed():
     rpc, params, transport = replaying("getProgramAccounts")
     pool = address(params[1]["filters"][2]["memcmp"]["bytes"])
     [(_, account)] = await rpc.get_program_accounts(
@@ -98,7 +98,7 @@ async def test_program_accounts():
     assert await replaying("getProgramAccounts", 1)[0].get_program_accounts(PROGRAM, tag=1, size=1) == []
 
 
-async def test_small_answers():
+async def test_genesis_rent_blockhash_and_fee_responses_are_parsed():
     assert base58(await replaying("getGenesisHash")[0].genesis_hash()).startswith("HHWW4xvg")
     assert await replaying("getMinimumBalanceForRentExemption")[0].rent(168) == 2_060_160
     latest = await replaying("getLatestBlockhash")[0].latest_blockhash()
@@ -117,33 +117,33 @@ async def test_small_answers():
         (3, TransactionStatus(76, None, "processed")),
     ],
 )
-async def test_statuses(index, status):
+async def test_signature_statuses_are_parsed(index, status):
     rpc, params, transport = replaying("getSignatureStatuses", index)
     assert await rpc.status(params[0][0]) == status
     assert transport.asked == [[params[0]]], "history is not searched"
 
 
-async def test_signatures():
+async def test_signature_lists_are_parsed():
     assert await replaying("getSignaturesForAddress")[0].signatures(PROGRAM, limit=9) == []
-    found = signatures_and_slots(await replaying("getSignaturesForAddress", 1)[0].signatures(PROGRAM, limit=9))
-    assert [slot for _, slot in found] == [190, 186, 184, 179]
+    results = signatures_and_slots(await replaying("getSignaturesForAddress", 1)[0].signatures(PROGRAM, limit=9))
+    assert [slot for _, slot in results] == [190, 186, 184, 179]
 
 
-async def test_transactions():
-    past = []
+async def test_transactions_are_parsed():
+    transactions = []
     for index in (0, 1, 3, 4):
         rpc, params, transport = replaying("getTransaction", index)
-        past.append(await read_transaction(rpc, params[0]))
+        transactions.append(await read_transaction(rpc, params[0]))
         assert transport.asked[-1][1] == {**params[1], "maxSupportedTransactionVersion": 1}
-    assert [(one.slot, one.fee, one.error) for one in past] == [
+    assert [(one.slot, one.fee, one.error) for one in transactions] == [
         (190, 25_000, None),
         (179, 10_000, None),
         (177, 5_000, None),
         (87, 5_000, None),
     ]
-    assert [started_by(one).terms.units for one in calls_in(past[1], PROGRAM)] == [528]
-    assert sorted(one.after - one.before for one in past[2].tokens.values()) == [-5_400_110, 5_400_110]
-    assert [(one.before, one.after) for one in past[3].tokens.values()] == [(0, 500_000_000)]
+    assert [started_by(one).terms.units for one in calls_in(transactions[1], PROGRAM)] == [528]
+    assert sorted(one.after - one.before for one in transactions[2].tokens.values()) == [-5_400_110, 5_400_110]
+    assert [(one.before, one.after) for one in transactions[3].tokens.values()] == [(0, 500_000_000)]
 
 
 async def test_a_transaction_of_a_version_that_was_not_asked_for_is_a_refusal():
@@ -156,14 +156,14 @@ async def test_a_transaction_of_a_version_that_was_not_asked_for_is_a_refusal():
 @pytest.mark.parametrize(
     ("index", "error", "logs"), [(0, "AlreadyProcessed", 0), (1, {"InstructionError": [1, {"Custom": 202}]}, 3)]
 )
-async def test_failed_preflights(index, error, logs):
+async def test_a_failed_preflight_raises_with_its_error_and_logs(index, error, logs):
     rpc, params, _ = replaying("sendTransaction", index)
     with pytest.raises(TransactionFault) as caught:
         await rpc.send(b64decode(params[0]))
     assert (caught.value.error, len(caught.value.logs)) == (error, logs)
 
 
-async def test_a_transaction_is_sent_as_the_validator_took_it():
+async def test_a_send_request_matches_the_one_that_the_validator_accepted():
     rpc, params, transport = replaying("sendTransaction", 2)
     assert (await rpc.send(b64decode(params[0]), since_slot=74)).startswith("2v9qet2D")
     assert transport.asked == [params]

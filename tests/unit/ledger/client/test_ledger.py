@@ -1,4 +1,4 @@
-"""The port Ledger over the real program: a whole job, what everybody reads of it, and what is said when it fails."""
+"""LedgerClient against the real program: a whole job, account reads and error messages."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ async def town() -> Town:
     return await Town.open(cluster, DirectRpc(cluster))
 
 
-async def test_who_pays_the_same_twice_at_once_pays_twice(town: Town, autojump_clock: object) -> None:
-    """On one blockhash both would be one transaction."""
+async def test_two_identical_deposits_in_a_row_both_count(town: Town, autojump_clock: object) -> None:
+    """With the same blockhash, they would be one transaction."""
 
     async def pass_time() -> None:
         while True:
@@ -87,7 +87,7 @@ async def test_a_closed_contract_is_remembered_only_by_its_buyer_until_it_is_rel
     assert remembered() == [0, 0]
 
 
-async def test_money_goes_in_and_out(town: Town) -> None:
+async def test_deposit_withdrawal_and_unstaking_update_the_balances(town: Town) -> None:
     me = BUYER.node_id
     await town.buyer.submit(ix.Withdraw(MicroCyx(30 * CYX), Lamports(SOL // 2)))
     assert (await town.buyer.wallet(me)).micro_cyx == 30 * CYX
@@ -98,7 +98,7 @@ async def test_money_goes_in_and_out(town: Town) -> None:
     assert purse.lamports == SOL - SOL // 2 + 7
 
 
-async def test_what_went_wrong_is_said_in_words(town: Town) -> None:
+async def test_rejections_have_readable_messages(town: Town) -> None:
     contract = await town.start()
     with pytest.raises(ChainRejected, match="balance is too low") as caught:
         await town.buyer.submit(ix.Withdraw(MicroCyx(9_999 * CYX), Lamports(0)))
@@ -113,13 +113,13 @@ async def test_what_went_wrong_is_said_in_words(town: Town) -> None:
         await town.worker.submit(ix.Accept(contract.job, 2**32, bytes(64)))
 
 
-async def test_all_or_nothing(town: Town) -> None:
+async def test_a_transaction_is_atomic(town: Town) -> None:
     with pytest.raises(ChainRejected, match="free stake"):
         await town.buyer.submit(ix.Withdraw(MicroCyx(1), Lamports(0)), ix.Stake(-300 * CYX))
     assert (await town.buyer.wallet(BUYER.node_id)).micro_cyx == 0
 
 
-async def test_nothing_is_there_before_it_is_made() -> None:
+async def test_missing_accounts_read_as_empty_and_a_missing_program_raises() -> None:
     cluster = await founded()
     ledger = LedgerClient(DirectRpc(cluster), BUYER, LOCAL_PROGRAM_ID)
     assert await ledger.purse(BUYER.node_id) is None
@@ -130,7 +130,9 @@ async def test_nothing_is_there_before_it_is_made() -> None:
         await bare.config()
 
 
-async def test_two_who_want_the_same_free_place_both_get_one(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_two_jurors_racing_for_one_registry_entry_both_register(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The first read of the loser is older than the winner's check-in."""
     waits = (await town.buyer.config()).waits
     late, faster = KeyPair(b"l" * 32), KeyPair(b"f" * 32)

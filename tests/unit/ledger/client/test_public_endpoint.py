@@ -40,7 +40,7 @@ PROGRAM = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
 
 
 class Network:
-    """A chain with a buyer and a worker, and the line to its endpoint. `tamper` may answer in the endpoint's place."""
+    """A chain and a transport to its endpoint. `tamper` may return a response instead of the endpoint."""
 
     def __init__(self, cluster, behavior):
         self.cluster, self.endpoint = cluster, PublicEndpoint(cluster, parse_behavior(behavior), 1)
@@ -74,10 +74,10 @@ async def network(nursery):
         cluster = await founded(seed=seed)
         for key in (BUYER, WORKER, JUROR):
             await open_ledger(DirectRpc(cluster), key, stake=300 * CYX, pools=(POOL,))
-        made = Network(cluster, behavior)
+        new_network = Network(cluster, behavior)
         nursery.start_soon(tick, cluster, lambda: START_S)
         await trio.sleep(25)  # so that there are slots to replay
-        return made
+        return new_network
 
     return make
 
@@ -90,8 +90,8 @@ async def test_an_open_contract_never_reads_as_missing_through_lag_and_a_replay(
     worker = await net.ledger(WORKER)
     await net.start(worker)
     slots = []
-    for look in range(40):
-        if look == 3:
+    for poll_number in range(40):
+        if poll_number == 3:
             net.endpoint.restart()
         assert await worker.contract(JOB) is not None
         assert len(await worker.contracts(WORKER.node_id)) == 1
@@ -229,7 +229,7 @@ async def test_the_fee_of_an_own_transaction_is_known_without_history(network, a
 # history and listing --------------------------------------------------------------------------------------------------
 
 
-async def test_version_1_transactions_of_strangers_break_neither_history_nor_an_ending(network, autojump_clock):
+async def test_unrelated_version_1_transactions_do_not_break_history_reads(network, autojump_clock):
     net = await network("commitment,latency,lag")
     worker, buyer = await net.ledger(WORKER), await net.ledger(BUYER)
     await net.start(worker)
@@ -261,12 +261,12 @@ async def test_contracts_are_found_where_listing_is_refused(refusal, network, au
 
 async def test_with_finalized_a_job_is_followed_at_confirmed_and_only_its_end_waits(network, autojump_clock):
     net = await network("commitment,latency")
-    worker, begun, told = await net.ledger(WORKER, commitment="finalized"), trio.current_time(), []
+    worker, start_s, notices = await net.ledger(WORKER, commitment="finalized"), trio.current_time(), []
     signature = await net.start(worker)
-    assert await worker.contract(JOB) is not None and trio.current_time() - begun < 4
-    await worker.finalized(lambda: told.append("not final yet"))
+    assert await worker.contract(JOB) is not None and trio.current_time() - start_s < 4
+    await worker.finalized(lambda: notices.append("not final yet"))
     assert (await net.rpc().status(signature)).level == "finalized"
-    assert told == ["not final yet"]
+    assert notices == ["not final yet"]
 
 
 async def test_finalized_balances_trail_confirmed_ones(network, autojump_clock):

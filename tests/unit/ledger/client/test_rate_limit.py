@@ -39,8 +39,8 @@ class Scripted:
         return self.replies.pop(0) if self.replies else GENESIS
 
 
-class Uneven(InMemoryTransport):
-    """A congested line: the first requests take long, so that later ones reach the endpoint in the same window."""
+class CongestedTransport(InMemoryTransport):
+    """Delays the first requests, so that later ones reach the endpoint in the same window."""
 
     async def post(self, body):
         await trio.sleep(max(0, 6 - trio.current_time()))
@@ -74,7 +74,7 @@ async def test_processes_that_share_a_file_stay_within_the_limit_and_use_most_of
 
 async def test_requests_that_are_delayed_on_their_way_still_fit_the_window(autojump_clock):
     endpoint, limiter = limited(), RateLimiter(RateLimit(100, 40))
-    await hammer([JsonRpc(Uneven(endpoint), "rpc", None, limiter) for _ in range(90)], 30)
+    await hammer([JsonRpc(CongestedTransport(endpoint), "rpc", None, limiter) for _ in range(90)], 30)
     assert endpoint.stats.rate_limited == 0 and endpoint.stats.peak_calls_in_window > 80
 
 
@@ -97,17 +97,17 @@ async def test_reads_and_statuses_that_wait_together_share_a_call(autojump_clock
     endpoint = limited()
     rpc = JsonRpc(InMemoryTransport(endpoint), "rpc")
     await rpc.genesis_hash()
-    found = {}
+    results = {}
 
     async def read(address):
-        found[address] = await rpc.get_account(address)
+        results[address] = await rpc.get_account(address)
 
     faucet = bytes(endpoint.cluster.faucet.pubkey())
     async with trio.open_nursery() as nursery:
         for address in (faucet, *(bytes([number]) * 32 for number in range(100, 249))):
             nursery.start_soon(read, address)
             nursery.start_soon(rpc.status, "1" * 64)
-    assert [address for address, account in found.items() if account] == [faucet]
+    assert [address for address, account in results.items() if account] == [faucet]
     assert endpoint.stats.calls.total() <= 7, endpoint.stats.calls
 
 
@@ -135,13 +135,13 @@ async def test_a_read_is_answered_although_the_task_that_ran_its_batch_was_cance
     ],
 )
 async def test_retry_after_holds_back_every_client_of_the_budget(headers, waited_s, autojump_clock):
-    line, store = Scripted(HttpResponse(429, b"", headers)), BudgetStore()
-    first, second = (JsonRpc(line, "rpc", None, RateLimiter("auto", store)) for _ in range(2))
+    transport, store = Scripted(HttpResponse(429, b"", headers)), BudgetStore()
+    first, second = (JsonRpc(transport, "rpc", None, RateLimiter("auto", store)) for _ in range(2))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(first.genesis_hash)
         await trio.sleep(0.5)
         await second.genesis_hash()
-    assert line.times[1:] == pytest.approx([waited_s] * 2, abs=0.1)
+    assert transport.times[1:] == pytest.approx([waited_s] * 2, abs=0.1)
     assert second.poll_s > 0, "it is limited from now on"
 
 
@@ -151,8 +151,8 @@ async def test_endless_429s_end_in_an_error_that_names_the_setting(autojump_cloc
 
 
 async def test_a_method_with_a_limit_of_zero_is_refused_and_holds_nobody_back(autojump_clock):
-    line = Scripted(GENESIS, HttpResponse(429, b"", {"retry-after": "10", "x-ratelimit-method-limit": "0"}))
-    rpc = JsonRpc(line, "rpc")
+    transport = Scripted(GENESIS, HttpResponse(429, b"", {"retry-after": "10", "x-ratelimit-method-limit": "0"}))
+    rpc = JsonRpc(transport, "rpc")
     with pytest.raises(RpcRefused, match="does not serve getProgramAccounts"):
         await rpc.get_program_accounts(bytes(32), tag=1, size=1)
     await rpc.genesis_hash()
@@ -179,11 +179,11 @@ async def test_a_budget_file_that_cannot_be_used_stops_nobody(fault, shared_fold
 
 
 @pytest.mark.parametrize("text", ["", "0", "-5", "10,20", "10/s", "1.5", "100,40,3", "many", "٣"])
-def test_what_is_no_rate_limit_is_refused(text):
+def test_an_invalid_rate_limit_is_refused(text):
     with pytest.raises(LocalError, match=r"rpc-rate-limit: .*fix"):
         parse_rate_limit(text)
 
 
-def test_rate_limits_are_read():
-    found = [parse_rate_limit(text) for text in ("OFF", " auto", "500", "100, 40")]
-    assert found == ["off", "auto", RateLimit(500, 500), RateLimit(100, 40)]
+def test_valid_rate_limits_are_parsed():
+    results = [parse_rate_limit(text) for text in ("OFF", " auto", "500", "100, 40")]
+    assert results == ["off", "auto", RateLimit(500, 500), RateLimit(100, 40)]

@@ -1,4 +1,4 @@
-"""At most one transaction lands, whatever the network loses: a chain client on a bad line, in virtual time."""
+"""At most one transaction lands, whatever the connection to the RPC server loses. Virtual time."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ ALICE = wallet("alice").pubkey()
 Fault = Callable[[], None]
 
 
-class BadLine(DirectRpc):
-    """A cluster behind a line that loses requests (`before`) and answers (`after`), as scripted.
+class LossyRpc(DirectRpc):
+    """An RPC client that loses requests (`before`) and responses (`after`) as scripted.
 
-    It hides the first statuses, and says of the next `soft` ones that they are only processed.
+    It hides the first `hidden` statuses, and reports the next `soft` ones as only processed.
     """
 
     def __init__(self, cluster: LocalChain) -> None:
@@ -65,11 +65,11 @@ class BadLine(DirectRpc):
         if self.hidden:
             self.hidden -= 1
             return None
-        found = await super().status(signature, since_slot=since_slot)
-        if found is None or not self.soft:
-            return found
+        actual_status = await super().status(signature, since_slot=since_slot)
+        if actual_status is None or not self.soft:
+            return actual_status
         self.soft -= 1
-        return replace(found, level="processed")
+        return replace(actual_status, level="processed")
 
 
 def lost() -> None:
@@ -90,43 +90,41 @@ def expire(cluster: LocalChain) -> Fault:
 
 
 @pytest.fixture
-def line() -> BadLine:
-    return BadLine(make_cluster())
+def line() -> LossyRpc:
+    return LossyRpc(make_cluster())
 
 
-async def pay(line: BadLine) -> str:
+async def pay(line: LossyRpc) -> str:
     return await send_and_confirm(line, gift(line.cluster), [line.cluster.faucet])
 
 
-async def test_a_quiet_line_sends_once(line: BadLine, autojump_clock: MockClock) -> None:
+async def test_a_reliable_connection_sends_once(line: LossyRpc, autojump_clock: MockClock) -> None:
     await pay(line)
     assert (len(line.sent), lamports_of(line.cluster, ALICE)) == (1, SOL)
     assert trio.current_time() < 0.01, "confirmed at the first poll"
 
 
-async def test_a_lost_answer_does_not_pay_twice(line: BadLine, autojump_clock: MockClock) -> None:
+async def test_a_lost_answer_does_not_pay_twice(line: LossyRpc, autojump_clock: MockClock) -> None:
     line.after = [lost, lost]
     await pay(line)
     assert len(set(line.sent)) == 1
     assert lamports_of(line.cluster, ALICE) == SOL
 
 
-async def test_a_lost_request_is_sent_again(line: BadLine, autojump_clock: MockClock) -> None:
+async def test_a_lost_request_is_sent_again(line: LossyRpc, autojump_clock: MockClock) -> None:
     line.before = [lost, lost, lost]
     await pay(line)
     assert (len(line.sent), lamports_of(line.cluster, ALICE)) == (1, SOL)
 
 
-async def test_an_expired_blockhash_is_signed_anew(line: BadLine, autojump_clock: MockClock) -> None:
+async def test_an_expired_blockhash_is_signed_anew(line: LossyRpc, autojump_clock: MockClock) -> None:
     line.before = [expire(line.cluster)]
     await pay(line)
     assert len(set(line.sent)) == 2
     assert lamports_of(line.cluster, ALICE) == SOL
 
 
-async def test_landed_with_the_answer_lost_and_the_blockhash_gone_pays_once(
-    line: BadLine, autojump_clock: MockClock
-) -> None:
+async def test_a_lost_response_with_an_expired_blockhash_pays_once(line: LossyRpc, autojump_clock: MockClock) -> None:
     def both() -> None:
         expire(line.cluster)()
         lost()
@@ -138,7 +136,7 @@ async def test_landed_with_the_answer_lost_and_the_blockhash_gone_pays_once(
 
 
 async def test_a_status_that_shows_only_after_the_blockhash_expired_is_not_missed(
-    line: BadLine, autojump_clock: MockClock
+    line: LossyRpc, autojump_clock: MockClock
 ) -> None:
     line.after, line.hidden = [expire(line.cluster)], RESEND_POLLS
     await pay(line)
@@ -146,21 +144,21 @@ async def test_a_status_that_shows_only_after_the_blockhash_expired_is_not_misse
     assert lamports_of(line.cluster, ALICE) == SOL
 
 
-async def test_a_preflight_failure_is_a_fault_and_sends_nothing_more(line: BadLine, autojump_clock: MockClock) -> None:
+async def test_a_preflight_failure_is_a_fault_and_sends_nothing_more(line: LossyRpc, autojump_clock: MockClock) -> None:
     with pytest.raises(TransactionFault) as caught:
         await send_and_confirm(line, gift(line.cluster, 10**18), [line.cluster.faucet])
     assert caught.value.error == {"InstructionError": [0, {"Custom": 1}]}
     assert len(line.sent) == 1
 
 
-async def test_a_transaction_that_is_only_processed_is_waited_for(line: BadLine, autojump_clock: MockClock) -> None:
+async def test_a_transaction_that_is_only_processed_is_waited_for(line: LossyRpc, autojump_clock: MockClock) -> None:
     line.soft = 3
     await pay(line)
     assert trio.current_time() > 2 * CONFIRM_POLL_S
 
 
-async def test_landed_but_not_firm_when_the_blockhash_expires_is_not_paid_again(
-    line: BadLine, autojump_clock: MockClock
+async def test_a_transaction_that_is_only_processed_at_expiry_is_not_paid_again(
+    line: LossyRpc, autojump_clock: MockClock
 ) -> None:
     line.after, line.soft = [expire(line.cluster)], 2 * RESEND_POLLS
     await pay(line)
@@ -168,7 +166,7 @@ async def test_landed_but_not_firm_when_the_blockhash_expires_is_not_paid_again(
     assert lamports_of(line.cluster, ALICE) == SOL
 
 
-class Lagging(BadLine):
+class LaggingRpc(LossyRpc):
     """Two servers behind one URL: the one that answers statuses is behind until it has been asked `behind` times."""
 
     behind = 3
@@ -182,17 +180,15 @@ class Lagging(BadLine):
         return await super().status(signature, since_slot=since_slot)
 
 
-async def test_a_server_that_is_behind_is_not_believed_that_nothing_landed(autojump_clock: MockClock) -> None:
-    line = Lagging(make_cluster())
+async def test_a_lagging_servers_missing_status_causes_no_second_payment(autojump_clock: MockClock) -> None:
+    line = LaggingRpc(make_cluster())
     line.after = [expire(line.cluster)]
     await pay(line)
     assert len(set(line.sent)) == 1
     assert lamports_of(line.cluster, ALICE) == SOL
 
 
-async def test_a_fault_of_a_later_offer_is_no_proof_that_the_first_did_not_land(
-    line: BadLine, autojump_clock: MockClock
-) -> None:
+async def test_a_failed_resend_is_ignored_if_the_first_send_landed(line: LossyRpc, autojump_clock: MockClock) -> None:
     def refused() -> None:
         raise TransactionFault({"InstructionError": [0, {"Custom": 1}]})
 
@@ -202,9 +198,7 @@ async def test_a_fault_of_a_later_offer_is_no_proof_that_the_first_did_not_land(
     assert lamports_of(line.cluster, ALICE) == SOL
 
 
-async def test_a_fault_of_a_later_offer_is_raised_once_nothing_can_land(
-    line: BadLine, autojump_clock: MockClock
-) -> None:
+async def test_a_failed_resend_is_raised_once_nothing_can_land(line: LossyRpc, autojump_clock: MockClock) -> None:
     def refused() -> None:
         expire(line.cluster)()
         raise TransactionFault({"InstructionError": [0, {"Custom": 1}]})
@@ -215,8 +209,8 @@ async def test_a_fault_of_a_later_offer_is_raised_once_nothing_can_land(
     assert line.sent == []
 
 
-class Market(BadLine):
-    """A cluster on which others pay for haste."""
+class PriorityFeeRpc(LossyRpc):
+    """A cluster on which other transactions pay priority fees."""
 
     policy = SendPolicy(priority_fee_max_lamports=1_000)
     fees: tuple[int, ...] = (0, 10, 20, 1_000)
@@ -237,21 +231,21 @@ def budget_of(raw: bytes) -> list[bytes]:
 @pytest.mark.parametrize(
     ("fees", "price"), [((0, 10, 20, 1_000), 1_000), ((5, 5, 7, 7, 9, 10_000_000), 9), ((10**9,) * 4, 10**9 // 480)]
 )
-async def test_haste_is_paid_for_at_the_going_price_and_within_the_cap(
+async def test_the_priority_fee_follows_the_market_up_to_the_cap(
     fees: tuple[int, ...], price: int, autojump_clock: MockClock
 ) -> None:
-    line = Market(make_cluster())
+    line = PriorityFeeRpc(make_cluster())
     line.fees = fees
     await pay(line)
     units = 150 * 120 // 100 + BUDGET_UNITS
     assert budget_of(line.sent[0]) == [struct.pack("<BI", 2, units), struct.pack("<BQ", 3, min(price, 10**9 // units))]
-    paid = line.cluster.transaction(signature_of(line.sent[0]))
-    assert paid is not None and 5_000 <= paid.fee <= 6_000
-    assert paid.units <= units
+    landed_transaction = line.cluster.transaction(signature_of(line.sent[0]))
+    assert landed_transaction is not None and 5_000 <= landed_transaction.fee <= 6_000
+    assert landed_transaction.units <= units
 
 
-async def test_the_limit_is_set_also_where_no_price_is_paid(autojump_clock: MockClock) -> None:
-    line = Market(make_cluster())
+async def test_the_compute_unit_limit_is_set_even_without_a_priority_fee(autojump_clock: MockClock) -> None:
+    line = PriorityFeeRpc(make_cluster())
     line.fees = (0, 0, 0)
     await pay(line)
     line.fees, line.policy = (1_000,), SendPolicy(priority_fee_max_lamports=0)
@@ -261,8 +255,8 @@ async def test_the_limit_is_set_also_where_no_price_is_paid(autojump_clock: Mock
 
 
 @pytest.mark.parametrize(("maximum", "fees"), [(0, [0] * 4), (100, [0, 24, 96, 100]), (1_000, [0, 24, 96, 384])])
-async def test_the_price_rises_after_each_miss_within_the_maximum(maximum, fees, autojump_clock) -> None:
-    line, signed = Market(make_cluster()), BoundedDict(10)
+async def test_the_priority_fee_rises_after_each_expiry_up_to_the_maximum(maximum, fees, autojump_clock) -> None:
+    line, signed = PriorityFeeRpc(make_cluster()), BoundedDict(10)
     line.fees, line.policy = (0,), SendPolicy(priority_fee_max_lamports=maximum)
     line.before = [expire(line.cluster)] * 3
     signature = await send_and_confirm(line, gift(line.cluster), [line.cluster.faucet], signed)
@@ -271,8 +265,8 @@ async def test_the_price_rises_after_each_miss_within_the_maximum(maximum, fees,
     assert lamports_of(line.cluster, ALICE) == SOL
 
 
-async def test_a_limit_that_has_become_too_low_is_raised(autojump_clock: MockClock) -> None:
-    class Optimist(Market):
+async def test_a_compute_unit_limit_that_is_too_low_is_raised(autojump_clock: MockClock) -> None:
+    class Optimist(PriorityFeeRpc):
         async def simulate(self, transaction):
             outcome = await super().simulate(transaction)
             return replace(outcome, units=outcome.units // 2)
@@ -284,7 +278,7 @@ async def test_a_limit_that_has_become_too_low_is_raised(autojump_clock: MockClo
 
 @pytest.mark.parametrize("error", [ChainUnreachable("lost"), RpcRefused("no history", code=-32011)])
 async def test_any_error_after_sending_is_unknown_and_names_the_signature(error, autojump_clock) -> None:
-    class Blind(BadLine):
+    class Blind(LossyRpc):
         async def status(self, signature, **_):
             raise error
 
@@ -304,8 +298,8 @@ async def test_an_error_from_a_proxy_that_forwarded_the_transaction_is_no_failur
     assert await pay(line) == signature_of(line.sent[0])
 
 
-async def test_errors_name_the_instructions_that_were_wished(autojump_clock: MockClock) -> None:
-    line = Market(make_cluster())
+async def test_error_indices_skip_the_compute_budget_instructions(autojump_clock: MockClock) -> None:
+    line = PriorityFeeRpc(make_cluster())
     with pytest.raises(TransactionFault) as caught:
         await send_and_confirm(line, gift(line.cluster, 10**18), [line.cluster.faucet])
     assert caught.value.error == {"InstructionError": [0, {"Custom": 1}]}
@@ -314,18 +308,18 @@ async def test_errors_name_the_instructions_that_were_wished(autojump_clock: Moc
 
 
 @pytest.mark.parametrize("error", [{"InstructionError": []}, {"InstructionError": [0, {"Custom": "x"}]}, 5, {}])
-def test_what_is_no_error_of_solana_is_told_all_the_same(error: object) -> None:
+def test_a_malformed_solana_error_still_has_a_message(error: object) -> None:
     assert str(TransactionFault(without_budget(error, 2)))
 
 
-async def test_a_transaction_without_room_goes_without_haste(autojump_clock: MockClock) -> None:
-    line = Market(make_cluster())
+async def test_a_full_transaction_omits_the_compute_budget_instructions(autojump_clock: MockClock) -> None:
+    line = PriorityFeeRpc(make_cluster())
     memo = Instruction(MEMO_PROGRAM, b"x" * 960, [])
     await send_and_confirm(line, [*gift(line.cluster), memo], [line.cluster.faucet])
     assert budget_of(line.sent[0]) == []
 
 
-async def test_a_dead_line_gives_up_in_bounded_time(line: BadLine, autojump_clock: MockClock) -> None:
+async def test_sending_to_an_unreachable_server_times_out(line: LossyRpc, autojump_clock: MockClock) -> None:
     async def no_status(signature, **_):
         lost()
 
@@ -336,9 +330,7 @@ async def test_a_dead_line_gives_up_in_bounded_time(line: BadLine, autojump_cloc
     assert len(line.before) > 10_000 - 2 * CONFIRM_TIMEOUT_S / CHAIN_RETRY_MAX_S, "asked more and more seldom"
 
 
-async def test_a_cluster_that_never_takes_it_is_left_after_some_blockhashes(
-    line: BadLine, autojump_clock: MockClock
-) -> None:
+async def test_sending_gives_up_after_several_expired_blockhashes(line: LossyRpc, autojump_clock: MockClock) -> None:
     line.before = [expire(line.cluster)] * 100
     with pytest.raises(ChainUnreachable, match="blockhashes expired"):
         await pay(line)

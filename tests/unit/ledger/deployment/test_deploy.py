@@ -1,4 +1,4 @@
-"""Deploying as on any cluster: interrupted, resumed, upgraded, initialised, made final; in virtual time."""
+"""Deploying the program, in virtual time: resuming, upgrading, initialising and revoking the authority."""
 
 from __future__ import annotations
 
@@ -49,11 +49,11 @@ OTHER = ELF + bytes(5_000) + b"\1"  # the same program, with something else behi
 
 
 class PowerCut(Exception):
-    """The deploying process ends."""
+    """Simulates the death of the deploying process."""
 
 
-class Wire(DirectRpc):
-    """Counts transactions, also those under way at once; ends the process before number `cut`."""
+class CountingRpc(DirectRpc):
+    """Counts total and concurrent transactions, and raises PowerCut before transaction number `cut`."""
 
     def __init__(self, cluster: LocalChain) -> None:
         super().__init__(cluster)
@@ -74,42 +74,44 @@ class Wire(DirectRpc):
 
 
 @pytest.fixture
-async def wire(nursery: trio.Nursery) -> AsyncIterator[Wire]:
+async def wire(nursery: trio.Nursery) -> AsyncIterator[CountingRpc]:
     """A chain with a mint and no program; slots tick; the payer has 3 SOL."""
     cluster = make_cluster()
     await ensure_genesis(cluster, bare=True)
     airdrop(cluster, bytes(PAYER.pubkey()), 3 * SOL)
     nursery.start_soon(tick, cluster, lambda: START_S)
-    yield Wire(cluster)
+    yield CountingRpc(cluster)
     nursery.cancel_scope.cancel()
 
 
-async def runs(wire: Wire) -> bool:
-    """Whether the program answers as ours does: it knows no instruction 255."""
+async def program_runs(wire: CountingRpc) -> bool:
+    """Return whether the deployed program rejects instruction 255 with our error code."""
     deployment = await program_data(wire, PROGRAM.pubkey())
     assert deployment is not None
     await wait_for_slot_after(wire, deployment.slot)
-    with pytest.raises(TransactionFault) as called:
+    with pytest.raises(TransactionFault) as caught:
         await send_and_confirm(wire, [Instruction(PROGRAM.pubkey(), b"\xff", [])], [PAYER])
-    return bool(called.value.error == {"InstructionError": [0, {"Custom": 100}]})
+    return bool(caught.value.error == {"InstructionError": [0, {"Custom": 100}]})
 
 
-async def test_a_deployment_is_parallel_verified_and_done_once(wire: Wire, autojump_clock: MockClock) -> None:
-    told: list[tuple[int, int]] = []
-    sent = await install_or_upgrade(wire, PAYER, PROGRAM, ELF, on_progress=lambda done, of: told.append((done, of)))
-    assert sent == wire.sent == CHUNKS + 2
+async def test_a_deployment_is_parallel_verified_and_done_once(wire: CountingRpc, autojump_clock: MockClock) -> None:
+    progress: list[tuple[int, int]] = []
+    transaction_count = await install_or_upgrade(
+        wire, PAYER, PROGRAM, ELF, on_progress=lambda done, of: progress.append((done, of))
+    )
+    assert transaction_count == wire.sent == CHUNKS + 2
     assert 1 < wire.most_under_way <= DEPLOY_PARALLEL_MAX
-    assert told[0] == (0, CHUNKS) and told[-1] == (CHUNKS, CHUNKS)
+    assert progress[0] == (0, CHUNKS) and progress[-1] == (CHUNKS, CHUNKS)
     deployment = await verify_program(wire, PROGRAM.pubkey(), ELF)
     assert deployment.authority == bytes(PAYER.pubkey())
-    assert await runs(wire)
+    assert await program_runs(wire)
     before = wire.sent
     assert await install_or_upgrade(wire, PAYER, PROGRAM, ELF) == 0 and wire.sent == before
 
 
 @pytest.mark.parametrize("cut", [0, 1, 10, CHUNKS, CHUNKS + 1])
-async def test_an_interrupted_deployment_goes_on_where_it_stopped(
-    wire: Wire, autojump_clock: MockClock, cut: int
+async def test_an_interrupted_deployment_resumes_without_repeating_a_transaction(
+    wire: CountingRpc, autojump_clock: MockClock, cut: int
 ) -> None:
     buffer = buffer_key(PAYER, PROGRAM.pubkey(), ELF)
     wire.cut = cut
@@ -118,10 +120,10 @@ async def test_an_interrupted_deployment_goes_on_where_it_stopped(
     wire.cut = -1
     await install_or_upgrade(wire, PAYER, PROGRAM, ELF)
     assert wire.sent == CHUNKS + 2, "nothing was sent twice"
-    assert await runs(wire)
+    assert await program_runs(wire)
 
 
-async def test_code_that_the_chain_garbled_is_not_called_verified(wire: Wire, autojump_clock: MockClock) -> None:
+async def test_verification_fails_for_different_or_missing_code(wire: CountingRpc, autojump_clock: MockClock) -> None:
     await install_or_upgrade(wire, PAYER, PROGRAM, ELF)
     with pytest.raises(ChainRejected, match="does not hold the code"):
         await verify_program(wire, PROGRAM.pubkey(), ELF[:-1] + b"\xff")
@@ -129,7 +131,7 @@ async def test_code_that_the_chain_garbled_is_not_called_verified(wire: Wire, au
         await verify_program(wire, wallet("nobody").pubkey(), ELF)
 
 
-async def test_an_upgrade_has_to_be_wished_and_may_need_room(wire: Wire, autojump_clock: MockClock) -> None:
+async def test_an_upgrade_needs_the_flag_and_may_grow_the_program(wire: CountingRpc, autojump_clock: MockClock) -> None:
     with pytest.raises(LocalError, match=r"upgrade: .* is not deployed here"):
         await install_or_upgrade(wire, PAYER, PROGRAM, ELF, upgrade=True)
     await install_or_upgrade(wire, PAYER, PROGRAM, ELF)
@@ -137,46 +139,46 @@ async def test_an_upgrade_has_to_be_wished_and_may_need_room(wire: Wire, autojum
         await install_or_upgrade(wire, PAYER, PROGRAM, OTHER)
     await install_or_upgrade(wire, PAYER, PROGRAM, OTHER, upgrade=True)
     await verify_program(wire, PROGRAM.pubkey(), OTHER)
-    assert await runs(wire)
+    assert await program_runs(wire)
     await install_or_upgrade(wire, PAYER, PROGRAM, ELF, upgrade=True)
     await verify_program(wire, PROGRAM.pubkey(), ELF)
-    assert await runs(wire)
+    assert await program_runs(wire)
 
 
-async def test_only_the_authority_upgrades_and_nobody_once_it_was_given_up(
-    wire: Wire, autojump_clock: MockClock
+async def test_only_the_authority_can_upgrade_and_nobody_after_revocation(
+    wire: CountingRpc, autojump_clock: MockClock
 ) -> None:
     await install_or_upgrade(wire, PAYER, PROGRAM, ELF)
-    stranger = wallet("stranger")
-    airdrop(wire.cluster, bytes(stranger.pubkey()), SOL)
+    other_key = wallet("stranger")
+    airdrop(wire.cluster, bytes(other_key.pubkey()), SOL)
     with pytest.raises(LocalError, match=f"{PAYER.pubkey()} may"):
-        await install_or_upgrade(wire, stranger, PROGRAM, OTHER, upgrade=True)
+        await install_or_upgrade(wire, other_key, PROGRAM, OTHER, upgrade=True)
     with pytest.raises(TransactionFault):
-        await give_up_authority(wire, stranger, PROGRAM.pubkey())
+        await give_up_authority(wire, other_key, PROGRAM.pubkey())
     await give_up_authority(wire, PAYER, PROGRAM.pubkey())
     assert (await verify_program(wire, PROGRAM.pubkey(), ELF)).authority is None
     with pytest.raises(LocalError, match="upgrade authority was revoked"):
         await install_or_upgrade(wire, PAYER, PROGRAM, OTHER, upgrade=True)
-    assert await runs(wire)
+    assert await program_runs(wire)
 
 
-async def test_what_is_missing_is_said_before_anything_is_paid(wire: Wire, autojump_clock: MockClock) -> None:
+async def test_missing_sol_is_reported_before_anything_is_sent(wire: CountingRpc, autojump_clock: MockClock) -> None:
     poor = wallet("poor")
     with pytest.raises(
         LocalError, match=r"payer: .* holds 0.0000 SOL, and 0\.2\d+ are missing \(fix: send it 0\.2"
-    ) as said:
+    ) as caught:
         await install_or_upgrade(wire, poor, PROGRAM, ELF)
     assert wire.sent == 0
-    missing = int(float(said.value.fix.split()[2]) * SOL + 0.5)
+    missing = int(float(caught.value.fix.split()[2]) * SOL + 0.5)
     airdrop(wire.cluster, bytes(poor.pubkey()), missing)
     await install_or_upgrade(wire, poor, PROGRAM, ELF)
     assert lamports_of(wire.cluster, poor.pubkey()) < SOL // 100, "no more than it takes was asked for"
 
 
-async def test_a_buffer_or_an_address_in_other_hands_is_named(wire: Wire, autojump_clock: MockClock) -> None:
-    buffer, stranger = buffer_key(PAYER, PROGRAM.pubkey(), ELF), wallet("stranger")
-    airdrop(wire.cluster, bytes(stranger.pubkey()), SOL)
-    await upload(wire, stranger, buffer, ELF[:100])
+async def test_an_occupied_buffer_or_program_address_is_reported(wire: CountingRpc, autojump_clock: MockClock) -> None:
+    buffer, other_key = buffer_key(PAYER, PROGRAM.pubkey(), ELF), wallet("stranger")
+    airdrop(wire.cluster, bytes(other_key.pubkey()), SOL)
+    await upload(wire, other_key, buffer, ELF[:100])
     with pytest.raises(LocalError, match=r"buffer: .* is in use"):
         await install_or_upgrade(wire, PAYER, PROGRAM, ELF)
     airdrop(wire.cluster, bytes(PROGRAM.pubkey()), SOL)
@@ -184,23 +186,23 @@ async def test_a_buffer_or_an_address_in_other_hands_is_named(wire: Wire, autoju
         await install_or_upgrade(wire, PAYER, PROGRAM, ELF)
 
 
-def terms(wire: Wire) -> Config:
+def terms(wire: CountingRpc) -> Config:
     return Config(
         mint=LOCAL_MINT, treasury=NodeId(b"T" * 32), genesis=wire.cluster.genesis_hash, place_stake=MicroCyx(5 * MICRO),
         waits=Waits(),
     )  # fmt: skip
 
 
-async def installed(wire: Wire) -> None:
-    """Until the program can be called."""
+async def installed(wire: CountingRpc) -> None:
+    """Install the program, and wait until it can be called."""
     await install_or_upgrade(wire, PAYER, PROGRAM, ELF)
-    there = await program_data(wire, PROGRAM.pubkey())
-    assert there is not None
-    await wait_for_slot_after(wire, there.slot)
+    deployment = await program_data(wire, PROGRAM.pubkey())
+    assert deployment is not None
+    await wait_for_slot_after(wire, deployment.slot)
 
 
-async def test_config_costs_no_more_than_was_said_and_other_terms_are_refused(
-    wire: Wire, autojump_clock: MockClock
+async def test_initialisation_stays_within_its_estimate_and_other_terms_are_refused(
+    wire: CountingRpc, autojump_clock: MockClock
 ) -> None:
     await installed(wire)
     before, config = lamports_of(wire.cluster, PAYER.pubkey()), terms(wire)
@@ -213,16 +215,14 @@ async def test_config_costs_no_more_than_was_said_and_other_terms_are_refused(
         await initialise_program(wire, PAYER, PROGRAM.pubkey(), replace(config, place_stake=MicroCyx(1)))
 
 
-async def test_a_mint_that_is_none_and_an_authority_that_is_not_are_named(
-    wire: Wire, autojump_clock: MockClock
-) -> None:
+async def test_an_invalid_mint_or_authority_is_reported(wire: CountingRpc, autojump_clock: MockClock) -> None:
     await require_mint(wire, LOCAL_MINT)
     with pytest.raises(LocalError, match=r"mint: .* is not a mint"):
         await require_mint(wire, bytes(PAYER.pubkey()))
     await installed(wire)
     with pytest.raises(TransactionFault, match=r"mint .*\(fix: "):
         await initialise_program(wire, PAYER, PROGRAM.pubkey(), replace(terms(wire), mint=bytes(PAYER.pubkey())))
-    stranger = wallet("stranger")
-    airdrop(wire.cluster, bytes(stranger.pubkey()), SOL)
+    other_key = wallet("stranger")
+    airdrop(wire.cluster, bytes(other_key.pubkey()), SOL)
     with pytest.raises(TransactionFault, match=r"authority .*\(fix: "):
-        await initialise_program(wire, stranger, PROGRAM.pubkey(), terms(wire))
+        await initialise_program(wire, other_key, PROGRAM.pubkey(), terms(wire))

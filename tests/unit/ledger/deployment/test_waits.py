@@ -34,7 +34,7 @@ def test_the_defaults_last_equally_long_at_any_slot_time():
     "entries", ["notice", "notice=1500", "notiz=1h", "notice=-1h", "notice=1s", "notice=2y", "verdict=soon",
                 "notice=1h notice=2h", "notice=1h work-grace=2h", "=1h"],
 )  # fmt: skip
-def test_what_is_no_wait_is_refused(entries):
+def test_an_invalid_wait_is_refused(entries):
     with pytest.raises(LocalError, match=r"wait: .*fix"):
         parse_waits(entries.split())
 
@@ -80,7 +80,7 @@ class NewCluster:
         return [] if method == "getRecentPerformanceSamples" else self.methods.call(method, params)
 
 
-async def test_the_slots_of_a_new_cluster_are_timed_or_said_to_be_assumed(nursery, autojump_clock):
+async def test_the_slot_time_of_a_new_cluster_is_measured_or_assumed_with_a_warning(nursery, autojump_clock):
     cluster, warnings = make_cluster(), []
     await measure_slot_ms(JsonRpc(NewCluster(cluster), "stalled"), warnings.append)
     assert len(warnings) == 1 and "assumed" in warnings.pop()
@@ -99,6 +99,6 @@ def test_an_upload_without_a_terminal_prints_a_few_lines(capsys):
     ("entry", "warns"), [("place-kept=59m", True), ("check-in=4d", True), ("place-kept=1h", False)]
 )
 def test_a_lock_that_a_registration_could_outlast_gets_a_warning(entry, warns):
-    said = []
-    parse_waits([entry], said.append)
-    assert any("shorter than check-in" in one for one in said) == warns
+    warnings = []
+    parse_waits([entry], warnings.append)
+    assert any("shorter than check-in" in one for one in warnings) == warns

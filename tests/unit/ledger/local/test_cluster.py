@@ -1,4 +1,4 @@
-"""The local chain keeps Solana's promises: blockhashes, slots, duplicates, sizes, history."""
+"""The local chain follows Solana's rules for blockhashes, slots, duplicates, sizes and history."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_a_blockhash_is_good_for_150_slots_and_no_longer() -> None:
     assert caught.value.error == "BlockhashNotFound"
 
 
-def test_a_blockhash_from_nowhere_is_refused() -> None:
+def test_an_unknown_blockhash_is_refused() -> None:
     cluster = make_cluster()
     with pytest.raises(TransactionRefused, match="Blockhash not found"):
         cluster.send(payment(cluster, ALICE, SOL, blockhash=bytes(32)))
@@ -142,7 +142,7 @@ def test_simulation_changes_nothing() -> None:
     assert cluster.send(raw)
 
 
-def test_simulation_without_signatures_does_not_open_the_door() -> None:
+def test_an_unverified_simulation_does_not_disable_signature_checks() -> None:
     cluster = make_cluster()
     forged = bytearray(payment(cluster, ALICE, SOL))
     forged[1:65] = bytes(64)
@@ -219,7 +219,7 @@ def test_genesis_hashes_differ_between_chains() -> None:
     assert make_cluster(seed=1).genesis_hash != make_cluster(seed=2).genesis_hash
 
 
-def test_epochs_turn_without_harm() -> None:
+def test_transactions_work_after_an_epoch_boundary() -> None:
     cluster = make_cluster()
     cluster.slot = SLOTS_PER_EPOCH - 1
     cluster.advance(START_S)
@@ -249,7 +249,7 @@ def record(name: str, address: bytes) -> TransactionRecord:
     return TransactionRecord(name, 1, 1, "", 5000, 0, b"", [], [address], [1], [1], [], [])
 
 
-def test_history_forgets_the_oldest_first_everywhere() -> None:
+def test_the_oldest_transactions_are_evicted_from_all_history_indexes() -> None:
     history = TransactionHistory(capacity=2)
     forgotten = [history.add(number, record(str(number), bytes(ALICE))) for number in range(4)]
     assert [entry and entry[0] for entry in forgotten] == [None, None, 0, 1]
@@ -265,7 +265,7 @@ def test_two_clusters_cannot_share_a_directory(tmp_path: Path) -> None:
     owner.close()
 
 
-def test_transactions_before_another_one_that_does_not_name_the_address() -> None:
+def test_the_before_cursor_may_be_a_transaction_of_another_address() -> None:
     cluster = make_cluster()
     first = cluster.send(payment(cluster, ALICE, SOL))
     other = cluster.send(payment(cluster, BOB, SOL))

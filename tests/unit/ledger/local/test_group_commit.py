@@ -1,4 +1,4 @@
-"""Nobody is told of a transaction before it is on disk, and many share one sync."""
+"""A transaction is acknowledged only once it is on disk, and concurrent transactions share one sync."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ def on_disk(cluster: LocalChain) -> int:
     return sum(1 for _ in cluster.store.transactions())
 
 
-async def test_what_is_durable_is_on_disk_and_many_share_one_sync(
+async def test_pending_transactions_become_durable_in_one_sync(
     cluster: LocalChain, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     batches: list[Batch] = []
-    plain = ChainStore.write
+    original_write = ChainStore.write
 
-    def watched(store: ChainStore, batch: Batch) -> None:
+    def recording_write(store: ChainStore, batch: Batch) -> None:
         batches.append(batch)
-        plain(store, batch)
+        original_write(store, batch)
 
-    monkeypatch.setattr(ChainStore, "write", watched)
+    monkeypatch.setattr(ChainStore, "write", recording_write)
     commit = GroupCommit(cluster.store)
     nursery.start_soon(commit.run)
     for number in range(50):
@@ -55,36 +55,36 @@ async def test_what_is_durable_is_on_disk_and_many_share_one_sync(
 async def test_a_transaction_during_a_sync_waits_for_the_next_one(
     cluster: LocalChain, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    plain, entered, may_go_on = ChainStore.write, trio.Event(), trio.Event()
+    original_write, entered, may_go_on = ChainStore.write, trio.Event(), trio.Event()
 
     def slow(store: ChainStore, batch: Batch) -> None:
         trio.from_thread.run_sync(entered.set)
         trio.from_thread.run(may_go_on.wait)
-        plain(store, batch)
+        original_write(store, batch)
 
     monkeypatch.setattr(ChainStore, "write", slow)
     commit = GroupCommit(cluster.store)
     nursery.start_soon(commit.run)
-    told: list[int] = []
+    acknowledgements: list[int] = []
 
-    async def tell(number: int) -> None:
+    async def acknowledge(number: int) -> None:
         cluster.send(payment(cluster, ALICE, SOL + number))
         await commit.durable()
         assert on_disk(cluster) > number
-        told.append(number)
+        acknowledgements.append(number)
 
     async with trio.open_nursery() as senders:
-        senders.start_soon(tell, 0)
+        senders.start_soon(acknowledge, 0)
         await entered.wait()
-        senders.start_soon(tell, 1)
+        senders.start_soon(acknowledge, 1)
         await trio.testing.wait_all_tasks_blocked()
-        assert told == []
+        assert acknowledgements == []
         may_go_on.set()
-    assert told == [0, 1]
+    assert acknowledgements == [0, 1]
     nursery.cancel_scope.cancel()
 
 
-async def test_a_disk_that_refuses_ends_the_chain_and_tells_nobody(
+async def test_a_failed_write_stops_the_chain_without_an_acknowledgement(
     cluster: LocalChain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(store: ChainStore, batch: Batch) -> None:
@@ -93,27 +93,27 @@ async def test_a_disk_that_refuses_ends_the_chain_and_tells_nobody(
     monkeypatch.setattr(ChainStore, "write", full)
     commit = GroupCommit(cluster.store)
     cluster.send(payment(cluster, ALICE, SOL))
-    told: list[bool] = []
+    acknowledgements: list[bool] = []
 
-    async def tell() -> None:
+    async def acknowledge() -> None:
         await commit.durable()
-        told.append(True)
+        acknowledgements.append(True)
 
     with pytest.RaisesGroup(LocalError):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(tell)
+            nursery.start_soon(acknowledge)
             nursery.start_soon(commit.run)
-    assert told == []
+    assert acknowledgements == []
 
 
-async def test_what_waits_at_the_end_is_written(tmp_path: Path) -> None:
+async def test_pending_writes_are_flushed_on_close(tmp_path: Path) -> None:
     cluster = make_cluster(tmp_path)
     GroupCommit(cluster.store)
     cluster.send(payment(cluster, ALICE, SOL))
     cluster.close()
-    again = make_cluster(tmp_path)
-    assert lamports_of(again, ALICE) == SOL and on_disk(again) == 1
-    again.close()
+    reopened = make_cluster(tmp_path)
+    assert lamports_of(reopened, ALICE) == SOL and on_disk(reopened) == 1
+    reopened.close()
 
 
 async def test_a_chain_without_a_disk_never_waits() -> None:

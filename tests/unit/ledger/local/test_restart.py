@@ -100,7 +100,7 @@ def test_a_start_with_a_clock_two_hours_ahead_leaves_no_trace_in_the_time(tmp_pa
     assert [line["seconds"] for line in logs if line["log_level"] == "warning"] == [7_201]
 
 
-def test_slots_hashes_and_time_go_on(tmp_path: Path) -> None:
+def test_slots_hashes_and_block_times_survive_a_restart(tmp_path: Path) -> None:
     first = make_cluster(tmp_path)
     for second in range(5):
         first.advance(START_S + second)
@@ -147,7 +147,7 @@ def test_a_closed_account_stays_closed(tmp_path: Path) -> None:
     second.close()
 
 
-def test_a_refused_write_stops_the_chain_instead_of_forgetting(tmp_path: Path) -> None:
+def test_a_failed_write_stops_the_chain(tmp_path: Path) -> None:
     cluster = make_cluster(tmp_path)
     airdrop(cluster, bytes(ALICE), SOL)
     cluster.close()  # every later write fails, as on a full disk
@@ -160,7 +160,7 @@ def test_a_refused_write_stops_the_chain_instead_of_forgetting(tmp_path: Path) -
     reopened.close()
 
 
-def test_a_damaged_record_is_named(tmp_path: Path) -> None:
+def test_a_damaged_record_is_reported(tmp_path: Path) -> None:
     cluster = make_cluster(tmp_path)
     airdrop(cluster, bytes(ALICE), SOL)
     cluster.close()

@@ -97,11 +97,11 @@ async def register(chain, token, source, key=None):
 
 
 @pytest.mark.parametrize("path", ["", "/", "/invite/", f"/invite/{TOKEN[:-1]}", f"/invite/{TOKEN}0"])
-def test_a_stranger_gets_nothing(chain, path):
+def test_a_request_without_a_valid_token_gets_401(chain, path):
     assert post(chain.origin + path, request("getSlot")).status_code == 401
 
 
-def test_no_key_of_the_chain_is_known_to_anybody_else(chain, tmp_path):
+def test_a_private_chain_uses_no_shared_or_well_known_keys(chain, tmp_path):
     def accounts(chain, owner, size):
         options = {"encoding": "base64", "dataSlice": {"offset": 0, "length": size}}
         return call(chain, "getProgramAccounts", str(owner), options, source="127.0.0.1")["result"]
@@ -134,10 +134,10 @@ def test_an_unsigned_grant_does_not_land_even_after_a_simulation(chain):
     for skip in (False, True):
         assert "error" in call(chain, "sendTransaction", text, options | {"skipPreflight": skip})
     assert call(chain, "getBalance", str(receiver))["result"]["value"] == 0
-    wanted = {"accounts": {"addresses": [str(receiver)]}}
+    account_options = {"accounts": {"addresses": [str(receiver)]}}
     assert (
         "no accounts from a simulation"
-        in call(chain, "simulateTransaction", text, options | wanted)["error"]["message"]
+        in call(chain, "simulateTransaction", text, options | account_options)["error"]["message"]
     )
 
 
@@ -179,8 +179,10 @@ def test_the_time_budget_refills():
 def test_one_address_cannot_take_all_connections(chain):
     server = ("127.0.0.1", int(chain.origin.rpartition(":")[2]))
     with ExitStack() as stack:
-        held = [stack.enter_context(socket.create_connection(server, HANG_S, ("127.0.0.5", 0))) for _ in range(64)]
-        for connection in held:  # each has been accepted once it has answered
+        connections = [
+            stack.enter_context(socket.create_connection(server, HANG_S, ("127.0.0.5", 0))) for _ in range(64)
+        ]
+        for connection in connections:  # each has been accepted once it has answered
             connection.sendall(f"POST /invite/{TOKEN} HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\n1".encode())
             assert connection.recv(12) == b"HTTP/1.1 200"
         assert stack.enter_context(socket.create_connection(server, HANG_S, ("127.0.0.5", 0))).recv(1) == b""

@@ -85,6 +85,6 @@ def test_the_committed_program_has_no_instruction_that_solana_lacks_or_reads_dif
         (_object(_instruction(CALL, 0x10, 0, -1), undefined="printf"), "'printf' is neither defined"),
     ],
 )
-def test_link_refuses(relocatable: bytes, words: str) -> None:
+def test_linking_refuses_writable_data_and_undefined_symbols(relocatable: bytes, words: str) -> None:
     with pytest.raises(SystemExit, match=words):
         link(relocatable)

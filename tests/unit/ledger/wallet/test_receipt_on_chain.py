@@ -110,10 +110,10 @@ async def test_failed_claims_are_confirmed_and_found(monkeypatch):
     await chain.judge(paid)
     await chain.claim(paid.paid())
     await chain.end(paid)
-    named = FailedClaim(base58(failed.contract.job), base58(WORKER.node_id), 1)
-    omitted = FailedClaim(base58(paid.contract.job), base58(WORKER.node_id), 2)
-    assert (await chain.check(receipt(paid, failures=(named,)))).failures == [omitted, named]
-    for invented in (replace(named, worker=base58(JURORS[0].node_id)), replace(omitted, number=1)):
+    listed_failure = FailedClaim(base58(failed.contract.job), base58(WORKER.node_id), 1)
+    omitted_failure = FailedClaim(base58(paid.contract.job), base58(WORKER.node_id), 2)
+    assert (await chain.check(receipt(paid, failures=(listed_failure,)))).failures == [omitted_failure, listed_failure]
+    for invented in (replace(listed_failure, worker=base58(JURORS[0].node_id)), replace(omitted_failure, number=1)):
         with pytest.raises(LocalError, match=r"receipt\.failed_claims"):
             await chain.check(receipt(paid, failures=(invented,)))
 

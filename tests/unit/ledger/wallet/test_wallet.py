@@ -51,8 +51,8 @@ class Bank:
         return caught.value
 
     async def balance(self, owner: bytes) -> tuple[int, int]:
-        held = await LedgerClient(self.rpc, ALICE, LOCAL_PROGRAM_ID).wallet(owner)
-        return held.micro_cyx, held.lamports
+        funds = await LedgerClient(self.rpc, ALICE, LOCAL_PROGRAM_ID).wallet(owner)
+        return funds.micro_cyx, funds.lamports
 
 
 @pytest.fixture
@@ -77,28 +77,28 @@ async def test_equal_payments_all_arrive_and_the_first_makes_the_account(bank: B
     assert await bank.balance(ALICE.node_id) == (8 * MICRO, SOL // 2 - rent - 3 * FEE_LAMPORTS)
 
 
-async def test_the_last_unit_can_be_sent_and_not_one_more(bank: Bank) -> None:
+async def test_the_whole_balance_can_be_sent_but_not_more(bank: Bank) -> None:
     error = await bank.refused(BOB, 10 * MICRO + 1)
     assert error.field == "amount" and "10.000001 CYX is more than the balance of 10.000000 CYX" in str(error)
     await pay(bank.rpc, ALICE, LOCAL_MINT, await bank.plan(BOB, 10 * MICRO), reference="a")
     assert "than the balance of 0.000000 CYX" in str(await bank.refused(BOB, 1))
-    left = (await bank.balance(ALICE.node_id))[1] - FEE_LAMPORTS
-    assert (await bank.refused(BOB, left + 1, sol=True)).field == "amount"
-    dust = await bank.refused(BOB, left - 1, sol=True)
+    remaining_lamports = (await bank.balance(ALICE.node_id))[1] - FEE_LAMPORTS
+    assert (await bank.refused(BOB, remaining_lamports + 1, sol=True)).field == "amount"
+    dust = await bank.refused(BOB, remaining_lamports - 1, sol=True)
     assert "less than the rent-exempt minimum" in str(dust) and "or send all" in dust.fix
-    await pay(bank.rpc, ALICE, LOCAL_MINT, await bank.plan(BOB, left, sol=True), reference="b")
+    await pay(bank.rpc, ALICE, LOCAL_MINT, await bank.plan(BOB, remaining_lamports, sol=True), reference="b")
     assert await bank.balance(ALICE.node_id) == (0, 0)
     assert (await bank.refused(BOB, 1, sol=True)).field == "amount"
 
 
 @pytest.mark.parametrize("sol", [False, True])
-async def test_nothing_and_oneself_are_refused(bank: Bank, sol: bool) -> None:
+async def test_a_zero_amount_and_the_senders_own_address_are_refused(bank: Bank, sol: bool) -> None:
     zero, own = await bank.refused(BOB, 0, sol=sol), await bank.refused(ALICE.node_id, 1, sol=sol)
     assert (zero.field, own.field) == ("amount", "address")
 
 
 @pytest.mark.parametrize("sol", [False, True])
-async def test_an_address_without_a_key_is_refused_by_what_it_is(bank: Bank, sol: bool) -> None:
+async def test_an_address_without_a_key_is_refused_with_its_account_type(bank: Bank, sol: bool) -> None:
     await request_tokens(bank.rpc, BOB, MICRO)
     cases = {
         tokens_of(BOB): f"token account of {base58(BOB)}",
@@ -120,7 +120,7 @@ async def test_an_address_without_a_key_is_refused_by_what_it_is(bank: Bank, sol
     ("lamports", "short"), [(FEE_LAMPORTS, False), (FEE_LAMPORTS + 1, False), (895_879, True), (895_880, False)]
 )
 async def test_a_fee_must_not_sink_a_wallet_below_its_rent(bank: Bank, lamports: int, short: bool) -> None:
-    """The same rule as the cluster's: whatever is let through lands."""
+    """The check matches the cluster's rule, so a payment that passes it lands."""
     bob = KeyPair(bytes([8] * 32))
     await request_tokens(bank.rpc, bob.node_id, MICRO)
     with pytest.raises(LocalError, match=r"0\.000000000 SOL do not cover 0\.000005000 SOL for the fee") as caught:
@@ -140,7 +140,7 @@ async def test_a_fee_must_not_sink_a_wallet_below_its_rent(bank: Bank, lamports:
 
 
 async def test_a_new_account_needs_its_rent(bank: Bank) -> None:
-    least = bank.cluster.rent(0)
-    assert f"{least}" in (await bank.refused(BOB, least - 1, sol=True)).fix.replace("0.000", "")
-    await pay(bank.rpc, ALICE, LOCAL_MINT, await bank.plan(BOB, least, sol=True), reference="a")
+    minimum_lamports = bank.cluster.rent(0)
+    assert f"{minimum_lamports}" in (await bank.refused(BOB, minimum_lamports - 1, sol=True)).fix.replace("0.000", "")
+    await pay(bank.rpc, ALICE, LOCAL_MINT, await bank.plan(BOB, minimum_lamports, sol=True), reference="a")
     assert (await bank.plan(BOB, 1, sol=True)).amount == 1

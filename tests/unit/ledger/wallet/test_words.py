@@ -1,4 +1,4 @@
-"""Past transactions: lists joined without contradiction, and answers of a lying server that end as a RemoteError."""
+"""Wallet history: merging signature lists, rejecting malformed RPC responses and describing instructions."""
 
 from __future__ import annotations
 
@@ -46,21 +46,21 @@ VIEW = seen_by(BUYER)
 
 
 @given(st.lists(st.integers(0, 3), max_size=12), st.data())
-def test_joined_lists_contradict_none_of_them(steps: list[int], data: st.DataObject) -> None:
-    """Whatever true order stands behind three partial lists, each is kept, and slots never rise."""
+def test_merging_preserves_the_order_of_each_list(steps: list[int], data: st.DataObject) -> None:
+    """For any three subsets of one history, each list keeps its order, and slots never increase."""
     slots = [100 - sum(steps[: number + 1]) for number in range(len(steps))]
     truth = [(str(number), slot) for number, slot in enumerate(slots)]
-    kept = data.draw(st.lists(st.sets(st.sampled_from(truth)) if truth else st.just(set()), min_size=3, max_size=3))
-    lists = [[entry for entry in truth if entry in chosen] for chosen in kept]
-    joined = merge_signatures(lists)
-    assert sorted(joined) == sorted({name for one in lists for name, _ in one})
+    subsets = data.draw(st.lists(st.sets(st.sampled_from(truth)) if truth else st.just(set()), min_size=3, max_size=3))
+    lists = [[entry for entry in truth if entry in chosen] for chosen in subsets]
+    merged = merge_signatures(lists)
+    assert sorted(merged) == sorted({name for one in lists for name, _ in one})
     slot_of = dict(truth)
-    assert [slot_of[name] for name in joined] == sorted((slot_of[name] for name in joined), reverse=True)
+    assert [slot_of[name] for name in merged] == sorted((slot_of[name] for name in merged), reverse=True)
     for one in lists:
-        assert [name for name in joined if name in dict(one)] == [name for name, _ in one]
+        assert [name for name in merged if name in dict(one)] == [name for name, _ in one]
 
 
-def test_lists_that_contradict_each_other_still_end() -> None:
+def test_merging_terminates_for_contradictory_lists() -> None:
     assert sorted(merge_signatures([[("a", 1), ("b", 1)], [("b", 1), ("a", 1)]])) == ["a", "b"]
     assert merge_signatures([[("a", 1), ("b", 9)]]) == ["a", "b"], "a server that lists against the slots"
 
@@ -73,7 +73,7 @@ def landed() -> tuple[str, dict[str, Any]]:
     return signature, RpcMethods(cluster).call("getTransaction", [signature, options])
 
 
-def test_an_honest_answer_is_read() -> None:
+def test_a_valid_transaction_response_is_decoded() -> None:
     past = decode_transaction(*landed())
     assert past.error is None and past.fee == 5_000 and past.tokens == {}
     assert past.lamports[bytes(ALICE)] == (0, SOL)
@@ -102,7 +102,7 @@ def test_an_honest_answer_is_read() -> None:
         ),
     ],
 )
-def test_a_wrong_answer_is_the_servers_fault(change: Any) -> None:
+def test_a_malformed_response_raises_remote_error(change: Any) -> None:
     signature, answer = landed()
     wrong = copy.deepcopy(answer)
     change(wrong)
@@ -110,14 +110,14 @@ def test_a_wrong_answer_is_the_servers_fault(change: Any) -> None:
         decode_transaction(signature, wrong)
 
 
-def test_another_transaction_is_not_taken_for_the_one_asked_for() -> None:
+def test_a_response_with_another_signature_is_rejected() -> None:
     _, answer = landed()
     with pytest.raises(RemoteError, match="its signature does not match"):
         decode_transaction("5" * 88, answer)
 
 
 @given(st.binary(max_size=200), st.integers(0, 8), st.sampled_from([PROGRAM, bytes(32), MINT]), st.booleans())
-def test_words_are_found_for_whatever_instruction(data: bytes, accounts: int, program: bytes, fails: bool) -> None:
+def test_arbitrary_instruction_bytes_can_be_described(data: bytes, accounts: int, program: bytes, fails: bool) -> None:
     """A failed transaction may carry any bytes at all."""
     if data:
         data = bytes([data[0] % (CONVERT + 3)]) + data[1:]
@@ -128,10 +128,12 @@ def test_words_are_found_for_whatever_instruction(data: bytes, accounts: int, pr
     assert failure_text(VIEW, past).startswith("the escrow balance is too low") is (fails and program == PROGRAM)
 
 
-def told(wish: ix.Instruction, signer: NodeId = BUYER, view: WalletView = VIEW) -> str:
-    """The words for a wish as its client encodes it; what its client puts before it says nothing."""
-    made = InstructionEncoder(KEY, signer, CONFIG, {JOB: CONTRACT}).encode([wish])
-    past = tuple(PastInstruction(bytes(i.program_id), tuple(bytes(a.pubkey) for a in i.accounts), i.data) for i in made)
+def description_of(instruction: ix.Instruction, signer: NodeId = BUYER, view: WalletView = VIEW) -> str:
+    """Encode an instruction as the client does, and return its one-line description."""
+    instructions = InstructionEncoder(KEY, signer, CONFIG, {JOB: CONTRACT}).encode([instruction])
+    past = tuple(
+        PastInstruction(bytes(i.program_id), tuple(bytes(a.pubkey) for a in i.accounts), i.data) for i in instructions
+    )
     (line,) = describe_transaction(view, PastTransaction("s", 1, None, None, 0, signer, past, {}, {}))
     return line
 
@@ -158,11 +160,11 @@ SIGNED = ((WORKER, bytes(64)),)
         (ix.Release(JOB), f"deleted the account of {NAME}, whose rent returned to the escrow account"),
     ],
 )
-def test_each_wish_has_its_words(wish: ix.Instruction, text: str) -> None:
-    assert told(wish) == text
+def test_each_instruction_has_a_description(wish: ix.Instruction, text: str) -> None:
+    assert description_of(wish) == text
 
 
-def test_a_start_is_told_to_the_buyer_and_to_the_worker() -> None:
+def test_a_start_is_described_from_the_buyers_and_the_workers_view() -> None:
     start = ix.Start(BUYER, TERMS, bytes(64))
-    assert told(start, WORKER) == f"a worker started {NAME} for 50.000000 CYX"
-    assert told(start, WORKER, seen_by(WORKER)) == f"started {NAME} for 50.000000 CYX"
+    assert description_of(start, WORKER) == f"a worker started {NAME} for 50.000000 CYX"
+    assert description_of(start, WORKER, seen_by(WORKER)) == f"started {NAME} for 50.000000 CYX"
