@@ -24,7 +24,7 @@ def test_peer_id_is_the_key_with_a_prefix_and_reads_back() -> None:
     "text",
     ["", PEER[:-1], PEER + "1", PEER.replace("1", "0"), "QmYyQSo1c1Ym7orWxLYvCrM2EmxFTANf8wXmmE7DWjhx5N", "z" * 52],
 )
-def test_what_is_no_ed25519_peer_id_is_refused(text: str) -> None:
+def test_an_invalid_or_non_ed25519_peer_id_is_refused(text: str) -> None:
     with pytest.raises(LocalError, match="address"):
         node_of_text(text)
 
@@ -77,7 +77,7 @@ def at(number: int, peer: str = PEER) -> str:
     return f"/ip4/10.0.0.{number}/tcp/4001/p2p/{peer}"
 
 
-def test_book_keeps_the_newest_addresses_and_drops_those_of_others() -> None:
+def test_the_address_book_keeps_the_newest_first_and_drops_foreign_addresses() -> None:
     book = AddressBook()
     assert book.learn(NODE, [at(1), at(1), "nonsense", at(2, peer_id_text(OTHER))]) == 2
     assert [one.host for one in book.of(NODE)] == ["10.0.0.1"]
@@ -88,7 +88,7 @@ def test_book_keeps_the_newest_addresses_and_drops_those_of_others() -> None:
     assert book.of(OTHER) == ()
 
 
-def test_book_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_address_book_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     book = AddressBook()
     assert book.learn(NODE, (at(number) for number in range(1, 200))) == 199 - ADDRESSES_MAX
     assert len(book.of(NODE)) == ADDRESSES_MAX
@@ -124,7 +124,7 @@ def test_an_address_may_lead_through_a_relay() -> None:
         f"/ip4/224.0.0.1/tcp/1/p2p/{peer_id_text(OTHER)}/p2p-circuit/p2p/{PEER}",
     ],
 )
-def test_other_ways_through_relays_are_refused(text: str) -> None:
+def test_malformed_relay_addresses_are_refused(text: str) -> None:
     with pytest.raises(LocalError, match="address"):
         parse_address(text)
 

@@ -1,4 +1,4 @@
-"""What is asked of a router. A fake stands in for miniupnpc, so nothing is sent; tests/network has a real router."""
+"""UPnP port forwarding. A fake replaces miniupnpc, so nothing is sent; tests/network has a real router."""
 
 from __future__ import annotations
 
@@ -74,12 +74,12 @@ def forwarded(*ports, host="0.0.0.0", on_change=print, enabled=True, **options):
 async def test_leases_are_renewed_follow_the_routers_address_and_end_with_the_context(gateway, monkeypatch):
     monkeypatch.setattr(limits, "UPNP_LEASE_S", 0.02)
     changes = []
-    async with forwarded(4001, 8899, on_change=changes.append) as found:
-        assert found == PortForwarding(OUTSIDE, {4001: 4001, 8899: 8899})
+    async with forwarded(4001, 8899, on_change=changes.append) as forwarding:
+        assert forwarding == PortForwarding(OUTSIDE, {4001: 4001, 8899: 8899})
         await until(lambda: gateway.added > 4)
         gateway.outside = "11.0.0.11"
         await until(lambda: changes)
-    assert changes == [PortForwarding("11.0.0.11", found.ports)] and not gateway.mappings
+    assert changes == [PortForwarding("11.0.0.11", forwarding.ports)] and not gateway.mappings
 
 
 async def test_searches_become_rare_and_start_again_when_a_link_comes_up(gateway, monkeypatch, virtual_time):
@@ -111,35 +111,35 @@ async def test_a_mapping_follows_a_new_lan_address(gateway, virtual_time):
 async def test_the_mappings_of_others_are_left_alone(gateway):
     others = {4001: ("192.168.1.3", 4001, "cyxnode", True, 9), 8899: (ME, 8899, "by hand", True, 0)}
     gateway.mappings, gateway.takes_leases = dict(others), False
-    async with forwarded(4001, 8899) as found:
-        assert found.ports == {4001: 4002, 8899: 8899} and gateway.added == 1
-    async with forwarded(5000, 4001, same_ports=True) as found:
-        assert str(found) == "UPnP opened no port: the router forwards port 4001 to another machine or program"
+    async with forwarded(4001, 8899) as forwarding:
+        assert forwarding.ports == {4001: 4002, 8899: 8899} and gateway.added == 1
+    async with forwarded(5000, 4001, same_ports=True) as forwarding:
+        assert str(forwarding) == "UPnP opened no port: the router forwards port 4001 to another machine or program"
         assert gateway.mappings == others
 
 
 @pytest.mark.parametrize("outside", ["100.64.0.7", "192.168.0.2", "0.0.0.0", ""])
 async def test_no_port_is_opened_behind_a_second_nat(gateway, outside):
     gateway.outside = outside
-    async with forwarded(4001) as found:
-        assert "behind a carrier's NAT" in found.problem and not found.host and not gateway.added
+    async with forwarded(4001) as forwarding:
+        assert "behind a carrier's NAT" in forwarding.problem and not forwarding.host and not gateway.added
 
 
 async def test_the_start_does_not_wait_for_a_slow_router(gateway, monkeypatch):
     monkeypatch.setattr(limits, "UPNP_START_S", 0)
     gateway.answers.clear()
     changes = []
-    async with forwarded(4001, on_change=changes.append) as found:
-        assert found.problem == upnp.NO_ROUTER
+    async with forwarded(4001, on_change=changes.append) as forwarding:
+        assert forwarding.problem == upnp.NO_ROUTER
         gateway.answers.set()
         await until(lambda: changes)
     assert changes[0].host == OUTSIDE
 
 
-async def test_nothing_is_asked_on_loopback_or_when_it_is_turned_off(gateway, monkeypatch):
+async def test_upnp_is_skipped_on_loopback_on_public_hosts_and_when_disabled(gateway, monkeypatch):
     for options in {"host": "127.0.0.1"}, {"host": OUTSIDE}, {"enabled": False}, {"enabled": None}:  # see conftest.py
-        async with forwarded(4001, **options) as found:
-            assert not str(found) and not gateway.added
+        async with forwarded(4001, **options) as forwarding:
+            assert not str(forwarding) and not gateway.added
     monkeypatch.setenv(upnp.SWITCH, "off")
     with pytest.raises(LocalError, match="CYXNODE_UPNP: 'off' is neither 0 nor 1"):
         async with forwarded(4001, enabled=None):

@@ -1,4 +1,4 @@
-"""Token buckets stay bounded, and forget nobody who has used something up."""
+"""Token buckets use bounded memory, and evicting idle keys does not change the rate limit."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def test_a_bucket_fills_again() -> None:
     assert tokens.take("b", 0.5)
 
 
-def test_who_has_used_nothing_for_long_is_forgotten() -> None:
+def test_idle_keys_are_evicted() -> None:
     tokens = Buckets[int]((1.0, 5))
     for number in range(10_000):
         assert tokens.take(number, number / 10)
@@ -25,8 +25,8 @@ def test_who_has_used_nothing_for_long_is_forgotten() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.floats(0, 2)), max_size=60))
-def test_forgetting_gives_nobody_a_token(uses: list[tuple[int, float]]) -> None:
-    """The same answers as buckets that forget nothing."""
+def test_eviction_grants_no_extra_tokens(uses: list[tuple[int, float]]) -> None:
+    """The decisions equal those of a reference model that never evicts."""
     tokens, now_s, known = Buckets[int]((1.0, 3)), 0.0, dict[int, tuple[float, float]]()
     for key, pause_s in uses:
         now_s += pause_s
@@ -36,7 +36,7 @@ def test_forgetting_gives_nobody_a_token(uses: list[tuple[int, float]]) -> None:
         assert tokens.take(key, now_s) == (left >= 1)
 
 
-def test_of_too_many_the_longest_idle_goes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_longest_idle_key_is_evicted_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(buckets, "PEERS_KNOWN_MAX", 3)
     tokens = Buckets[str]((0.001, 1))
     assert [tokens.take(key, 0.0) for key in "abcd"] == [True] * 4

@@ -1,4 +1,4 @@
-"""The names under which peers find one another are frozen: another name is another network."""
+"""Discovery keys and protocol names are frozen, because changing one would split the network."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from cyxnode.p2p.discovery.names import (
 GENESIS, CLASS = bytes(range(32)), bytes(range(100, 132))
 
 
-def test_names() -> None:
+def test_discovery_names_have_their_frozen_values() -> None:
     assert class_key(GENESIS, CLASS) == sha256(b"cyx/1/class" + GENESIS + CLASS[:8]).digest()
     assert class_namespace(GENESIS, CLASS) == "cyx/1/class/0001020304050607/6465666768696a6b"
     assert dht_protocol(GENESIS) == "/cyx/1/0001020304050607/kad/1.0.0"
@@ -23,7 +23,7 @@ def test_names() -> None:
     assert lan_service(GENESIS) == "_cyx-00010203._udp.local."
 
 
-def test_networks_and_classes_do_not_share_names() -> None:
+def test_networks_and_pools_do_not_share_names() -> None:
     other = b"\xff" + GENESIS[1:]
     for name in (class_key, class_namespace):
         assert len({name(GENESIS, CLASS), name(other, CLASS), name(GENESIS, other)}) == 3  # type: ignore[operator]

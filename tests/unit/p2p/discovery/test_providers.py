@@ -1,4 +1,4 @@
-"""Providers of keys: bounded in every direction, drawn anew, and forgotten."""
+"""The DHT's provider records: their limits, random sampling and expiry."""
 
 from __future__ import annotations
 
@@ -34,53 +34,53 @@ def fresh() -> Providers:
     return Providers(ME, Random(1))
 
 
-def test_an_entry_holds_until_it_ends_or_is_renewed() -> None:
-    kept = fresh()
-    assert kept.add(KEY, node(1), AT, "8.8.8.8", 0) and kept.of(KEY, 1) == {node(1): AT}
-    assert kept.add(KEY, node(1), AT, "8.8.8.8", DHT_PROVIDER_EXPIRES_S / 2) and len(kept) == 1
-    assert kept.of(KEY, DHT_PROVIDER_EXPIRES_S + 1) == {node(1): AT}
-    assert kept.of(KEY, 2 * DHT_PROVIDER_EXPIRES_S) == {}
-    kept.expire(2 * DHT_PROVIDER_EXPIRES_S)
-    assert len(kept) == 0 and not kept._keys and not kept._key_counts
+def test_a_record_expires_unless_it_is_renewed() -> None:
+    store = fresh()
+    assert store.add(KEY, node(1), AT, "8.8.8.8", 0) and store.of(KEY, 1) == {node(1): AT}
+    assert store.add(KEY, node(1), AT, "8.8.8.8", DHT_PROVIDER_EXPIRES_S / 2) and len(store) == 1
+    assert store.of(KEY, DHT_PROVIDER_EXPIRES_S + 1) == {node(1): AT}
+    assert store.of(KEY, 2 * DHT_PROVIDER_EXPIRES_S) == {}
+    store.expire(2 * DHT_PROVIDER_EXPIRES_S)
+    assert len(store) == 0 and not store._keys and not store._key_counts
 
 
-def test_a_flood_of_keys_by_one_peer_ends_at_its_bound() -> None:
-    kept = fresh()
-    taken = sum(kept.add(key(number), node(1), AT, "127.0.0.1", 0) for number in range(10_000))
-    assert taken == len(kept) == DHT_KEYS_PER_PROVIDER_MAX
+def test_keys_per_provider_are_limited() -> None:
+    store = fresh()
+    accepted_count = sum(store.add(key(number), node(1), AT, "127.0.0.1", 0) for number in range(10_000))
+    assert accepted_count == len(store) == DHT_KEYS_PER_PROVIDER_MAX
 
 
-def test_a_crowd_of_one_subnet_does_not_fill_a_key() -> None:
-    kept = fresh()
+def test_providers_per_subnet_are_limited() -> None:
+    store = fresh()
     for number in range(1_000):
-        kept.add(KEY, node(number), AT, f"8.8.8.{number % 250}", 0)
-    assert len(kept) == DHT_PROVIDERS_PER_SUBNET_MAX
-    assert kept.add(KEY, node(5_000), AT, "9.9.9.9", 0) and kept.add(KEY, node(5_001), AT, "10.0.0.1", 0)
+        store.add(KEY, node(number), AT, f"8.8.8.{number % 250}", 0)
+    assert len(store) == DHT_PROVIDERS_PER_SUBNET_MAX
+    assert store.add(KEY, node(5_000), AT, "9.9.9.9", 0) and store.add(KEY, node(5_001), AT, "10.0.0.1", 0)
 
 
-def test_a_key_holds_so_many_and_tells_some_of_them_each_time() -> None:
-    kept = fresh()
-    taken = sum(kept.add(KEY, node(number), AT, "127.0.0.1", 0) for number in range(1_000))
-    assert taken == DHT_PROVIDERS_PER_KEY_MAX
-    first, second = kept.of(KEY, 1), kept.of(KEY, 1)
+def test_providers_per_key_are_limited_and_returned_as_random_samples() -> None:
+    store = fresh()
+    accepted_count = sum(store.add(KEY, node(number), AT, "127.0.0.1", 0) for number in range(1_000))
+    assert accepted_count == DHT_PROVIDERS_PER_KEY_MAX
+    first, second = store.of(KEY, 1), store.of(KEY, 1)
     assert len(first) == len(second) == DHT_PROVIDERS_SENT_MAX and first != second
 
 
 def test_when_there_are_too_many_keys_the_nearest_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(providers, "DHT_PROVIDED_KEYS_MAX", 10)
-    kept, keys = fresh(), [key(number) for number in range(100)]
+    store, keys = fresh(), [key(number) for number in range(100)]
     for number, one in enumerate(keys):
-        kept.add(one, node(number), AT, "127.0.0.1", 0)
-    assert set(kept._keys) == set(sorted(keys, key=lambda one: distance(ME, sha256(one).digest()))[:10])
-    assert len(kept) == 10 == sum(kept._key_counts.values())
+        store.add(one, node(number), AT, "127.0.0.1", 0)
+    assert set(store._keys) == set(sorted(keys, key=lambda one: distance(ME, sha256(one).digest()))[:10])
+    assert len(store) == 10 == sum(store._key_counts.values())
 
 
-def test_what_is_out_of_date_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    kept = fresh()
+def test_expired_records_free_their_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = fresh()
     for number in range(DHT_PROVIDERS_PER_KEY_MAX):
-        kept.add(KEY, node(number), AT, "127.0.0.1", 0)
-    assert not kept.add(KEY, node(9_999), AT, "127.0.0.1", 1)
-    assert kept.add(KEY, node(9_999), AT, "127.0.0.1", DHT_PROVIDER_EXPIRES_S + 1) and len(kept) == 1
+        store.add(KEY, node(number), AT, "127.0.0.1", 0)
+    assert not store.add(KEY, node(9_999), AT, "127.0.0.1", 1)
+    assert store.add(KEY, node(9_999), AT, "127.0.0.1", DHT_PROVIDER_EXPIRES_S + 1) and len(store) == 1
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""What may be asked of the DHT and what its answers may hold; whatever bytes come, they are judged and never raise."""
+"""Validation of DHT requests and responses, including arbitrary bytes."""
 
 from __future__ import annotations
 
@@ -69,20 +69,20 @@ def test_honest_requests_pass(kind: str, frame: bytes) -> None:
         "address garbled": raw(Message.ADD_PROVIDER, KEY, provider(ME, b"\xff\xff", b"")),
     }.items(),
 )
-def test_what_no_honest_peer_asks_is_malformed(cause: str, frame: bytes) -> None:
+def test_an_invalid_request_is_refused_with_its_cause(cause: str, frame: bytes) -> None:
     assert judge(ME, frame) == DiscoveryRefusal(cause.partition(" ")[0])
 
 
-def test_only_what_counts_is_handed_on() -> None:
+def test_unneeded_fields_are_stripped_from_a_request() -> None:
     def burdened(message: Message) -> None:
         message.senderRecord = b"s" * 2_000
         message.closerPeers.add(id=b"x")
         one = message.providerPeers.add(id=peer_id_bytes(ME), signedRecord=b"s" * 2_000)
         one.addrs.extend([AT, b"\xff"] + [Multiaddr(f"/ip4/8.8.4.4/tcp/{port}").to_bytes() for port in range(1, 60)])
 
-    passed = judge(ME, raw(Message.ADD_PROVIDER, KEY, burdened))
-    assert isinstance(passed, AdmittedRequest)
-    message = Message.FromString(passed.raw)
+    admitted_request = judge(ME, raw(Message.ADD_PROVIDER, KEY, burdened))
+    assert isinstance(admitted_request, AdmittedRequest)
+    message = Message.FromString(admitted_request.raw)
     assert not message.HasField("senderRecord") and not message.closerPeers
     assert not message.providerPeers[0].signedRecord and len(message.providerPeers[0].addrs) == ADDRESSES_MAX
     with_providers = judge(ME, raw(Message.GET_PROVIDERS, KEY, provider(OTHER, AT)))
@@ -90,13 +90,13 @@ def test_only_what_counts_is_handed_on() -> None:
 
 
 @given(st.binary(max_size=400))
-def test_no_bytes_raise(frame: bytes) -> None:
-    judged = judge(ME, frame)
-    assert isinstance(judged, AdmittedRequest | DiscoveryRefusal)
+def test_arbitrary_request_bytes_never_raise(frame: bytes) -> None:
+    verdict = judge(ME, frame)
+    assert isinstance(verdict, AdmittedRequest | DiscoveryRefusal)
 
 
 @given(st.sampled_from(sorted(HONEST)), st.integers(0, 300), st.binary(min_size=1, max_size=4))
-def test_no_change_of_honest_bytes_raises(kind: str, place: int, patch: bytes) -> None:
+def test_mutated_valid_requests_never_raise(kind: str, place: int, patch: bytes) -> None:
     frame = HONEST[kind]
     place %= len(frame)
     assert isinstance(
@@ -104,31 +104,31 @@ def test_no_change_of_honest_bytes_raises(kind: str, place: int, patch: bytes) -
     )
 
 
-def test_answers_are_cut_to_what_counts() -> None:
-    answer, asked = Message(type=Message.FIND_NODE), requests.question(Message.FIND_NODE, KEY)
+def test_responses_are_truncated_and_deduplicated() -> None:
+    answer, query = Message(type=Message.FIND_NODE), requests.question(Message.FIND_NODE, KEY)
     for number in range(100):
         answer.closerPeers.add(id=peer_id_bytes(NodeId(number.to_bytes(32, "big"))), addrs=[AT] * 50)
-    found = read_answer(answer.SerializeToString(), asked, "9.9.9.9")
-    assert len(found.closer) == DHT_BUCKET_SIZE + 1 and len(found.closer[0].addresses) == 1
-    assert read_answer(Message(type=Message.FIND_NODE).SerializeToString(), asked, "").closer == ()
+    response = read_answer(answer.SerializeToString(), query, "9.9.9.9")
+    assert len(response.closer) == DHT_BUCKET_SIZE + 1 and len(response.closer[0].addresses) == 1
+    assert read_answer(Message(type=Message.FIND_NODE).SerializeToString(), query, "").closer == ()
 
 
-def test_private_addresses_are_believed_on_private_networks_alone() -> None:
-    answer, asked = Message(type=Message.FIND_NODE), requests.question(Message.FIND_NODE, KEY)
+def test_private_addresses_are_accepted_only_from_private_hosts() -> None:
+    answer, query = Message(type=Message.FIND_NODE), requests.question(Message.FIND_NODE, KEY)
     for address in ("/ip4/192.168.0.7/tcp/22", "/ip4/127.0.0.1/tcp/22"):
         answer.closerPeers.add(id=peer_id_bytes(OTHER), addrs=[Multiaddr(address).to_bytes()])
-    assert read_answer(answer.SerializeToString(), asked, "9.9.9.9").closer == ()
-    assert len(read_answer(answer.SerializeToString(), asked, "192.168.0.1").closer) == 1
+    assert read_answer(answer.SerializeToString(), query, "9.9.9.9").closer == ()
+    assert len(read_answer(answer.SerializeToString(), query, "192.168.0.1").closer) == 1
 
 
 @pytest.mark.parametrize("frame", [b"\xff" * 40, raw(Message.PING), b""])
-def test_what_does_not_answer_the_question_is_an_error(frame: bytes) -> None:
+def test_a_malformed_or_mismatched_response_raises_remote_error(frame: bytes) -> None:
     with pytest.raises(RemoteError):
         read_answer(frame, requests.question(Message.FIND_NODE, KEY), "9.9.9.9")
 
 
 @given(st.binary(max_size=300))
-def test_no_answer_raises_anything_else(frame: bytes) -> None:
+def test_arbitrary_response_bytes_raise_only_remote_error(frame: bytes) -> None:
     for kind in (Message.FIND_NODE, Message.GET_PROVIDERS):
         try:
             read_answer(frame, requests.question(kind, KEY), "127.0.0.1")

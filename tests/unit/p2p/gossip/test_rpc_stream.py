@@ -18,42 +18,42 @@ def varint(number: int) -> bytes:
     return bytes([*out, number])
 
 
-def taken(stream: RpcStream) -> list[bytes]:
+def take_all(stream: RpcStream) -> list[bytes]:
     return list(iter(stream.take, None))
 
 
 @given(st.lists(st.binary(max_size=300)), st.data())
 def test_any_split_gives_the_same_rpcs(rpcs: list[bytes], data: st.DataObject) -> None:
-    sent = b"".join(varint(len(one)) + one for one in rpcs)
-    stream, found, at = RpcStream(300), [], 0
-    while at < len(sent):
-        count = data.draw(st.integers(1, len(sent) - at))
-        stream.add(sent[at : at + count])
+    encoded = b"".join(varint(len(one)) + one for one in rpcs)
+    stream, decoded_rpcs, at = RpcStream(300), [], 0
+    while at < len(encoded):
+        count = data.draw(st.integers(1, len(encoded) - at))
+        stream.add(encoded[at : at + count])
         at += count
-        found += taken(stream)
-    assert found == rpcs
+        decoded_rpcs += take_all(stream)
+    assert decoded_rpcs == rpcs
     assert len(stream) == 0
 
 
 def test_an_unfinished_rpc_waits() -> None:
     stream = RpcStream(10)
     stream.add(b"\x03ab")
-    assert taken(stream) == []
+    assert take_all(stream) == []
     assert len(stream) == 3
     stream.add(b"c\x80")
-    assert taken(stream) == [b"abc"]
+    assert take_all(stream) == [b"abc"]
     assert len(stream) == 1
 
 
 @pytest.mark.parametrize("head", [varint(11), varint(2**63), b"\xff" * 10])
-def test_a_length_that_cannot_be_is_refused_before_its_body(head: bytes) -> None:
+def test_an_invalid_length_is_refused_before_the_body_arrives(head: bytes) -> None:
     stream = RpcStream(10)
     stream.add(head)
     with pytest.raises(RemoteError):
         stream.take()
 
 
-def test_ten_bytes_of_length_are_too_many_only_when_the_tenth_goes_on() -> None:
+def test_a_length_prefix_of_ten_bytes_is_accepted() -> None:
     stream = RpcStream(10)
     stream.add(b"\x83" + b"\x80" * 8)
     assert stream.take() is None

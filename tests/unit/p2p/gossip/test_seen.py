@@ -1,4 +1,4 @@
-"""What gossip remembers is bounded by age and by size."""
+"""Gossip's seen-message ids and message cache are bounded by age and by size."""
 
 from __future__ import annotations
 
@@ -16,32 +16,32 @@ from cyxnode.p2p.gossip.seen import BoundedCache, SeenIds
 from cyxnode.p2p.limits.transport import GOSSIP_CACHE_MAX_BYTES, GOSSIP_SEEN_IDS_MAX, GOSSIP_SEEN_S
 
 
-def test_names_are_known_for_their_time_and_forgotten_after_twice_that() -> None:
+def test_message_ids_expire_after_twice_their_lifetime() -> None:
     now = [0.0]
-    seen = SeenIds(lambda: now[0])
-    assert seen.add(b"a")
-    assert not seen.add(b"a")
+    seen_ids = SeenIds(lambda: now[0])
+    assert seen_ids.add(b"a")
+    assert not seen_ids.add(b"a")
     now[0] = GOSSIP_SEEN_S
-    seen.add(b"b")
-    assert seen.has(b"a")
+    seen_ids.add(b"b")
+    assert seen_ids.has(b"a")
     now[0] = 2 * GOSSIP_SEEN_S
-    seen.add(b"c")
-    assert not seen.has(b"a")
-    assert seen.has(b"b")
+    seen_ids.add(b"c")
+    assert not seen_ids.has(b"a")
+    assert seen_ids.has(b"b")
     now[0] = 9 * GOSSIP_SEEN_S
-    seen.add(b"d")
-    assert seen.length() == 1
+    seen_ids.add(b"d")
+    assert seen_ids.length() == 1
 
 
-def test_a_flood_of_names_is_bounded_and_the_newest_stay() -> None:
-    seen = SeenIds(lambda: 0.0)
+def test_a_flood_of_ids_is_bounded_and_the_newest_stay() -> None:
+    seen_ids = SeenIds(lambda: 0.0)
     for number in range(2 * GOSSIP_SEEN_IDS_MAX):
-        seen.add(b"%d" % number)
-    assert seen.length() <= GOSSIP_SEEN_IDS_MAX
-    assert all(seen.has(b"%d" % number) for number in range(2 * GOSSIP_SEEN_IDS_MAX - 100, 2 * GOSSIP_SEEN_IDS_MAX))
+        seen_ids.add(b"%d" % number)
+    assert seen_ids.length() <= GOSSIP_SEEN_IDS_MAX
+    assert all(seen_ids.has(b"%d" % number) for number in range(2 * GOSSIP_SEEN_IDS_MAX - 100, 2 * GOSSIP_SEEN_IDS_MAX))
 
 
-def test_the_cache_takes_no_more_than_its_bytes_and_has_room_again_after_its_heartbeats() -> None:
+def test_the_cache_is_bounded_in_bytes_and_emptied_by_heartbeats() -> None:
     cache = BoundedCache(2, 3)
 
     def message(number: int) -> rpc_pb2.Message:

@@ -103,10 +103,10 @@ async def test_an_open_network_serves_nodes_of_older_releases_until_it_closes(ne
 
 async def test_a_network_without_a_list_is_public(network, autojump_clock):
     member = await network.start(1, gate=MemberGate(Roster(GENESIS, FOUNDER.node_id), VirtualClock()))
-    stranger = await network.start(2)
-    assert await ask(stranger, member) == b"hello"
+    non_member = await network.start(2)
+    assert await ask(non_member, member) == b"hello"
     await trio.sleep(3 * ROUND_S)
-    assert member.connected() == {stranger.node_id}
+    assert member.connected() == {non_member.node_id}
 
 
 async def test_a_restored_founder_adopts_a_removal_although_the_removed_home_adds_keys_first(network, autojump_clock):
@@ -127,12 +127,12 @@ async def test_a_restored_founder_adopts_a_removal_although_the_removed_home_add
 
 async def test_a_node_that_has_not_joined_is_told_once_to_ask_for_an_invite(network, autojump_clock):
     founder = await network.founder()
-    stranger = await network.start(1)
+    non_member = await network.start(1)
     ports = GENESIS, VirtualClock(), SeededRandomness(Random(1))
     with capture_logs() as records:
         async with (
             open_bootstrap(FOUNDER, founder, *ports),
-            open_bootstrap(key(1), stranger, *ports, founder.addresses()),
+            open_bootstrap(key(1), non_member, *ports, founder.addresses()),
         ):
             await trio.sleep(3 * ROUND_S)
     assert sum("network join" in record.get("fix", "") for record in records) == 1

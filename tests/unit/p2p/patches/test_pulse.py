@@ -1,4 +1,4 @@
-"""When a silent peer is asked, and when it is given up."""
+"""When keepalive pings a silent peer, and when it disconnects."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ with warnings.catch_warnings():
     from cyxnode.p2p.patches.keepalive import KeepaliveAction, SilenceTimer
 
 
-def looks(*times: tuple[float, float]) -> list[KeepaliveAction]:
+def actions_at(*times: tuple[float, float]) -> list[KeepaliveAction]:
     silence = SilenceTimer(0.0, 0.0)
     return [silence.look(now_s, heard_s) for now_s, heard_s in times]
 
 
-def test_a_peer_that_speaks_is_left_alone() -> None:
-    assert looks(*((4.0 * turn, 4.0 * turn - 1) for turn in range(1, 20))) == [KeepaliveAction.NOTHING] * 19
+def test_an_active_peer_is_not_pinged() -> None:
+    assert actions_at(*((4.0 * turn, 4.0 * turn - 1) for turn in range(1, 20))) == [KeepaliveAction.NOTHING] * 19
 
 
-def test_a_silent_peer_is_asked_and_then_given_up() -> None:
-    assert looks((4, 3), (8, 3), (12, 3), (16, 3), (20, 3)) == [
+def test_a_silent_peer_is_pinged_and_then_disconnected() -> None:
+    assert actions_at((4, 3), (8, 3), (12, 3), (16, 3), (20, 3)) == [
         KeepaliveAction.NOTHING,
         KeepaliveAction.ASK,
         KeepaliveAction.ASK,
@@ -33,17 +33,21 @@ def test_a_silent_peer_is_asked_and_then_given_up() -> None:
     ]
 
 
-def test_an_answer_begins_the_silence_anew() -> None:
-    assert looks((4, 0), (8, 0), (12, 0), (16, 15.9), (20, 15.9), (24, 15.9)) == [
+def test_a_response_resets_the_silence_timer() -> None:
+    assert actions_at((4, 0), (8, 0), (12, 0), (16, 15.9), (20, 15.9), (24, 15.9)) == [
         KeepaliveAction.ASK, KeepaliveAction.ASK, KeepaliveAction.ASK, KeepaliveAction.NOTHING,
         KeepaliveAction.ASK, KeepaliveAction.ASK,
     ]  # fmt: skip
 
 
-def test_who_stood_still_itself_asks_before_it_hangs_up() -> None:
+def test_a_process_that_was_suspended_pings_before_it_disconnects() -> None:
     """A process that was stopped for a minute, or a machine that slept, has not yet read what came meanwhile."""
-    assert looks((4, 3), (64, 3), (68, 64.1)) == [KeepaliveAction.NOTHING, KeepaliveAction.ASK, KeepaliveAction.NOTHING]
-    assert looks((4, 3), (64, 3), (68, 3), (72, 3), (76, 3)) == [
+    assert actions_at((4, 3), (64, 3), (68, 64.1)) == [
+        KeepaliveAction.NOTHING,
+        KeepaliveAction.ASK,
+        KeepaliveAction.NOTHING,
+    ]
+    assert actions_at((4, 3), (64, 3), (68, 3), (72, 3), (76, 3)) == [
         KeepaliveAction.NOTHING,
         KeepaliveAction.ASK,
         KeepaliveAction.ASK,
@@ -53,7 +57,7 @@ def test_who_stood_still_itself_asks_before_it_hangs_up() -> None:
 
 
 @given(st.floats(0, 3.999), st.floats(0, 0.5))
-def test_silence_is_noticed_before_presence_suspects_anybody(heard_s: float, late_s: float) -> None:
+def test_a_silent_peer_is_disconnected_within_one_ping_interval_of_the_limit(heard_s: float, late_s: float) -> None:
     silence, now_s = SilenceTimer(0.0, -1.0), 0.0
     for _ in range(100):
         now_s += PING_INTERVAL_S

@@ -1,4 +1,4 @@
-"""A stream's window follows the line, and no peer gets more than its share of memory."""
+"""A stream's receive window adapts to the bandwidth, and no peer gets more than its share of memory."""
 
 from cyxnode.p2p.patches import quiet  # noqa: F401 -- before anything of libp2p
 
@@ -31,11 +31,11 @@ def worst_case_bytes(streams, count):
 
 
 @pytest.mark.parametrize(("bytes_per_s", "window_mib"), [(1e5, 0.5), (1e7, 2), (1e9, 16)])
-def test_the_window_follows_the_line(bytes_per_s, window_mib):
+def test_the_window_grows_with_the_bandwidth(bytes_per_s, window_mib):
     assert ReadStream(WindowBudget(), "peer", bytes_per_s).target_recv_window == window_mib * MIB
 
 
-def test_memory_is_bounded_for_one_peer_and_for_all_and_comes_back():
+def test_window_memory_is_bounded_per_peer_and_in_total_and_is_released():
     budget = WindowBudget()
     streams = [ReadStream(budget, "greedy") for _ in range(10)]
     assert worst_case_bytes(streams, STREAMS_OF_ANY_KIND_MAX // (1 + STREAMS_SHARE)) == 80 * MIB

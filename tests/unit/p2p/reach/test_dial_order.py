@@ -1,4 +1,4 @@
-"""Which address of a node is dialled first, and how long anybody waits for it."""
+"""The order in which a node's addresses are dialled, and their timeouts."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def at(host: str) -> PeerAddress:
 CIRCUIT = parse_address(f"/ip4/1.2.3.4/tcp/4001/p2p/{RELAY}/p2p-circuit/p2p/{NODE}")
 
 
-def test_what_is_near_follows_from_our_own_interfaces() -> None:
+def test_an_address_is_ranked_by_our_own_interfaces() -> None:
     for host in ("8.8.8.8", "2600::1", "example.org", "192.168.1.7", "fd00:1::7"):
         assert address_rank(at(host), HOME) is AddressRank.OPEN, host
     for host in ("192.168.2.7", "10.0.0.1", "100.64.0.1", "fd00:2::7", "127.0.0.1", "::1"):
@@ -30,9 +30,9 @@ def test_what_is_near_follows_from_our_own_interfaces() -> None:
     assert address_rank(CIRCUIT, HOME) is AddressRank.RELAYED
 
 
-def test_the_address_at_somebody_elses_home_comes_last_and_is_waited_for_briefly() -> None:
-    told = [at("10.0.0.1"), CIRCUIT, at("8.8.8.8"), at("192.168.1.7")]
-    assert likeliest_first(told, HOME) == [at("8.8.8.8"), at("192.168.1.7"), CIRCUIT, at("10.0.0.1")]
+def test_a_foreign_private_address_is_dialled_last_with_a_short_timeout() -> None:
+    addresses = [at("10.0.0.1"), CIRCUIT, at("8.8.8.8"), at("192.168.1.7")]
+    assert likeliest_first(addresses, HOME) == [at("8.8.8.8"), at("192.168.1.7"), CIRCUIT, at("10.0.0.1")]
     assert dial_timeout_s(at("10.0.0.1"), HOME) == DIAL_FAR_TIMEOUT_S
     assert dial_timeout_s(at("127.0.0.1"), HOME) == DIAL_TIMEOUT_S
     assert dial_timeout_s(at("8.8.8.8"), HOME) == dial_timeout_s(CIRCUIT, HOME) == DIAL_TIMEOUT_S

@@ -1,4 +1,4 @@
-"""When a node takes itself for reachable, and when not."""
+"""How a node decides from dial-backs whether it is reachable."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ def answer(
 
 
 def after(*rounds: list[ReachAnswer]) -> Reachability:
-    known = Reachability()
+    reachability = Reachability()
     for number, answers in enumerate(rounds):
-        known = with_answers(known, answers, number)
-    return known
+        reachability = with_answers(reachability, answers, number)
+    return reachability
 
 
 @pytest.mark.parametrize(
@@ -39,50 +39,50 @@ def after(*rounds: list[ReachAnswer]) -> Reachability:
     ],
 )
 def test_two_peers_have_to_agree(answers: list[ReachAnswer], verdict: ReachVerdict, leaning: ReachVerdict) -> None:
-    known = after(answers)
-    assert (known.verdict, known.leaning()) == (verdict, leaning)
+    reachability = after(answers)
+    assert (reachability.verdict, reachability.leaning()) == (verdict, leaning)
 
 
-def test_one_peer_cannot_be_two() -> None:
+def test_repeated_answers_of_one_peer_count_once() -> None:
     assert after([answer(1, True)], [answer(1, True)]).verdict is ReachVerdict.UNKNOWN
 
 
-def test_a_neighbour_behind_the_same_router_does_not_speak_for_the_world() -> None:
+def test_peers_on_the_lan_do_not_outvote_public_ones() -> None:
     inside = [answer(1, True, host=INSIDE), answer(2, True, host=INSIDE), answer(3, True, host=INSIDE)]
     assert after(inside).verdict is ReachVerdict.REACHABLE
-    known = after([*inside, answer(4, False), answer(5, False)])
-    assert known.verdict is ReachVerdict.UNREACHABLE
-    assert known.seen_as() == (OUTSIDE,)
+    reachability = after([*inside, answer(4, False), answer(5, False)])
+    assert reachability.verdict is ReachVerdict.UNREACHABLE
+    assert reachability.seen_as() == (OUTSIDE,)
 
 
-def test_calls_by_ipv6_do_not_outvote_those_by_ipv4() -> None:
+def test_ipv6_dial_backs_do_not_outvote_ipv4_ones() -> None:
     by_ipv6 = [answer(peer, True, host="2a00::9") for peer in (1, 2, 3)]
     assert after(by_ipv6).verdict is ReachVerdict.REACHABLE
     assert after([*by_ipv6, answer(4, False), answer(5, False)]).verdict is ReachVerdict.UNREACHABLE
 
 
-def test_a_verdict_is_turned_round_only_when_it_was_contradicted_twice() -> None:
+def test_a_verdict_flips_only_after_two_contradicting_rounds() -> None:
     yes, no = [answer(1, True), answer(2, True)], [answer(1, False), answer(2, False)]
-    known = after(yes, no)
-    assert (known.verdict, known.doubts, known.settled()) == (ReachVerdict.REACHABLE, 1, False)
-    assert with_answers(known, yes, 3).doubts == 0
-    assert with_answers(known, [], 3) == known
+    reachability = after(yes, no)
+    assert (reachability.verdict, reachability.doubts, reachability.settled()) == (ReachVerdict.REACHABLE, 1, False)
+    assert with_answers(reachability, yes, 3).doubts == 0
+    assert with_answers(reachability, [], 3) == reachability
     assert REACH_DOUBTS_MAX == 2
-    turned = with_answers(known, no, 3)
+    turned = with_answers(reachability, no, 3)
     assert (turned.verdict, turned.settled()) == (ReachVerdict.UNREACHABLE, True)
 
 
-def test_old_answers_are_forgotten_and_all_of_them_together_the_verdict() -> None:
-    known = after([answer(1, True), answer(2, True)])
-    assert with_answers(known, [], REACH_ANSWER_AGE_S - 1).verdict is ReachVerdict.REACHABLE
-    assert with_answers(known, [], REACH_ANSWER_AGE_S) == Reachability()
+def test_the_verdict_expires_with_its_answers() -> None:
+    reachability = after([answer(1, True), answer(2, True)])
+    assert with_answers(reachability, [], REACH_ANSWER_AGE_S - 1).verdict is ReachVerdict.REACHABLE
+    assert with_answers(reachability, [], REACH_ANSWER_AGE_S) == Reachability()
 
 
 @given(st.lists(st.builds(answer, st.integers(1, 40), st.booleans(), st.floats(0, 10)), max_size=40))
-def test_what_is_remembered_is_bounded_and_each_peer_counts_once(answers: list[ReachAnswer]) -> None:
-    known = after(answers)
-    assert len(known.answers) <= REACH_ANSWERS_MAX
-    assert len({one.peer for one in known.answers}) == len(known.answers)
+def test_stored_answers_are_bounded_and_unique_per_peer(answers: list[ReachAnswer]) -> None:
+    reachability = after(answers)
+    assert len(reachability.answers) <= REACH_ANSWERS_MAX
+    assert len({one.peer for one in reachability.answers}) == len(reachability.answers)
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_what_is_remembered_is_bounded_and_each_peer_counts_once(answers: list[R
         ([answer(1, True, host="192.168.1.7"), answer(2, True, host="192.168.1.7")], NatMapping.NONE),
     ],
 )
-def test_the_kind_of_nat_is_told_from_connections_that_leave_from_one_port(
+def test_the_nat_type_is_inferred_from_connections_with_one_source_port(
     answers: list[ReachAnswer], mapping: NatMapping
 ) -> None:
     assert after(answers).mapping(frozenset({"192.168.1.7"})) is mapping

@@ -1,4 +1,4 @@
-"""What a relay gives to whom, and that it comes back."""
+"""A relay's limits on reservations, circuits and bandwidth."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_reservations_are_bounded_by_host_and_in_all_and_renewed_in_their_place(
     assert quota.holders(RELAY_RESERVATION_S + 1) == []
 
 
-def test_circuits_lead_to_holders_only() -> None:
+def test_a_circuit_needs_a_target_with_a_reservation() -> None:
     quota = RelayQuota()
     assert quota.open_circuit(node(1), node(2), 0) == "reservation"
     quota.reserve(node(2), "a", 0)
@@ -64,7 +64,7 @@ def test_circuits_are_bounded_by_source_by_target_and_in_all(monkeypatch: pytest
     assert quota.open_circuit(node(300), node(1), 0) == ""
 
 
-def test_bytes_wait_for_the_rate_that_all_share() -> None:
+def test_relayed_bytes_share_one_rate_limit() -> None:
     quota = RelayQuota()
     assert quota.delay_s(RELAY_BYTES_PER_S, 100) == 0
     assert quota.delay_s(RELAY_BYTES_PER_S, 100) == pytest.approx(1)
@@ -73,7 +73,7 @@ def test_bytes_wait_for_the_rate_that_all_share() -> None:
 
 
 class Books(RuleBasedStateMachine):
-    """Whatever comes in whatever order, no bound is passed and what is closed is free again."""
+    """No sequence of operations exceeds a limit, and a closed circuit frees its capacity."""
 
     def __init__(self) -> None:
         super().__init__()

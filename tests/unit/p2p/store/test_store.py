@@ -1,4 +1,4 @@
-"""The store, over files and in memory: nothing that it returns can differ from what was named."""
+"""The blob store, on files and in memory. It never returns data that does not match its CID."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class SetClock:
 
 @dataclass(slots=True)
 class Home:
-    """A shelf that outlives the stores on it, as a disk outlives processes."""
+    """Storage that outlives the stores opened on it, as a disk outlives processes."""
 
     shelf: Callable[[], BlobStorage]
     clock: SetClock
@@ -61,7 +61,7 @@ async def test_ranges_are_read_across_chunks(home: Home) -> None:
     assert await store.read(cid_of(b"other")) is None
 
 
-async def test_a_file_and_pieces_of_any_length_are_put(home: Home, tmp_path: Path) -> None:
+async def test_put_accepts_a_file_or_chunks_of_any_length(home: Home, tmp_path: Path) -> None:
     store, file = home.store(), tmp_path.with_suffix(".data")
     file.write_bytes(DATA)
     assert await store.put(file, until_ms=LATER) == CID
@@ -71,33 +71,33 @@ async def test_a_file_and_pieces_of_any_length_are_put(home: Home, tmp_path: Pat
         await store.put(tmp_path / "nothing", until_ms=LATER)
 
 
-async def test_what_does_not_fit_is_refused_and_leaves_nothing(home: Home) -> None:
+async def test_a_blob_over_the_quota_is_refused_without_leftovers(home: Home) -> None:
     store = home.store(2 * len(DATA))
     await store.put(DATA, until_ms=LATER)
     before = home.shelf().lengths()
     for source in (noise(len(DATA)), iter([noise(CHUNK_BYTES, seed) for seed in range(5)])):
-        with pytest.raises(LocalError) as refused:
+        with pytest.raises(LocalError) as caught:
             await store.put(source, until_ms=LATER)
-        assert refused.value.field == "disk" and refused.value.fix
+        assert caught.value.field == "disk" and caught.value.fix
     with pytest.raises(LocalError, match="do not fit"):
         async with store.bring(cid_of(bytes(len(DATA))), len(DATA), _leaves(bytes(len(DATA))), until_ms=LATER):
             pass
     assert home.shelf().lengths() == before
-    room = store.room()
-    await store.put(noise(room, 2), until_ms=LATER)
+    free_bytes = store.room()
+    await store.put(noise(free_bytes, 2), until_ms=LATER)
     assert 0 <= store.room() < 64
 
 
-async def test_a_full_disk_leaves_no_room(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
-    shelf = home.shelf()
-    monkeypatch.setattr(type(shelf), "free_bytes", lambda _shelf: DISK_SPARE_BYTES + len(DATA))
+async def test_capacity_is_limited_by_free_disk_space(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+    storage = home.shelf()
+    monkeypatch.setattr(type(storage), "free_bytes", lambda _shelf: DISK_SPARE_BYTES + len(DATA))
     store = home.store()
     assert len(DATA) - 1_000 < store.room() < len(DATA)
     with pytest.raises(LocalError, match="do not fit"):
         await store.put(DATA, until_ms=LATER)
 
 
-async def test_a_blob_lives_as_long_as_somebody_needs_it_also_after_a_restart(home: Home) -> None:
+async def test_a_blob_is_kept_until_its_latest_expiry_even_across_a_restart(home: Home) -> None:
     store = home.store()
     await store.put(DATA, until_ms=100)
     await store.put(b"short", until_ms=100)
@@ -112,16 +112,16 @@ async def test_a_blob_lives_as_long_as_somebody_needs_it_also_after_a_restart(ho
     assert not home.shelf().lengths()
 
 
-async def test_what_may_come_again_stays_until_somebody_needs_its_room(home: Home) -> None:
+async def test_a_cached_blob_stays_until_its_space_is_needed(home: Home) -> None:
     store = home.store(3 * len(DATA))
-    room = store.room()
+    free_bytes = store.room()
     first, second = await store.put(DATA, until_ms=100), await store.put(noise(len(DATA), 2), until_ms=50)
     for cid in (first, second):
         store.spare(cid, LATER)
-    assert store.room() < room - len(DATA)
+    assert store.room() < free_bytes - len(DATA)
     home.clock.now_ms = 200
     store = home.store(3 * len(DATA))
-    assert store.room() == room and store.size(first) == store.size(second) == len(DATA)
+    assert store.room() == free_bytes and store.size(first) == store.size(second) == len(DATA)
     await store.put(noise(len(DATA) + CHUNK_BYTES, 3), until_ms=LATER)
     assert store.size(first) == len(DATA) and store.size(second) is None
     with pytest.raises(LocalError, match="do not fit"):
@@ -132,16 +132,16 @@ async def test_what_may_come_again_stays_until_somebody_needs_its_room(home: Hom
     assert not home.shelf().lengths()
 
 
-async def test_a_blob_is_lent_where_it_lies_and_never_a_damaged_one(home: Home) -> None:
+async def test_lend_returns_an_intact_blob_and_never_a_damaged_one(home: Home) -> None:
     store = home.store()
     await store.put(DATA, until_ms=LATER)
-    lent = await store.lend(CID)
-    assert lent is not None and bytes(bytes_of(lent)) == DATA and len(lent) == len(DATA)
+    blob = await store.lend(CID)
+    assert blob is not None and bytes(bytes_of(blob)) == DATA and len(blob) == len(DATA)
     home.shelf().write(CID, 5, b"\0\0\0")
     assert await store.lend(CID) is None
 
 
-async def test_a_damaged_chunk_is_noticed_and_alone_is_brought_again(home: Home) -> None:
+async def test_only_a_damaged_chunk_has_to_be_fetched_again(home: Home) -> None:
     store = home.store()
     await store.put(DATA, until_ms=LATER)
     home.shelf().write(CID, CHUNK_BYTES + 5, b"\0\0\0")
@@ -166,7 +166,7 @@ async def test_damaged_leaves_are_replaced(home: Home) -> None:
     assert await store.read(CID) == DATA
 
 
-async def test_a_part_survives_a_restart_and_takes_only_what_is_right(home: Home) -> None:
+async def test_a_partial_blob_survives_a_restart_and_rejects_wrong_chunks(home: Home) -> None:
     store = home.store()
     async with store.bring(CID, len(DATA), LEAVES, until_ms=LATER) as missing:
         assert set(missing) == {0, 1, 2, 3}
@@ -183,13 +183,13 @@ async def test_a_part_survives_a_restart_and_takes_only_what_is_right(home: Home
     assert await store.read(CID) == DATA and await home.store().read(CID) == DATA
 
 
-async def test_a_part_that_nobody_brings_holds_no_room_for_what_is_missing(home: Home) -> None:
-    """Else whoever promises much and sends nothing keeps a node from working."""
+async def test_an_abandoned_download_reserves_no_space_for_missing_chunks(home: Home) -> None:
+    """Otherwise a peer could fill a node's quota by announcing data that it never sends."""
     store = home.store()
-    room = store.room()
+    free_bytes = store.room()
     async with store.bring(CID, len(DATA), LEAVES, until_ms=LATER):
-        assert store.room() < room - len(DATA)
-    assert room - 1_000 < store.room() < room
+        assert store.room() < free_bytes - len(DATA)
+    assert free_bytes - 1_000 < store.room() < free_bytes
 
 
 async def test_leaves_of_another_blob_are_refused(home: Home) -> None:
@@ -201,7 +201,7 @@ async def test_leaves_of_another_blob_are_refused(home: Home) -> None:
     assert not home.shelf().lengths()
 
 
-async def test_what_is_put_while_it_is_brought_ends_the_wait(home: Home) -> None:
+async def test_putting_a_blob_completes_its_running_download(home: Home) -> None:
     store = home.store()
     async with store.bring(CID, len(DATA), LEAVES, until_ms=LATER) as missing:
         store.drop(CID)
@@ -211,14 +211,14 @@ async def test_what_is_put_while_it_is_brought_ends_the_wait(home: Home) -> None
     assert await home.store().read(CID) == DATA
 
 
-def test_a_restart_removes_what_was_half_put_and_nothing_of_others(tmp_path: Path) -> None:
+def test_a_restart_deletes_incomplete_blobs_but_not_foreign_files(tmp_path: Path) -> None:
     for name in ("0.new", CID, "notes.txt"):
         (tmp_path / name).write_bytes(b"x" * 500)
     file_store(tmp_path, QUOTA, SetClock())
     assert [path.name for path in tmp_path.iterdir()] == ["notes.txt"]
 
 
-async def test_a_disk_that_fails_is_one_line(tmp_path: Path) -> None:
+async def test_an_unusable_folder_is_reported_and_a_deleted_blob_can_be_put_again(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(LocalError, match="disk"):
         file_store(tmp_path / "file", QUOTA, SetClock())

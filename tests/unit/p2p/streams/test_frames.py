@@ -63,7 +63,7 @@ async def test_frames_may_arrive_in_any_pieces() -> None:
 
 
 @pytest.mark.parametrize("torn", [b"", b"\0", b"\0\0\0\5abc", frame(b"whole")])
-async def test_end_without_the_marker_is_a_break(torn: bytes) -> None:
+async def test_a_stream_that_ends_without_the_marker_is_an_error(torn: bytes) -> None:
     raw = Script(torn) if torn else Script()
     stream = FramedStream(PEER, raw)
     if torn == frame(b"whole"):
@@ -75,7 +75,7 @@ async def test_end_without_the_marker_is_a_break(torn: bytes) -> None:
     assert "reset" in raw.calls
 
 
-async def test_oversized_announcement_cuts_the_peer_off_without_reading_on() -> None:
+async def test_an_oversized_length_prefix_resets_the_stream_immediately() -> None:
     raw = Script((FRAME_MAX_BYTES + 1).to_bytes(4, "big"), None)
     stream = FramedStream(PEER, raw)
     with pytest.raises(PeerUnreachable, match=str(FRAME_MAX_BYTES + 1)):
@@ -83,7 +83,7 @@ async def test_oversized_announcement_cuts_the_peer_off_without_reading_on() -> 
     assert raw.calls == ["reset"]
 
 
-async def test_silent_peer_is_given_up(autojump_clock: MockClock) -> None:
+async def test_a_silent_peer_times_out(autojump_clock: MockClock) -> None:
     stream = FramedStream(PEER, Script(b"\0\0", None))
     start = trio.current_time()
     with pytest.raises(PeerUnreachable, match="silent"):
