@@ -1,4 +1,4 @@
-"""A port of this machine serves its own programs and pages, and no page of another site by whichever way it comes."""
+"""The Host and Origin checks of local ports admit this machine's programs and pages, and no other site."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from cyxnode.protocol.callers import refusal_reason
 
 @pytest.mark.parametrize("host", ["127.0.0.1:8899", "localhost", "[::1]:80", "127.0.0.2"])
 @pytest.mark.parametrize("origin", ["", "http://localhost:3000", "https://127.0.0.1", "http://[::1]:5173"])
-def test_this_machine_is_served(host: str, origin: str) -> None:
+def test_a_local_host_and_origin_are_accepted(host: str, origin: str) -> None:
     assert refusal_reason(host, origin) == ""
 
 
@@ -22,7 +22,7 @@ def test_this_machine_is_served(host: str, origin: str) -> None:
         ("localhost", "http://localhost@example.org"),
         ("localhost", "file://localhost"),
         ("localhost", "http://[broken"),
-        # its name leads here
+        # DNS rebinding: a foreign name resolves to this machine.
         ("example.org:8899", ""),
         ("example.org:8899", "http://example.org:8899"),
         ("127.0.0.1.example.org", ""),
@@ -31,5 +31,5 @@ def test_this_machine_is_served(host: str, origin: str) -> None:
         ("", ""),
     ],
 )
-def test_pages_of_other_sites_are_not(host: str, origin: str) -> None:
+def test_a_foreign_host_or_origin_is_refused(host: str, origin: str) -> None:
     assert refusal_reason(host, origin)

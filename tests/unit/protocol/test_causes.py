@@ -1,4 +1,4 @@
-"""A cause survives the field that carries it."""
+"""An error's cause stays readable when its message is shortened to fit a field."""
 
 import re
 from pathlib import Path
@@ -21,7 +21,7 @@ def test_ids_are_abbreviated_before_any_word_is_lost():
     assert shortened(text, 70) == f"bafybeia… from {base58(NODE)[:8]}…: the relay refused the connection"
 
 
-def test_it_fits_and_keeps_both_ends():
+def test_shortened_text_fits_its_limit_and_keeps_both_ends():
     for limit in range(30, 140):
         text = shortened(f"context: {'word ' * 20}(fix: this)", limit)
         assert len(text) <= limit and text.startswith("context: ") and text.endswith(" (fix: this)")
@@ -33,7 +33,7 @@ def test_a_failed_download_begins_with_its_cause():
 
 
 def test_no_source_file_cuts_the_end_off_a_cause():
-    """By a slice or by a format's precision. Frozen receipt verifiers never change."""
+    """This looks for slices and format precisions. The frozen receipt verifiers are exempt, as they never change."""
     error = r"\b(?:e|error|cause|reason|said|message)\b"
     cut = re.compile(rf"{error}[^#,=]*(?<=[)\"\w])\[: ?(?:[89]\d|\d{{3,}})\]|{{{error}(?:![rs])?:\.\d+}}")
     root = Path(cyxnode.__file__).parent
@@ -51,7 +51,7 @@ def test_errors_of_libraries_keep_their_cause():
     assert headline_of(TimeoutError()) == cause_of(TimeoutError()) == "TimeoutError"
 
 
-def test_codes_come_with_their_meaning():
+def test_exit_and_error_codes_are_explained():
     assert cause_of_exit(-9, b"") == "the process was killed by SIGKILL (out of memory?)"
     assert cause_of_exit(-11, b"loading\n") == "the process was killed by SIGSEGV; its last message: loading"
     assert cause_of_exit(1, b"Traceback\nValueError: no weights\n") == "ValueError: no weights"

@@ -1,4 +1,4 @@
-"""Orders: how they travel; a training's bounds, its stretches, and how it goes on elsewhere."""
+"""Orders: their encoding, their validation and their number of units."""
 
 from __future__ import annotations
 
@@ -41,15 +41,15 @@ def order(**changes: object) -> TrainOrder:
     return msgspec.convert(FIELDS | changes, TrainOrder, builtin_types=(bytes,))
 
 
-def test_units_are_what_is_left() -> None:
-    asked = order(steps=20, first_step=5)
-    assert (asked.units, asked.before) == (15, 5)
-    assert USE.units == 5
+def test_units_count_the_remaining_steps_or_batches() -> None:
+    resumed_order = order(steps=20, first_step=5)
+    assert (resumed_order.units, resumed_order.before) == (15, 5)
+    assert PREDICTION_ORDER.units == 5
     with pytest.raises(ValueError, match="there are 9 batches"):
-        replace(USE, first_batch=9)
+        replace(PREDICTION_ORDER, first_batch=9)
 
 
-def test_an_order_travels_and_has_one_name() -> None:
+def test_an_order_round_trips_and_its_hash_depends_on_its_content() -> None:
     encoded = encode_order(order())
     assert codec.decode(encoded, TrainOrder, max_bytes=SPEC_MAX_BYTES) == order()
     assert order_hash(encoded) != order_hash(encode_order(order(seed=8)))
@@ -80,31 +80,31 @@ def test_an_order_travels_and_has_one_name() -> None:
         ("unknown", 1),
     ],
 )
-def test_what_no_order_may_hold(field: str, value: object) -> None:
+def test_an_invalid_order_field_is_refused(field: str, value: object) -> None:
     with pytest.raises(msgspec.ValidationError):
         order(**{field: value})
 
 
-ASKED = AnswerOrder(model=b"m" * 32, task=InferTask(prompts=("Hello", "Good day")), secret=b"s" * 32)
-USE = PredictOrder(program=CID, data=CID, batches=9, first_batch=4, first_outputs=CID, secret=b"s" * 32)
-TALK = ConversationOrder(model=b"m" * 32, secret=b"s" * 32)
+INFERENCE_ORDER = AnswerOrder(model=b"m" * 32, task=InferTask(prompts=("Hello", "Good day")), secret=b"s" * 32)
+PREDICTION_ORDER = PredictOrder(program=CID, data=CID, batches=9, first_batch=4, first_outputs=CID, secret=b"s" * 32)
+CONVERSATION_ORDER = ConversationOrder(model=b"m" * 32, secret=b"s" * 32)
 
 
-@pytest.mark.parametrize("sent", [order(), USE, ASKED, TALK])
-def test_the_bytes_say_what_kind_of_order_it_is(sent: AnyOrder) -> None:
+@pytest.mark.parametrize("sent", [order(), PREDICTION_ORDER, INFERENCE_ORDER, CONVERSATION_ORDER])
+def test_decoding_recovers_the_kind_of_order(sent: AnyOrder) -> None:
     assert decode_order(encode_order(sent)) == sent
 
 
-@pytest.mark.parametrize("plain", [order(), USE])
+@pytest.mark.parametrize("plain", [order(), PREDICTION_ORDER])
 def test_only_a_bf16_order_names_its_precision(plain: TrainOrder | PredictOrder) -> None:
     mixed = decode_order(encode_order(replace(plain, mixed_precision="bf16")))
     assert (plain.precision, mixed.precision) == ("float32", "bf16")
     assert b"precision" not in encode_order(plain)
 
 
-def test_a_conversation_weighs_its_tokens() -> None:
-    assert TALK.units_of(10, 3) == 22
-    assert ASKED.units == 2
+def test_conversation_units_weight_output_tokens_four_times() -> None:
+    assert CONVERSATION_ORDER.units_of(10, 3) == 22
+    assert INFERENCE_ORDER.units == 2
 
 
 @pytest.mark.parametrize(
@@ -112,13 +112,13 @@ def test_a_conversation_weighs_its_tokens() -> None:
     [
         b"",
         b"\xff" * 9,
-        encode_order(ASKED) + b"\0",
-        encode_order(ASKED).replace(b"answers", b"answerz"),
-        encode_order(ASKED).replace(b"Hello", b"He\xffo!"),
+        encode_order(INFERENCE_ORDER) + b"\0",
+        encode_order(INFERENCE_ORDER).replace(b"answers", b"answerz"),
+        encode_order(INFERENCE_ORDER).replace(b"Hello", b"He\xffo!"),
         msgspec.msgpack.encode({"model": b"m" * 32, "kind": "conversation", "secret": b"s" * 32}),
         encode_order(AnswerOrder(model=bytes(32), task=InferTask(prompts=("x" * SPEC_MAX_BYTES,)), secret=bytes(32))),
     ],
 )
-def test_hostile_bytes_are_no_order(encoded: bytes) -> None:
+def test_malformed_bytes_are_refused_as_an_order(encoded: bytes) -> None:
     with pytest.raises(RemoteError):
         decode_order(encoded)

@@ -20,7 +20,7 @@ def test_a_probe_within_half_the_norm_matches(scale):
 
 
 @pytest.mark.parametrize("given", [*map(probe, (0, 0.49, 1.51, -1, math.nan, math.inf)), b"", probe(1)[:-4]], ids=len)
-def test_any_other_does_not(given):
+def test_a_distant_or_malformed_probe_does_not_match(given):
     assert not probe_matches(probe(1), given)
 
 
@@ -28,7 +28,7 @@ def test_any_probe_matches_where_the_worker_has_none():
     assert probe_matches(b"", b"") and probe_matches(b"", probe(1))
 
 
-def test_the_signs_differ_by_seed_claim_and_juror():
+def test_the_probe_key_differs_by_seed_claim_and_juror():
     one, other = bytes(32), b"1" * 32
     assert (
         len(

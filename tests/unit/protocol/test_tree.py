@@ -1,4 +1,4 @@
-"""The tree over a training's states: every leaf can be proven, and nothing else."""
+"""The Merkle tree over a training job's checkpoints: every leaf can be proven, and nothing else."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def leaves(count: int) -> list[bytes]:
 
 
 @given(st.integers(1, 70), st.data())
-def test_each_leaf_is_proven_at_its_own_place_only(count: int, data: st.DataObject) -> None:
+def test_a_leaf_is_proven_only_at_its_own_index(count: int, data: st.DataObject) -> None:
     given_leaves = leaves(count)
     tree = Tree(given_leaves)
     index = data.draw(st.integers(0, count - 1))
@@ -28,7 +28,7 @@ def test_each_leaf_is_proven_at_its_own_place_only(count: int, data: st.DataObje
 
 
 @given(st.integers(2, 70), st.binary(max_size=40), st.data())
-def test_a_foreign_hash_anywhere_is_noticed(count: int, foreign: bytes, data: st.DataObject) -> None:
+def test_a_tampered_proof_or_leaf_is_rejected(count: int, foreign: bytes, data: st.DataObject) -> None:
     given_leaves = leaves(count)
     tree = Tree(given_leaves)
     index = data.draw(st.integers(0, count - 1))
@@ -60,15 +60,15 @@ def test_a_leaf_covers_each_part_by_itself() -> None:
             leaf_hash(partial)
 
 
-def test_the_border_between_two_hashes_is_certain() -> None:
+def test_part_hashes_of_the_wrong_length_are_rejected() -> None:
     hashes = PartHashes(*leaves(4))
     shifted = PartHashes(hashes[0] + hashes[1][:1], hashes[1][1:], hashes[2], hashes[3])
     with pytest.raises(RemoteError, match="four hashes of 32 bytes"):
         leaf_hash(shifted)
 
 
-def test_the_hashes_that_networks_agree_on() -> None:
-    """Frozen: whoever changes them changes the protocol."""
+def test_leaf_and_root_hashes_have_their_frozen_values() -> None:
+    """Changing these values changes the protocol."""
     parts = PartHashes(*leaves(4))
     assert leaf_hash(parts).hex() == "2a4ef61c4416287d197e6a18590fdf00f5621806151b2923cebc1c2ff71d0e4d"
     assert Tree(leaves(5)).root.hex() == "f577e943031c2873623015c6e46ea37bf3c3931998b1f155c8cbb9d5629cb162"

@@ -1,4 +1,4 @@
-"""Text forms of ids and amounts: what a person types comes back, or the error names the field."""
+"""Ids and amounts round-trip through text, and invalid text gives an error that names the field."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_an_amount_survives_its_text_form(amount: int) -> None:
     ("text", "micro"),
     [("0", 0), ("2.5", 2_500_000), (" 12 ", 12_000_000), ("0.000001", 1), ("007.10", 7_100_000)],
 )
-def test_amounts_that_people_type(text: str, micro: int) -> None:
+def test_common_spellings_of_amounts_are_parsed(text: str, micro: int) -> None:
     assert parse_cyx(text, field="budget") == micro
 
 
@@ -68,24 +68,24 @@ def test_amounts_that_people_type(text: str, micro: int) -> None:
     "text",
     ["", "-1", "+1", "1e3", "1,5", ".5", "5.", "0.0000001", "1 000", "nan", "0x10", "1.2.3", "9" * 13, "1" * 9999],
 )
-def test_anything_else_is_no_amount(text: str) -> None:
+def test_a_malformed_cyx_amount_is_refused(text: str) -> None:
     with pytest.raises(LocalError, match="not an amount") as caught:
         parse_cyx(text, field="budget")
     assert caught.value.field == "budget"
 
 
-def test_digits_of_other_scripts_are_no_amount() -> None:
+def test_non_ascii_digits_are_refused() -> None:
     with pytest.raises(LocalError, match="not an amount"):
         parse_cyx("٣", field="budget")
 
 
-def test_an_amount_beyond_any_product_with_basis_points_is_refused() -> None:
+def test_an_amount_above_the_maximum_is_refused() -> None:
     over = format_cyx(AMOUNT_MAX + 1)
     with pytest.raises(LocalError, match="exceeds the maximum balance"):
         parse_cyx(over, field="budget")
 
 
-def test_a_debt_keeps_its_sign() -> None:
+def test_a_negative_cyx_amount_keeps_its_sign() -> None:
     assert format_cyx(-1) == "-0.000001"
     assert format_cyx(-1_500_000) == "-1.500000"
 
@@ -97,7 +97,7 @@ def test_lamports_survive_their_text_form(lamports: int) -> None:
 
 @given(st.integers(0, 10**9), st.text("0123456789", max_size=12))
 def test_amounts_are_exact_decimals_or_refused(whole: int, decimals: str) -> None:
-    """No float on the way: what is parsed equals the decimal number, and a digit too many is never dropped."""
+    """Parsing involves no floats, and excess decimals are refused instead of dropped."""
     text = f"{whole}.{decimals}" if decimals else str(whole)
     for parse, scale, places in ((parse_cyx, MICRO, 6), (parse_sol, 10**9, 9)):
         if len(decimals) <= places and (parse is parse_sol or Decimal(text) * MICRO <= AMOUNT_MAX):
@@ -108,11 +108,11 @@ def test_amounts_are_exact_decimals_or_refused(whole: int, decimals: str) -> Non
 
 
 @pytest.mark.parametrize("text", ["", "-1", "1e3", ".5", "5.", "0.0000000001", "nan", "9" * 11, "٣", "1 2"])
-def test_anything_else_is_no_sol(text: str) -> None:
+def test_a_malformed_sol_amount_is_refused(text: str) -> None:
     with pytest.raises(LocalError, match="not an amount in SOL") as caught:
         parse_sol(text, field="amount")
     assert caught.value.field == "amount" and "nine decimals" in caught.value.fix
 
 
-def test_a_loss_of_sol_keeps_its_sign() -> None:
+def test_a_negative_sol_amount_keeps_its_sign() -> None:
     assert format_sol(-5_000) == "-0.000005000"

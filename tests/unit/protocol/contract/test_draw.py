@@ -1,4 +1,4 @@
-"""Who is drawn as a juror, and which units are checked."""
+"""The random selection of jurors and of the units that they check."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def roll(*places):
         {"memory_mb": MEMORY_MB - 1},
     ],
 )
-def test_only_distinct_capable_keys_that_are_no_party_count_towards_the_least_jury(changes):
+def test_only_distinct_capable_non_parties_count_towards_the_minimum_jury(changes):
     assert set(jury(SEEDS[0], CONTRACT, roll(*PLACES[:3]))) == {one.key for one in PLACES[:3]}
     short = roll(*PLACES[:2], replace(PLACES[2], **changes))
     assert jury(SEEDS[0], CONTRACT, short) == ()
@@ -49,18 +49,18 @@ def test_registrations_that_were_appended_after_the_claim_are_not_drawn():
 def test_each_registration_is_drawn_equally_often():
     juries = [jury(seed, CONTRACT, roll(*PLACES)) for seed in SEEDS]
     assert {len(set(one)) for one in juries} == {7}
-    drawn = Counter(key for one in juries for key in one)
-    assert all(drawn[one.key] == pytest.approx(600 * 7 / 20, abs=47) for one in PLACES)  # four standard deviations
+    counts = Counter(key for one in juries for key in one)
+    assert all(counts[one.key] == pytest.approx(600 * 7 / 20, abs=47) for one in PLACES)  # four standard deviations
 
 
 @pytest.mark.parametrize("units", [1, 3, 4, 10])
 def test_four_different_units_are_drawn_and_each_equally_often(units):
     draws, count = [drawn_units(seed, CONTRACT.job, units) for seed in SEEDS], min(4, units)
     assert {(len(one), len(set(one))) for one in draws} == {(count, count)}
-    drawn = Counter(unit for one in draws for unit in one)
-    assert drawn == pytest.approx(dict.fromkeys(range(1, units + 1), 600 * count / units), abs=48)
+    counts = Counter(unit for one in draws for unit in one)
+    assert counts == pytest.approx(dict.fromkeys(range(1, units + 1), 600 * count / units), abs=48)
 
 
-def test_a_claim_is_seated_once_while_solana_knows_the_hash_of_its_slot():
+def test_a_jury_is_selected_once_and_only_while_the_slot_hash_is_available():
     assert [can_seat(CLAIM, slot) for slot in (900, 901, 1_412, 1_413)] == [False, True, True, False]
     assert not can_seat(replace(CLAIM, jury=(PLACES[0].key,)), 901)

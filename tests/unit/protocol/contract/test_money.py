@@ -75,7 +75,7 @@ def test_a_buyer_closes_only_after_notice_and_judging_time(changes, slot):
 @pytest.mark.parametrize("divisor", [1, 2, 3, 5])
 @pytest.mark.parametrize("fee_cyx", [1, 4, 21])
 def test_the_pay_of_short_claims_covers_each_next_deposit(divisor, fee_cyx):
-    """A day on a GPU, begun with the least stake that a bid needs, and with full juries."""
+    """The job is a day on a GPU with full juries, and the worker starts with the minimum stake for a bid."""
     terms = replace(TERMS, price=36_000 * 10**6, fee=fee_cyx * 10**6, units=86_400, instalment=1_800)
     config = replace(CONFIG, deposit_divisor=divisor)
     owned = money.min_deposit("train", terms, config)

@@ -76,7 +76,7 @@ def test_a_juror_computes_the_fee_that_was_signed(offer):
 
 @examples
 @given(offers().filter(lambda offer: offer[0].kind == "infer"))
-def test_a_juror_computes_the_fee_that_was_signed_for_answers(offer):
+def test_a_juror_computes_the_fee_that_was_signed_for_inference(offer):
     terms = terms_of(structs.replace(offer[0], pool=model_pool(bytes(32))), offer[1], 0)
     assert min_fee(terms) == terms.fee
 
@@ -135,7 +135,7 @@ def test_judging_costs_less_than_it_pays_however_long_a_step_is(unit_s):
     assert max_judging_s(fee) > 10 * limits.UNITS_COMPUTED * unit_s, "slower machines get through, too"
 
 
-def test_nobody_computes_more_units_than_there_are_and_answers_are_only_read():
+def test_the_fee_covers_at_most_all_units_and_is_discounted_for_inference():
     size, on_cpu = replace(SIZE, units=2, work_mflop=1_500 * limits.REFERENCE_MFLOP_PER_S), 30_000_000
     assert size.fee(0, 1) == BASE_FEE + on_cpu
     assert replace(size, kind="infer", pool=model_pool(bytes(32))).fee(0, 1) == BASE_FEE + on_cpu // 15

@@ -1,4 +1,4 @@
-"""The decoder's limits and its one canonical form, each refused example by example."""
+"""The decoder enforces its limits and accepts only the canonical encoding."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NO_BID = NoBid(job=JOB, reason=Reason.BUSY, hint="ab")
 KIB_64 = 64 * 1024
 
 
-def refused(data: bytes, kind: type[Any], why: str, max_bytes: int = KIB_64) -> None:
+def assert_refused(data: bytes, kind: type[Any], why: str, max_bytes: int = KIB_64) -> None:
     with pytest.raises(RemoteError, match=why) as caught:
         codec.decode(data, kind, max_bytes=max_bytes)
     assert kind.__name__ in str(caught.value)
@@ -38,18 +38,18 @@ def fields_of(message: Any) -> dict[str, Any]:
 def test_the_size_is_checked_before_anything_else() -> None:
     data = codec.encode(NO_BID)
     assert codec.decode(data, NoBid, max_bytes=len(data)) == NO_BID
-    refused(data, NoBid, f"{len(data)} bytes, at most {len(data) - 1}", max_bytes=len(data) - 1)
-    refused(b"\xc1" * 100, NoBid, "100 bytes, at most 10", max_bytes=10)
+    assert_refused(data, NoBid, f"{len(data)} bytes, at most {len(data) - 1}", max_bytes=len(data) - 1)
+    assert_refused(b"\xc1" * 100, NoBid, "100 bytes, at most 10", max_bytes=10)
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x81", b"\x82\xa3job", codec.encode(NO_BID)[:-1]])
-def test_truncated_bytes(data: bytes) -> None:
-    refused(data, NoBid, "NoBid: .")
+def test_truncated_bytes_are_refused(data: bytes) -> None:
+    assert_refused(data, NoBid, "NoBid: .")
 
 
-def test_trailing_bytes() -> None:
-    refused(codec.encode(NO_BID) + b"\0", NoBid, "extra")
-    refused(codec.encode(NO_BID) * 2, NoBid, "extra")
+def test_trailing_bytes_are_refused() -> None:
+    assert_refused(codec.encode(NO_BID) + b"\0", NoBid, "extra")
+    assert_refused(codec.encode(NO_BID) * 2, NoBid, "extra")
 
 
 def nested(levels: int) -> bytes:
@@ -57,60 +57,60 @@ def nested(levels: int) -> bytes:
 
 
 def test_nesting_is_bounded() -> None:
-    refused(nested(MAX_DEPTH + 1), PeersAnswer, f"nested deeper than {MAX_DEPTH}")
-    refused(nested(MAX_DEPTH - 2), PeersAnswer, "Expected")
-    refused(b"\x91" * 60_000, PeersAnswer, "PeersAnswer: .")
-    refused(b"\x81\xa1a" * 20_000, PeersAnswer, "PeersAnswer: .")
+    assert_refused(nested(MAX_DEPTH + 1), PeersAnswer, f"nested deeper than {MAX_DEPTH}")
+    assert_refused(nested(MAX_DEPTH - 2), PeersAnswer, "Expected")
+    assert_refused(b"\x91" * 60_000, PeersAnswer, "PeersAnswer: .")
+    assert_refused(b"\x81\xa1a" * 20_000, PeersAnswer, "PeersAnswer: .")
 
 
 def test_the_items_of_one_container_are_bounded() -> None:
-    refused(b"\x81\xa7records" + b"\xdc" + struct.pack(">H", MAX_ITEMS + 1), PeersAnswer, "max_array_len")
-    refused(b"\x81\xa7records" + b"\xdd" + struct.pack(">I", 2**32 - 1), PeersAnswer, "max_array_len")
-    refused(b"\xdf" + struct.pack(">I", 2**32 - 1), PeersAnswer, "max_map_len")
+    assert_refused(b"\x81\xa7records" + b"\xdc" + struct.pack(">H", MAX_ITEMS + 1), PeersAnswer, "max_array_len")
+    assert_refused(b"\x81\xa7records" + b"\xdd" + struct.pack(">I", 2**32 - 1), PeersAnswer, "max_array_len")
+    assert_refused(b"\xdf" + struct.pack(">I", 2**32 - 1), PeersAnswer, "max_map_len")
 
 
 @pytest.mark.parametrize("empty", [b"\x90", b"\x80"], ids=["arrays", "maps"])
 def test_the_containers_of_one_message_are_bounded(empty: bytes) -> None:
     row = b"\xdc" + struct.pack(">H", MAX_ITEMS) + empty * MAX_ITEMS
-    refused(b"\x92" + row + row, PeersAnswer, f"more than {MAX_ITEMS} containers")
+    assert_refused(b"\x92" + row + row, PeersAnswer, f"more than {MAX_ITEMS} containers")
 
 
 @pytest.mark.parametrize("header", [b"\xdb", b"\xc6", b"\xc9"], ids=["text", "bytes", "extension"])
-def test_a_length_that_is_not_there_allocates_nothing(header: bytes) -> None:
-    refused(b"\x81\xaacapability" + header + struct.pack(">I", 2**32 - 1), PeersRequest, "PeersRequest: .")
+def test_a_huge_declared_length_without_data_is_refused(header: bytes) -> None:
+    assert_refused(b"\x81\xaacapability" + header + struct.pack(">I", 2**32 - 1), PeersRequest, "PeersRequest: .")
 
 
-def test_the_order_of_fields_is_part_of_the_form() -> None:
+def test_reordered_fields_are_refused() -> None:
     fields = fields_of(NO_BID)
-    refused(packed(dict(reversed(fields.items()))), NoBid, "canonical")
+    assert_refused(packed(dict(reversed(fields.items()))), NoBid, "canonical")
 
 
-def test_a_field_named_twice() -> None:
+def test_a_duplicate_field_is_refused() -> None:
     data = codec.encode(NO_BID)
     entry = b"\xa3job\xc4\x20" + JOB
     assert data[1:].startswith(entry)
-    refused(b"\x84" + entry + data[1:], NoBid, "canonical")
+    assert_refused(b"\x84" + entry + data[1:], NoBid, "canonical")
 
 
-def test_a_wider_integer_than_needed() -> None:
+def test_a_non_minimal_integer_is_refused() -> None:
     stop = Stop(job=JOB, number=5)
     data = codec.encode(stop)
     assert data.endswith(b"\x05")
     for wide in (b"\xcc\x05", b"\xcd\0\x05", b"\xcf" + bytes(7) + b"\x05", b"\xd0\x05"):
-        refused(data[:-1] + wide, Stop, "canonical")
+        assert_refused(data[:-1] + wide, Stop, "canonical")
 
 
-def test_a_float_that_looks_like_an_integer() -> None:
+def test_a_float_is_refused_for_an_integer_field() -> None:
     data = codec.encode(Stop(job=JOB, number=5))
     for number in (b"\xca" + struct.pack(">f", 5.0), b"\xcb" + struct.pack(">d", 5.0)):
-        refused(data[:-1] + number, Stop, "Stop: .")
+        assert_refused(data[:-1] + number, Stop, "Stop: .")
 
 
-def test_wider_headers_than_needed() -> None:
+def test_non_minimal_headers_are_refused() -> None:
     data = codec.encode(NO_BID)
-    refused(b"\xde\0\x03" + data[1:], NoBid, "canonical")
-    refused(data[:1] + b"\xd9\x03job" + data[5:], NoBid, "canonical")
-    refused(data.replace(b"\xc4\x20", b"\xc5\0\x20", 1), NoBid, "canonical")
+    assert_refused(b"\xde\0\x03" + data[1:], NoBid, "canonical")
+    assert_refused(data[:1] + b"\xd9\x03job" + data[5:], NoBid, "canonical")
+    assert_refused(data.replace(b"\xc4\x20", b"\xc5\0\x20", 1), NoBid, "canonical")
 
 
 @pytest.mark.parametrize(
@@ -131,39 +131,39 @@ def test_wider_headers_than_needed() -> None:
     ],
 )
 def test_a_field_of_the_wrong_shape_is_named(change: dict[Any, Any], why: str) -> None:
-    refused(packed(fields_of(NO_BID) | change), NoBid, why)
+    assert_refused(packed(fields_of(NO_BID) | change), NoBid, why)
 
 
 @pytest.mark.parametrize("missing", ["job", "hint"])
 def test_a_missing_field_is_named(missing: str) -> None:
-    refused(packed({k: v for k, v in fields_of(NO_BID).items() if k != missing}), NoBid, missing)
+    assert_refused(packed({k: v for k, v in fields_of(NO_BID).items() if k != missing}), NoBid, missing)
 
 
 @pytest.mark.parametrize("value", [[], [JOB, JOB], 1, "text", None, b"bytes", True])
-def test_what_is_no_map_is_no_message(value: object) -> None:
-    refused(msgpack.packb(value), NoBid, "NoBid: .")
+def test_a_top_level_value_other_than_a_map_is_refused(value: object) -> None:
+    assert_refused(msgpack.packb(value), NoBid, "NoBid: .")
 
 
-def test_text_that_is_no_utf8() -> None:
+def test_invalid_utf8_is_refused() -> None:
     data = codec.encode(NO_BID)
-    refused(data.replace(b"ab", b"\xff\xfe"), NoBid, "utf-8")
-    refused(data.replace(b"\xa2ab", b"\xa3\xed\xa0\x80"), NoBid, "utf-8")
+    assert_refused(data.replace(b"ab", b"\xff\xfe"), NoBid, "utf-8")
+    assert_refused(data.replace(b"\xa2ab", b"\xa3\xed\xa0\x80"), NoBid, "utf-8")
 
 
 @pytest.mark.parametrize("reason", [0, 200, -1, 2**64 - 1, "PRICE", 1.5, True])
-def test_a_number_that_names_nothing(reason: object) -> None:
+def test_an_invalid_enum_value_is_refused(reason: object) -> None:
     fields = fields_of(NO_BID)
-    refused(packed(fields | {"reason": reason}), NoBid, r"\$\.reason")
+    assert_refused(packed(fields | {"reason": reason}), NoBid, r"\$\.reason")
 
 
 @pytest.mark.parametrize("value", [0, 2**31, 2**64 - 1, True, "5", 5.5])
-def test_a_number_out_of_range(value: object) -> None:
-    refused(packed({"job": JOB, "number": value}), Stop, r"\$\.number")
+def test_a_number_out_of_range_or_of_the_wrong_type_is_refused(value: object) -> None:
+    assert_refused(packed({"job": JOB, "number": value}), Stop, r"\$\.number")
 
 
-def test_an_award_shows_no_more_bids_than_a_sale_has() -> None:
+def test_an_award_with_too_many_bids_is_refused() -> None:
     award = next(message for message in MESSAGES if isinstance(message, Award))
-    refused(packed(fields_of(award) | {"bids": [b"bid"] * 1_000}), Award, r"length <= \d+ - at `\$\.bids`")
+    assert_refused(packed(fields_of(award) | {"bids": [b"bid"] * 1_000}), Award, r"length <= \d+ - at `\$\.bids`")
 
 
 def test_a_message_cannot_be_changed() -> None:
@@ -171,13 +171,13 @@ def test_a_message_cannot_be_changed() -> None:
         NO_BID.job = run(9)  # type: ignore[misc]
 
 
-def test_a_long_word_of_a_peer_does_not_fill_the_error() -> None:
+def test_a_long_field_name_is_truncated_in_the_error() -> None:
     fields = fields_of(NO_BID) | {"x" * 60_000: 1}
     with pytest.raises(RemoteError) as caught:
         codec.decode(packed(fields), NoBid, max_bytes=KIB_64)
     assert len(str(caught.value)) < 300
 
 
-def test_a_heartbeat_survives() -> None:
+def test_a_heartbeat_round_trips() -> None:
     beat = Heartbeat(sequence=1, sent_at_ms=NOW_MS, since_ms=NOW_MS, shards=1, membership_digest=JOB)
     assert codec.decode(codec.encode(beat), Heartbeat, max_bytes=KIB_64) == beat

@@ -32,50 +32,50 @@ def changed(**fields: object) -> bytes:
     return codec.encode(msgspec.structs.replace(msgspec.msgpack.decode(SEALED, type=Envelope), **fields))
 
 
-def refused(data: bytes, why: str, genesis: bytes = GENESIS) -> RemoteError:
+def assert_refused(data: bytes, why: str, genesis: bytes = GENESIS) -> RemoteError:
     with pytest.raises(RemoteError, match=why) as caught:
         open_any(data, genesis)
     return caught.value
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=kind_of)
-def test_what_was_sealed_opens(message: Message) -> None:
+def test_a_sealed_message_round_trips(message: Message) -> None:
     sealed = seal(KEY, GENESIS, message)
     opened = open_any(sealed, GENESIS)
     assert (opened.sender, opened.message, opened.raw) == (KEY.node_id, message, sealed)
     assert len(sealed) - len(codec.encode(message)) < 256
 
 
-def test_another_network_refuses_it() -> None:
-    error = refused(SEALED, "another network", genesis=b"x" * 32)
+def test_an_envelope_of_another_network_is_refused() -> None:
+    error = assert_refused(SEALED, "another network", genesis=b"x" * 32)
     assert error.peer == KEY.node_id
 
 
-def test_another_kind_with_the_same_fields_refuses_it() -> None:
+def test_the_signature_covers_the_kind() -> None:
     twin = Looking(job=CANCEL.job)
     assert codec.encode(twin) == codec.encode(CANCEL)
-    refused(changed(kind="Looking"), "signature is wrong")
+    assert_refused(changed(kind="Looking"), "signature is wrong")
 
 
-def test_another_sender_cannot_claim_it() -> None:
-    refused(changed(sender=OTHER.node_id), "signature is wrong")
+def test_the_signature_covers_the_sender() -> None:
+    assert_refused(changed(sender=OTHER.node_id), "signature is wrong")
 
 
-def test_another_body_is_not_covered() -> None:
+def test_the_signature_covers_the_body() -> None:
     body = codec.encode(Cancel(job=run(8)))
-    refused(changed(body=body), "signature is wrong")
+    assert_refused(changed(body=body), "signature is wrong")
 
 
 @pytest.mark.parametrize("signature", [bytes(64), OTHER.sign(b""), KEY.sign(codec.encode(CANCEL))])
-def test_a_signature_over_something_else(signature: bytes) -> None:
-    refused(changed(signature=signature), "signature is wrong")
+def test_a_signature_over_other_data_is_refused(signature: bytes) -> None:
+    assert_refused(changed(signature=signature), "signature is wrong")
 
 
 def test_every_flipped_bit_is_noticed() -> None:
     for index in range(len(SEALED)):
         forged = bytearray(SEALED)
         forged[index] ^= 1 << index % 8
-        refused(bytes(forged), ".")
+        assert_refused(bytes(forged), ".")
 
 
 @pytest.mark.parametrize(
@@ -94,18 +94,18 @@ def test_every_flipped_bit_is_noticed() -> None:
         ({"body": b"\x80"}, "Cancel: .*job"),
     ],
 )
-def test_a_broken_envelope_is_named(fields: dict[str, object], why: str) -> None:
-    refused(changed(**fields), why)
+def test_a_malformed_envelope_is_refused_with_its_cause(fields: dict[str, object], why: str) -> None:
+    assert_refused(changed(**fields), why)
 
 
 def test_a_validly_signed_invalid_message_is_refused() -> None:
     body = msgpack.packb({"job": JOB, "units": -1, "signature": run(1, 64)})
     signature = KEY.sign(envelope_message(GENESIS, "AcceptAnswer", body))
     sealed = codec.encode(Envelope(PROTOCOL_VERSION, "AcceptAnswer", KEY.node_id, body, signature))
-    refused(sealed, r"AcceptAnswer: .*\$\.units")
+    assert_refused(sealed, r"AcceptAnswer: .*\$\.units")
 
 
-def test_the_expected_kind_is_insisted_upon() -> None:
+def test_open_as_refuses_another_kind() -> None:
     assert open_as(SEALED, GENESIS, Cancel).message == CANCEL
     with pytest.raises(RemoteError, match="expected AcceptAnswer, got Cancel") as caught:
         open_as(SEALED, GENESIS, AcceptAnswer)
@@ -118,7 +118,7 @@ def test_the_size_is_bounded() -> None:
         open_any(SEALED, GENESIS, max_bytes=len(SEALED) - 1)
 
 
-def test_what_does_not_travel_in_an_envelope_cannot_be_sealed() -> None:
+def test_an_inner_message_kind_cannot_be_sealed() -> None:
     file = next(message for message in INNER if isinstance(message, ClaimFile))
     with pytest.raises(TypeError, match="ClaimFile cannot be sent"):
         seal(KEY, GENESIS, file)

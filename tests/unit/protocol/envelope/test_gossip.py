@@ -1,4 +1,4 @@
-"""Gossip rules: what is dropped, what is held against the forwarder, and what is believed."""
+"""Gossip validation: which messages are accepted, ignored or rejected."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_an_announce_without_an_address_is_rejected() -> None:
     assert "address" in reason
 
 
-def test_topics_are_named_by_the_law() -> None:
+def test_topic_names_have_their_specified_format() -> None:
     assert presence_topic(bytes(range(32))) == "cyx/3/presence/0001020304050607"
     assert presence_topic(bytes(range(32)), 4, 3) == "cyx/3/presence/0001020304050607/4-3"
     assert trade_topic(b"\xab" * 32) == "cyx/3/trade/" + "ab" * 8

@@ -1,4 +1,4 @@
-"""What the hashes of an envelope bind, and the frozen values of both: a changed byte here is a fork of the network."""
+"""What an envelope's hashes cover, and their frozen values. Changing a byte would fork the network."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from support.network.sample_messages import run
 VECTORS = Path(__file__).parents[3] / "vectors" / "hashing.json"
 
 
-def test_an_envelope_message_is_one_sentence_only() -> None:
+def test_the_signed_bytes_separate_kind_from_body() -> None:
     assert envelope_message(b"g" * 32, "Bid", b"X") != envelope_message(b"g" * 32, "BidX", b"")
 
 

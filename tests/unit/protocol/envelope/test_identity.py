@@ -1,4 +1,4 @@
-"""Secrets never print, and a signature that does not hold is a no."""
+"""A key's secret is never printed, and verification returns False for any invalid signature."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ KEY = KeyPair(bytes(range(32)))
 
 
 def test_the_secret_never_prints() -> None:
-    shown = repr(KEY) + str(KEY)
-    assert KEY.seed.hex() not in shown
-    assert repr(KEY.seed) not in shown
+    text = repr(KEY) + str(KEY)
+    assert KEY.seed.hex() not in text
+    assert repr(KEY.seed) not in text
 
 
 @pytest.mark.parametrize(
@@ -28,11 +28,11 @@ def test_the_secret_never_prints() -> None:
         (KEY.node_id, KEY.sign(b"massage")),
     ],
 )
-def test_verify_says_no_and_never_raises(signer: bytes, signature: bytes) -> None:
+def test_verify_returns_false_for_invalid_input(signer: bytes, signature: bytes) -> None:
     assert verify(signer, b"message", signature) is False
 
 
-def test_a_signature_has_one_form() -> None:
+def test_a_malleated_signature_is_rejected() -> None:
     order = 2**252 + 27742317777372353535851937790883648493
     signature = KEY.sign(b"message")
     shifted = int.from_bytes(signature[32:], "little") + order

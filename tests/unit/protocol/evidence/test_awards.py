@@ -1,4 +1,4 @@
-"""An award is explained from its envelope alone, and one that would let nobody start is none."""
+"""An award can be audited from its envelope alone, and one that could not start a contract is rejected."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ BIDS = tuple(
 
 
 def award(winner: int, turn: int) -> Award:
-    """For the seller with this number."""
+    """Return the award for the seller with index `winner`."""
     worker = SELLERS[winner].node_id
     terms = terms_of(ANNOUNCE, open_as(BIDS[winner], GENESIS, Bid).message, 500)
     signature = BUYER.sign(award_message(GENESIS, PROGRAM, BUYER.node_id, worker, terms))
@@ -40,10 +40,15 @@ def award(winner: int, turn: int) -> Award:
 
 
 def test_ranking_winner_and_terms_follow_from_the_envelope() -> None:
-    found = audit(seal(BUYER, GENESIS, award(1, 0)), GENESIS, PROGRAM)
-    assert [bid.message.price for bid in found.ranking] == [10, 20, 30]
-    assert (found.worker, found.place, found.fault, found.bid.price) == (SELLERS[1].node_id, 0, "", 10)
-    assert found.terms == terms_of(ANNOUNCE, found.bid, 500)
+    award_audit = audit(seal(BUYER, GENESIS, award(1, 0)), GENESIS, PROGRAM)
+    assert [bid.message.price for bid in award_audit.ranking] == [10, 20, 30]
+    assert (award_audit.worker, award_audit.place, award_audit.fault, award_audit.bid.price) == (
+        SELLERS[1].node_id,
+        0,
+        "",
+        10,
+    )
+    assert award_audit.terms == terms_of(ANNOUNCE, award_audit.bid, 500)
 
 
 @pytest.mark.parametrize("slot_ms", [200, 250, 400])
@@ -63,7 +68,7 @@ def test_a_bid_counts_only_if_its_price_with_the_fees_is_within_the_cost_limit()
     assert [counts(announce, bid) for announce in limited] == [True, False]
 
 
-def test_who_was_passed_over_is_seen_and_a_wrong_place_is_named() -> None:
+def test_an_audit_reports_a_misstated_rank() -> None:
     assert audit(seal(BUYER, GENESIS, award(2, 1)), GENESIS, PROGRAM).fault == ""
     assert "has rank 2, but the award states rank 1" in audit(seal(BUYER, GENESIS, award(2, 0)), GENESIS, PROGRAM).fault
 
@@ -81,13 +86,13 @@ def test_who_was_passed_over_is_seen_and_a_wrong_place_is_named() -> None:
         ({"bids": (*BIDS, b"junk")}, "Envelope"),
     ],
 )
-def test_what_would_let_nobody_start_is_no_award(changes: dict[str, object], why: str) -> None:
+def test_an_invalid_award_is_rejected(changes: dict[str, object], why: str) -> None:
     changed = msgspec.structs.replace(award(1, 0), **changes)
     with pytest.raises(RemoteError, match=why):
         audit(seal(BUYER, GENESIS, changed), GENESIS, PROGRAM)
 
 
-def test_an_award_of_another_chain_or_program_is_none() -> None:
+def test_an_award_of_another_chain_or_program_is_rejected() -> None:
     raw = seal(BUYER, GENESIS, award(1, 0))
     for genesis, program in ((b"H" * 32, PROGRAM), (GENESIS, b"Q" * 32)):
         with pytest.raises(RemoteError, match="signature"):

@@ -37,7 +37,7 @@ REST = continued(ORDER, 500, STATE, 77)
 SECOND = awarded(REST, instalments=2, number=8).paid(state=OTHER_STATE).paid()
 
 
-def test_it_covers_all_instalments_of_all_contracts():
+def test_a_receipt_covers_all_instalments_of_all_contracts():
     loaded = load_receipt(json.dumps(receipt(FIRST, SECOND)).encode())
     lines = verify_receipt(loaded)
     assert [(one["first_unit"], one["units"]["paid"], one["chained"]) for one in loaded["stages"]] == [
@@ -70,7 +70,7 @@ def test_work_without_a_jury_is_called_not_verified():
 
 
 @pytest.mark.parametrize(("min_jury", "least"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (7, 4)])
-def test_each_claim_needs_a_majority_of_the_least_jury(min_jury, least):
+def test_each_claim_needs_a_majority_of_the_minimum_jury(min_jury, least):
     started, enough = awarded(instalments=2, min_jury=min_jury), MORE_JURORS[:least]
     assert verify_receipt(receipt(started.paid(jurors=enough).paid(jurors=enough)))
     with pytest.raises(RemoteError, match=rf"claims\[0\]: it has {least - 1} approvals"):
@@ -150,7 +150,7 @@ FORGERIES = {
 
 
 @pytest.mark.parametrize("forgery", FORGERIES)
-def test_not_even_its_buyer_can_change_it(forgery):
+def test_a_forged_receipt_fails_even_with_the_buyers_signature(forgery):
     forged = deepcopy(receipt(FIRST, SECOND))
     FORGERIES[forgery](forged)
     with pytest.raises(LocalError, match=r"^receipt\.\w"):

@@ -22,28 +22,28 @@ def opened(part, request):
             return end.value
 
 
-def proves(size, indices):
+def assert_proven(size, indices):
     part, request = random.Random(size).randbytes(size), encode_slices(indices)
-    wanted = b"".join(part[index * SLICE_BYTES :][:SLICE_BYTES] for index in sorted(indices))
-    assert check_slices(opened(part, request), request, blake3(part).digest()) == (size, wanted)
+    expected_bytes = b"".join(part[index * SLICE_BYTES :][:SLICE_BYTES] for index in sorted(indices))
+    assert check_slices(opened(part, request), request, blake3(part).digest()) == (size, expected_bytes)
 
 
 @pytest.mark.parametrize("tail", [0, 1, 63, 64, 65, 1_024, 1_025, 3_072, 4_095])
 def test_the_last_slice_may_have_any_length(tail):
     size = 2 * SLICE_BYTES + tail
-    proves(size, {slices_in(size) - 1})
-    proves(size, {0})
+    assert_proven(size, {slices_in(size) - 1})
+    assert_proven(size, {0})
 
 
 @settings(max_examples=15, deadline=None, derandomize=True)
 @given(st.data())
 def test_any_slices_of_any_part_are_proven(data):
     size = data.draw(st.integers(1, 40 * SLICE_BYTES))
-    proves(size, data.draw(st.sets(st.integers(0, slices_in(size) - 1), min_size=1)))
+    assert_proven(size, data.draw(st.sets(st.integers(0, slices_in(size) - 1), min_size=1)))
 
 
 def test_a_part_of_several_pieces_is_proven():
-    proves(PIECE_BYTES + 5 * SLICE_BYTES + 12, {0, 1_023, 1_024, 2_047, 2_048, 2_053})
+    assert_proven(PIECE_BYTES + 5 * SLICE_BYTES + 12, {0, 1_023, 1_024, 2_047, 2_048, 2_053})
 
 
 def test_an_empty_part_has_no_slices():
@@ -70,7 +70,7 @@ REQUEST = encode_slices([2, 7])
         lambda opening: opened(PART, encode_slices([3, 7])),
     ],
 )
-def test_anything_else_is_refused(spoil):
+def test_a_tampered_opening_is_refused(spoil):
     with pytest.raises(RemoteError):
         check_slices(spoil(opened(PART, REQUEST)), REQUEST, blake3(PART).digest())
 
@@ -79,6 +79,6 @@ def test_anything_else_is_refused(spoil):
     "asked",
     [b"", b"abc", struct.pack("<2I", 3, 3), struct.pack("<2I", 3, 1), encode_slices([11]), bytes(4 * SLICES_MAX + 4)],
 )
-def test_slices_that_do_not_exist_are_not_opened(asked):
+def test_an_invalid_slice_request_is_refused(asked):
     with pytest.raises(RemoteError):
         opened(PART, asked)

@@ -45,8 +45,8 @@ def test_a_bad_report_is_left_out_and_the_receipt_holds():
 
 def test_the_times_of_all_instalments_add_up_and_the_metrics_are_the_last_ones():
     first = claim(codec.encode(WorkReport(compute_time_ms=500, gpu_utilization_ppm=70_000)))
-    begun = awarded(instalments=2).paid(first, losses=struct.pack("<2f", 3, 2))
-    assert receipt(begun.paid(claim(), losses=struct.pack("<2f", 1, 0.5)))["metrics"] == {
+    first_instalment = awarded(instalments=2).paid(first, losses=struct.pack("<2f", 3, 2))
+    assert receipt(first_instalment.paid(claim(), losses=struct.pack("<2f", 1, 0.5)))["metrics"] == {
         "first_loss_micro": 3_000_000,
         "final_loss_micro": 500_000,
         "final_metrics_micro": {"loss": 250_000},
@@ -58,13 +58,13 @@ def test_the_times_of_all_instalments_add_up_and_the_metrics_are_the_last_ones()
 
 def test_the_largest_report_fits_a_claim():
     metrics = {f"{number:040}": -(2**53) for number in range(16)}
-    most = WorkReport(
+    largest_report = WorkReport(
         compute_time_ms=2**53, final_metrics_micro=metrics, gpu_utilization_ppm=10**6, tokens_generated=2**53
     )
-    assert len(codec.encode(most)) <= WORK_REPORT_MAX_BYTES
+    assert len(codec.encode(largest_report)) <= WORK_REPORT_MAX_BYTES
 
 
-def test_stages_are_weighted_by_their_time_and_no_gap_counts_as_zero():
+def test_stages_are_weighted_by_time_and_incomplete_figures_are_omitted():
     first, second = {"compute_time_ms": 1, "gpu_utilization_ppm": 800}, {"compute_time_ms": 3, "gpu_utilization_ppm": 0}
     assert _total_report([first, second]) == {"compute_time_ms": 4, "gpu_utilization_ppm": 200}
     assert _total_report([first, {"compute_time_ms": 3}]) == {"compute_time_ms": 4}
