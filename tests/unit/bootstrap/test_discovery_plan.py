@@ -1,4 +1,4 @@
-"""When peers are looked for: at once, then seldom; more often while they are short, and ever less in vain."""
+"""The peer discovery schedule: immediately at first, then at intervals, with backoff while searches find nothing."""
 
 from __future__ import annotations
 
@@ -13,34 +13,34 @@ from cyxnode.p2p.limits.discovery import (
     WALK_INTERVAL_S,
 )
 
-NOBODY = DiscoveryState(neighbours=0, points=0, in_pool=True, needs_peers=True)
-LONELY = DiscoveryState(neighbours=1, points=1, in_pool=True, needs_peers=True)
+ISOLATED = DiscoveryState(neighbours=0, points=0, in_pool=True, needs_peers=True)
+NEEDS_PEERS = DiscoveryState(neighbours=1, points=1, in_pool=True, needs_peers=True)
 SETTLED = DiscoveryState(neighbours=9, points=1, in_pool=True, needs_peers=False)
-LAMP = DiscoveryState(neighbours=9, points=0, in_pool=False, needs_peers=True)
+BOOTSTRAP_NODE = DiscoveryState(neighbours=9, points=0, in_pool=False, needs_peers=True)
 
 
 def run(
     plan: DiscoveryPlan, facts: DiscoveryState, until_s: float, *, ok: bool = True
 ) -> list[tuple[float, DiscoveryStep]]:
-    """All steps of a time in which the facts stay as they are, looked at every second."""
-    taken = []
+    """Poll the plan every second with an unchanging state, and return its steps with their times."""
+    steps = []
     for now_s in range(int(until_s)):
         for step in plan.due(facts, now_s):
-            taken.append((float(now_s), step))
+            steps.append((float(now_s), step))
             plan.done(step, ok, now_s)
-    return taken
+    return steps
 
 
-def times(taken: list[tuple[float, DiscoveryStep]], step: DiscoveryStep) -> list[float]:
-    return [now_s for now_s, one in taken if one is step]
+def times(steps: list[tuple[float, DiscoveryStep]], step: DiscoveryStep) -> list[float]:
+    return [now_s for now_s, one in steps if one is step]
 
 
-def test_nothing_is_done_while_nobody_can_be_asked() -> None:
-    assert run(DiscoveryPlan(), NOBODY, 10_000) == []
+def test_an_isolated_node_runs_no_discovery_steps() -> None:
+    assert run(DiscoveryPlan(), ISOLATED, 10_000) == []
 
 
-def test_a_newcomer_does_everything_at_once() -> None:
-    assert DiscoveryPlan().due(LONELY, 0) == [
+def test_a_new_node_runs_all_steps_immediately() -> None:
+    assert DiscoveryPlan().due(NEEDS_PEERS, 0) == [
         DiscoveryStep.REGISTER,
         DiscoveryStep.WALK,
         DiscoveryStep.SEARCH,
@@ -49,48 +49,48 @@ def test_a_newcomer_does_everything_at_once() -> None:
 
 
 def test_a_settled_node_keeps_its_intervals_and_does_not_search() -> None:
-    taken = run(DiscoveryPlan(), SETTLED, 2 * WALK_INTERVAL_S + 1)
-    assert times(taken, DiscoveryStep.SEARCH) == []
-    assert times(taken, DiscoveryStep.WALK) == [0, WALK_INTERVAL_S, 2 * WALK_INTERVAL_S]
-    assert times(taken, DiscoveryStep.PROVIDE)[:3] == [0, PROVIDE_INTERVAL_S, 2 * PROVIDE_INTERVAL_S]
-    assert times(taken, DiscoveryStep.REGISTER)[:3] == [0, REGISTER_INTERVAL_S, 2 * REGISTER_INTERVAL_S]
+    steps = run(DiscoveryPlan(), SETTLED, 2 * WALK_INTERVAL_S + 1)
+    assert times(steps, DiscoveryStep.SEARCH) == []
+    assert times(steps, DiscoveryStep.WALK) == [0, WALK_INTERVAL_S, 2 * WALK_INTERVAL_S]
+    assert times(steps, DiscoveryStep.PROVIDE)[:3] == [0, PROVIDE_INTERVAL_S, 2 * PROVIDE_INTERVAL_S]
+    assert times(steps, DiscoveryStep.REGISTER)[:3] == [0, REGISTER_INTERVAL_S, 2 * REGISTER_INTERVAL_S]
 
 
-def test_a_bootstrap_node_only_finds_its_place() -> None:
-    assert {step for _, step in run(DiscoveryPlan(), LAMP, WALK_INTERVAL_S)} == {DiscoveryStep.WALK}
+def test_a_bootstrap_node_only_walks_the_dht() -> None:
+    assert {step for _, step in run(DiscoveryPlan(), BOOTSTRAP_NODE, WALK_INTERVAL_S)} == {DiscoveryStep.WALK}
 
 
-def test_a_mere_client_looks_only_while_it_is_short() -> None:
+def test_a_client_walks_the_dht_only_while_it_needs_peers() -> None:
     assert run(DiscoveryPlan(), DiscoveryState(9, 0, in_pool=False, needs_peers=False, serves=False), 10_000) == []
     assert run(DiscoveryPlan(), DiscoveryState(9, 0, in_pool=False, needs_peers=True, serves=False), 100) == [
         (0, DiscoveryStep.WALK)
     ]
 
 
-def test_searching_in_vain_becomes_seldom() -> None:
-    at_s = times(run(DiscoveryPlan(), LONELY, 10 * SEARCH_LAST_S), DiscoveryStep.SEARCH)
+def test_unsuccessful_searches_back_off() -> None:
+    at_s = times(run(DiscoveryPlan(), NEEDS_PEERS, 10 * SEARCH_LAST_S), DiscoveryStep.SEARCH)
     waits = [later - earlier for earlier, later in pairwise(at_s)]
     assert waits[:3] == [SEARCH_FIRST_S, 2 * SEARCH_FIRST_S, 4 * SEARCH_FIRST_S] and max(waits) == SEARCH_LAST_S
 
 
-def test_who_lost_its_peers_searches_at_once_again() -> None:
+def test_a_node_that_lost_its_peers_searches_immediately() -> None:
     plan = DiscoveryPlan()
-    run(plan, LONELY, 5_000)
-    assert plan.due(SETTLED, 5_000.5) == [] and plan.due(LONELY, 5_001) == [DiscoveryStep.SEARCH]
+    run(plan, NEEDS_PEERS, 5_000)
+    assert plan.due(SETTLED, 5_000.5) == [] and plan.due(NEEDS_PEERS, 5_001) == [DiscoveryStep.SEARCH]
 
 
-def test_what_failed_is_tried_again_soon_and_then_ever_later() -> None:
+def test_a_failed_step_is_retried_with_backoff() -> None:
     at_s = times(run(DiscoveryPlan(), SETTLED, 5_000, ok=False), DiscoveryStep.REGISTER)
     assert at_s[:3] == [0, SEARCH_FIRST_S, 3 * SEARCH_FIRST_S] and at_s[-1] - at_s[-2] == REGISTER_INTERVAL_S
 
 
-def test_who_lost_its_table_walks_when_it_has_somebody_again() -> None:
+def test_a_node_walks_the_dht_again_after_being_isolated() -> None:
     plan = DiscoveryPlan()
     run(plan, SETTLED, 100)
-    assert plan.due(NOBODY, 100) == [] and DiscoveryStep.WALK in plan.due(SETTLED, 101)
+    assert plan.due(ISOLATED, 100) == [] and DiscoveryStep.WALK in plan.due(SETTLED, 101)
 
 
-def test_intervals_are_varied() -> None:
+def test_intervals_are_jittered() -> None:
     plan = DiscoveryPlan(jittered=lambda seconds: seconds * 1.1)
     at_s = times(run(plan, SETTLED, 3 * REGISTER_INTERVAL_S), DiscoveryStep.REGISTER)
     assert at_s == [0, 330, 660]

@@ -1,4 +1,4 @@
-"""Bootstrap addresses from DNS: what is taken, what is passed over, and that no zone keeps us busy."""
+"""Bootstrap addresses from DNS: which records are used or skipped, and the limits on lookups."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ AT_ALICE, AT_BOB = f"/ip4/192.0.2.1/tcp/4001/p2p/{ALICE}", f"/dns4/b.example.org
 
 
 class Zone:
-    """TXT records by name, and how often they were asked for."""
+    """A fake resolver with TXT records by name. `asked` lists its queries."""
 
     def __init__(self, **records: list[str]) -> None:
         self.records = {f"_dnsaddr.{name}.org": texts for name, texts in records.items()}
@@ -35,49 +35,49 @@ def test_addresses_are_taken_in_the_order_of_the_zone() -> None:
     assert resolve_dnsaddr("/dnsaddr/seeds.org", zone) == (AT_BOB, AT_ALICE)
 
 
-def test_a_name_may_lead_to_others() -> None:
+def test_nested_dnsaddr_records_are_followed() -> None:
     zone = Zone(seeds=["dnsaddr=/dnsaddr/eu.org", f"dnsaddr=/dnsaddr/us.org/p2p/{BOB}"], eu=[f"dnsaddr={AT_ALICE}"])
     zone.records["_dnsaddr.us.org"] = [f"dnsaddr={AT_ALICE.replace('4001', '1')}", f"dnsaddr={AT_BOB}"]
     assert resolve_dnsaddr("/dnsaddr/seeds.org", zone) == (AT_ALICE, AT_BOB)
 
 
-def test_a_peer_id_that_is_asked_for_is_the_only_one_taken() -> None:
+def test_a_peer_id_suffix_filters_the_addresses() -> None:
     zone = Zone(seeds=[f"dnsaddr={AT_ALICE}", f"dnsaddr={AT_BOB}", f"dnsaddr=/dnsaddr/eu.org/p2p/{ALICE}"])
     assert resolve_dnsaddr(f"/dnsaddr/seeds.org/p2p/{BOB}", zone) == (AT_BOB,)
     assert zone.asked == ["_dnsaddr.seeds.org"]
 
 
-def test_what_is_not_an_address_is_passed_over() -> None:
+def test_invalid_records_are_skipped() -> None:
     hostile = ["", "v=spf1 -all", "dnsaddr=", "dnsaddr=/ip4/1.2.3.4", "dnsaddr=/ip4/0.0.0.0/tcp/1/p2p/" + ALICE]
     hostile += ["dnsaddr=/dnsaddr/../x", "dnsaddr=/dnsaddr/" + "a." * 200, "dnsaddr=\x1b[2J", AT_BOB]
     assert resolve_dnsaddr("/dnsaddr/seeds.org", Zone(seeds=[*hostile, f"dnsaddr={AT_ALICE}"])) == (AT_ALICE,)
 
 
-def test_loops_and_endless_zones_end() -> None:
+def test_resolution_of_looping_or_endless_zones_is_bounded() -> None:
     loop = Zone(seeds=["dnsaddr=/dnsaddr/SEEDS.org", "dnsaddr=/dnsaddr/seeds.org", f"dnsaddr={AT_ALICE}"])
     assert resolve_dnsaddr("/dnsaddr/seeds.org", loop) == (AT_ALICE,) and len(loop.asked) == 1
 
-    asked = []
+    queries = []
 
     def deeper(host: str) -> list[str]:
-        asked.append(host)
+        queries.append(host)
         return [f"dnsaddr=/dnsaddr/a.{host.removeprefix('_dnsaddr.')}"]
 
     with pytest.raises(LocalError, match="does not resolve to a peer address"):
         resolve_dnsaddr("/dnsaddr/x.org", deeper)
-    assert len(asked) == SEED_DEPTH_MAX
+    assert len(queries) == SEED_DEPTH_MAX
 
     def wider(host: str) -> list[str]:
-        asked.append(host)
-        return [f"dnsaddr=/dnsaddr/n{number}.{len(asked)}.org" for number in range(1_000)]
+        queries.append(host)
+        return [f"dnsaddr=/dnsaddr/n{number}.{len(queries)}.org" for number in range(1_000)]
 
-    asked.clear()
+    queries.clear()
     with pytest.raises(LocalError):
         resolve_dnsaddr("/dnsaddr/x.org", wider)
-    assert len(asked) == SEED_LOOKUPS_MAX
+    assert len(queries) == SEED_LOOKUPS_MAX
 
 
-def test_more_addresses_than_are_of_use_are_left() -> None:
+def test_the_number_of_addresses_is_limited() -> None:
     many = [f"dnsaddr=/ip4/192.0.2.1/tcp/{port}/p2p/{ALICE}" for port in range(1, 500)]
     assert len(resolve_dnsaddr("/dnsaddr/seeds.org", Zone(seeds=many))) == SEEDS_MAX
 
@@ -87,18 +87,18 @@ def test_more_addresses_than_are_of_use_are_left() -> None:
 )
 def test_a_malformed_name_is_refused_before_anything_is_asked(text: str) -> None:
     zone = Zone()
-    with pytest.raises(LocalError) as refused:
+    with pytest.raises(LocalError) as caught:
         resolve_dnsaddr(text, zone)
-    assert refused.value.field in ("bootstrap", "address") and refused.value.fix and not zone.asked
+    assert caught.value.field in ("bootstrap", "address") and caught.value.fix and not zone.asked
 
 
 def test_a_name_without_records_says_what_to_publish() -> None:
-    with pytest.raises(LocalError, match=r"_dnsaddr\.seeds\.org like dnsaddr=/ip4/") as refused:
+    with pytest.raises(LocalError, match=r"_dnsaddr\.seeds\.org like dnsaddr=/ip4/") as caught:
         resolve_dnsaddr("/dnsaddr/seeds.org", Zone())
-    assert refused.value.field == "bootstrap"
+    assert caught.value.field == "bootstrap"
 
 
-def test_that_dns_is_away_is_not_taken_for_an_empty_zone() -> None:
+def test_a_dns_outage_is_not_treated_as_an_empty_zone() -> None:
     def away(host: str) -> list[str]:
         raise TransientError("bootstrap: DNS does not answer")
 

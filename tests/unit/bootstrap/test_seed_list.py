@@ -1,4 +1,4 @@
-"""Signed lists of bootstrap addresses: whose, unchanged, not expired; every bit of the file counts."""
+"""Signed lists of bootstrap addresses: checks of their signer, integrity and expiry."""
 
 from __future__ import annotations
 
@@ -24,41 +24,41 @@ def raw() -> bytes:
     return sign_seed_list(PUBLISHER, ADDRESSES, NOW_S, DAY_S)
 
 
-def refused(raw: bytes, text: str, *, now_s: int = NOW_S, publisher: KeyPair = PUBLISHER) -> None:
+def assert_refused(raw: bytes, text: str, *, now_s: int = NOW_S, publisher: KeyPair = PUBLISHER) -> None:
     with pytest.raises(LocalError, match=text) as error:
         open_seed_list(raw, publisher.node_id, now_s)
     assert error.value.field == "seeds" and error.value.fix
 
 
-def test_a_list_is_what_was_signed(raw: bytes) -> None:
-    opened = open_seed_list(raw, PUBLISHER.node_id, NOW_S + DAY_S - 1)
-    assert opened.addresses == ADDRESSES and opened.expires_at_s == NOW_S + DAY_S
+def test_a_signed_list_round_trips(raw: bytes) -> None:
+    seed_list = open_seed_list(raw, PUBLISHER.node_id, NOW_S + DAY_S - 1)
+    assert seed_list.addresses == ADDRESSES and seed_list.expires_at_s == NOW_S + DAY_S
 
 
 def test_a_list_of_another_key_is_refused(raw: bytes) -> None:
-    refused(raw, "not by", publisher=OTHER)
+    assert_refused(raw, "not by", publisher=OTHER)
     forged = raw.replace(base58(PUBLISHER.node_id).encode(), base58(OTHER.node_id).encode())
-    refused(forged, "was changed", publisher=OTHER)
+    assert_refused(forged, "was changed", publisher=OTHER)
 
 
-def test_a_list_ends(raw: bytes) -> None:
-    refused(raw, "expired 2 days ago", now_s=NOW_S + 3 * DAY_S)
+def test_an_expired_list_is_refused(raw: bytes) -> None:
+    assert_refused(raw, "expired 2 days ago", now_s=NOW_S + 3 * DAY_S)
 
 
-def test_no_byte_of_a_list_can_be_changed(raw: bytes) -> None:
+def test_no_flipped_bit_yields_other_addresses(raw: bytes) -> None:
     meaning = json.loads(raw)
     for place in range(len(raw)):
         changed = raw[:place] + bytes([raw[place] ^ 1]) + raw[place + 1 :]
         try:
-            opened = open_seed_list(changed, PUBLISHER.node_id, NOW_S)
+            seed_list = open_seed_list(changed, PUBLISHER.node_id, NOW_S)
         except CyxError:
             continue
-        assert opened.addresses == ADDRESSES and place, meaning
+        assert seed_list.addresses == ADDRESSES and place, meaning
 
 
 @pytest.mark.parametrize("raw", [b"", b"\xff", b"[]", b"{}", b"[" * 10_000, b'{"list": {}, "signer": 1}'])
-def test_what_is_no_list_is_named_so(raw: bytes) -> None:
-    refused(raw, "is not a bootstrap list")
+def test_a_malformed_list_is_refused(raw: bytes) -> None:
+    assert_refused(raw, "is not a bootstrap list")
 
 
 def test_a_huge_file_is_not_read(raw: bytes, tmp_path: Path) -> None:
@@ -68,7 +68,7 @@ def test_a_huge_file_is_not_read(raw: bytes, tmp_path: Path) -> None:
         read_seed_list(path, base58(PUBLISHER.node_id), NOW_S)
 
 
-def test_what_is_no_address_is_not_signed() -> None:
+def test_invalid_addresses_are_not_signed() -> None:
     with pytest.raises(LocalError, match="port between"):
         sign_seed_list(PUBLISHER, [ADDRESSES[0].replace("4001", "0")], NOW_S, DAY_S)
     for addresses in ([], list(ADDRESSES) * SEEDS_MAX):
@@ -76,7 +76,7 @@ def test_what_is_no_address_is_not_signed() -> None:
             sign_seed_list(PUBLISHER, addresses, NOW_S, DAY_S)
 
 
-def test_a_file_is_replaced_at_once(raw: bytes, tmp_path: Path) -> None:
+def test_writing_replaces_the_file_without_leftovers(raw: bytes, tmp_path: Path) -> None:
     path = tmp_path / "seeds.json"
     path.write_text("old")
     write_seed_list(path, raw)
@@ -84,7 +84,7 @@ def test_a_file_is_replaced_at_once(raw: bytes, tmp_path: Path) -> None:
     assert [one.name for one in tmp_path.iterdir()] == ["seeds.json"]
 
 
-def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
+def test_a_missing_file_or_invalid_key_is_reported(tmp_path: Path) -> None:
     with pytest.raises(LocalError, match=r"seeds: .*none\.json"):
         read_seed_list(tmp_path / "none.json", base58(PUBLISHER.node_id), NOW_S)
     with pytest.raises(LocalError, match="seeds_key"):
