@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.mark.parametrize("forgets", [False, True], ids=["as it is", "counting only the last contract"])
-async def test_a_worker_that_is_cut_off_and_paid_counts(autojump_clock, monkeypatch, forgets):
+async def test_the_auditor_notices_a_report_that_omits_a_paid_worker(autojump_clock, monkeypatch, forgets):
     if forgets:
         started = JobAccount.started.fget
         monkeypatch.setattr(JobAccount, "started", property(lambda account: started(account)[-1:]))
@@ -25,7 +25,7 @@ async def test_a_worker_that_is_cut_off_and_paid_counts(autojump_clock, monkeypa
         await add_nodes(world, 5)
         world.requesters.append(buyer := world.new_peer("buyer", micro_cyx=BALANCE))
         auditor = Auditor(world, await world.ledger(buyer.key).config())
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await trio.sleep(5)
 
         async def cut_off():

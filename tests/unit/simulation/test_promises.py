@@ -1,4 +1,4 @@
-"""Each promise is found broken by a transaction that a faulty program could have executed."""
+"""Each contract invariant detects a transaction that a faulty program could have executed."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def gaining(change: ContractChange, key: bytes, amount: int) -> ContractChange:
         (gaining(FAILED, TREASURY, -1), promises.JUROR_PROMISE),
     ],
 )
-def test_a_transaction_breaks_the_promise_that_it_should(change, broken):
+def test_a_transaction_violates_exactly_the_expected_invariant(change, broken):
     assert {number for number, _ in breaches(change)} == ({broken} if broken else set())
 
 
@@ -59,9 +59,9 @@ def test_a_third_instalment_after_the_notice_is_found():
 
 
 def test_claims_that_keep_a_buyer_from_closing_are_found():
-    watch, old, found = NoticeWatch(), replace(CLAIMED, notice_slot=6), []
+    watch, old, breach_counts = NoticeWatch(), replace(CLAIMED, notice_slot=6), []
     for slot in (100, 199, 298):  # each replaces the last one just in time
         new = replace(old, claim=replace(CLAIM, number=slot, slot=slot))
-        found.append(len(list(watch.breaches(replace(FAILED, slot=slot, old=old, new=new)))))
+        breach_counts.append(len(list(watch.breaches(replace(FAILED, slot=slot, old=old, new=new)))))
         old = new
-    assert found == [0, 0, 1]
+    assert breach_counts == [0, 0, 1]

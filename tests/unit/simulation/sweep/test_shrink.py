@@ -1,4 +1,4 @@
-"""Shrinking is a pure search: fake predicates stand for worlds that violate something."""
+"""Shrinking of failing plans, with fake predicates in place of simulation runs."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from cyxnode.simulation.sweep.shrink import MEASURES, MINUTES_MIN, PEERS_MIN, sh
 BIG = Plan(seed=3, peers=40, minutes=20.0, jobs=12, faults="harsh", cheaters=0.25, requesters=5)
 
 
-def test_what_always_fails_becomes_the_smallest_world() -> None:
-    found = shrink(BIG, lambda plan: True)
-    assert (found.peers, found.minutes, found.jobs) == (PEERS_MIN, MINUTES_MIN, 0)
-    assert (found.faults, found.cheaters, found.requesters) == ("none", 0.0, 1)
-    assert schedule(found) == []
-    assert found.seed == BIG.seed
+def test_a_plan_that_always_fails_shrinks_to_the_minimum() -> None:
+    shrunk_plan = shrink(BIG, lambda plan: True)
+    assert (shrunk_plan.peers, shrunk_plan.minutes, shrunk_plan.jobs) == (PEERS_MIN, MINUTES_MIN, 0)
+    assert (shrunk_plan.faults, shrunk_plan.cheaters, shrunk_plan.requesters) == ("none", 0.0, 1)
+    assert schedule(shrunk_plan) == []
+    assert shrunk_plan.seed == BIG.seed
 
 
 @pytest.mark.parametrize("least", [4, 5, 9, 23, 39])
@@ -23,47 +23,47 @@ def test_a_threshold_is_found_exactly(least: int) -> None:
     assert shrink(BIG, lambda plan: plan.peers >= least).peers == least
 
 
-def test_only_the_happening_that_matters_is_left() -> None:
+def test_only_the_event_that_causes_the_failure_remains() -> None:
     def fails(plan: Plan) -> bool:
-        return any(isinstance(happening.what, NodeCrashes) for happening in schedule(plan))
+        return any(isinstance(event.what, NodeCrashes) for event in schedule(plan))
 
-    found = shrink(BIG, fails)
-    assert [type(happening.what) for happening in schedule(found)] == [NodeCrashes]
-    assert fails(found)
+    shrunk_plan = shrink(BIG, fails)
+    assert [type(event.what) for event in schedule(shrunk_plan)] == [NodeCrashes]
+    assert fails(shrunk_plan)
 
 
-def test_two_happenings_that_matter_together_are_both_left() -> None:
+def test_two_events_that_fail_together_both_remain() -> None:
     def fails(plan: Plan) -> bool:
-        kinds = {type(happening.what) for happening in schedule(plan)}
+        kinds = {type(event.what) for event in schedule(plan)}
         return {NodeCrashes, NetworkSplits} <= kinds
 
-    found = shrink(BIG, fails)
-    assert sorted(type(happening.what).__name__ for happening in schedule(found)) == ["NetworkSplits", "NodeCrashes"]
+    shrunk_plan = shrink(BIG, fails)
+    assert sorted(type(event.what).__name__ for event in schedule(shrunk_plan)) == ["NetworkSplits", "NodeCrashes"]
 
 
-def test_what_fails_only_as_it_is_stays_as_it_is() -> None:
+def test_a_plan_with_no_smaller_failure_is_unchanged() -> None:
     assert shrink(BIG, lambda plan: plan == BIG) == BIG
 
 
 def test_the_one_cheat_that_matters_is_left() -> None:
     plan = Plan(seed=1, cheaters=0.5, cheats=("faker", "jumper", "hider"))
-    found = shrink(plan, lambda candidate: candidate.cheaters > 0 and "jumper" in candidate.cheats)
-    assert found.cheats == ("jumper",)
+    shrunk_plan = shrink(plan, lambda candidate: candidate.cheaters > 0 and "jumper" in candidate.cheats)
+    assert shrunk_plan.cheats == ("jumper",)
 
 
-def test_no_more_worlds_are_played_than_allowed() -> None:
-    played: list[Plan] = []
+def test_shrinking_respects_the_trial_limit() -> None:
+    trials: list[Plan] = []
 
     def fails(plan: Plan) -> bool:
-        played.append(plan)
-        return len(played) % 3 == 0
+        trials.append(plan)
+        return len(trials) % 3 == 0
 
     shrink(BIG, fails, trials_max=17)
-    assert len(played) == 17
+    assert len(trials) == 17
 
 
-def test_a_found_plan_is_one_that_failed() -> None:
-    """Whatever the predicate, even one without any order in it."""
+def test_the_shrunk_plan_is_one_that_failed() -> None:
+    """This holds for any predicate, even one that is not monotonic."""
     for salt in range(50):
         known = {BIG}
 
@@ -73,8 +73,8 @@ def test_a_found_plan_is_one_that_failed() -> None:
             known.add(plan)
             return True
 
-        found = shrink(BIG, fails)
-        assert any(found == Plan(**{**_fields(one), "drop": tuple(sorted(one.drop))}) for one in known)
+        shrunk_plan = shrink(BIG, fails)
+        assert any(shrunk_plan == Plan(**{**_fields(one), "drop": tuple(sorted(one.drop))}) for one in known)
 
 
 def _fields(plan: Plan) -> dict[str, object]:
@@ -88,10 +88,10 @@ def test_every_step_is_smaller_and_survives_the_command_line() -> None:
         assert float(f"{candidate.minutes:g}") == candidate.minutes
 
 
-def test_a_smaller_world_keeps_its_troubles() -> None:
-    """Fewer jobs and peers leave all other happenings as they were; a shorter world those before its end."""
-    whole = {(happening.at_s, happening.what) for happening in schedule(BIG)}
+def test_a_smaller_plan_keeps_its_remaining_events() -> None:
+    """Fewer jobs or peers leave the other events unchanged, and a shorter run keeps those before its end."""
+    whole = {(event.at_s, event.what) for event in schedule(BIG)}
     for fewer in (Plan(**{**_fields(BIG), "jobs": 3}), Plan(**{**_fields(BIG), "peers": 7})):
-        assert {(happening.at_s, happening.what) for happening in schedule(fewer)} < whole
+        assert {(event.at_s, event.what) for event in schedule(fewer)} < whole
     shorter = schedule(Plan(**{**_fields(BIG), "minutes": 10.0, "jobs": 0}))
-    assert shorter and {(happening.at_s, happening.what) for happening in shorter} < whole
+    assert shorter and {(event.at_s, event.what) for event in shorter} < whole
