@@ -15,7 +15,7 @@ GET = b"GET / HTTP/1.1\r\nhost: here\r\nconnection: close\r\n\r\n"
 
 
 async def app(scope, receive, send):
-    """It never reads a body."""
+    """An ASGI app that never reads the request body."""
     if scope["path"] == "/stuck":
         await trio.sleep_forever()
     await trio.sleep(0.05 if scope["method"] == "POST" else 0)
@@ -23,14 +23,14 @@ async def app(scope, receive, send):
 
 
 async def exchange(port, request):
-    """All that the server says before it closes the connection."""
-    heard = b""
+    """Send a request, and return all bytes received until the server closes the connection."""
+    response = b""
     with trio.fail_after(HANG_S), suppress(trio.BrokenResourceError):
         async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
             await stream.send_all(request)
             async for part in stream:
-                heard += part
-    return heard
+                response += part
+    return response
 
 
 async def started(nursery, **limits):
@@ -41,9 +41,9 @@ async def started(nursery, **limits):
 
 async def served_again(port):
     with trio.fail_after(HANG_S):
-        while not (heard := await exchange(port, GET)):  # noqa: ASYNC110 -- the server has no event
+        while not (response := await exchange(port, GET)):  # noqa: ASYNC110 -- the server has no event
             await trio.sleep(0.01)
-    return heard.endswith(b"well")
+    return response.endswith(b"well")
 
 
 async def test_connections_beyond_the_limit_are_closed(nursery):

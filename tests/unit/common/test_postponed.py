@@ -1,4 +1,4 @@
-"""Modules that run when they are needed, also by who is imported meanwhile."""
+"""Lazy imports: a postponed module is executed on first use, even if that happens during another import."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def is_loaded(name: str) -> bool:
 
 
 @pytest.mark.parametrize("needed", [False, True])
-def test_a_module_runs_once_a_name_of_it_is_called(
+def test_a_postponed_module_is_loaded_when_one_of_its_names_is_called(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, needed: bool
 ) -> None:
     late, early = (f"{name}_{needed}".lower() for name in ("late", "early"))
@@ -31,5 +31,5 @@ def test_a_module_runs_once_a_name_of_it_is_called(
         module = importlib.import_module(early)
     assert is_loaded(late) == needed
     assert not isinstance(1, module.Made) and is_loaded(late) == needed
-    made = module.Made()
-    assert isinstance(made, module.Made) and type(made) is sys.modules[late].Made
+    instance = module.Made()
+    assert isinstance(instance, module.Made) and type(instance) is sys.modules[late].Made
