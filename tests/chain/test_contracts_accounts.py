@@ -1,4 +1,4 @@
-"""Accounts exchanged, forged or prepared beforehand: every one is checked, and none can stand in anybody's way."""
+"""The program checks every account, and substituted, forged or prefunded accounts cannot block or rob anybody."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from support.chain.contract_world import CYX, POOL, PROGRAM, Rejected, World, re
 Step = tuple[KeyPair, list[Instruction]]
 
 
-def _wish(by: str, wish: Callable[[World], ix.Instruction]) -> Callable[[World], Step]:
+def _step_of(by: str, build: Callable[[World], ix.Instruction]) -> Callable[[World], Step]:
     def prepare(world: World) -> Step:
-        wished = wish(world)
+        instruction = build(world)
         signer: KeyPair = getattr(world, by)
         world.pay(Pubkey(signer.node_id), CYX)
-        return signer, world.encode(signer, wished)
+        return signer, world.encode(signer, instruction)
 
     return prepare
 
@@ -41,18 +41,18 @@ def _seat(world: World) -> ix.Instruction:
 DEAL = [0, 220, 121, 161, 161]
 STEPS: dict[str, tuple[Callable[[World], Step], list[int]]] = {
     # for each account of the instruction, the error when an unknown one is put in its place; 0: the signer itself
-    "deposit": (_wish("buyer", lambda _: ix.Deposit(MicroCyx(1), Lamports(1))), [0, 160, 121, 140, 128, 106, 107]),
-    "withdraw": (_wish("buyer", lambda _: ix.Withdraw(MicroCyx(1), Lamports(1))), [0, 161, 121, 140, 128, 106]),
-    "stake": (_wish("buyer", lambda _: ix.Stake(1)), [0, 161, 121]),
-    "check_in": (_wish("worker", lambda _: ix.CheckIn(POOL, 1)), [0, 161, 180, 121, 107]),
-    "start": (_wish("worker", lambda world: world.award(world.terms())), [0, 208, 161, 161, 121, 260, 107]),
-    "claim": (_wish("worker", lambda world: world.claim(world.started())), [*DEAL, 180]),
-    "seat": (_wish("buyer", _seat), [220, 180, 241]),
-    "judge": (_wish("worker", lambda world: world.approval(world.seated())), [*DEAL, 260, 161, 161]),
-    "accept": (_wish("worker", lambda world: world.acceptance(world.started())), [*DEAL, 260]),
-    "notice": (_wish("buyer", lambda world: ix.Notice(world.started().job)), [0, 220]),
-    "close": (_wish("worker", lambda world: ix.Close(world.started().job)), [*DEAL, 161]),
-    "release": (_wish("buyer", lambda world: ix.Release(world.closed().job)), [0, 220, 161]),
+    "deposit": (_step_of("buyer", lambda _: ix.Deposit(MicroCyx(1), Lamports(1))), [0, 160, 121, 140, 128, 106, 107]),
+    "withdraw": (_step_of("buyer", lambda _: ix.Withdraw(MicroCyx(1), Lamports(1))), [0, 161, 121, 140, 128, 106]),
+    "stake": (_step_of("buyer", lambda _: ix.Stake(1)), [0, 161, 121]),
+    "check_in": (_step_of("worker", lambda _: ix.CheckIn(POOL, 1)), [0, 161, 180, 121, 107]),
+    "start": (_step_of("worker", lambda world: world.award(world.terms())), [0, 208, 161, 161, 121, 260, 107]),
+    "claim": (_step_of("worker", lambda world: world.claim(world.started())), [*DEAL, 180]),
+    "seat": (_step_of("buyer", _seat), [220, 180, 241]),
+    "judge": (_step_of("worker", lambda world: world.approval(world.seated())), [*DEAL, 260, 161, 161]),
+    "accept": (_step_of("worker", lambda world: world.acceptance(world.started())), [*DEAL, 260]),
+    "notice": (_step_of("buyer", lambda world: ix.Notice(world.started().job)), [0, 220]),
+    "close": (_step_of("worker", lambda world: ix.Close(world.started().job)), [*DEAL, 161]),
+    "release": (_step_of("buyer", lambda world: ix.Release(world.closed().job)), [0, 220, 161]),
 }
 
 
@@ -65,6 +65,7 @@ def _with(step: Instruction, at: int, account: Pubkey, *, writable: bool = True)
 
 @pytest.mark.parametrize("name", STEPS)
 def test_an_unknown_account_in_each_place(name: str) -> None:
+    """An unknown account is refused in each position, with that position's error code."""
     prepare, errors = STEPS[name]
     world = World(3)
     signer, (*before, step) = prepare(world)
@@ -77,7 +78,7 @@ def test_an_unknown_account_in_each_place(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", STEPS)
-def test_every_other_account_of_the_instruction_in_each_place(name: str) -> None:
+def test_another_account_of_the_instruction_is_refused_in_each_position(name: str) -> None:
     prepare, _ = STEPS[name]
     world = World(3)
     signer, (*before, step) = prepare(world)
@@ -91,7 +92,7 @@ def test_every_other_account_of_the_instruction_in_each_place(name: str) -> None
 
 @pytest.mark.parametrize("name", STEPS)
 def test_what_is_written_must_be_writable(name: str) -> None:
-    """The signer pays for the transaction here, which makes it writable in any case."""
+    """A written account must be writable. The signer is skipped, because the fee payer is always writable."""
     prepare, _ = STEPS[name]
     world = World(3)
     signer, (*before, step) = prepare(world)
@@ -106,7 +107,7 @@ def test_what_is_written_must_be_writable(name: str) -> None:
 
 @pytest.mark.parametrize("name", [name for name, (_, errors) in STEPS.items() if errors[0] == 0])
 def test_nobody_acts_for_another_key(name: str) -> None:
-    """The right key stands in its place, but has not signed."""
+    """The right key is in the signer's position, but has not signed."""
     prepare, _ = STEPS[name]
     world = World(3)
     _, (*before, step) = prepare(world)
@@ -116,8 +117,8 @@ def test_nobody_acts_for_another_key(name: str) -> None:
         world.send([*signed, Instruction(PROGRAM, bytes(step.data), accounts)], [world.admin])
 
 
-def test_a_forged_config_is_not_believed() -> None:
-    """Every byte is right but one, the treasury is a thief's, and the account is not the program's."""
+def test_a_forged_config_is_refused() -> None:
+    """The copy names a thief as the treasury, and the program does not own it."""
     world = World()
     contract = world.started()
     real = world.svm.get_account(layout.config_address(PROGRAM))
@@ -133,11 +134,11 @@ def test_a_forged_config_is_not_believed() -> None:
 
 @pytest.mark.parametrize("change", ["tag", "version", "shorter"])
 def test_accounts_of_another_layout_are_not_read(change: str) -> None:
-    """Of a later version of the program, say: it owns them, and they lie at the right addresses."""
+    """A later version of the program could leave such accounts, with the right owner and address."""
     world = World(3)
-    (made,) = world.encode(world.worker, world.claim(world.started()))
+    (instruction,) = world.encode(world.worker, world.claim(world.started()))
     for at, error in (1, 237 if change == "version" else 220), (2, 121), (3, 161), (5, 180):
-        address = made.accounts[at].pubkey
+        address = instruction.accounts[at].pubkey
         old = world.svm.get_account(address)
         assert old is not None
         data = bytes(old.data)
@@ -145,17 +146,17 @@ def test_accounts_of_another_layout_are_not_read(change: str) -> None:
         changed = {"tag": b"\x01" + data[1:], "version": data[:1] + b"\x09" + data[2:], "shorter": data[: least - 1]}
         world.svm.set_account(address, Account(old.lamports, changed[change], old.owner))
         with refused(error):
-            world.send([made], [signs(world.worker)])
+            world.send([instruction], [signs(world.worker)])
         world.svm.set_account(address, old)
 
 
 def _gift(world: World, address: Pubkey) -> None:
-    """A stranger sends lamports to an address that does not exist yet."""
+    """Send lamports to an address that has no account yet."""
     payment = TransferParams(from_pubkey=world.admin.pubkey(), to_pubkey=address, lamports=1_000_000)
     world.send([transfer(payment)], [world.admin])
 
 
-def test_lamports_sent_beforehand_block_nobody() -> None:
+def test_prefunded_addresses_do_not_block_account_creation() -> None:
     world = World(founded=False)
     for address in (
         layout.config_address(PROGRAM), layout.vault_address(PROGRAM),
@@ -182,6 +183,7 @@ def test_lamports_sent_beforehand_block_nobody() -> None:
 
 
 def test_lamports_sent_to_a_contract_that_ends_revive_nothing() -> None:
+    """Sending lamports to a released contract's address does not bring the contract back."""
     world = World()
     contract = world.closed()
     address = layout.contract_address(PROGRAM, contract.job)
@@ -190,7 +192,10 @@ def test_lamports_sent_to_a_contract_that_ends_revive_nothing() -> None:
     with refused(220):
         world.send([release, revive, release], [signs(world.buyer)])
     world.send([release, revive], [signs(world.buyer)])
-    left = world.svm.get_account(address)
-    assert left is not None and (len(left.data), left.owner) == (0, Pubkey.default())
+    remaining_account = world.svm.get_account(address)
+    assert remaining_account is not None and (len(remaining_account.data), remaining_account.owner) == (
+        0,
+        Pubkey.default(),
+    )
     with refused(202):
         world.submit(world.worker, world.award(contract.terms))

@@ -27,12 +27,12 @@ def _drawn(world: World, contract: Contract) -> list[KeyPair]:
 
 
 def _friends(world: World, count: int) -> list[KeyPair]:
-    """Keys of one owner, each with a place on the Roll."""
+    """Add keys of one owner, each registered as a juror."""
     return [world.add(f"friend {at}", stake=300 * CYX, pools=(POOL,)) for at in range(count)]
 
 
-def test_nobody_seats_a_committee_of_its_own() -> None:
-    """The sender names no jurors, and keys that come after the claim are in no draw for it."""
+def test_the_sender_of_seat_cannot_choose_the_jury() -> None:
+    """The sender names no jurors, and keys that register after the claim cannot be selected for it."""
     world = World(9)
     contract = world.claimed()
     friends = _friends(world, 20)
@@ -47,8 +47,8 @@ def test_nobody_seats_a_committee_of_its_own() -> None:
         world.submit(friends[0], ix.Seat(contract.job))
 
 
-def test_a_place_kept_in_reserve_does_not_help() -> None:
-    """Who lets a check-in run out, or understates its memory, cannot come back into a draw whose hash it knows."""
+def test_a_juror_cannot_become_eligible_after_the_claim() -> None:
+    """A juror with a lapsed registration or too little memory cannot rejoin once it knows the slot hash."""
     world = World(5)
     lapsed, small = world.jurors[:2]
     world.submit(lapsed, ix.CheckIn(POOL, 0))
@@ -71,11 +71,13 @@ def test_the_parties_are_never_jurors() -> None:
 
 
 def test_a_key_gets_no_second_registration_in_a_pool() -> None:
-    """Each would draw a lot, and one lock covers them all."""
+    """Each registration would be another chance of selection, for the same locked stake."""
     world = World(8)
     for juror in world.jurors:
-        (made,) = world.encode(juror, ix.CheckIn(POOL, MEMORY_MB))
-        another = Instruction(PROGRAM, bytes(made.data[:4]) + b"\xff" * 4 + bytes(made.data[8:]), made.accounts)
+        (encoded,) = world.encode(juror, ix.CheckIn(POOL, MEMORY_MB))
+        another = Instruction(
+            PROGRAM, bytes(encoded.data[:4]) + b"\xff" * 4 + bytes(encoded.data[8:]), encoded.accounts
+        )
         world.send([another], [signs(juror)])
     assert [place.key for place in world.roll().places] == [juror.node_id for juror in world.jurors]
 
@@ -104,7 +106,7 @@ def test_approvals_of_a_claim_are_void_for_its_repeat() -> None:
         world.send(stale, [signs(world.worker)])
 
 
-def test_strangers_write_nothing_on_a_record() -> None:
+def test_nobody_can_start_a_contract_in_a_workers_name() -> None:
     """A contract needs the worker's own signature."""
     world = World()
     thief = world.add("thief")
@@ -112,15 +114,14 @@ def test_strangers_write_nothing_on_a_record() -> None:
     accounts = [AccountMeta(Pubkey(world.worker.node_id), False, True), *start.accounts[1:]]
     with refused(104):
         world.send([signed, Instruction(PROGRAM, bytes(start.data), accounts)], [signs(thief)])
-    with refused(264):  # nor does the award to one bind another
+    with refused(264):  # Nor can another key use the worker's award.
         world.send(
             [signed, world.encode(world.buyer, world.award(world.terms(), buyer=thief))[-1]], [signs(world.buyer)]
         )
 
 
 @pytest.mark.parametrize("paid", [True, False])
-def test_nobody_keeps_the_rent(paid: bool) -> None:
-    """It comes out of the buyer's purse and returns there."""
+def test_a_contracts_rent_returns_to_the_buyer(paid: bool) -> None:
     world = World()
     before, worker = world.purse(world.buyer).lamports, world.purse(world.worker).lamports
     contract = world.started()
@@ -133,8 +134,8 @@ def test_nobody_keeps_the_rent(paid: bool) -> None:
     assert (world.purse(world.buyer).lamports, world.purse(world.worker).lamports) == (before, worker)
 
 
-def test_an_award_counts_once_for_ever() -> None:
-    """Two workers hold awards with one number; the first starts. Nor does the number count again after the end."""
+def test_an_award_number_can_be_used_only_once() -> None:
+    """Of two workers with awards of the same number, only the first starts. The number stays used after the release."""
     world = World(2)
     terms = world.terms()
     first, second = world.award(terms), world.award(terms, world.jurors[0])
@@ -149,14 +150,14 @@ def test_an_award_counts_once_for_ever() -> None:
             world.submit(worker, award)
 
 
-def test_nothing_counts_twice() -> None:
+def test_replayed_contract_instructions_are_refused() -> None:
     world = World(3)
 
     def twice(signer: KeyPair, move: ix.Instruction, code: int) -> None:
-        made = world.encode(signer, move)
-        world.send(made, [signs(signer)])
+        encoded = world.encode(signer, move)
+        world.send(encoded, [signs(signer)])
         with refused(code):
-            world.send(made, [signs(signer)])
+            world.send(encoded, [signs(signer)])
         world.advance()
 
     twice(world.worker, world.award(world.terms()), 202)
@@ -171,13 +172,13 @@ def test_nothing_counts_twice() -> None:
 
 
 def test_the_last_payment_and_the_close_fit_one_transaction() -> None:
-    """With four signatures, and both instructions of the compute budget."""
+    """The transaction has four approvals and both compute budget instructions."""
     world = World(7)
-    judged, accepted = world.seated(), world.seated(world.started(number=2))
-    for payment in world.approval(judged), world.acceptance(accepted):
-        made = world.encode(world.worker, payment, ix.Close(payment.job))
-        world.send([*set_budget(10_000, 1), *made], [signs(world.worker)])
-    assert len(world.again(judged).signers) == 4 and world.again(accepted).closed
+    approved_contract, accepted_contract = world.seated(), world.seated(world.started(number=2))
+    for payment in world.approval(approved_contract), world.acceptance(accepted_contract):
+        encoded = world.encode(world.worker, payment, ix.Close(payment.job))
+        world.send([*set_budget(10_000, 1), *encoded], [signs(world.worker)])
+    assert len(world.again(approved_contract).signers) == 4 and world.again(accepted_contract).closed
     assert world.largest <= TRANSACTION_MAX_BYTES
 
 
@@ -189,12 +190,12 @@ def test_a_whole_unverified_contract_fits_one_transaction() -> None:
 
 
 def test_money_that_is_bound_does_not_leave() -> None:
-    """Neither a registration's stake, nor a claim's deposit, nor a contract's price."""
+    """Locked funds cannot be withdrawn: a registration's stake, a claim's deposit and a contract's price."""
     world = World(1)
     juror = world.jurors[0]
     with refused(165):
         world.submit(juror, ix.Stake(-200 * CYX - 1))
-    world.submit(juror, ix.CheckIn(POOL, 0))  # offline, but bound for three days
+    world.submit(juror, ix.CheckIn(POOL, 0))  # It is offline, but its stake stays locked for three days.
     with refused(165):
         world.submit(juror, ix.Stake(-200 * CYX - 1))
     world.advance(slots=648_001)
@@ -208,13 +209,13 @@ def test_money_that_is_bound_does_not_leave() -> None:
 
 
 def test_a_roll_grows_to_its_last_place_and_all_of_it_is_drawn_from() -> None:
-    """Each place is as good as any other, and seating needs no more than the default compute units."""
+    """On a full registry, the jury equals the one computed off chain, within the default compute units."""
     world = World(1)
     address, (place,) = layout.registry_address(PROGRAM, POOL), world.roll().places
     data = world.data(address)
     assert data is not None
-    strangers = b"".join(at.to_bytes(32, "big") + data[72:96] for at in range(1, 4_095))
-    world.set_data(address, data[:4] + (4_095).to_bytes(4, "little") + data[8:] + strangers)
+    filler_entries = b"".join(at.to_bytes(32, "big") + data[72:96] for at in range(1, 4_095))
+    world.set_data(address, data[:4] + (4_095).to_bytes(4, "little") + data[8:] + filler_entries)
     result = world.submit(world.worker, ix.CheckIn(POOL, 1))
     assert (len(world.roll().places), world.roll().places[0]) == (4_096, place)
     world.advance()

@@ -1,4 +1,4 @@
-"""The last thing that is allowed is allowed: beside each refusal of `test_contracts_refusals.py` its other side."""
+"""Boundary cases: the last allowed value next to each refusal in `test_contracts_refusals.py`."""
 
 from __future__ import annotations
 
@@ -35,44 +35,46 @@ AMOUNT_MAX = 2**63 // 10_000
 
 
 def _founding(world: World, at: int, account: Pubkey, **changes: object) -> Instruction:
-    made = initialise(PROGRAM, world.admin.pubkey(), replace(world.config, **changes))  # type: ignore[arg-type]
-    accounts = list(made.accounts)
+    instruction = initialise(PROGRAM, world.admin.pubkey(), replace(world.config, **changes))  # type: ignore[arg-type]
+    accounts = list(instruction.accounts)
     accounts[at] = AccountMeta(account, accounts[at].is_signer, accounts[at].is_writable)
-    return Instruction(PROGRAM, bytes(made.data), accounts)
+    return Instruction(PROGRAM, bytes(instruction.data), accounts)
 
 
 def test_founding_checks_every_account() -> None:
+    """Initialisation refuses a wrong account in each position, and accepts settings at their limits."""
     world = World(founded=False)
     for at, error in enumerate([0, 120, 128, 160, 122, 106, 107, 126]):
         if error:
             with refused(error):
                 world.send([_founding(world, at, Pubkey.new_unique())], [world.admin])
-    made = _founding(
+    instruction = _founding(
         world, 0, world.admin.pubkey(), place_stake=AMOUNT_MAX, waits=Waits(1, 2, 3, 4), deposit_divisor=255
     )
-    unsigned = [AccountMeta(world.admin.pubkey(), False, True), *made.accounts[1:]]
+    unsigned = [AccountMeta(world.admin.pubkey(), False, True), *instruction.accounts[1:]]
     with refused(104):
-        world.send([Instruction(PROGRAM, bytes(made.data), unsigned)], [world.wallet("stranger")])
-    world.send([made], [world.admin])
+        world.send([Instruction(PROGRAM, bytes(instruction.data), unsigned)], [world.wallet("stranger")])
+    world.send([instruction], [world.admin])
     config = world.data(layout.config_address(PROGRAM))
     expected = replace(world.config, place_stake=AMOUNT_MAX, waits=Waits(1, 2, 3, 4), deposit_divisor=255)
     assert config is not None and layout.decode_config(config) == expected
 
 
-def test_the_authority_of_another_program_founds_nothing() -> None:
+def test_the_authority_of_another_program_cannot_initialise() -> None:
     """A thief deploys a program of its own and shows that one's data."""
     world = World(founded=False)
     thief, other = world.wallet("thief"), Pubkey.new_unique()
     data = b"\x03\0\0\0" + bytes(8) + b"\x01" + bytes(thief.pubkey())
     world.svm.set_account(program_data_address(other), Account(SOL, data, LOADER_PROGRAM))
-    made = initialise(PROGRAM, thief.pubkey(), world.config)
-    accounts = [*made.accounts[:-1], AccountMeta(program_data_address(other), False, False)]
+    instruction = initialise(PROGRAM, thief.pubkey(), world.config)
+    accounts = [*instruction.accounts[:-1], AccountMeta(program_data_address(other), False, False)]
     with refused(126):
-        world.send([Instruction(PROGRAM, bytes(made.data), accounts)], [thief])
+        world.send([Instruction(PROGRAM, bytes(instruction.data), accounts)], [thief])
 
 
 @pytest.mark.parametrize("change", ["owner", "length", "not initialised"])
 def test_what_only_looks_like_a_mint(change: str) -> None:
+    """Initialisation refuses a forged mint."""
     world = World(founded=False)
     real = world.svm.get_account(world.mint)
     assert real is not None
@@ -89,6 +91,7 @@ def test_what_only_looks_like_a_mint(change: str) -> None:
 
 @pytest.mark.parametrize("change", ["owner", "length"])
 def test_what_only_looks_like_a_token_account(change: str) -> None:
+    """A deposit refuses a forged token account."""
     world = World()
     buyer = Pubkey(world.buyer.node_id)
     world.pay(buyer, CYX)
@@ -102,6 +105,7 @@ def test_what_only_looks_like_a_token_account(change: str) -> None:
 
 
 def test_the_last_token_and_the_last_lamport() -> None:
+    """The whole escrow balance can be withdrawn, in both CYX and SOL."""
     world = World()
     world.pay(Pubkey(world.buyer.node_id), CYX)
     before = world.purse(world.buyer)
@@ -115,7 +119,7 @@ def test_the_last_token_and_the_last_lamport() -> None:
 
 
 def test_a_cluster_whose_rent_is_for_two_years() -> None:
-    """As all were before the threshold fell to one: purses, Rolls and contracts are made there as well."""
+    """Accounts are also created under the former rent exemption threshold of two years."""
     world = World(founded=False)
     world.svm.set_rent(Rent(3_480, 2.0, 50))
     world.send([initialise(PROGRAM, world.admin.pubkey(), world.config)], [world.admin])
@@ -139,12 +143,13 @@ def test_a_rise_in_rent_blocks_only_the_withdrawal_of_lamports() -> None:
 
 
 def test_terms_at_their_bounds() -> None:
+    """Terms exactly at their limits are accepted."""
     world = World()
     terms = world.terms(
         judging_slots=6_480_000, price=1_000 * CYX, fee=AMOUNT_MAX, instalment=10, min_jury=7, last_slot=world.slot
     )
-    needed = world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES)
-    world.submit(world.buyer, ix.Withdraw(MicroCyx(0), Lamports(SOL // 10 - needed)))
+    rent = world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES)
+    world.submit(world.buyer, ix.Withdraw(MicroCyx(0), Lamports(SOL // 10 - rent)))
     world.submit(world.worker, world.award(terms))
     assert (world.purse(world.buyer).balance, world.purse(world.buyer).lamports) == (0, 0)
     assert world.contract().terms == terms
@@ -153,6 +158,7 @@ def test_terms_at_their_bounds() -> None:
 
 
 def test_numbers_in_any_order_each_once() -> None:
+    """Job numbers can be used out of order, but only once each."""
     world = World()
     for number in (70, 7, 69, 133, 134):
         world.started(number=number, price=MicroCyx(1), fee=MicroCyx(0))
@@ -180,6 +186,7 @@ def test_the_largest_price_is_shared_out_exactly() -> None:
 
 
 def test_a_registration_counts_from_the_slot_after_it_to_its_last() -> None:
+    """A registration is valid from the slot after its check-in through its last slot."""
     world = World(5)
     expiring, renewed, grown, *others = world.jurors
     since = world.roll().places[0].since
@@ -210,24 +217,27 @@ def test_a_claim_can_be_seated_for_512_slots_and_then_only_closed() -> None:
     assert world.purse(world.worker).stake == 2_000 * CYX - CLAIM_DEPOSIT
 
 
-def test_places_of_nobody_keep_no_claim_from_its_jury() -> None:
-    """A Roll never shrinks, and a place costs little more than its rent."""
+def test_expired_registrations_do_not_prevent_jury_selection() -> None:
+    """A registry never shrinks, and an entry costs little more than its rent."""
     world = World(5)
     address, places = layout.registry_address(PROGRAM, POOL), world.roll().places
     data = world.data(address)
     assert data is not None
-    left = b"".join(at.to_bytes(32, "big") + bytes(8) + (1).to_bytes(8, "little") + bytes(8) for at in range(1, 4_092))
-    world.set_data(address, data[:4] + (4_096).to_bytes(4, "little") + data[8:] + left)
+    expired_entries = b"".join(
+        at.to_bytes(32, "big") + bytes(8) + (1).to_bytes(8, "little") + bytes(8) for at in range(1, 4_092)
+    )
+    world.set_data(address, data[:4] + (4_096).to_bytes(4, "little") + data[8:] + expired_entries)
     assert {juror.node_id for juror in world.jury(world.seated())} == {place.key for place in places}
 
 
 def test_a_place_is_free_in_the_slot_after_it_was_kept() -> None:
+    """Another key can take a registry entry one slot after its retention period ends."""
     world = World(1)
     (place,) = world.roll().places
-    taken = world.encode(world.worker, ix.CheckIn(POOL, 1))[0]
-    data = bytes(taken.data[:4]) + bytes(4) + bytes(taken.data[8:])
+    check_in = world.encode(world.worker, ix.CheckIn(POOL, 1))[0]
+    data = bytes(check_in.data[:4]) + bytes(4) + bytes(check_in.data[8:])
     world.advance(slots=place.until + 648_000 - world.slot)
-    step = Instruction(PROGRAM, data, taken.accounts)
+    step = Instruction(PROGRAM, data, check_in.accounts)
     with refused(182):
         world.send([step], [signs(world.worker)])
     world.advance()
@@ -247,8 +257,8 @@ def test_one_lock_covers_all_pools_until_three_days_after_the_last_registration(
     world.submit(juror, ix.Stake(-100 * CYX))
 
 
-def test_further_locks_of_an_earlier_release_run_out() -> None:
-    """Whichever of them have ended, a registration adds none."""
+def test_extra_stake_locks_of_an_earlier_release_expire() -> None:
+    """A registration adds no lock, whichever of the old ones have expired."""
     world = World()
     juror = world.add("juror", stake=200 * CYX)
     world.patch(layout.purse_address(PROGRAM, juror.node_id), 96 + 6 * 8, world.slot.to_bytes(8, "little") * 2)
@@ -274,16 +284,16 @@ def test_an_old_quorum_lowers_the_approvals_and_never_raises_them(jurors, min_ju
 
 
 def test_deadlines_to_the_slot() -> None:
-    """After the notice, after a claim that was paid later, and after an open claim."""
+    """A buyer can close exactly at the deadline, which runs from the notice, a later payment or an open claim."""
     world = World(3)
     idle, paid, claimed = (world.started(number=number) for number in (1, 2, 3))
-    noticed = world.slot
+    notice_slot = world.slot
     world.submit(world.buyer, *(ix.Notice(one.job) for one in (idle, paid, claimed)))
     world.claimed(claimed)
     world.advance(slots=99)
     world.paid(paid)
     for contract, wait in (idle, 1_500), (paid, 1_600), (claimed, HOUR // 2):
-        world.advance(slots=noticed + wait - 1 - world.slot)
+        world.advance(slots=notice_slot + wait - 1 - world.slot)
         with refused(234):
             world.submit(world.buyer, ix.Close(contract.job))
         world.advance()

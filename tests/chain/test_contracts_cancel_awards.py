@@ -9,6 +9,7 @@ from support.chain.contract_world import PROGRAM, World, refused, signs
 
 
 def test_whichever_comes_first_uses_the_number_up():
+    """Either a start or a cancellation uses up the job number, and the other is then refused."""
     world = World()
     world.submit(world.buyer, ix.CancelAwards(2))
     with refused(202):
@@ -22,10 +23,13 @@ def test_whichever_comes_first_uses_the_number_up():
 
 def test_only_the_buyer_can_cancel():
     world = World()
-    [made] = world.encode(world.buyer, ix.CancelAwards(1))
+    [cancellation] = world.encode(world.buyer, ix.CancelAwards(1))
     [own] = world.encode(world.worker, ix.CancelAwards(1))
-    unsigned = AccountMeta(made.accounts[0].pubkey, is_signer=False, is_writable=True)
+    unsigned = AccountMeta(cancellation.accounts[0].pubkey, is_signer=False, is_writable=True)
     for code, owner in (104, unsigned), (162, own.accounts[0]):
         with refused(code):
-            world.send([Instruction(PROGRAM, bytes(made.data), [owner, made.accounts[1]])], [signs(world.worker)])
+            world.send(
+                [Instruction(PROGRAM, bytes(cancellation.data), [owner, cancellation.accounts[1]])],
+                [signs(world.worker)],
+            )
     world.started()

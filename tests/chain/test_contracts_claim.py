@@ -1,4 +1,4 @@
-"""A claim's units are drawn once, no juror can stop its seat, and a closed contract shows whether it was paid."""
+"""A claim's units are sampled once, no juror can block jury selection, and a closed contract shows unpaid claims."""
 
 from __future__ import annotations
 

@@ -81,7 +81,7 @@ def as_closed(former: FormerContract, config: Config, slot: int) -> Contract:
     )
 
 
-def played(steps: Steps, fee: int = 50_000) -> W:
+def world_after(steps: Steps, fee: int = 50_000) -> W:
     world = W(50 * CYX + 13, fee)
     for step in steps:
         step(world)
@@ -94,8 +94,8 @@ def money(world: W) -> list[tuple[int, int, int, int]]:
 
 
 def converted(name: str, steps: Steps, fee: int = 50_000) -> W:
-    """A stranger converts the contract. It ends as `as_closed` says, and its buyer releases it."""
-    world = played(steps, fee)
+    """Have a third party convert the contract, check it against `as_closed`, and have its buyer release it."""
+    world = world_after(steps, fee)
     former = decode_former(world.raw)
     assert is_former(world.raw) and former.state is FormerState[name.split()[0]]
     world.upgrade()
@@ -113,7 +113,7 @@ def converted(name: str, steps: Steps, fee: int = 50_000) -> W:
 
 
 def test_a_contract_is_converted_after_a_rise_in_rent_and_keeps_its_lamports() -> None:
-    world = played(CARRIED)
+    world = world_after(CARRIED)
     world.upgrade()
     world.svm.set_rent(Rent(6_960, 1.5, 50))
     with refused(109):
@@ -128,25 +128,25 @@ def test_a_contract_is_converted_after_a_rise_in_rent_and_keeps_its_lamports() -
 @pytest.mark.parametrize("fee", [50_000, 2 * CYX])
 @pytest.mark.parametrize("name", PAID)
 def test_approved_work_is_paid_as_the_former_program_pays_it(name: str, fee: int) -> None:
-    reference = played((*PAID[name], W.old_finish), fee)
+    reference = world_after((*PAID[name], W.old_finish), fee)
     assert money(converted(name, PAID[name], fee)) == money(reference)
 
 
 @pytest.mark.parametrize("name", DECIDED_AGAIN)
 def test_an_objection_that_failed_costs_nothing(name: str) -> None:
-    assert money(converted(name, DECIDED_AGAIN[name])) == money(played((*CARRIED, W.old_finish)))
+    assert money(converted(name, DECIDED_AGAIN[name])) == money(world_after((*CARRIED, W.old_finish)))
 
 
 @pytest.mark.parametrize("name", REFUNDED)
-def test_all_else_is_refunded_and_nobody_is_slashed(name: str) -> None:
+def test_unapproved_work_is_refunded_and_nobody_is_slashed(name: str) -> None:
     parties = [(1_000 * CYX, 0, 0, 0), (1_000 * CYX, 2_000 * CYX, 0, 0), (0, 0, 0, 0)]
     assert money(converted(name, REFUNDED[name])) == parties + [(1_000 * CYX, 300 * CYX, 0, 0)] * 12
 
 
 def test_a_former_contract_can_only_be_converted_and_only_once() -> None:
-    world = played(CARRIED)
+    world = world_after(CARRIED)
     world.upgrade()
-    made = convert(PROGRAM, world.config, world.raw)
+    step = convert(PROGRAM, world.config, world.raw)
     with pytest.raises(RemoteError):
         layout.decode_contract(world.raw)
     notice = world.encode(world.buyer, ix.Notice(world.started(number=2).job))[0]
@@ -154,25 +154,25 @@ def test_a_former_contract_can_only_be_converted_and_only_once() -> None:
         world.send([other(notice, 1, world.address)], [signs(world.buyer)])
     for at, error in enumerate([220, 121, *[161] * 6]):
         with refused(error):
-            world.send([other(made, at, Pubkey.new_unique())], [world.admin])
+            world.send([other(step, at, Pubkey.new_unique())], [world.admin])
         if at >= 2:
             with refused(162):
-                world.send([other(made, at, made.accounts[2 + (at == 2)].pubkey)], [world.admin])
+                world.send([other(step, at, step.accounts[2 + (at == 2)].pubkey)], [world.admin])
     for error, data, accounts in (
-        (101, bytes(made.data) + b"\0", made.accounts), (103, bytes(made.data), made.accounts[:-1]),
-        (103, bytes(made.data), []), (105, bytes(made.data), other(made, 0, writable=False).accounts),
+        (101, bytes(step.data) + b"\0", step.accounts), (103, bytes(step.data), step.accounts[:-1]),
+        (103, bytes(step.data), []), (105, bytes(step.data), other(step, 0, writable=False).accounts),
     ):  # fmt: skip
         with refused(error):
             world.send([Instruction(PROGRAM, data, accounts)], [world.admin])
-    world.send([made], [world.admin])
+    world.send([step], [world.admin])
     with refused(238):
-        world.send([made], [world.admin])
+        world.send([step], [world.admin])
     with refused(228):
         world.submit(world.worker, ix.Close(world.job))
 
 
 def test_a_former_config_has_todays_defaults() -> None:
-    world = played(())
+    world = world_after(())
     world.upgrade()
     config = layout.decode_config(world.data(layout.config_address(PROGRAM)) or b"")
     assert (config, config.former_verdict_slots) == (world.config, 108_000)

@@ -1,4 +1,4 @@
-"""The IDL says what the program is; a client generated from it reads and writes the same as ours."""
+"""The IDL matches the program, and a client generated from it reads and writes the same bytes as ours."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_structs_of_the_idl_have_the_sizes_of_the_layout() -> None:
     assert [_size(account["data"]) for account in program["accounts"]] == [
         layout.CONFIG_BYTES, layout.PURSE_BYTES, layout.ROLL_HEAD_BYTES, layout.CONTRACT_BYTES,
     ]  # fmt: skip
-    lengths = [sum(_size(one["type"]) for one in made["arguments"]) for made in program["instructions"]]
+    lengths = [sum(_size(one["type"]) for one in instruction["arguments"]) for instruction in program["instructions"]]
     assert lengths == [96, 56, 24, 16, 44, 144, 48, 1, 1, 8, 1, 1, 1, 16, 1]
 
 
@@ -65,7 +65,7 @@ def _sent(world: World) -> dict[str, Instruction]:
     for step in former.old_claim, former.old_seat, former.old_judge:
         step()
     job = contract.job
-    wishes: dict[str, ix.Instruction] = {
+    requests: dict[str, ix.Instruction] = {
         "deposit": ix.Deposit(MicroCyx(1), Lamports(1)), "withdraw": ix.Withdraw(MicroCyx(1), Lamports(1)),
         "stake": ix.Stake(1), "check_in": ix.CheckIn(POOL, 1), "start": world.award(world.terms()),
         "claim": world.claim(contract), "seat": ix.Seat(job), "judge": world.approval(contract),
@@ -73,16 +73,16 @@ def _sent(world: World) -> dict[str, Instruction]:
         "release": ix.Release(job),
         "cancel_awards": ix.CancelAwards(1),
     }  # fmt: skip
-    sent = {name: world.encode(world.worker, wish)[-1] for name, wish in wishes.items()}
-    sent["convert"] = convert(PROGRAM, world.config, former.raw)
-    return {"initialise": initialise(PROGRAM, world.admin.pubkey(), world.config)} | sent
+    encoded = {name: world.encode(world.worker, request)[-1] for name, request in requests.items()}
+    encoded["convert"] = convert(PROGRAM, world.config, former.raw)
+    return {"initialise": initialise(PROGRAM, world.admin.pubkey(), world.config)} | encoded
 
 
 def test_the_account_table_is_what_the_encoder_sends() -> None:
     world = World(7)
-    sent = _sent(world)
-    assert sent.keys() == program_accounts.ACCOUNTS.keys()
-    places = {
+    encoded = _sent(world)
+    assert encoded.keys() == program_accounts.ACCOUNTS.keys()
+    addresses = {
         "config": layout.config_address(PROGRAM), "vault": layout.vault_address(PROGRAM), "mint": world.mint,
         "program_data": program_data_address(PROGRAM), "roll": layout.registry_address(PROGRAM, POOL),
         "treasury_purse": layout.purse_address(PROGRAM, world.treasury.node_id),
@@ -90,12 +90,12 @@ def test_the_account_table_is_what_the_encoder_sends() -> None:
     }  # fmt: skip
     for name, entries in program_accounts.ACCOUNTS.items():
         table = [entry.partition(" ")[::2] for entry in entries]
-        assert sent[name].data[0] == getattr(instructions, name.upper())
-        metas, more = sent[name].accounts[: len(table)], sent[name].accounts[len(table) :]
+        assert encoded[name].data[0] == getattr(instructions, name.upper())
+        metas, more = encoded[name].accounts[: len(table)], encoded[name].accounts[len(table) :]
         assert bool(more) == (name in program_accounts.REMAINING_ACCOUNTS)
         for meta, (account, flags) in zip(metas, table, strict=True):
             assert (meta.is_signer, meta.is_writable) == ("s" in flags, "w" in flags), f"{name}: {account}"
-            assert account not in places or meta.pubkey == places[account], f"{name}: {account}"
+            assert account not in addresses or meta.pubkey == addresses[account], f"{name}: {account}"
         assert all(meta.is_writable == program_accounts.REMAINING_ACCOUNTS[name][1] for meta in more)
 
 
@@ -116,14 +116,14 @@ def test_a_generated_client_reads_and_writes_the_same(node: str, tmp_path: Path)
     contract = world.paid()
     claim = world.encode(world.worker, ix.Claim(contract.job, 2, 7, b"d" * 32))[-1]
     start = world.encode(world.worker, world.award(contract.terms))[-1]
-    places = {
+    addresses = {
         "config": layout.config_address(PROGRAM), "purse": layout.purse_address(PROGRAM, world.worker.node_id),
         "roll": layout.registry_address(PROGRAM, POOL), "contract": layout.contract_address(PROGRAM, contract.job),
     }  # fmt: skip
     terms = contract.terms
-    said = {
+    client_input = {
         "idl": str(program_idl.IDL), "folder": str(tmp_path), "program": str(PROGRAM), "job": contract.job.hex(),
-        "accounts": {name: (world.data(place) or b"").hex() for name, place in places.items()},
+        "accounts": {name: (world.data(place) or b"").hex() for name, place in addresses.items()},
         "claim": {"accounts": [str(meta.pubkey) for meta in claim.accounts], "digest": (b"d" * 32).hex()},
         "start": {
             "accounts": [str(meta.pubkey) for meta in start.accounts],
@@ -133,22 +133,33 @@ def test_a_generated_client_reads_and_writes_the_same(node: str, tmp_path: Path)
             },
         },
     }  # fmt: skip
-    (tmp_path / "input.json").write_text(json.dumps(said))
+    (tmp_path / "input.json").write_text(json.dumps(client_input))
     command = [node, str(JS / "client.mjs"), str(tmp_path / "input.json")]
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=RUN_LIMIT_S, check=False)
-    assert ran.returncode == 0, ran.stderr
-    found = json.loads(ran.stdout)
+    process = subprocess.run(command, capture_output=True, text=True, timeout=RUN_LIMIT_S, check=False)
+    assert process.returncode == 0, process.stderr
+    client_output = json.loads(process.stdout)
 
-    assert (found["config"]["mint"], found["config"]["genesis"]) == (str(world.mint), world.config.genesis.hex())
+    assert (client_output["config"]["mint"], client_output["config"]["genesis"]) == (
+        str(world.mint),
+        world.config.genesis.hex(),
+    )
     purse = world.purse(world.worker)
-    assert (found["purse"]["owner"], found["purse"]["stake"]) == (str(Pubkey(purse.owner)), str(purse.stake))
-    assert [place["key"] for place in found["roll"]["places"]] == [str(Pubkey(p.key)) for p in world.roll().places]
-    kept = found["contract"]
-    assert kept["signers"] == [str(Pubkey(juror)) for juror in contract.signers]
-    assert (kept["result"], kept["terms"]["lastSlot"]) == (contract.result.hex(), str(terms.last_slot))
-    assert found["contractPda"] == str(places["contract"])
-    for name, made in (("claim", claim), ("start", start)):
-        assert found[name]["data"] == bytes(made.data).hex()
-        roles = [[str(meta.pubkey), ROLES[meta.is_signer, meta.is_writable]] for meta in made.accounts]
-        assert found[name]["accounts"] == roles
-    assert sorted(found["codes"]) == sorted(errors.ERRORS)
+    assert (client_output["purse"]["owner"], client_output["purse"]["stake"]) == (
+        str(Pubkey(purse.owner)),
+        str(purse.stake),
+    )
+    assert [place["key"] for place in client_output["roll"]["places"]] == [
+        str(Pubkey(p.key)) for p in world.roll().places
+    ]
+    decoded_contract = client_output["contract"]
+    assert decoded_contract["signers"] == [str(Pubkey(juror)) for juror in contract.signers]
+    assert (decoded_contract["result"], decoded_contract["terms"]["lastSlot"]) == (
+        contract.result.hex(),
+        str(terms.last_slot),
+    )
+    assert client_output["contractPda"] == str(addresses["contract"])
+    for name, instruction in (("claim", claim), ("start", start)):
+        assert client_output[name]["data"] == bytes(instruction.data).hex()
+        roles = [[str(meta.pubkey), ROLES[meta.is_signer, meta.is_writable]] for meta in instruction.accounts]
+        assert client_output[name]["accounts"] == roles
+    assert sorted(client_output["codes"]) == sorted(errors.ERRORS)

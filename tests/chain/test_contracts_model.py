@@ -1,4 +1,4 @@
-"""Random games of the real program against a model of it: same answers, same accounts, same money, move by move."""
+"""Random instruction sequences give the same results, accounts and balances on the real program and on its model."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def test_the_program_does_what_the_model_says() -> None:
 
 
 @pytest.mark.long
-def test_more_games() -> None:
-    """The same games in CI, new ones elsewhere."""
+def test_more_random_sequences_match_the_model_and_cover_all_moves() -> None:
+    """The seeds are fixed in CI, and random elsewhere."""
     first = 100 if os.environ.get("CI") else random.SystemRandom().getrandbits(48)
     accepted, refused = Counter[str](), Counter[int | None]()
     for seed in range(first, first + GAMES):

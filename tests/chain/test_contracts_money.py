@@ -1,6 +1,7 @@
-"""Who gains what in each course of a contract, by figures that were worked out by hand.
+"""Each party's gain for each way that a contract can go, checked against literal amounts.
 
-The contract has ten units for 50 CYX, instalments of four units, and a fee of 0.05 CYX, unless a test says otherwise.
+The contract has ten units for 50 CYX, instalments of four units, and a fee of 0.05 CYX, unless a test says
+otherwise.
 """
 
 from __future__ import annotations
@@ -16,14 +17,16 @@ from support.chain.contract_world import CLAIM_DEPOSIT, CYX, World
 
 
 def gains(world: World) -> tuple[int, int, int, int, int]:
-    """Of the buyer, the worker's balance, the worker's stake, all jurors, and the treasury. Nothing is at risk."""
+    """Return the gains of the buyer, the worker's balance, its stake, all jurors and the treasury, which sum to
+    zero.
+    """
     buyer, worker = world.purse(world.buyer), world.purse(world.worker)
     jurors = sum(world.purse(juror).balance - 1_000 * CYX for juror in world.jurors)
     assert worker.at_risk == 0 and all(world.purse(juror).stake == 300 * CYX for juror in world.jurors)
-    own = worker.balance - 1_000 * CYX, worker.stake - 2_000 * CYX
-    found = (buyer.balance - 1_000 * CYX, *own, jurors, world.purse(world.treasury).balance)
-    assert sum(found) == 0
-    return found
+    worker_gains = worker.balance - 1_000 * CYX, worker.stake - 2_000 * CYX
+    all_gains = (buyer.balance - 1_000 * CYX, *worker_gains, jurors, world.purse(world.treasury).balance)
+    assert sum(all_gains) == 0
+    return all_gains
 
 
 @pytest.mark.parametrize(
@@ -37,6 +40,7 @@ def gains(world: World) -> tuple[int, int, int, int, int]:
     ],
 )
 def test_an_approved_claim(jurors: int, fee: int, worker: int, stake: int, fees: int, treasury: int) -> None:
+    """An approved claim's price is split between the worker, the jurors and the treasury."""
     world = World(jurors)
     seated = world.seated(world.started(fee=fee))
     approval = world.approval(seated, world.jury(seated)[::-1][: jurors // 2 + 1])
@@ -95,7 +99,7 @@ def test_a_conversation_is_paid_by_signatures_and_without_fees() -> None:
 
 @pytest.mark.parametrize("seated", [True, False])
 def test_an_accepted_claim_pays_its_fees_to_the_treasury(seated: bool) -> None:
-    """They are four fees, whatever the size of its jury."""
+    """The treasury gets four fees, whatever the size of the jury."""
     worker = 15_800_000
     world = World(3)
     contract = (world.seated if seated else world.claimed)(world.started(fee=CYX))

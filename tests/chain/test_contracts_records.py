@@ -1,4 +1,4 @@
-"""What purses and Rolls remember, over several contracts."""
+"""The state that escrow accounts and juror registries keep across contracts."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _done(world: World, number: int) -> int:
     return world.purse(world.worker).done
 
 
-def test_a_record_grows_and_stops_at_its_top() -> None:
+def test_the_track_record_grows_and_saturates() -> None:
     world = World()
     assert [_done(world, number) for number in (1, 2, 3)] == [50 * CYX, 100 * CYX, 150 * CYX]
     world.patch(layout.purse_address(PROGRAM, world.worker.node_id), 64, b"\xff" * 8)
@@ -29,6 +29,7 @@ def test_a_record_grows_and_stops_at_its_top() -> None:
 
 
 def test_a_leap_of_sixty_four_numbers_forgets_those_before() -> None:
+    """A jump of 64 job numbers clears the bitmap of used numbers."""
     world = World()
     for number in (1, 2, 66, 65, 64):
         world.started(number=number, price=MicroCyx(1), fee=MicroCyx(0))
@@ -38,11 +39,11 @@ def test_a_check_out_ends_a_registration_and_never_extends_it() -> None:
     world = World(2)
     before = world.roll().places
     world.submit(world.jurors[0], ix.CheckIn(POOL, 0))
-    left = world.slot
+    check_out_slot = world.slot
     world.advance(slots=2 * HOUR)
     for key in (*world.jurors, world.worker):
         world.submit(key, ix.CheckIn(POOL, 0))
-    assert world.roll().places == (replace(before[0], until=left), before[1])
+    assert world.roll().places == (replace(before[0], until=check_out_slot), before[1])
 
 
 def test_the_lock_ends_three_days_after_the_last_check_out_that_ended_a_registration() -> None:
@@ -59,15 +60,16 @@ def test_the_lock_ends_three_days_after_the_last_check_out_that_ended_a_registra
 
 
 def test_the_next_number_is_a_new_place() -> None:
-    """As is any beyond it."""
+    """A check-in at the index just past the last registry entry appends an entry."""
     world = World(1)
-    made = world.encode(world.worker, ix.CheckIn(POOL, 1))[0]
-    data = bytes(made.data[:4]) + b"\x01\0\0\0" + bytes(made.data[8:])
-    world.send([Instruction(PROGRAM, data, made.accounts)], [signs(world.worker)])
+    instruction = world.encode(world.worker, ix.CheckIn(POOL, 1))[0]
+    data = bytes(instruction.data[:4]) + b"\x01\0\0\0" + bytes(instruction.data[8:])
+    world.send([Instruction(PROGRAM, data, instruction.accounts)], [signs(world.worker)])
     assert [place.key for place in world.roll().places] == [world.jurors[0].node_id, world.worker.node_id]
 
 
 def test_the_last_lamport_pays_for_a_place_and_the_last_token_is_staked() -> None:
+    """Exactly enough CYX and SOL suffice to stake and to register as a juror."""
     world = World()
     poor = world.add("poor", balance=300 * CYX)
     world.submit(poor, ix.Stake(300 * CYX))
@@ -78,7 +80,7 @@ def test_the_last_lamport_pays_for_a_place_and_the_last_token_is_staked() -> Non
 
 
 def test_the_last_lamport_makes_a_purse_and_fills_it() -> None:
-    """Whatever a stranger sent to its address counts, too."""
+    """Exactly enough lamports create and fund an escrow account. Earlier transfers to it count towards its rent."""
     world = World()
     rent = world.svm.minimum_balance_for_rent_exemption(layout.PURSE_BYTES)
     for name, gift in (("new", 0), ("given", 900_000)):
@@ -95,6 +97,7 @@ def test_the_last_lamport_makes_a_purse_and_fills_it() -> None:
 
 
 def test_a_number_that_came_late_counts_once() -> None:
+    """A job number that is used out of order still cannot be used twice."""
     world = World()
     for number in (6, 5):
         world.started(number=number, price=MicroCyx(1), fee=MicroCyx(0))

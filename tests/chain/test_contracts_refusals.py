@@ -1,4 +1,4 @@
-"""Each precondition by its code: a table of the ways to meet it. What nobody can meet is listed with the reason."""
+"""Triggers each error code of the program from a table of attempts. Unreachable codes are listed with a reason."""
 
 from __future__ import annotations
 
@@ -33,29 +33,37 @@ def test_refused(code: int, jurors: int, attempt: Attempt) -> None:
         attempt(world)
 
 
-def test_every_code_is_met_or_cannot_be() -> None:
+def test_every_error_code_is_tested_or_unreachable() -> None:
     assert TABLE.keys() | UNREACHABLE.keys() | SIGNED_ELSEWHERE | CONVERSION == ERRORS.keys()
     assert not TABLE.keys() & UNREACHABLE.keys()
 
 
 def _every_instruction(world: World) -> list[tuple[KeyPair, list[Instruction]]]:
-    """One of each kind but `initialise` and `convert`, as the client makes it, whether it could be done now or not."""
+    """Encode one instruction of each kind except `initialise` and `convert`, whether or not it would succeed now."""
     contract = world.seated()
-    wishes: list[ix.Instruction] = [
+    instructions: list[ix.Instruction] = [
         DEPOSIT, ix.Withdraw(MicroCyx(1), Lamports(1)), ix.Stake(1), ix.CheckIn(POOL, 1), world.award(world.terms()),
         world.claim(contract), ix.Seat(contract.job), world.approval(contract), world.acceptance(contract),
         ix.Notice(contract.job), ix.Close(contract.job), ix.Release(contract.job), ix.CancelAwards(9),
     ]  # fmt: skip
-    return [(world.worker, world.encode(world.worker, wish)) for wish in wishes]
+    return [(world.worker, world.encode(world.worker, instruction)) for instruction in instructions]
 
 
 def test_wrong_lengths_and_counts_of_every_instruction() -> None:
+    """Every instruction refuses a wrong data length and a wrong number of accounts."""
     world = World(7)
-    tried = _every_instruction(world)
-    tried.append((KeyPair(world.admin.secret()), [initialisation(world)]))
-    assert sorted(bytes(made.data)[0] for _, (*_, made) in tried) == [1, 2, 3, 4, 7, *range(17, 26)]
-    for signer, (*before, made) in tried:
-        data, accounts = bytes(made.data), made.accounts
+    transactions = _every_instruction(world)
+    transactions.append((KeyPair(world.admin.secret()), [initialisation(world)]))
+    assert sorted(bytes(instruction.data)[0] for _, (*_, instruction) in transactions) == [
+        1,
+        2,
+        3,
+        4,
+        7,
+        *range(17, 26),
+    ]
+    for signer, (*before, instruction) in transactions:
+        data, accounts = bytes(instruction.data), instruction.accounts
         for wrong in (data + b"\0", data[:-1]):
             with refused(101):
                 send(world, signer, *before, Instruction(PROGRAM, wrong, accounts))
@@ -73,12 +81,11 @@ def test_instructions_of_earlier_releases_are_unknown() -> None:
             send(world, world.buyer, Instruction(PROGRAM, bytes([number]), []))
 
 
-def test_the_texts_name_a_fix() -> None:
+def test_every_error_text_names_a_fix() -> None:
     assert all(re.search(r" \(fix: .+\)$", text) and "\n" not in text for text in ERRORS.values())
 
 
-def test_refused_is_not_forgiving() -> None:
-    """The helper itself: what is accepted, or refused with another code, fails the test."""
+def test_the_refused_helper_fails_on_success_or_another_code() -> None:
     world = World()
     with pytest.raises(AssertionError, match="accepted"), refused(163):
         world.submit(world.buyer, ix.Stake(1))

@@ -1,4 +1,4 @@
-"""Forged, borrowed and misplaced signatures, and programs that call this one: nothing moves that was not signed."""
+"""Forged, reused and misplaced signatures are refused, also in calls from another program."""
 
 from __future__ import annotations
 
@@ -37,16 +37,16 @@ def _signed(world: World, contract: Contract, message: bytes, count: int = 3) ->
 
 
 def _judge(world: World, contract: Contract, *before: Instruction) -> None:
-    """The jurors' approval, with something else than the precompile that belongs in front of it."""
+    """Send a Judge instruction after `before`, instead of after its own precompile instruction."""
     judge = world.encode(world.worker, world.approval(contract))[-1]
     world.send([*before, judge], [signs(world.worker)])
 
 
-def test_one_flipped_bit_of_a_signature(world: World) -> None:
-    wish = world.approval(world.seated())
-    (first, good), *rest = wish.signatures
+def test_a_signature_with_a_flipped_bit_is_refused(world: World) -> None:
+    approval = world.approval(world.seated())
+    (first, good), *rest = approval.signatures
     with refused(2, index=0):  # the precompile's own InvalidSignature
-        world.submit(world.worker, replace(wish, signatures=((first, bytes([good[0] ^ 1]) + good[1:]), *rest)))
+        world.submit(world.worker, replace(approval, signatures=((first, bytes([good[0] ^ 1]) + good[1:]), *rest)))
 
 
 CHANGES: dict[str, Callable[[Contract], Contract]] = {
@@ -60,23 +60,25 @@ CHANGES: dict[str, Callable[[Contract], Contract]] = {
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_what_was_signed_of_something_else(world: World, change: str) -> None:
+    """An approval that was signed for another claim is refused."""
     contract = world.seated()
     with refused(264):
         _judge(world, contract, _signed(world, contract, world.message(CHANGES[change](contract))))
 
 
-def test_what_was_signed_elsewhere_or_means_something_else(world: World) -> None:
+def test_an_approval_for_another_chain_program_or_statement_is_refused(world: World) -> None:
     contract, genesis = world.seated(), world.config.genesis
-    right, said = world.message(contract), (1, 4, contract.claim.digest)
+    right, claim_fields = world.message(contract), (1, 4, contract.claim.digest)
     for message in (
-        approval_message(bytes(32), bytes(PROGRAM), contract, *said), b"CYX2" + right[4:],
-        approval_message(genesis, bytes(32), contract, *said), right[:4] + b"\x03" + right[5:],
+        approval_message(bytes(32), bytes(PROGRAM), contract, *claim_fields), b"CYX2" + right[4:],
+        approval_message(genesis, bytes(32), contract, *claim_fields), right[:4] + b"\x03" + right[5:],
     ):  # fmt: skip
         with refused(264):
             _judge(world, contract, _signed(world, contract, message))
 
 
 def test_terms_changed_after_the_award(world: World) -> None:
+    """A start is refused if any of its terms differs from the signed award."""
     terms = world.terms()
     award = world.award(terms)
     message = award_message(world.config.genesis, bytes(PROGRAM), world.buyer.node_id, world.worker.node_id, terms)
@@ -96,7 +98,7 @@ def test_an_acceptance_pays_only_the_units_that_it_names(world: World) -> None:
         world.send([signed, accept], [signs(world.worker)])
 
 
-def test_an_award_to_somebody_else(world: World) -> None:
+def test_an_award_to_another_worker_is_refused(world: World) -> None:
     award = world.award(world.terms())
     signed, _ = world.encode(world.worker, award)
     *_, start = world.encode(world.jurors[0], award)
@@ -105,6 +107,7 @@ def test_an_award_to_somebody_else(world: World) -> None:
 
 
 def test_the_precompile_stands_right_before(world: World) -> None:
+    """The Ed25519 precompile instruction must directly precede the instruction that relies on it."""
     contract = world.seated()
     signed = _signed(world, contract, world.message(contract))
     judge = world.encode(world.worker, world.approval(contract))[-1]
@@ -116,7 +119,10 @@ def test_the_precompile_stands_right_before(world: World) -> None:
 
 @pytest.mark.parametrize("following", range(4))
 def test_the_first_instruction_has_none_before_it(world: World, following: int) -> None:
-    """Where its predecessor's offset would be, the sysvar has the number of instructions, which the sender chooses."""
+    """A Judge instruction at index 0 is refused, because no precompile precedes it.
+
+    Where its predecessor's offset would be, the sysvar has the number of instructions, which the sender chooses.
+    """
     contract = world.seated()
     signed = _signed(world, contract, world.message(contract), count=1)
     judge = world.encode(world.worker, world.approval(contract))[-1]
@@ -126,7 +132,7 @@ def test_the_first_instruction_has_none_before_it(world: World, following: int) 
 
 @pytest.mark.parametrize("field", [1, 3, 6], ids=["signature", "key", "message"])
 def test_offsets_into_another_instruction(world: World, field: int) -> None:
-    """The precompile would check bytes of instruction 0, while the program reads those of the second."""
+    """Such offsets are refused, as the precompile would verify other bytes than the program reads."""
     contract = world.seated()
     honest = _signed(world, contract, world.message(contract))
     data = bytearray(honest.data)
@@ -138,14 +144,15 @@ def test_offsets_into_another_instruction(world: World, field: int) -> None:
 
 @pytest.mark.parametrize("length", [0, 39, 41])
 def test_messages_of_another_length(world: World, length: int) -> None:
+    """A signed message of the wrong length is refused."""
     contract = world.seated()
     message = (world.message(contract) + b"!")[:length]
     with refused(262):
         _judge(world, contract, _signed(world, contract, message))
 
 
-def test_the_message_may_stand_anywhere_in_the_precompile(world: World) -> None:
-    """One copy for each signature is as good as a shared one: what counts is what was checked."""
+def test_the_message_may_be_at_any_offset_in_the_precompile(world: World) -> None:
+    """A separate copy of the message for each signature is as valid as a shared one."""
     contract = world.seated()
     message, tail, head = world.message(contract), b"", b"\x03\x00"
     for juror in world.jury(contract)[:3]:
@@ -156,20 +163,21 @@ def test_the_message_may_stand_anywhere_in_the_precompile(world: World) -> None:
 
 
 def test_a_precompile_that_was_given_accounts(world: World) -> None:
-    """It needs none, and its data stand behind them."""
+    """A precompile instruction with accounts is accepted, although they shift its data in the sysvar."""
     contract = world.seated()
     signed = _signed(world, contract, world.message(contract))
     accounts = [AccountMeta(Pubkey.new_unique(), False, False)] * 2
     _judge(world, contract, Instruction(ED25519_PRECOMPILE, bytes(signed.data), accounts))
 
 
-def test_a_precompile_that_checked_nothing(world: World) -> None:
+def test_a_precompile_without_signatures_is_refused(world: World) -> None:
     contract = world.seated()
     with refused(268):
         _judge(world, contract, Instruction(ED25519_PRECOMPILE, b"\0\0", []))
 
 
 def test_two_signatures_are_no_acceptance(world: World) -> None:
+    """An acceptance with more than one signature is refused."""
     contract = world.started()
     message = acceptance_message(world.config.genesis, bytes(PROGRAM), contract, 10)
     accept = world.encode(world.worker, world.acceptance(contract))[-1]
@@ -192,7 +200,7 @@ def _through_proxy(step: Instruction, times: int = 1) -> Instruction:
 
 
 def test_another_program_needs_the_same_signatures_and_is_paid_once(world: World) -> None:
-    """The sysvar shows a called program the caller's place in the transaction: so the precompile stands before that."""
+    """In a cross-program call, the sysvar gives the caller's index, so the precompile must precede the caller."""
     world.svm.add_program(PROXY, _proxy())
     contract = world.seated()
     signed, judge = world.encode(world.worker, world.approval(contract))
@@ -206,14 +214,14 @@ def test_another_program_needs_the_same_signatures_and_is_paid_once(world: World
     world.send([signed, _through_proxy(judge)], worker)
 
 
-def test_every_instruction_through_another_program(world: World) -> None:
-    """Accounts that grow, are made and end do so in calls, too."""
+def test_a_whole_contract_works_through_cross_program_calls(world: World) -> None:
+    """Accounts are also created, grown and deleted within such calls."""
     world.svm.add_program(PROXY, _proxy())
 
-    def send(key: str, wish: ix.Instruction) -> None:
+    def send(key: str, request: ix.Instruction) -> None:
         signer = getattr(world, key)
-        *before, made = world.encode(signer, wish)
-        world.send([*before, _through_proxy(made)], [signs(signer)])
+        *before, instruction = world.encode(signer, request)
+        world.send([*before, _through_proxy(instruction)], [signs(signer)])
 
     send("worker", ix.CheckIn(pool_id("text"), 1))
     send("worker", ix.CheckIn(POOL, 1))

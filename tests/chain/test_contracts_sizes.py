@@ -1,4 +1,4 @@
-"""What the program's transactions take is what the documents say, and within the limits."""
+"""The sizes, compute units and fees of the program's transactions match the recorded results and stay within limits."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ async def test_measured_sizes_units_and_fees_are_those_on_record(monkeypatch: py
     assert spec is not None and spec.loader is not None
     benchmark = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(benchmark)
-    found = await benchmark.measure()
-    assert found["passed"], "a whole job costs too much, or a transaction is too large"
+    measurements = await benchmark.measure()
+    assert measurements["passed"], "a whole job costs too much, or a transaction is too large"
     stored = json.loads((BENCHMARKS / "results" / "program.json").read_text())
-    assert found == {key: value for key, value in stored.items() if key != "runs"}
+    assert measurements == {key: value for key, value in stored.items() if key != "runs"}

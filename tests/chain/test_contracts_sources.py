@@ -1,4 +1,4 @@
-"""The C sources and the Python face say the same: error codes, addresses, layouts, bounds; the .so is theirs."""
+"""The C sources and Python agree on error codes, addresses, layouts and limits, and the .so matches the sources."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ SIZES = {"u8": 1, "u16": 2, "u32": 4, "u64": 8, "i64": 8, "Key": 32, "Terms": 14
 def _constants(name: str) -> dict[str, int]:
     """Values that a header gives by `NAME = 1` in an enum, or by #define."""
     text = (OWN / name).read_text()
-    found = re.findall(r"\b([A-Z][A-Z0-9_]+) = (0x[0-9A-F]+|\d+)\b", text)
-    return {key: int(value, 0) for key, value in found + re.findall(r"#define ([A-Z_]+) (\d+)\b", text)}
+    matches = re.findall(r"\b([A-Z][A-Z0-9_]+) = (0x[0-9A-F]+|\d+)\b", text)
+    return {key: int(value, 0) for key, value in matches + re.findall(r"#define ([A-Z_]+) (\d+)\b", text)}
 
 
-def test_every_error_of_the_program_has_a_text_and_no_other() -> None:
+def test_c_error_codes_match_the_python_error_texts() -> None:
     codes = _constants("errors.h")
     assert sorted(codes.values()) == sorted(errors.ERRORS)
     assert len(set(codes.values())) == len(codes), "a number is used twice"
@@ -52,16 +52,16 @@ def test_every_error_is_used() -> None:
     assert [name for name in _constants("errors.h") if not re.search(rf"\b{name}\b", code)] == []
 
 
-def test_addresses_are_those_of_their_names() -> None:
+def test_address_constants_match_their_base58_comments() -> None:
     text = (FOLDER / "invoke.h").read_text()
-    found = re.findall(r"/\* (\w{32,44}) \*/\s*((?:0x[0-9a-f]{16}[, ]*\n?\s*){4})\}\}", text)
-    assert len(found) == 5
-    for name, words in found:
+    matches = re.findall(r"/\* (\w{32,44}) \*/\s*((?:0x[0-9a-f]{16}[, ]*\n?\s*){4})\}\}", text)
+    assert len(matches) == 5
+    for name, words in matches:
         raw = b"".join(int(word, 16).to_bytes(8, "little") for word in re.findall(r"0x[0-9a-f]+", words))
         assert raw == bytes(Pubkey.from_string(name)), name
 
 
-def test_numbers_agree_with_the_protocol() -> None:
+def test_c_constants_match_the_python_ones() -> None:
     c = _constants("layout.h")
     assert [c[f"SAYS_{kind.name}"] for kind in Statement] == list(Statement)
     for module, names in (
@@ -81,13 +81,13 @@ def test_numbers_agree_with_the_protocol() -> None:
     assert shared.AMOUNT_MAX == (1 << 63) // 10_000
 
 
-def test_waits_stand_in_the_same_order() -> None:
-    found = re.findall(r"u32 (notice[^;]+);", (OWN / "layout.h").read_text().replace("unused[2], ", ""))
-    assert found == [", ".join(field.name for field in fields(Waits))] * 2
+def test_wait_fields_have_the_same_order_in_c_and_python() -> None:
+    matches = re.findall(r"u32 (notice[^;]+);", (OWN / "layout.h").read_text().replace("unused[2], ", ""))
+    assert matches == [", ".join(field.name for field in fields(Waits))] * 2
 
 
 def test_offsets_in_comments_are_true() -> None:
-    """Field by field: /* offset */ type names; against the sizes of the types."""
+    """Each `/* offset */` comment in layout.h must equal the summed sizes of the fields before it."""
     text = (OWN / "layout.h").read_text()
     blocks = re.findall(r"typedef struct \{[^\n]*\n(.*?)\}[^;]* (\w+); /\* (\d+)", text, re.S)
     assert len(blocks) == 16
@@ -103,7 +103,7 @@ def test_offsets_in_comments_are_true() -> None:
         assert at == int(end), name
 
 
-def test_accounts_are_read_where_they_are_written() -> None:
+def test_python_reads_contract_fields_at_their_c_offsets() -> None:
     assert (layout.REQUESTER_AT, layout.WORKER_AT) == (40, 72)
     text = (OWN / "layout.h").read_text()
     assert "/*  40 */ Key requester;" in text and "/*  72 */ Key worker;" in text
@@ -130,19 +130,19 @@ def test_decoders_refuse_foreign_bytes(kind: str) -> None:
     for wrong in (b"", data[:1], data[:-1], data + b"\0", b"\0" + data[1:], data[:1] + b"\x09" + data[2:]):
         with pytest.raises(RemoteError):
             decode(wrong)
-    spoilt = {
+    corruptions = {
         "roll": [(4, 6), (4, 8)],
         # closed with an open claim, jurors, signers, the terms' units and instalment, paid units, spent, claimed units
         "contract": [(2, 1), (2, 2), (4, 8), (5, 5), (192, 0), (196, 11), (244, 7), (255, 1), (284, 0), (284, 5)],
     }
-    for at, value in spoilt.get(kind, []):
+    for at, value in corruptions.get(kind, []):
         with pytest.raises(RemoteError):
             decode(data[:at] + bytes([value]) + data[at + 1 :])
 
 
 def test_the_checksum_is_that_of_the_program() -> None:
-    said, name = (FOLDER / "contracts.so.sha256").read_text().split()
-    assert (said, name) == (sha256((FOLDER / "contracts.so").read_bytes()).hexdigest(), "contracts.so")
+    checksum, name = (FOLDER / "contracts.so.sha256").read_text().split()
+    assert (checksum, name) == (sha256((FOLDER / "contracts.so").read_bytes()).hexdigest(), "contracts.so")
 
 
 def _build(package: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -152,9 +152,9 @@ def _build(package: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.slow
-def test_the_committed_program_is_what_its_sources_give() -> None:
-    done = _build(Path(__file__).parents[2] / "src", "--check")
-    assert done.returncode == 0, done.stderr
+def test_the_committed_program_matches_a_fresh_build() -> None:
+    process = _build(Path(__file__).parents[2] / "src", "--check")
+    assert process.returncode == 0, process.stderr
 
 
 @pytest.mark.slow
@@ -169,8 +169,8 @@ def test_check_notices_a_changed_source(tmp_path: Path) -> None:
     assert _build(tmp_path, "--check").returncode == 0, "the bytes do not depend on the folder"
     header = copy / "contracts" / "layout.h"
     header.write_text(header.read_text().replace("ROLL_MAX 4096", "ROLL_MAX 6"))
-    done = _build(tmp_path, "--check")
-    assert done.returncode == 1
-    assert "contracts.so is not what its sources give" in done.stderr
+    process = _build(tmp_path, "--check")
+    assert process.returncode == 1
+    assert "contracts.so is not what its sources give" in process.stderr
     header.write_text("#error broken\n")
     assert "does not compile" in _build(tmp_path).stderr
