@@ -1,7 +1,7 @@
-"""A payment over a line that loses, delays and repeats whatever it likes, to servers that are behind: never made twice.
+"""A payment is never made twice, even if messages are lost, delayed or repeated and servers lag.
 
-Each seed is one world in virtual time. Copies of a transaction may reach the cluster long after their sender has given
-them up; the slots go on; statuses are asked of a server that may not know yet what has landed.
+Each seed is one run in virtual time. Copies of a transaction may arrive long after their sender has given up, and
+statuses may come from a server that has not yet seen what has landed.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from support.chain.ledger_world import SOL, START_S, lamports_of, make_cluster, 
 pytestmark = pytest.mark.slow
 SEEDS = 40
 ALICE = wallet("alice").pubkey()
-FAST_SLOT_S = 0.05  # slots pass this fast here, so that blockhashes expire within the sender's patience
+FAST_SLOT_S = 0.05  # Slots are this short so that blockhashes expire within the sender's timeout.
 LATE_S = 1.5 * BLOCKHASHES_MAX * FAST_SLOT_S
 OUTAGE_MAX_S = 12.0
 
 
 class FaultyLine(DirectRpc):
-    """Two servers behind one URL, reached over a line that `draw` makes lose, delay and repeat."""
+    """Two servers behind one URL, on a connection that randomly loses, delays and repeats messages."""
 
     def __init__(self, cluster: LocalChain, nursery: trio.Nursery, draw: random.Random) -> None:
         super().__init__(cluster)
@@ -49,7 +49,7 @@ class FaultyLine(DirectRpc):
             raise ChainUnreachable("lost")
 
     def _seen_slot(self) -> int:
-        """How far the server that happens to answer is."""
+        """Return the slot of a randomly chosen server."""
         return self.cluster.slot - self._draw.choice([0, self._lag_slots])
 
     async def send(self, transaction: bytes, *, since_slot: int = 0) -> str:
@@ -76,11 +76,11 @@ class FaultyLine(DirectRpc):
 
     async def status(self, signature: str, *, since_slot: int = 0, signed_slot: int = 0) -> TransactionStatus | None:
         await self._travel()
-        seen = self._seen_slot()
-        if seen < since_slot:
+        server_slot = self._seen_slot()
+        if server_slot < since_slot:
             raise ChainUnreachable("behind")
-        found = await super().status(signature)
-        return found if found is not None and found.slot <= seen else None
+        actual_status = await super().status(signature)
+        return actual_status if actual_status is not None and actual_status.slot <= server_slot else None
 
 
 async def fast_slots(cluster: LocalChain) -> None:
@@ -90,8 +90,8 @@ async def fast_slots(cluster: LocalChain) -> None:
 
 
 async def pay_once(seed: int) -> tuple[str, int, int]:
-    """(What the sender said, payments that arrived in the end, transactions that were signed)."""
-    cluster, said = make_cluster(seed=seed), "landed"
+    """Return the sender's reported outcome, the number of payments that landed, and that of signed transactions."""
+    cluster, outcome = make_cluster(seed=seed), "landed"
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fast_slots, cluster)
         line = FaultyLine(cluster, nursery, random.Random(seed))
@@ -99,20 +99,24 @@ async def pay_once(seed: int) -> tuple[str, int, int]:
         try:
             await send_and_confirm(line, [transfer(gift)], [cluster.faucet])
         except ChainUnreachable:
-            said = "unknown"
+            outcome = "unknown"
         except TransactionFault:
-            said = "failed"
+            outcome = "failed"
         await trio.sleep(LATE_S)
         nursery.cancel_scope.cancel()
-    return said, lamports_of(cluster, ALICE) // SOL, len(line.sent)
+    return outcome, lamports_of(cluster, ALICE) // SOL, len(line.sent)
 
 
-def test_nothing_is_paid_twice_and_what_is_said_to_have_landed_has() -> None:
+def test_a_payment_lands_at_most_once_and_reported_success_is_true() -> None:
     outcomes = []
     for seed in range(SEEDS):
-        said, payments, signed = trio.run(pay_once, seed, clock=MockClock(autojump_threshold=0))
+        outcome, payments, signed_count = trio.run(pay_once, seed, clock=MockClock(autojump_threshold=0))
         assert payments <= 1, f"seed {seed}: paid {payments} times"
-        assert said != "failed" and (said != "landed" or payments == 1), f"seed {seed}: {said}, {payments} payments"
-        outcomes.append((said, payments, signed))
-    assert sum(said == "landed" for said, _, _ in outcomes) > SEEDS // 2
-    assert any(signed > 1 for _, _, signed in outcomes), "no seed made a blockhash expire: the worlds are too kind"
+        assert outcome != "failed" and (outcome != "landed" or payments == 1), (
+            f"seed {seed}: {outcome}, {payments} payments"
+        )
+        outcomes.append((outcome, payments, signed_count))
+    assert sum(outcome == "landed" for outcome, _, _ in outcomes) > SEEDS // 2
+    assert any(signed_count > 1 for _, _, signed_count in outcomes), (
+        "no seed made a blockhash expire: the worlds are too kind"
+    )

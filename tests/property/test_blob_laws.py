@@ -1,4 +1,4 @@
-"""Any bytes, in any pieces: the CID that follows from them alone, and the same bytes out again."""
+"""A blob's CID depends only on its bytes, however they are chunked, and the bytes read back unchanged."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def _stored(pieces: list[bytes]) -> tuple[str, bytes | None, tuple[int, by
     return cid, await store.read(cid), store.leaves(cid)
 
 
-def test_known_cids() -> None:
+def test_cids_match_known_ipfs_values() -> None:
     for data, cid in KNOWN.items():
         assert trio.run(_stored, [data])[:2] == (cid, data)
 
@@ -41,10 +41,10 @@ def test_known_cids() -> None:
     seed=some.integers(0, 2**32),
     cuts=some.lists(some.floats(0, 1)),
 )
-def test_pieces_do_not_matter(size: int, seed: int, cuts: list[float]) -> None:
+def test_input_chunking_changes_neither_cid_nor_content(size: int, seed: int, cuts: list[float]) -> None:
     data = random.Random(seed).randbytes(size)
     ends = [0, *sorted(round(cut * size) for cut in cuts), size]
-    cid, read, known = trio.run(_stored, [data[start:end] for start, end in itertools.pairwise(ends)])
-    assert (cid, read) == (cid_of(data), data)
+    cid, content, stored_leaves = trio.run(_stored, [data[start:end] for start, end in itertools.pairwise(ends)])
+    assert (cid, content) == (cid_of(data), data)
     leaves = b"".join(leaf_of(data[start : start + CHUNK_BYTES]) for start in range(0, max(1, size), CHUNK_BYTES))
-    assert known == (size, leaves) and cid_of_leaves(leaves, size) == cid
+    assert stored_leaves == (size, leaves) and cid_of_leaves(leaves, size) == cid

@@ -1,4 +1,4 @@
-"""The model of the program plays itself: money is conserved, and nothing counts twice, whatever anybody sends."""
+"""Random instruction sequences on the program's model conserve money, and no instruction counts twice."""
 
 from __future__ import annotations
 
@@ -7,11 +7,22 @@ from contract_model.game import Game
 
 def play(seed: int, turns: int = 400) -> set[str]:
     game = Game(seed)
-    seen = {game.turn() for _ in range(turns)}
+    accepted_kinds = {game.turn() for _ in range(turns)}
     game.end()
-    return seen
+    return accepted_kinds
 
 
 def test_whatever_is_sent_money_is_conserved_and_every_contract_ends() -> None:
-    seen = set[str]().union(*(play(seed) for seed in range(3)))
-    assert seen >= {"Start", "Claim", "Seat", "Judge", "Accept", "Notice", "Close", "Release", "Stake", "CheckIn"}
+    accepted_kinds = set[str]().union(*(play(seed) for seed in range(3)))
+    assert accepted_kinds >= {
+        "Start",
+        "Claim",
+        "Seat",
+        "Judge",
+        "Accept",
+        "Notice",
+        "Close",
+        "Release",
+        "Stake",
+        "CheckIn",
+    }

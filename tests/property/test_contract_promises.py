@@ -1,7 +1,7 @@
-"""Every order of events for a small contract keeps the promises about money, and draws each claim's units once.
+"""An exhaustive search over event orders of a small contract checks the invariants on money and on unit sampling.
 
-The events are played on the model, which the random games hold equal to the program. Time passes in ticks of one notice
-period, and a judging time is three ticks. Money is checked for each event, so it is no part of a state.
+The events run on the model, which other tests compare with the real program. Time passes in ticks of one notice period,
+and a judging time is three ticks. Money is checked for each event, so it is no part of a state.
 """
 
 from __future__ import annotations
@@ -39,16 +39,25 @@ class State:
 
     @property
     def key(self) -> tuple[object, ...]:
-        """All that decides what can happen next."""
-        one, now = self.contract, self.program.now
-        claim = one.claim and (
-            one.claim.units,
-            bool(one.claim.seed),
-            bool(one.claim.jury),
-            min(now - one.claim.slot, JUDGING_TICKS * TICK),
+        """The parts of the state that determine which events can follow."""
+        contract, now = self.contract, self.program.now
+        claim = contract.claim and (
+            contract.claim.units,
+            bool(contract.claim.seed),
+            bool(contract.claim.jury),
+            min(now - contract.claim.slot, JUDGING_TICKS * TICK),
         )
-        rested = bool(one.notice_slot) and now - max(one.notice_slot, one.paid_slot) >= TICK
-        return one.paid_units, claim, one.late_claims, one.closed, rested, self.done, self.noticed, self.waited
+        rested = bool(contract.notice_slot) and now - max(contract.notice_slot, contract.paid_slot) >= TICK
+        return (
+            contract.paid_units,
+            claim,
+            contract.late_claims,
+            contract.closed,
+            rested,
+            self.done,
+            self.noticed,
+            self.waited,
+        )
 
     def owns(self, key: bytes) -> int:
         return self.program.purses[key].balance + self.program.purses[key].stake
@@ -86,13 +95,13 @@ def started() -> State:
 def events(state: State, worker: str) -> Iterator[State]:
     """An "honest" worker claims only what it has computed, and stops computing at the notice. A "prompt" one also
     claims in time, and its jury approves in time. The buyer is never restricted."""
-    one, prompt = state.contract, worker == "prompt"
-    paid, claimed = one.paid_units, one.claim.units if one.claim else 0
+    contract, prompt = state.contract, worker == "prompt"
+    paid, claimed = contract.paid_units, contract.claim.units if contract.claim else 0
     if worker != "any" and state.noticed is None and state.done < min(UNITS, paid + claimed + INSTALMENT):
         yield from state.after("work", WORKER, done=state.done + 1)
     most = UNITS - paid if worker == "any" else min(INSTALMENT, state.done - paid)
     sizes = [] if prompt and claimed else range(most if prompt else 1, most + 1)
-    moves = [ix.Claim(JOB, one.claims + 1, size, digest) for size in sizes for digest in (b"a", b"b")]
+    moves = [ix.Claim(JOB, contract.claims + 1, size, digest) for size in sizes for digest in (b"a", b"b")]
     claims = [new for move in moves for new in state.after("claim", WORKER, move)]
     yield from claims
     yield from state.after("seat", JUROR, ix.Seat(JOB))
@@ -109,8 +118,8 @@ def events(state: State, worker: str) -> Iterator[State]:
         yield from state.after("close", WORKER, ix.Close(JOB))
 
 
-def broken(old: State, new: State, worker: str) -> list[str]:
-    """The promises that the event between two states breaks."""
+def violated_invariants(old: State, new: State, worker: str) -> list[str]:
+    """Return the invariants that the transition from `old` to `new` violates."""
     before, after, event = old.contract, new.contract, new.history[-1]
     gain = {key: new.owns(key) - old.owns(key) for key in (BUYER, WORKER, JUROR, TREASURY)}
     failed = before.claim is not None and event in ("claim", "close")
@@ -139,16 +148,16 @@ def broken(old: State, new: State, worker: str) -> list[str]:
 
 
 @pytest.mark.parametrize("worker", ["any", "honest", "prompt"])
-def test_no_order_of_events_breaks_a_promise(worker: str) -> None:
+def test_no_order_of_events_violates_an_invariant(worker: str) -> None:
     queue = deque([started()])
-    seen, longest_wait = {queue[0].key}, 0
+    visited_keys, longest_wait = {queue[0].key}, 0
     while queue:
         old = queue.popleft()
         for new in events(old, worker):
-            assert not broken(old, new, worker), new.history
+            assert not violated_invariants(old, new, worker), new.history
             longest_wait = max(longest_wait, new.waited)
-            if new.key not in seen and not new.contract.closed:
-                seen.add(new.key)
+            if new.key not in visited_keys and not new.contract.closed:
+                visited_keys.add(new.key)
                 queue.append(new)
-    print(len(seen), "states")
+    print(len(visited_keys), "states")
     assert longest_wait == (1 if worker == "prompt" else 3 * JUDGING_TICKS + 2), "the worst case was not reached"

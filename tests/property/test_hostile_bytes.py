@@ -1,4 +1,4 @@
-"""Whatever bytes arrive, decoding ends in a valid message in its one form, or in RemoteError: never anything else."""
+"""Decoding arbitrary bytes gives either a canonical message or RemoteError."""
 
 from __future__ import annotations
 
@@ -66,8 +66,8 @@ def damaged(draw: st.DrawFn, originals: list[bytes]) -> bytes:
     return bytes(data)
 
 
-def judge(data: bytes, kind: type[Any]) -> None:
-    """Decode; a message that comes out has exactly these bytes."""
+def assert_canonical_or_refused(data: bytes, kind: type[Any]) -> None:
+    """Assert that the bytes are refused with a short error, or decode to a message that encodes back to them."""
     try:
         message = codec.decode(data, kind, max_bytes=RESPONSE_MAX_BYTES)
     except RemoteError as error:
@@ -79,28 +79,28 @@ def judge(data: bytes, kind: type[Any]) -> None:
 @given(st.sampled_from(KINDS_AND_PARTS), st.binary(max_size=300))
 @example(KINDS_AND_PARTS[0], b"\x91" * 5_000)
 @example(KINDS_AND_PARTS[0], b"\xdf\xff\xff\xff\xff")
-def test_random_bytes(kind: type[Any], data: bytes) -> None:
-    judge(data, kind)
+def test_random_bytes_are_canonical_or_refused(kind: type[Any], data: bytes) -> None:
+    assert_canonical_or_refused(data, kind)
 
 
 @pytest.mark.slow
 @given(st.sampled_from(KINDS_AND_PARTS), values)
-def test_random_structures(kind: type[Any], value: object) -> None:
-    judge(msgpack.packb(value), kind)
+def test_random_structures_are_canonical_or_refused(kind: type[Any], value: object) -> None:
+    assert_canonical_or_refused(msgpack.packb(value), kind)
 
 
 @given(st.data())
-def test_messages_with_one_field_replaced(data: st.DataObject) -> None:
+def test_messages_with_a_replaced_field_are_canonical_or_refused(data: st.DataObject) -> None:
     message: Message = data.draw(st.sampled_from([*MESSAGES, *INNER]))
     fields = msgpack.unpackb(codec.encode(message))
     fields[data.draw(st.sampled_from(sorted(fields)) | st.text(max_size=20))] = data.draw(values)
-    judge(msgpack.packb(fields), type(message))
+    assert_canonical_or_refused(msgpack.packb(fields), type(message))
 
 
 @given(st.data())
-def test_damaged_messages(data: st.DataObject) -> None:
+def test_damaged_messages_are_canonical_or_refused(data: st.DataObject) -> None:
     message: Message = data.draw(st.sampled_from([*MESSAGES, *INNER]))
-    judge(data.draw(damaged([codec.encode(message)])), type(message))
+    assert_canonical_or_refused(data.draw(damaged([codec.encode(message)])), type(message))
 
 
 @given(damaged(SEALED))
@@ -137,7 +137,7 @@ def test_a_gossip_validator_never_raises(data: bytes, now_ms: int) -> None:
 
 
 @given(st.binary(max_size=100) | values.map(msgpack.packb) | damaged(BUNDLES))
-def test_bytes_are_a_bundle_in_one_way_or_not_at_all(data: bytes) -> None:
+def test_a_bundle_has_one_canonical_encoding(data: bytes) -> None:
     try:
         records = unpack(data)
     except RemoteError:
@@ -156,6 +156,6 @@ def test_records_are_bundled_in_order_within_the_bounds(records: list[bytes]) ->
         assert full or len(data) + len(first) + 10 > GOSSIP_MESSAGE_MAX_BYTES, "as few as can be"
 
 
-def test_the_originals_do_open() -> None:
+def test_the_undamaged_samples_open() -> None:
     assert [open_any(data, GENESIS).message for data in SEALED] == list(MESSAGES)
     assert check_gossip(pack([SEALED[6]]), GENESIS, TRADE_KINDS, NOW_MS)[0] is GossipVerdict.ACCEPT

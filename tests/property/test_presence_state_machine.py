@@ -1,4 +1,4 @@
-"""Random presence: a model that remembers who spoke freshly when, beside the machine."""
+"""Compares the presence state machine with a simple model of each node's latest fresh record."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ class Members(RuleBasedStateMachine):
         self.spoke: dict[NodeId, int] = {}
 
     def heard(self, kind: str, node: NodeId, sequence: int, reported_age_ms: int) -> None:
-        known = node in self.spoke or reported_age_ms < DEAD_AFTER_MS
-        if known and sequence > self.newest.get((kind, node), -1):
+        is_known = node in self.spoke or reported_age_ms < DEAD_AFTER_MS
+        if is_known and sequence > self.newest.get((kind, node), -1):
             self.newest[kind, node] = sequence
             self.spoke[node] = max(self.spoke.get(node, self.now - reported_age_ms), self.now - reported_age_ms)
 
@@ -55,7 +55,7 @@ class Members(RuleBasedStateMachine):
         for node in self.state.pass_time(self.now):
             assert self.now - self.spoke.pop(node) >= DEAD_AFTER_MS
             self.newest = {key: value for key, value in self.newest.items() if key[1] != node}
-        assert all(self.now - seen < DEAD_AFTER_MS for seen in self.spoke.values())
+        assert all(self.now - seen_at_ms < DEAD_AFTER_MS for seen_at_ms in self.spoke.values())
 
     @invariant()
     def whoever_spoke_freshly_is_known_and_nobody_else(self) -> None:

@@ -182,7 +182,7 @@ AMBIGUOUS_ARGUMENTS = [
     [tool_chat(dict.fromkeys(("hours", "port"), ("string", "x")) | {"depth": ("number", 0.5)})],
     {"depth": ("number", 2)},
 )
-def test_what_a_struct_has_lost_is_reported(records, arguments):
+def test_values_changed_by_an_arrow_struct_are_reported(records, arguments):
     records = [
         tool_chat({"depth": ("number", 2.5)}),
         tool_chat({"port": ("string", "x")}),

@@ -1,7 +1,7 @@
-"""A buyer's machine under bids, purses, winners and a chain in any order.
+"""The auction state machine under random bids, escrow reads, declines and chain updates.
 
-It awards nobody twice, not too many at once, and no bid that does not hold. It ends unsold only when nobody can start
-any more; and it always ends.
+It awards no node twice, limits open awards and never awards an invalid bid. It always ends, and ends unsold only when
+no award can still start a contract.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ pytestmark = pytest.mark.slow
 
 
 class SaleMachine(RuleBasedStateMachine):
-    """Time moves on by itself between whatever others do."""
+    """Interleaves random auction events with the passing of time."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -49,10 +49,10 @@ class SaleMachine(RuleBasedStateMachine):
     def slot(self) -> int:
         return 1_000 + self.now_ms // SLOT_MS
 
-    def tell(self, change: Callable[..., None] = lambda: None, *about: object) -> None:
-        """Something has happened, or only time has passed."""
+    def tell(self, change: Callable[..., None] = lambda: None, *arguments: object) -> None:
+        """Apply an optional event, advance the auction and check its effects."""
         before = self.state.outcome
-        change(*about)
+        change(*arguments)
         effects = self.state.advance(self.now_ms)
         if before is not None:
             assert self.state.outcome is before and not effects
@@ -82,8 +82,8 @@ class SaleMachine(RuleBasedStateMachine):
 
     @rule(node=NODES, price=st.integers(1, 12), done=st.sampled_from([0, 5_000 * CYX]))
     def bids(self, node: NodeId, price: int, done: int) -> None:
-        said = Bid(job=JOB, price=price * CYX, starts_in_ms=0, work_ms=10_000, done=done, failed=0)
-        self.tell(self.state.on_bid, Signed(node, said, b""), self.now_ms)
+        bid = Bid(job=JOB, price=price * CYX, starts_in_ms=0, work_ms=10_000, done=done, failed=0)
+        self.tell(self.state.on_bid, Signed(node, bid, b""), self.now_ms)
 
     @rule(node=NODES)
     def declines(self, node: NodeId) -> None:
@@ -135,7 +135,7 @@ class SaleMachine(RuleBasedStateMachine):
         assert self.state.next_wake_ms(self.now_ms) > self.now_ms
 
     def teardown(self) -> None:
-        """Nobody does anything any more, but for the chain: the sale ends."""
+        """Assert that the sale ends when only time and the chain advance."""
         for _ in range(2_000):
             if self.state.outcome is not None:
                 return

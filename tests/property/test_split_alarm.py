@@ -1,5 +1,4 @@
-"""Random cells: who hears the same changes in the same order, however late, raises no alarm; a lasting partition does,
-in time, at every node of every part."""
+"""In a random gossip shard, delayed membership changes raise no alarm, but a lasting partition does so in time."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ from cyxnode.scheduler.presence.split import PartitionDetector
 NODES = [NodeId(bytes([number]) * 32) for number in range(1, 25)]
 ME, MATES, COMING = NODES[0], NODES[1:12], NODES[12:]
 BEAT, ROUND = HEARTBEAT_INTERVAL_MS, int(EXCHANGE_INTERVAL_S * 1000)
-NOTICED_MS = ROUND + SPLIT_PERSISTS_MS + 2 * BEAT  # from the first moment at which the other part is spoken of
+NOTICED_MS = ROUND + SPLIT_PERSISTS_MS + 2 * BEAT  # from the first forwarded heartbeat of the other part
 pytestmark = pytest.mark.slow
 
 gaps = st.lists(st.integers(13_000, 30_000), min_size=6, max_size=16)
@@ -34,17 +33,17 @@ gaps = st.lists(st.integers(13_000, 30_000), min_size=6, max_size=16)
 @given(gaps=gaps, lags=st.lists(st.integers(0, 45_000), min_size=11, max_size=11), order=st.permutations(COMING))
 @example(gaps=[13_000, 13_000, 13_000, 26_001, 30_000, 19_000, 19_000, 19_000], lags=[0] * 11, order=COMING)
 @settings(max_examples=60, deadline=None)
-def test_changes_that_all_notice_in_one_order_raise_nothing(
+def test_membership_changes_seen_late_raise_no_digest_alarm(
     gaps: list[int], lags: list[int], order: list[NodeId]
 ) -> None:
-    """One by one nodes come and go. Each mate notices each change `lag` later than we do, and loses some heartbeats."""
+    """Nodes join and leave one at a time. Each peer sees a change `lag` after us, and some heartbeats are lost."""
     present, times, views = set(MATES), [0, *accumulate(gaps)], [frozenset((ME, *MATES))]
     changes: list[tuple[int, NodeId, bool]] = []
     for at, node in zip(times[1:], cycle(order), strict=False):
         changes.append((at, node, node not in present))
         present ^= {node}
         views.append(frozenset((ME, *present)))
-    state, said = PartitionDetector(ME), set[str]()
+    state, alarms = PartitionDetector(ME), set[str]()
 
     def view_at(moment: int) -> frozenset[NodeId]:
         return views[sum(at <= moment for at, _, _ in changes)]
@@ -62,8 +61,8 @@ def test_changes_that_all_notice_in_one_order_raise_nothing(
                 state.on_heartbeat(node, membership_digest(view_at(now - lag)), now)
         if now % BEAT == 0:
             state.review(now)
-            said.add(state.alarm)
-    assert [cause for cause in said if "seen different peers" in cause] == []
+            alarms.add(state.alarm)
+    assert [cause for cause in alarms if "seen different peers" in cause] == []
 
 
 @given(
@@ -73,30 +72,30 @@ def test_changes_that_all_notice_in_one_order_raise_nothing(
     quiet_beats=st.integers(0, 9),
 )
 @settings(max_examples=60, deadline=None)
-def test_both_parts_of_a_partition_notice_in_time_and_calm_down_after_it(
+def test_both_sides_of_a_partition_raise_the_alarm_in_time_and_clear_it(
     cut: int, phase: int, is_forwarded: int, quiet_beats: int
 ) -> None:
-    """Every ROUND each part is told of some of the other; every BEAT one hears one's own."""
+    """Each side gets its own heartbeats every BEAT, and some forwarded ones of the other side every ROUND."""
     for part, other in ((NODES[:cut], NODES[cut:]), (NODES[cut:], NODES[:cut])):
-        spoken_of = min(is_forwarded, len(other))
-        if spoken_of * SPLIT_SHARE < len(part) - 1 + spoken_of:
+        forwarded_count = min(is_forwarded, len(other))
+        if forwarded_count * SPLIT_SHARE < len(part) - 1 + forwarded_count:
             continue  # fewer than a SPLIT_SHARE-th are not missed
-        state, said, raised_at = PartitionDetector(part[0]), [""], 0
+        state, alarms, raised_at = PartitionDetector(part[0]), [""], 0
         split_beats, beats = 6 + quiet_beats + NOTICED_MS // BEAT + 1, 0
         healed_beats = (SPLIT_EVIDENCE_MS + SPLIT_CLEARS_MS + DEAD_AFTER_MS) // BEAT + 2
         for beat in range(split_beats + healed_beats):
             beats, now, whole = beat, beat * BEAT, beat >= split_beats
-            heard, view = (NODES, NODES) if whole else (part, part)
-            for node in heard:
+            senders, view = (NODES, NODES) if whole else (part, part)
+            for node in senders:
                 if node != part[0]:
                     state.on_heartbeat(node, membership_digest(view), now)
             if not whole and beat >= 6 + quiet_beats and (beat + phase) % (ROUND // BEAT) == 0:
                 for node in other[:is_forwarded]:
                     state.on_heartbeat(node, membership_digest(other), now, is_forwarded=True)
             state.review(now)
-            if bool(state.alarm) != bool(said[-1]):
-                said.append(state.alarm)
+            if bool(state.alarm) != bool(alarms[-1]):
+                alarms.append(state.alarm)
                 raised_at = raised_at or now
-        assert len(said) == 3 and not state.alarm, "raised once, and cleared"
+        assert len(alarms) == 3 and not state.alarm, "raised once, and cleared"
         assert 0 < raised_at <= (6 + quiet_beats) * BEAT + NOTICED_MS
         assert beats and not state.is_suspected
