@@ -1,1 +1,1 @@
-"""Purses, Rolls and contracts as a pure model: the reference for the program on the chain, and a chain for tests."""
+"""A pure model of escrow accounts, juror registries and contracts: the program's reference, and a chain for tests."""

@@ -1,4 +1,4 @@
-"""The port `Ledger` over the model, for tests of those who use a chain. Slots follow trio's clock."""
+"""An implementation of the `Ledger` port on the model, for tests that need a chain. Slots follow trio's clock."""
 
 from __future__ import annotations
 
@@ -35,16 +35,16 @@ class ModelChain:
         return self.program.now
 
     def fund(self, key: NodeId, *, balance: int = 1_000 * CYX, stake: int = 0, pools: tuple[bytes, ...] = ()) -> None:
-        """Give a key a purse, and registrations that count from the present slot on, for an hour."""
+        """Fund a key's escrow account, and register it in `pools` for an hour from the current slot."""
         self.program.now = self.now() - 1
-        wished: list[Instruction] = [Deposit(MicroCyx(balance + stake), Lamports(10**8)), Stake(stake)]
-        self.program.execute(key, [*wished, *(CheckIn(pool, 64_000) for pool in pools)])
+        instructions: list[Instruction] = [Deposit(MicroCyx(balance + stake), Lamports(10**8)), Stake(stake)]
+        self.program.execute(key, [*instructions, *(CheckIn(pool, 64_000) for pool in pools)])
         self.now()
 
 
 @dataclass
 class ModelLedger:
-    """What `signer` sees of the chain."""
+    """The chain as seen by `signer`."""
 
     chain: ModelChain
     signer: NodeId
@@ -56,10 +56,10 @@ class ModelLedger:
     slot_ms, poll_s = round(1_000 * SLOT_S), 0.0
 
     async def resume(self, journal) -> None:
-        """The model is never behind."""
+        """Do nothing, because the model never lags."""
 
     async def finalized(self, waiting=None) -> None:
-        """All is final at once."""
+        """Do nothing, because the model's transactions are final immediately."""
 
     async def config(self) -> Config:
         return self.chain.program.config
@@ -116,14 +116,14 @@ class ModelLedger:
         await self.slot()
         return Wallet(10**9, MicroCyx(0))
 
-    async def submit(self, *wished: Instruction) -> str:
+    async def submit(self, *instructions: Instruction) -> str:
         await trio.sleep(SLOT_S / 2)
         self.chain.now()
         try:
-            self.chain.program.execute(self.signer, wished)
+            self.chain.program.execute(self.signer, instructions)
         except Refused as refusal:
             raise ChainRejected(f"refused: {refusal}") from None
-        self.chain.sent += [(self.signer, one) for one in wished]
+        self.chain.sent += [(self.signer, one) for one in instructions]
         self.chain.changed.set()
         self.chain.changed = trio.Event()
         return f"transaction {len(self.chain.sent)}"

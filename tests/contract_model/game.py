@@ -1,4 +1,4 @@
-"""Games in which everybody signs, sends and repeats whatever comes to mind."""
+"""Generates random sequences of valid, invalid and replayed instructions."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ HOUR = 9_000
 
 
 class Game:
-    """One chain and those who play on it."""
+    """One chain, and the keys that send random instructions to it."""
 
     def __init__(self, seed: int, program: Program | None = None) -> None:
         self.dice, self.program = random.Random(seed), program or Program(CONFIG)
         self.keys = [KeyPair(bytes([seed % 256, at]) * 16) for at in range((11, 6, 4)[seed % 3])]
         self.network = self.program.config.genesis, self.program.program
-        self.sent: list[tuple[KeyPair, ix.Instruction]] = []  # whatever became of it
+        self.sent: list[tuple[KeyPair, ix.Instruction]] = []  # accepted or not
         self.vault = 900 * CYX * len(self.keys)
         self.once: list[ix.Instruction] = []  # that must not be accepted twice
         for key in self.keys:
@@ -60,7 +60,9 @@ class Game:
         return worker, ix.Start(buyer.node_id, terms, award)
 
     def about(self, contract: Contract) -> tuple[KeyPair, ix.Instruction]:
-        """A move in a contract: mostly one that fits its state, by the party whose move it is."""
+        """Return a random instruction for a contract, usually one that fits its state and comes from the right
+        party.
+        """
         dice, job, claim = self.dice, contract.job, contract.claim
         likely = "release" if contract.closed else "claim" if claim is None else "judge" if claim.jury else "seat"
         kinds = ("claim", "claim", "seat", "judge", "accept", "notice", "close", "leave", "leave", "release")
@@ -85,7 +87,7 @@ class Game:
         return self.key_of(sender) if dice.random() < 0.92 else dice.choice(self.keys), move
 
     def approval(self, contract: Contract) -> ix.Judge:
-        """Mostly a majority of the jury; else one more, one less, one twice, or a stranger."""
+        """Return an approval, usually by a majority, and sometimes with a wrong count, a duplicate or a non-juror."""
         dice, claim = self.dice, contract.claim
         jury = [self.key_of(juror) for juror in claim.jury] if claim and claim.jury else self.keys[:1]
         needed = approvals_needed(len(jury), contract.terms.quorum)
@@ -93,8 +95,8 @@ class Game:
         signers = dice.sample(jury, count)
         if signers and dice.random() < 0.15:
             signers[0] = dice.choice(self.keys)
-        said = (claim.number, claim.units, claim.digest) if claim else (contract.claims, 1, contract.result)
-        message = approval_message(*self.network, contract, *said)
+        claim_fields = (claim.number, claim.units, claim.digest) if claim else (contract.claims, 1, contract.result)
+        message = approval_message(*self.network, contract, *claim_fields)
         return ix.Judge(contract.job, tuple((signer.node_id, signer.sign(message)) for signer in signers))
 
     def move(self) -> tuple[KeyPair, ix.Instruction]:
@@ -109,7 +111,7 @@ class Game:
         return self.about(dice.choice(contracts)) if len(contracts) > dice.randrange(3) else self.start()
 
     def wait(self) -> None:
-        """Mostly a few slots; now and then up to a deadline, or to the slot beside it."""
+        """Advance by a few slots, or occasionally to within one slot of a deadline."""
         dice, program = self.dice, self.program
         step = dice.choice((0, 1, 1, 2, 30))
         if dice.random() < 0.06 and program.contracts:
@@ -124,7 +126,7 @@ class Game:
                 self.execute(self.key_of(key), [ix.CheckIn(pool, 2)])
 
     def turn(self) -> str:
-        """One move; returns what it was, or nothing if it was refused."""
+        """Send one random instruction. Return its type's name, or an empty string if it was refused."""
         self.wait()
         program, (sender, move) = self.program, self.move()
         self.sent.append((sender, move))
@@ -177,7 +179,7 @@ class Game:
         return wealth
 
     def end(self) -> None:
-        """Every buyer gets its money and its rent back without anybody's help."""
+        """Have each buyer close and release its contracts alone, and check the final invariants."""
         for contract in list(self.program.contracts.values()):
             buyer, job = self.key_of(contract.requester), contract.job
             if not contract.closed:

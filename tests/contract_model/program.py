@@ -25,7 +25,7 @@ SLOTS_MAX, AMOUNT_MAX = 6_480_000, 2**63 // 10_000
 
 
 class Refused(Exception):
-    """The program says no."""
+    """The program rejects the transaction."""
 
 
 def need(condition: object, why: str) -> None:
@@ -43,7 +43,7 @@ def slot_hash(slot: int) -> bytes:
 
 @dataclass
 class Owned:
-    """A purse, as the program keeps it. `used` has a bit for each of the last 64 numbers, the newest first."""
+    """An escrow account. `used` has a bit for each of the last 64 job numbers, the newest first."""
 
     balance: int = 0
     stake: int = 0
@@ -74,8 +74,8 @@ class Program:
         rolls = {pool: list(roll) for pool, roll in self.rolls.items()}
         contracts, released = dict(self.contracts), dict(self.released)
         try:
-            for one in wished:
-                self._one(signer, one)
+            for instruction in wished:
+                self._one(signer, instruction)
         except Refused:
             for key in self.purses.keys() - purses.keys():
                 del self.purses[key]
@@ -115,10 +115,10 @@ class Program:
             case ix.Release():
                 self.release(signer, one.job)
 
-    # purses and places ----------------------------------------------------------------------------------------------
+    # escrow accounts and registrations
 
     def free_stake(self, key: NodeId) -> int:
-        """One lock covers all of a key's registrations, for three days more."""
+        """Return the unlocked stake. One lock covers all of a key's registrations, and lasts three days beyond them."""
         purse = self.purses[key]
         is_locked = purse.locked > 0 and purse.locked + self.config.waits.place_kept >= self.now
         return purse.stake - purse.at_risk - self.config.place_stake * is_locked
@@ -130,9 +130,9 @@ class Program:
         purse.stake += amount
 
     def check_in(self, signer: NodeId, one: ix.CheckIn) -> None:
-        roll, purse, kept = self.rolls[one.pool], self.purses[signer], self.config.waits.place_kept
+        roll, purse, retention_slots = self.rolls[one.pool], self.purses[signer], self.config.waits.place_kept
         own = next((at for at, place in enumerate(roll) if place.key == signer), None)
-        free = next((at for at, place in enumerate(roll) if place.until + kept < self.now), None)
+        free = next((at for at, place in enumerate(roll) if place.until + retention_slots < self.now), None)
         at = own if own is not None else free if free is not None else len(roll)
         need(signer != self.config.treasury, "treasury")
         if not one.memory_mb:
@@ -201,8 +201,10 @@ class Program:
             contract = replace(self._pay(contract, one.units, ()), result=one.digest, signers=(), paid_slot=self.now)
         else:
             length = len(self.roll(terms.pool).places)
-            made = OpenClaim(number=one.number, units=one.units, digest=one.digest, slot=self.now, roll_length=length)
-            contract = replace(contract, claim=replace(made, seed=seed, reserved=self._reserve(contract)))
+            new_claim = OpenClaim(
+                number=one.number, units=one.units, digest=one.digest, slot=self.now, roll_length=length
+            )
+            contract = replace(contract, claim=replace(new_claim, seed=seed, reserved=self._reserve(contract)))
             need(self.free_stake(signer) >= self.deposit(contract), "stake")
             self.purses[signer].at_risk += self.deposit(contract)
         self.contracts[one.job] = contract
@@ -222,9 +224,9 @@ class Program:
         contract, claim = self._claimed(job)
         need(not claim.jury, "seated")
         need(claim.slot < self.now <= claim.slot + SLOT_HASHES, "no slot hash")
-        drawn = jury(slot_hash(claim.slot), contract, self.roll(contract.terms.pool))
-        need(drawn, "jurors")
-        seated = replace(claim, jury=drawn, seed=claim.seed or slot_hash(claim.slot)[:SEED_BYTES], reserved=())
+        jurors = jury(slot_hash(claim.slot), contract, self.roll(contract.terms.pool))
+        need(jurors, "jurors")
+        seated = replace(claim, jury=jurors, seed=claim.seed or slot_hash(claim.slot)[:SEED_BYTES], reserved=())
         self.contracts[job] = replace(contract, claim=seated)
 
     def judge(self, signer: NodeId, one: ix.Judge) -> None:
@@ -279,7 +281,7 @@ class Program:
     # money ----------------------------------------------------------------------------------------------------------
 
     def deposit(self, contract: Contract) -> int:
-        """What the open claim locks; nothing without one."""
+        """Return the stake that the open claim locks, or 0 without one."""
         if contract.claim is None:
             return 0
         return SIGNERS_MAX * contract.terms.fee + _price(contract, contract.claim.units) // self.config.deposit_divisor
@@ -301,9 +303,9 @@ class Program:
         self.purses[self.config.treasury].balance += treasury
         for key in fees_to:
             self.purses[key].balance += fee
-        left = price - treasury - fee * len(fees_to)
-        worker.balance += max(left, 0)
-        worker.stake += min(left, 0)
+        worker_share = price - treasury - fee * len(fees_to)
+        worker.balance += max(worker_share, 0)
+        worker.stake += min(worker_share, 0)
         worker.done += price
         spent = MicroCyx(contract.spent + price)
         return replace(contract, claim=None, paid_units=contract.paid_units + units, spent=spent)
@@ -324,19 +326,21 @@ class Program:
         )  # fmt: skip
 
     def total(self) -> int:
-        """What must lie in the vault."""
+        """Return the balance that the vault must have."""
         purses = sum(own.balance + own.stake for own in self.purses.values())
-        return purses + sum(one.terms.price - one.spent for one in self.contracts.values() if not one.closed)
+        return purses + sum(
+            contract.terms.price - contract.spent for contract in self.contracts.values() if not contract.closed
+        )
 
 
 def _price(contract: Contract, units: int) -> int:
-    """Of the next `units`."""
+    """Return the price of the next `units` units."""
     price, paid, whole = contract.terms.price, contract.paid_units, contract.terms.units
     return price * (paid + units) // whole - price * paid // whole
 
 
 def money_is_sound(program: Program, vault: int) -> None:
-    """No token is lost or made, nothing is negative, and as much is at risk as open claims lock."""
+    """Assert that tokens are conserved, no balance is negative, and the stake at risk equals the open deposits."""
     risk: defaultdict[NodeId, int] = defaultdict(int)
     for contract in program.contracts.values():
         risk[contract.worker] += program.deposit(contract)

@@ -1,4 +1,4 @@
-"""Games in which the real program does what the model does: same answers, same accounts, same money, move by move."""
+"""Differential testing: the real program and the model must agree after every random instruction."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .program import Program, Refused
 
 
 class Twins(Game):
-    """What is sent to the model is sent to the program, too."""
+    """Sends each instruction to both the model and the real program."""
 
     def __init__(self, seed: int) -> None:
         self.world = World()
@@ -24,7 +24,7 @@ class Twins(Game):
         super().__init__(seed, Program(self.world.config, bytes(PROGRAM), self.world.slot))
 
     def execute(self, sender: KeyPair, moves: Sequence[ix.Instruction]) -> None:
-        """Refused by both, or by none."""
+        """Execute a transaction on both, and assert that both accept it or both refuse it."""
         self.world.advance(slots=self.program.now - self.world.slot)
         first = moves[0]
         if hasattr(first, "job") and first.job in self.program.released:
@@ -46,12 +46,12 @@ class Twins(Game):
         self.compare()
 
     def compare(self) -> None:
-        """Every purse, Roll and contract says the same, and the vault holds what they say."""
+        """Assert that all accounts equal the model's, and that the vault holds their total."""
         for key in (*self.keys, self.world.treasury):
             expected = self.program.purse(key.node_id)
             if expected is not None:
-                found = self.world.purse(key)
-                assert found == replace(expected, lamports=found.lamports) and found.used == expected.used
+                actual = self.world.purse(key)
+                assert actual == replace(expected, lamports=actual.lamports) and actual.used == expected.used
         for pool in POOLS:
             assert self.world.roll(pool).places == tuple(self.program.rolls[pool])
         for job, contract in self.program.contracts.items():
