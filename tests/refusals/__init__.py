@@ -1,4 +1,4 @@
-"""Ways to meet each precondition of the program, by its code."""
+"""Transactions that trigger each error code of the program."""
 
 from . import accounts, contracts, juries, purses
 from .table import TABLE

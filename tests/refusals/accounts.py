@@ -1,4 +1,4 @@
-"""What is refused of any instruction, and of Config."""
+"""Attempts that trigger the errors common to all instructions, and those of Config."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ def _(world: World) -> None:
 @refuses(105)
 def _(world: World) -> None:
     """Another pays for the transaction, so the payer of the deposit could be passed as read-only."""
-    made = other(own(world, DEPOSIT), 0, writable=False)
-    world.send([made], [world.admin, signs(world.buyer)])
+    instruction = other(own(world, DEPOSIT), 0, writable=False)
+    world.send([instruction], [world.admin, signs(world.buyer)])
 
 
 @refuses(105, -1)
@@ -86,7 +86,7 @@ def _(world: World) -> None:
 
 
 def _check_in_with(lamports: int) -> Attempt:
-    """As the first one of its pool, which makes the Roll, and then the place."""
+    """Return an attempt to be a pool's first juror, who pays the rent of both the registry and its entry."""
 
     def attempt(world: World) -> None:
         poor = world.add("poor", stake=300 * CYX)
@@ -165,8 +165,8 @@ def _(world: World) -> None:
 
 @refuses(127, -1)
 def _(world: World) -> None:
-    stranger = world.wallet("stranger")
-    world.send([initialisation(world, stranger)], [stranger])
+    other_key = world.wallet("stranger")
+    world.send([initialisation(world, other_key)], [other_key])
 
 
 @refuses(127, -1)
@@ -177,7 +177,7 @@ def _(world: World) -> None:
 
 @refuses(127, -1)
 def _(world: World) -> None:
-    """The authority was given up; the loader leaves the old key behind the mark."""
+    """The authority was revoked, but the loader leaves the old key's bytes after the flag."""
     world.patch(program_data_address(PROGRAM), 12, b"\0")
     world.send([initialisation(world)], [world.admin])
 

@@ -1,4 +1,4 @@
-"""What is refused of contracts: starts, claims, acceptances, notices, ends."""
+"""Attempts that trigger the errors of starting, claiming, accepting, giving notice and closing."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ def _(world: World) -> None:
 
 @refuses(224)
 def _(world: World) -> None:
-    """Within an instalment, but beyond the units that are left."""
+    """The claim fits an instalment, but exceeds the remaining units."""
     contract = world.started()
     world.submit(world.worker, world.acceptance(contract, 7))
     world.claimed(contract, 4)

@@ -1,4 +1,4 @@
-"""What is refused of draws and of signatures."""
+"""Attempts that trigger the errors of jury selection and signatures."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _(world: World) -> None:
 
 @refuses(243)
 def _(world: World) -> None:
-    """Nobody has ever registered, so the pool has no Roll."""
+    """Nobody has ever registered, so the pool has no juror registry."""
     world.seated()
 
 

@@ -1,4 +1,4 @@
-"""What is refused of token accounts, purses and Rolls."""
+"""Attempts that trigger the errors of token accounts, escrow accounts and juror registries."""
 
 from __future__ import annotations
 
@@ -47,14 +47,14 @@ def _(world: World) -> None:
     world.submit(world.buyer, DEPOSIT)
 
 
-# purses
+# escrow accounts
 
 
 @refuses(160)
 def _(world: World) -> None:
     admin = NodeId(bytes(world.admin.pubkey()))
-    made = deposit(PROGRAM, admin, keys("new").node_id, bytes(world.mint), DEPOSIT)
-    world.send([other(made, 1, Pubkey.new_unique())], [world.admin])
+    instruction = deposit(PROGRAM, admin, keys("new").node_id, bytes(world.mint), DEPOSIT)
+    world.send([other(instruction, 1, Pubkey.new_unique())], [world.admin])
 
 
 @refuses(161)
@@ -71,9 +71,9 @@ def _(world: World) -> None:
 
 @refuses(162)
 def _(world: World) -> None:
-    """Into a purse of somebody else than is named."""
-    made = deposit(PROGRAM, NodeId(bytes(world.admin.pubkey())), world.buyer.node_id, bytes(world.mint), DEPOSIT)
-    world.send([other(made, 1, layout.purse_address(PROGRAM, world.worker.node_id))], [world.admin])
+    """The escrow account belongs to another key than the deposit names."""
+    instruction = deposit(PROGRAM, NodeId(bytes(world.admin.pubkey())), world.buyer.node_id, bytes(world.mint), DEPOSIT)
+    world.send([other(instruction, 1, layout.purse_address(PROGRAM, world.worker.node_id))], [world.admin])
 
 
 @refuses(163)
@@ -116,7 +116,7 @@ def _(world: World) -> None:
 
 @refuses(165, 3)
 def _(world: World) -> None:
-    """Its places bind more than a fine of an earlier release has left of its stake."""
+    """Slashing by an earlier release has left less stake than a registration locks."""
     juror = world.jurors[0]
     world.patch(layout.purse_address(PROGRAM, juror.node_id), 48, (100 * CYX - 1).to_bytes(8, "little"))
     world.submit(juror, ix.CheckIn(POOL, MEMORY_MB))
@@ -137,7 +137,7 @@ def _(world: World) -> None:
     world.submit(world.treasury, world.award(world.terms(), world.treasury))
 
 
-# Rolls
+# juror registries
 
 
 @refuses(180)
@@ -147,17 +147,17 @@ def _(world: World) -> None:
 
 @refuses(180, 3)
 def _(world: World) -> None:
-    """A Roll of another pool."""
-    made = own(world, ix.CheckIn(pool_id("text"), 1), world.worker)
-    send(world, world.worker, other(made, 2, layout.registry_address(PROGRAM, POOL)))
+    """The registry belongs to another pool."""
+    instruction = own(world, ix.CheckIn(pool_id("text"), 1), world.worker)
+    send(world, world.worker, other(instruction, 2, layout.registry_address(PROGRAM, POOL)))
 
 
 @refuses(180)
 def _(world: World) -> None:
-    """As if nobody had ever checked in, so that no jurors could be drawn."""
+    """The worker passes an empty account as the registry, so that no jurors could be selected."""
     contract = world.started()
-    made = own(world, world.claim(contract), world.worker)
-    send(world, world.worker, other(made, 5, Pubkey.new_unique()))
+    instruction = own(world, world.claim(contract), world.worker)
+    send(world, world.worker, other(instruction, 5, Pubkey.new_unique()))
 
 
 @refuses(181, 1)
@@ -173,6 +173,6 @@ def _(world: World) -> None:
 
 @refuses(182, 1)
 def _(world: World) -> None:
-    made = own(world, ix.CheckIn(POOL, 1), world.worker)
-    data = bytes(made.data[:4]) + bytes(4) + bytes(made.data[8:])
-    send(world, world.worker, Instruction(PROGRAM, data, made.accounts))
+    instruction = own(world, ix.CheckIn(POOL, 1), world.worker)
+    data = bytes(instruction.data[:4]) + bytes(4) + bytes(instruction.data[8:])
+    send(world, world.worker, Instruction(PROGRAM, data, instruction.accounts))

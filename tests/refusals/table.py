@@ -1,4 +1,4 @@
-"""The table, and how an attempt is made."""
+"""The table of attempts by error code, and helpers that build attempts."""
 
 from __future__ import annotations
 
@@ -26,26 +26,31 @@ def refuses(code: int, jurors: int = 0) -> Callable[[Attempt], Attempt]:
 
 
 def other(
-    made: Instruction, at: int, key: Pubkey | None = None, *, signer: bool | None = None, writable: bool | None = None
+    instruction: Instruction,
+    at: int,
+    key: Pubkey | None = None,
+    *,
+    signer: bool | None = None,
+    writable: bool | None = None,
 ) -> Instruction:
-    """The instruction with another account in this place, or the same with other rights."""
-    accounts = list(made.accounts)
+    """Return the instruction with another key, or other signer and writable flags, for the account at index `at`."""
+    accounts = list(instruction.accounts)
     old = accounts[at]
     signs_too, written = (
         (old.is_signer if signer is None else signer),
         old.is_writable if writable is None else writable,
     )
     accounts[at] = AccountMeta(key or old.pubkey, signs_too, written)
-    return Instruction(made.program_id, bytes(made.data), accounts)
+    return Instruction(instruction.program_id, bytes(instruction.data), accounts)
 
 
 def send(world: World, signer: KeyPair, *instructions: Instruction) -> None:
     world.send(instructions, [signs(signer)])
 
 
-def own(world: World, wish: ix.Instruction, signer: KeyPair | None = None) -> Instruction:
-    """The program's own instruction of a wish, without what stands before it."""
-    return world.encode(signer or world.buyer, wish)[-1]
+def own(world: World, instruction: ix.Instruction, signer: KeyPair | None = None) -> Instruction:
+    """Encode an instruction without the helper instructions that precede it."""
+    return world.encode(signer or world.buyer, instruction)[-1]
 
 
 DEPOSIT = ix.Deposit(MicroCyx(CYX), Lamports(5))
