@@ -1,10 +1,10 @@
-"""Look for inputs that break a law of `targets.py`, with coverage as the guide; `make fuzz` runs it.
+"""Search for inputs that violate an invariant of `targets.py`, guided by coverage; `make fuzz` runs it.
 
     .venv/bin/python tests/fuzz/atheris_run.py TARGET SECONDS [--found FOLDER]
 
 Begins with the valid inputs and the committed corpus. Inputs that reach new code go to FOLDER (build/fuzz/TARGET by
-default); copy the few that are small and new into the corpus. An input that breaks a law is written to
-build/fuzz/TARGET.crash-… and shown; put it into the corpus together with the cure.
+default); copy the few that are small and new into the corpus. A failing input is written to
+build/fuzz/TARGET.crash-… and shown; put it into the corpus together with the fix.
 """
 
 from __future__ import annotations

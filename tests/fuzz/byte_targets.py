@@ -1,4 +1,4 @@
-"""What bytes of strangers must never do, for each decoder that takes them whole. See targets.py."""
+"""Fuzz targets for the decoders that take a whole untrusted byte string. See targets.py."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ CONFIG = Config(mint=bytes(32), treasury=KEY.node_id, genesis=GENESIS, place_sta
 
 
 def refused(decode: Callable[[], Any], *errors: type[Exception]) -> Any:
-    """What `decode` gives, or None when it raised one of the documented errors, with a text that fits a log."""
+    """Return the result of `decode`, or None if it raises one of `errors`, whose message must be short."""
     try:
         return decode()
     except errors as error:
@@ -62,22 +62,22 @@ def refused(decode: Callable[[], Any], *errors: type[Exception]) -> Any:
 
 
 def message(data: bytes) -> None:
-    """The first byte names a kind; what decodes as it has exactly these bytes."""
+    """The first byte selects a message kind. The rest is refused, or decodes and encodes back to the same bytes."""
     kind, rest = DECODED[data[0] % len(DECODED)] if data else DECODED[0], data[1:]
-    found = refused(lambda: codec.decode(rest, kind, max_bytes=RESPONSE_MAX_BYTES), RemoteError)
-    assert found is None or codec.encode(found) == rest
+    decoded = refused(lambda: codec.decode(rest, kind, max_bytes=RESPONSE_MAX_BYTES), RemoteError)
+    assert decoded is None or codec.encode(decoded) == rest
 
 
 def envelope(data: bytes) -> None:
-    """Opens as itself or not at all."""
-    found = refused(lambda: open_any(data, GENESIS), RemoteError)
-    if found is not None:
+    """An envelope is refused, or encodes back to the same bytes."""
+    decoded = refused(lambda: open_any(data, GENESIS), RemoteError)
+    if decoded is not None:
         parsed = codec.decode(data, Envelope, max_bytes=RESPONSE_MAX_BYTES)
-        assert found.raw == data and codec.encode(parsed) == data and codec.encode(found.message) == parsed.body
+        assert decoded.raw == data and codec.encode(parsed) == data and codec.encode(decoded.message) == parsed.body
 
 
 def bundle(data: bytes) -> None:
-    """Gossip is judged without an error, whatever it is, and what is accepted has exactly these bytes."""
+    """Gossip validation never raises, and an accepted bundle encodes back to the same bytes."""
     sender = claimed_sender(data)
     for kinds in (TRADE_KINDS, PRESENCE_KINDS, STATUS_KINDS):
         verdict, opened, reason = check_gossip(data, GENESIS, kinds, NOW_MS)
@@ -88,36 +88,37 @@ def bundle(data: bytes) -> None:
 
 
 def _cut(data: bytes, size: int) -> tuple[list[bytes | Signal], int, bool]:
-    """(What was cut, bytes left over, whether the stream was given up), fed `size` bytes at a time."""
-    cutter, found = FrameCutter(), list[bytes | Signal]()
+    """Feed `size` bytes at a time. Return the frames, the count of leftover bytes, and whether the stream was
+    refused.
+    """
+    cutter, decoded = FrameCutter(), list[bytes | Signal]()
     for start in range(0, len(data), size):
         cutter.add(data[start : start + size])
         try:
-            found.extend(iter(cutter.take, None))
+            decoded.extend(iter(cutter.take, None))
         except RemoteError:
-            return found, len(cutter), True
+            return decoded, len(cutter), True
         assert len(cutter) <= FRAME_MAX_BYTES + 4
-    return found, len(cutter), False
+    return decoded, len(cutter), False
 
 
 def frames(data: bytes) -> None:
-    """The first byte says how the stream is split, which changes nothing; what is taken has the bytes it had."""
+    """Frames do not depend on the read size, which the first byte selects, and encode back to the same bytes."""
     size, data = (data[0] + 1 if data else 1), data[1:]
-    found, left, given_up = _cut(data, size)
+    decoded, leftover_bytes, given_up = _cut(data, size)
     whole, whole_left, whole_given_up = _cut(data, max(1, len(data)))
-    assert found == whole and given_up == whole_given_up
-    again = b"".join(one.value if isinstance(one, Signal) else framed(one) for one in found)
-    assert data.startswith(again)
-    assert given_up or (left == whole_left == len(data) - len(again))
+    assert decoded == whole and given_up == whole_given_up
+    reencoded = b"".join(one.value if isinstance(one, Signal) else framed(one) for one in decoded)
+    assert data.startswith(reencoded)
+    assert given_up or (leftover_bytes == whole_left == len(data) - len(reencoded))
 
 
 def seeds(data: bytes) -> None:
-    """A list is opened only as its publisher wrote it; after an odd first byte signatures count as right, so that what
-    lies behind them is reached as well."""
+    """A seed list is refused or has a bounded number of addresses. An odd first byte disables the signature check."""
     odd, raw = bool(data) and data[0] % 2 == 1, data[1:]
     with mock.patch.object(seed_list, "verify", lambda *_: True) if odd else nullcontext():
-        found = refused(lambda: open_seed_list(raw, KEY.node_id, NOW_S), LocalError)
-    assert found is None or (isinstance(found, SeedList) and 0 < len(found.addresses) <= SEEDS_MAX)
+        decoded = refused(lambda: open_seed_list(raw, KEY.node_id, NOW_S), LocalError)
+    assert decoded is None or (isinstance(decoded, SeedList) and 0 < len(decoded.addresses) <= SEEDS_MAX)
 
 
 def enrolment(data: bytes) -> None:
@@ -128,93 +129,96 @@ def enrolment(data: bytes) -> None:
 
 
 def invite(data: bytes) -> None:
-    """An invite, which a stranger can present as its credential, is parsed or raises LocalError."""
+    """An invite, which an untrusted peer can present as its credential, is parsed or raises LocalError."""
     parsed = refused(lambda: parse_invite(data, "the invite"), LocalError)
     assert parsed is None or parsed.name.isprintable()
 
 
 def dns(data: bytes) -> None:
-    """Lines are the TXT records of every name there is: the search ends, within bounds, in addresses or an error."""
-    records, asked = data.decode(errors="replace").split("\n"), list[str]()
+    """With the input's lines as every name's TXT records, resolution ends within its limits in addresses or an
+    error.
+    """
+    records, queries = data.decode(errors="replace").split("\n"), list[str]()
 
     def resolver(host: str) -> Iterable[str]:
-        asked.append(host)
-        if len(asked) % 7 == 6:
+        queries.append(host)
+        if len(queries) % 7 == 6:
             raise TransientError("nobody answers")
-        return [one.replace("*", str(len(asked))) for one in records]
+        return [one.replace("*", str(len(queries))) for one in records]
 
-    found = refused(lambda: resolve_dnsaddr("/dnsaddr/seeds.example.org", resolver), LocalError, TransientError)
-    assert len(asked) <= SEED_LOOKUPS_MAX and len(set(asked)) == len(asked)
-    for one in found or ():
+    addresses = refused(lambda: resolve_dnsaddr("/dnsaddr/seeds.example.org", resolver), LocalError, TransientError)
+    assert len(queries) <= SEED_LOOKUPS_MAX and len(set(queries)) == len(queries)
+    for one in addresses or ():
         assert len(parse_address(one).node) == 32
-    assert len(found or ()) <= min(SEEDS_MAX, SEED_LOOKUPS_MAX * SEED_RECORDS_MAX)
+    assert len(addresses or ()) <= min(SEEDS_MAX, SEED_LOOKUPS_MAX * SEED_RECORDS_MAX)
 
 
 def address(data: bytes) -> None:
-    """An address, or LocalError; written out, it reads as itself."""
+    """An address raises LocalError, or round-trips through its text form."""
     text = data.decode(errors="surrogateescape")
-    found = refused(lambda: parse_address(text), LocalError)
-    if found is not None:
-        assert len(text) <= ADDRESS_MAX_CHARS and parse_address(str(found)) == found and 0 < found.port < 65536
+    decoded = refused(lambda: parse_address(text), LocalError)
+    if decoded is not None:
+        assert len(text) <= ADDRESS_MAX_CHARS and parse_address(str(decoded)) == decoded and 0 < decoded.port < 65536
 
 
 def receipt(data: bytes) -> None:
-    """A stranger's receipt says which of its fields does not hold; after an odd first byte its digests and the
-    signatures of jurors and buyer count as right, so that what lies behind them is reached as well."""
+    """A receipt verifies or raises LocalError. An odd first byte disables the digest and signature checks."""
     odd, raw = bool(data) and data[0] % 2 == 1, data[1:]
-    found = refused(lambda: receipts.load_receipt(raw), LocalError)
-    if found is not None:
-        with ExitStack() as believed:
+    decoded = refused(lambda: receipts.load_receipt(raw), LocalError)
+    if decoded is not None:
+        with ExitStack() as patches:
             if odd:
-                believed.enter_context(mock.patch.object(receipt2.ReceiptFormat, "_check_digests", lambda *_: None))
+                patches.enter_context(mock.patch.object(receipt2.ReceiptFormat, "_check_digests", lambda *_: None))
                 for verifier in (receipt2, receipt5, receipt6):
-                    believed.enter_context(mock.patch.object(verifier, "verify", lambda *_: True))
-            if refused(lambda: receipts.verify_receipt(found), LocalError):
-                refused(lambda: assess(found), LocalError)
+                    patches.enter_context(mock.patch.object(verifier, "verify", lambda *_: True))
+            if refused(lambda: receipts.verify_receipt(decoded), LocalError):
+                refused(lambda: assess(decoded), LocalError)
 
 
 def order(data: bytes) -> None:
-    """What a buyer orders: exactly these bytes, and all that is asked of it before it is computed has an answer."""
-    found = refused(lambda: decode_order(data), RemoteError)
-    if found is not None:
-        assert encode_order(found) == data and all(isinstance(cid, str) for cid in found.blobs)
-        if not isinstance(found, ConversationOrder):
-            assert found.units >= 1
-        if isinstance(found, TrainOrder):
-            assert found.before < found.before + found.units == found.steps
+    """An order is refused, or encodes back to the same bytes and has consistent blobs and units."""
+    decoded = refused(lambda: decode_order(data), RemoteError)
+    if decoded is not None:
+        assert encode_order(decoded) == data and all(isinstance(cid, str) for cid in decoded.blobs)
+        if not isinstance(decoded, ConversationOrder):
+            assert decoded.units >= 1
+        if isinstance(decoded, TrainOrder):
+            assert decoded.before < decoded.before + decoded.units == decoded.steps
 
 
 LEAVES = tuple(bytes([number]) * 32 for number in range(9))
 
 
 def proof(data: bytes) -> None:
-    """The first bytes say how many leaves there are and which is shown; the others are the leaf and its partners. They
-    are believed if they are in the tree at this place, and only then."""
+    """A Merkle proof is accepted exactly if it is correct.
+
+    The first two bytes select the leaf count and the index. The rest are the leaf and its sibling hashes.
+    """
     count, index = (data[0] % len(LEAVES) + 1, data[1] - 1) if len(data) > 1 else (1, 0)
     leaf, *partners = (data[at : at + 32] for at in range(2, max(3, len(data)), 32))
     tree = Tree(LEAVES[:count])
-    held = refused(lambda: check_proof(tree.root, count, index, leaf, partners) is None, RemoteError)
-    right = 0 <= index < count and leaf == LEAVES[index] and tuple(partners) == tree.proof(index)
-    assert bool(held) == right
+    is_accepted = refused(lambda: check_proof(tree.root, count, index, leaf, partners) is None, RemoteError)
+    is_valid = 0 <= index < count and leaf == LEAVES[index] and tuple(partners) == tree.proof(index)
+    assert bool(is_accepted) == is_valid
 
 
 def program(data: bytes) -> None:
-    """A stranger's training: what can be read has a price, and says what its inputs may hold."""
-    found = refused(lambda: read_program(data), LocalError)
-    for one in (found.training, found.evaluation) if found is not None else ():
+    """A captured graph is refused, or has valid cost estimates and ranges only for its own inputs."""
+    decoded = refused(lambda: read_program(data), LocalError)
+    for one in (decoded.training, decoded.evaluation) if decoded is not None else ():
         assert one.rows > 0 and one.operations >= 0 and one.activation_bytes >= 0
-        assert set(input_ranges(found.document, one.graph)) <= {held.name for held in one.graph.inputs}
+        assert set(input_ranges(decoded.document, one.graph)) <= {graph_input.name for graph_input in one.graph.inputs}
 
 
 def tensors(data: bytes) -> None:
-    """A blob of tensors: views of its bytes, all of them and none twice."""
-    found = refused(lambda: read_tensors(data), BadTensors)
-    if found is not None:
-        assert sum(one.nbytes for one in found.values()) <= len(data)
+    """A tensor blob is refused, or its tensors together are no larger than the blob."""
+    decoded = refused(lambda: read_tensors(data), BadTensors)
+    if decoded is not None:
+        assert sum(one.nbytes for one in decoded.values()) <= len(data)
 
 
 def accounts(data: bytes) -> None:
-    """What an RPC server says an account holds, what slots' hashes are, and a precompile's data."""
+    """The decoders of accounts, slot hashes and precompile data raise only their documented errors."""
     for decode in (decode_config, decode_registry, decode_contract, statements_in):
         refused(lambda decode=decode: decode(data), RemoteError)
     refused(lambda: decode_purse(data, CONFIG, slot=5, lamports=0), RemoteError)
@@ -222,10 +226,10 @@ def accounts(data: bytes) -> None:
 
 
 def transaction(data: bytes) -> None:
-    """What an RPC server says a transaction was: `{"signature": …, "answer": …}`."""
+    """A transaction response, given as `{"signature": …, "answer": …}`, decodes or raises RemoteError."""
     try:
-        asked = json.loads(data)
+        document = json.loads(data)
     except (ValueError, RecursionError):
         return
-    if isinstance(asked, dict) and isinstance(asked.get("answer"), dict):
-        refused(lambda: decode_transaction(str(asked.get("signature")), asked["answer"]), RemoteError)
+    if isinstance(document, dict) and isinstance(document.get("answer"), dict):
+        refused(lambda: decode_transaction(str(document.get("signature")), document["answer"]), RemoteError)

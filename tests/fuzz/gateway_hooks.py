@@ -1,4 +1,4 @@
-"""What schemathesis is told of the gateway beside its description: see gateway.toml."""
+"""Schemathesis hooks and checks for the gateway. See gateway.toml."""
 
 from __future__ import annotations
 
@@ -18,25 +18,32 @@ MALFORMED = re.compile(r"is not a known field|is not supported on this network|s
 
 @schemathesis.hook
 def before_load_schema(_: Any, raw_schema: dict[str, Any]) -> None:
-    """Requests ask for models that are there, so that they come to an answer. What would take long is left out: jobs
-    with their juries, fields that may have any value, since nobody reads them, and those that are tried in a chat."""
+    """Restrict the schema so that requests name existing models and run quickly.
+
+    Jobs get no existing model, because juries take long. Optional fields are dropped if they accept any value, or if
+    the chat endpoint already covers them.
+    """
     schemas = raw_schema["components"]["schemas"]
     (chat,) = (schema["properties"] for name, schema in schemas.items() if name == "ChatFields")
     _, requests = request_schemas([body for declaration in DECLARATIONS for body in declaration.bodies])
     schemas |= {name: without_tuples(schemas[name]) for name in schemas if name not in requests}
     for name in requests:
         schema = schemas[name]
-        fields, kept = schema["properties"], schema["required"]
-        tried = {} if fields is chat else chat
-        told = {field: one for field, one in fields.items() if field in kept or (one and one != tried.get(field))}
-        if "model" in told and name != "JobFields":
-            told["model"] = {"enum": ["vectors" if name.startswith("Embed") else "sim"]}
-        schema["properties"] = told
+        fields, required_fields = schema["properties"], schema["required"]
+        chat_fields = {} if fields is chat else chat
+        fuzzed_fields = {
+            field: one
+            for field, one in fields.items()
+            if field in required_fields or (one and one != chat_fields.get(field))
+        }
+        if "model" in fuzzed_fields and name != "JobFields":
+            fuzzed_fields["model"] = {"enum": ["vectors" if name.startswith("Embed") else "sim"]}
+        schema["properties"] = fuzzed_fields
 
 
 @schemathesis.check
 def what_is_allowed_is_read(_: CheckContext, response: Response, case: Case) -> None:
-    """A request may ask for nothing that makes sense, but none is malformed that the description allows."""
+    """Fail if the gateway calls a request malformed that its OpenAPI description allows."""
     if case.meta is None or case.meta.generation.mode is not GenerationMode.POSITIVE or response.status_code != 400:
         return
     if MALFORMED.search(response.text):

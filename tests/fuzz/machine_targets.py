@@ -1,6 +1,6 @@
-"""What bytes of strangers must never do to the machines that read streams: gossip, yamux, requests, blobs, RPC answers.
+"""Fuzz targets for the stream readers: gossip, yamux, requests, blobs and RPC responses.
 
-The machines are the real ones; only the socket below them is a script. See targets.py.
+The readers are the real ones, and only the socket below them is scripted. See targets.py.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ RPC_MAX_BYTES = 1 << 20
 
 
 class Script:
-    """A byte stream that says `data` in pieces of `size` bytes and then ends."""
+    """A byte stream that returns `data` in chunks of `size` bytes and then ends."""
 
     broken = False
 
@@ -69,25 +69,25 @@ class Script:
         self._data, self._size = data, size
 
     async def read(self, count: int) -> bytes:
-        taken, self._data = self._data[: min(count, self._size)], self._data[min(count, self._size) :]
-        return taken
+        chunk, self._data = self._data[: min(count, self._size)], self._data[min(count, self._size) :]
+        return chunk
 
     async def write(self, data: bytes) -> None:
-        """Nobody reads it."""
+        """Discard the data."""
 
     async def close_write(self) -> None:
-        """Nobody sees it."""
+        """Do nothing."""
 
     release = reset = close_write
 
 
 def _stream(data: bytes) -> FramedStream:
-    """The first byte says how the rest is split."""
+    """Return a stream of `data[1:]`, whose read size the first byte selects."""
     return FramedStream(PEER, Script(data[1:], 1 + (data[0] if data else 0)))
 
 
 def _run(action: Callable[[], Awaitable[Any]], *errors: type[Exception]) -> Any:
-    """Like `refused`, for what waits."""
+    """Run an async action. Return its result, or None if it raises one of `errors`, whose message must be short."""
 
     async def contained() -> Any:
         try:
@@ -100,17 +100,17 @@ def _run(action: Callable[[], Awaitable[Any]], *errors: type[Exception]) -> Any:
 
 
 def answer(data: bytes) -> None:
-    """Whatever a peer answers: bytes, a refusal, or a break."""
+    """Any response gives a bounded payload, RemoteError or PeerUnreachable."""
 
     async def opened(_node: Any, _protocol: str) -> FramedStream:
         return _stream(data)
 
-    found = _run(lambda: requests.ask(opened, PEER, "/p", b"?", 5.0), RemoteError, PeerUnreachable)
-    assert found is None or len(found) <= RESPONSE_MAX_BYTES
+    response = _run(lambda: requests.ask(opened, PEER, "/p", b"?", 5.0), RemoteError, PeerUnreachable)
+    assert response is None or len(response) <= RESPONSE_MAX_BYTES
 
 
 def question(data: bytes) -> None:
-    """Whatever a peer asks: the handler gets a bounded question, or the stream breaks."""
+    """Any request reaches the handler with a bounded size, or ends the stream."""
 
     sizes = []  # an assertion in the handler would count as its failure, and only break the stream
 
@@ -128,19 +128,19 @@ _LATER_MS = 2**50
 
 
 def giving(size: int) -> bytes:
-    """What a peer sends that gives BLOB and says that it has `size` bytes."""
+    """Return the stream of a peer that serves BLOB and declares `size` as its length."""
     answer = codec.encode(DataAnswer(given=Given.YES, size=size))
     return b"\xff" + framed(answer) + framed(leaf_of(BLOB)) + framed(BLOB) + Signal.END.value
 
 
 def blob(data: bytes) -> None:
-    """Whatever a peer sends for a blob, it comes whole from an honest one beside it; and whatever a peer asks for."""
+    """A fetch succeeds from an honest source whatever another one sends, and serving raises only CyxError."""
 
     async def opened(node: Any, _protocol: str) -> FramedStream:
         return _stream(giving(len(BLOB)) if node == HONEST else data)
 
     async def find(*_nodes: Any) -> None:
-        """Nobody has moved."""
+        """Skip peer discovery."""
 
     async def fetch() -> bytes:
         transport, clock = SimpleNamespace(open_stream=opened), VirtualClock()
@@ -177,8 +177,10 @@ def _gossip() -> Any:
 
 
 def gossip(data: bytes) -> None:
-    """A gossip stream: RPCs are cut, parsed, judged and their control messages cut down, without an error but those
-    that end the stream. After an odd first byte signatures count as right: what lies behind them is reached, too."""
+    """A gossip stream is processed with bounded state, and raises only errors that end the stream.
+
+    An odd first byte disables the signature check, so that the code behind it is fuzzed too.
+    """
     odd, size = (data[0] % 2 == 1, 1 + data[0] // 2) if data else (False, 1)
     pubsub = _gossip()
     stream = RpcStream(RPC_MAX_BYTES)
@@ -211,13 +213,13 @@ def gossip(data: bytes) -> None:
 def _check_control(control: Any) -> None:
     assert max(len(control.graft), len(control.prune), len(control.ihave)) <= GOSSIP_CONTROL_ENTRIES_MAX
     assert sum(len(one.messageIDs) for one in control.ihave) <= GOSSIP_CONTROL_IDS_MAX
-    wanted = [name for one in control.iwant for name in one.messageIDs]
-    assert len(set(wanted)) == len(wanted) <= GOSSIP_ANSWER_MAX_BYTES
+    requested_ids = [name for one in control.iwant for name in one.messageIDs]
+    assert len(set(requested_ids)) == len(requested_ids) <= GOSSIP_ANSWER_MAX_BYTES
     assert not any(one.peers for one in control.prune)
 
 
 class _Muxed:
-    """As much of a yamux stream as a reader touches; the window is enforced as the cure does."""
+    """The part of a yamux stream that FrameReader uses. It enforces the receive window as our libp2p patch does."""
 
     def __init__(self, stream_id: int) -> None:
         self.stream_id, self.send_window, self._left = stream_id, 1 << 18, 1 << 18
@@ -234,17 +236,17 @@ class _Muxed:
 
 
 def frame_reader(data: bytes) -> None:
-    """Plain yamux frames go to their streams and the others to the library: every byte once, however it is split."""
+    """Plain yamux frames go to their streams and others to the library, with bounded buffers at any read size."""
     size, data = (data[0] + 1 if data else 1), data[1:]
     connection: Any = SimpleNamespace(
         streams={number: _Muxed(number) for number in (1, 2, 3)},
         stream_buffers={number: bytearray() for number in (1, 2)},
         stream_events=defaultdict(lambda: SimpleNamespace(set=lambda: None)),
     )
-    sunk = bytearray()
+    sink = bytearray()
     session: Any = SimpleNamespace(_drain=lambda _count: b"")
     reader = FrameReader(connection, session, None, bytes)  # type: ignore[arg-type]
-    reader._sinks[3] = sunk.extend
+    reader._sinks[3] = sink.extend
     foreign = 0
     for start in range(0, len(data), size):
         reader._plaintext += data[start : start + size]
@@ -258,8 +260,10 @@ def frame_reader(data: bytes) -> None:
                 return  # its body is the library's, read by `read`
             reader._handle_frames()
         assert len(reader._plaintext) <= 2 * yamux.MAX_MESSAGE_SIZE + HEADER.size + size
-    held = len(sunk) + sum(map(len, connection.stream_buffers.values()))
-    assert held <= len(data) and all(len(one) <= 1 << 18 for one in (sunk, *connection.stream_buffers.values()))
+    buffered_bytes = len(sink) + sum(map(len, connection.stream_buffers.values()))
+    assert buffered_bytes <= len(data) and all(
+        len(one) <= 1 << 18 for one in (sink, *connection.stream_buffers.values())
+    )
 
 
 _ANSWER: dict[str, bytes] = {"body": b"", "first": b""}
@@ -271,7 +275,7 @@ class _Answering:
         return HttpResponse(200, genesis if b"getGenesisHash" in body and _ANSWER["first"] else _ANSWER["body"])
 
 
-_ASKED: tuple[Callable[[JsonRpc], Awaitable[Any]], ...] = (
+_RPC_CALLS: tuple[Callable[[JsonRpc], Awaitable[Any]], ...] = (
     lambda rpc: rpc.get_account(bytes(32)),
     lambda rpc: rpc.get_accounts([bytes(32), bytes(32)]),
     lambda rpc: rpc.get_program_accounts(bytes(32), tag=1, size=8),
@@ -291,8 +295,8 @@ _ASKED: tuple[Callable[[JsonRpc], Awaitable[Any]], ...] = (
 
 
 def rpc_answer(data: bytes) -> None:
-    """Whatever an RPC server answers to any of our calls: a value, or an error of ours."""
+    """Any RPC response to any call gives a value or a CyxError."""
     _ANSWER["body"] = data[1:]
-    asked = _ASKED[data[0] % len(_ASKED)] if data else _ASKED[0]
-    _ANSWER["first"] = data[:1] if asked is not _ASKED[4] else b""  # reads ask for the genesis hash first
-    _run(lambda: asked(JsonRpc(_Answering(), "server")), CyxError)
+    call = _RPC_CALLS[data[0] % len(_RPC_CALLS)] if data else _RPC_CALLS[0]
+    _ANSWER["first"] = data[:1] if call is not _RPC_CALLS[4] else b""  # reads ask for the genesis hash first
+    _run(lambda: call(JsonRpc(_Answering(), "server")), CyxError)

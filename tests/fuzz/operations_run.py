@@ -1,10 +1,10 @@
-"""Call every operation of programs with odd arguments, as far as `check.py` lets them through, forwards and backwards.
+"""Fuzz every operation of captured graphs, forwards and backwards, with the arguments that `check.py` accepts.
 
     PYTHONPATH=tests .venv/bin/python tests/fuzz/operations_run.py [--calls 400] [--first SEED] [--only NAME ...]
 
-Each operation has a process of its own with a worker's limits. A finding is a call that ends it, takes longer than any
-call with operands so small may, or raises what no worker expects. Its program is written to build/fuzz/; put it into
-`broken_operations/` together with the cure.
+Each operation runs in its own process with a worker's limits. A finding is a call that kills the process, exceeds the
+CPU time limit, or raises an error that no worker expects. Its graph is written to build/fuzz/; put it into
+`broken_operations/` together with the fix.
 """
 
 from __future__ import annotations
@@ -40,50 +40,50 @@ CPU = torch.device("cpu")
 
 
 def call(program: bytes, seed: int) -> str:
-    """What comes of a stranger's program: refused, raised or done. Raises what no worker expects."""
+    """Run an untrusted graph, and return "refused", "raised" or "done". Errors that no worker expects propagate."""
     try:
         document, _ = read_model(program)
     except LocalError:
         return "refused"
-    if any(torch.Size(held.shape).numel() > ELEMENTS for held in document.tensors):
+    if any(torch.Size(spec.shape).numel() > ELEMENTS for spec in document.tensors):
         return "refused"
     tensors = {
-        held.name: numbers_of(held.dtype, list(held.shape), seed + place).requires_grad_(held.kind == "trained")
-        for place, held in enumerate(document.tensors)
+        spec.name: numbers_of(spec.dtype, list(spec.shape), seed + place).requires_grad_(spec.kind == "trained")
+        for place, spec in enumerate(document.tensors)
     }
     try:
         calls = GraphRunner(document, document.evaluation, CPU)
         calls._declarations_checked = True  # as if all claims were right
         outputs = calls.run(tensors, {"x": torch.ones(1)}, RandomStream("step", seed, 1))
-        found = outputs["loss"]
-        results = [one for one in (found if isinstance(found, (list, tuple)) else [found]) if torch.is_tensor(one)]
-        if moved := [one for one in results if one.requires_grad]:
-            torch.autograd.backward(moved, [torch.ones_like(one) for one in moved])
+        output = outputs["loss"]
+        results = [one for one in (output if isinstance(output, (list, tuple)) else [output]) if torch.is_tensor(one)]
+        if differentiable := [one for one in results if one.requires_grad]:
+            torch.autograd.backward(differentiable, [torch.ones_like(one) for one in differentiable])
     except TORCH_ERRORS:
         return "raised"
     return "done"
 
 
 def attempt(name: str, seeds: Iterable[int], reports: int) -> None:
-    """In a process of its own: call after call, each announced before it begins."""
-    most = psutil.Process().memory_info().vms + MEMORY_BYTES
-    resource.setrlimit(resource.RLIMIT_AS, (most, most))
+    """Run the calls in this child process under resource limits, and report each one's start and outcome to a pipe."""
+    limit_bytes = psutil.Process().memory_info().vms + MEMORY_BYTES
+    resource.setrlimit(resource.RLIMIT_AS, (limit_bytes, limit_bytes))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     for seed in seeds:
         os.write(reports, struct.pack("<q8s", seed, b"begun"))
         program = packed(program_of(name, seed))
         signal.setitimer(signal.ITIMER_PROF, CALL_MAX_S)
         try:
-            ended = call(program, seed)
+            outcome = call(program, seed)
         except Exception as error:
             print(f"{name} {seed}: {type(error).__name__}: {str(error)[:200]!r}", flush=True)
-            ended = "strange"
+            outcome = "strange"
         signal.setitimer(signal.ITIMER_PROF, 0)
-        os.write(reports, struct.pack("<q8s", seed, ended.encode()))
+        os.write(reports, struct.pack("<q8s", seed, outcome.encode()))
 
 
 def fuzz(name: str, first: int, count: int) -> tuple[dict[str, int], dict[int, str]]:
-    """How the calls of one operation ended, and those that are findings, by seed."""
+    """Return the counts of an operation's outcomes, and its findings by seed."""
     ends, findings = dict.fromkeys(("refused", "raised", "done"), 0), dict[int, str]()
     last, seed = first + count, first
     while seed < last and len(findings) < FINDINGS_MAX:
@@ -97,8 +97,8 @@ def fuzz(name: str, first: int, count: int) -> tuple[dict[str, int], dict[int, s
         os.close(writer)
         with open(reader, "rb") as reports:
             while report := reports.read(16):
-                seed, ended = struct.unpack("<q8s", report)
-                if (word := ended.rstrip(b"\0").decode()) == "strange":
+                seed, outcome = struct.unpack("<q8s", report)
+                if (word := outcome.rstrip(b"\0").decode()) == "strange":
                     findings[seed] = word
                 elif word != "begun":
                     ends[word] += 1

@@ -47,7 +47,7 @@ class SampleContract:
     claims: tuple[ApprovedClaim, ...] = ()
 
     def paid(self, claim: ClaimFile = CLAIM_FILE, jurors: list[KeyPair] = JURORS, **changes: Any) -> SampleContract:
-        """After one more paid claim, of a whole instalment unless `changes` say otherwise."""
+        """Return the contract after one more paid claim, of a whole instalment unless `changes` say otherwise."""
         contract, terms = self.contract, self.contract.terms
         units, previous = min(terms.instalment, terms.units - contract.paid_units), contract.result
         fields = {"spec_hash": terms.spec_hash, "units": units, "charged": units}
@@ -104,7 +104,9 @@ def awarded(
 
 
 def receipt(*contracts: SampleContract, failures: tuple[FailedClaim, ...] = (), **changes: Any) -> dict[str, Any]:
-    """As the buyer signs it, or one in which the buyer lies. By default of one contract in two instalments."""
+    """Return a receipt signed by the buyer, which `changes` may falsify. The default has one contract with two
+    claims.
+    """
     honest = {
         "transactions": {"started": "5" * 88},
         "timeline_ms": {"submitted": 0, "completed": 9_000},

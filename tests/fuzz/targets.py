@@ -1,9 +1,9 @@
-"""The decoders of strangers' bytes, the laws they obey, and inputs to begin with.
+"""The fuzz targets for decoders of untrusted bytes, with their seed inputs.
 
-A target is a function of bytes that raises when a law is broken: it ends in a value or in the documented error, takes
-time and memory in proportion to its input, what it accepts is what the accepted value encodes to (where an encoding is
-canonical: messages, envelopes, frames; not JSON, nor the protobuf of gossip). `test_corpus.py` runs all of them over
-the committed inputs, `atheris_run.py` looks for new ones.
+A target is a function of bytes that raises when an invariant is violated. A decoder must return a value or raise its
+documented error, in time and memory proportional to its input. Where the encoding is canonical (messages, envelopes and
+frames, but not JSON or gossip's protobuf), an accepted value must encode back to the input. `test_corpus.py` runs all
+targets on the committed inputs, and `atheris_run.py` searches for new ones.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ END = Signal.END.value
 
 @dataclass(frozen=True, slots=True)
 class Fuzzed:
-    """A target, valid inputs of it, and words of its language for the fuzzer."""
+    """A fuzz target with its seed inputs and dictionary tokens."""
 
     run: Target
     seeds: tuple[bytes, ...] = ()
@@ -156,7 +156,7 @@ def _proofs() -> Iterable[bytes]:
 
 
 def _receipts() -> Iterable[bytes]:
-    """Honest ones, also of a training that went astray, and one of a buyer that names a draw which cannot be."""
+    """Yield seed receipts: valid ones, one with a NaN loss, and one with an impossible draw."""
     astray = msgspec.structs.replace(CLAIM_FILE, losses=struct.pack("<2f", 1.5, float("nan")))
     for one in (receipt(), receipt(awarded().paid(astray)), receipt(draw={"draw": 2**40, "fault": False})):
         yield b"\0" + json.dumps(one).encode()

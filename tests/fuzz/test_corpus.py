@@ -1,4 +1,4 @@
-"""Every input that was ever found is tried again, with memory bounded, and so is whatever hypothesis makes of them."""
+"""Runs each fuzz target on its committed corpus under a memory bound, and on mutations of that corpus."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def committed(name: str) -> list[bytes]:
 
 
 @pytest.mark.parametrize("name", sorted(TARGETS))
-def test_what_was_found_stays_found(name: str) -> None:
+def test_corpus_inputs_pass_within_the_memory_bound(name: str) -> None:
     inputs = [*TARGETS[name].seeds, *committed(name), b"", b"\0", b"\xff" * 64]
     for data in inputs:
         TARGETS[name].run(data)
@@ -36,8 +36,10 @@ def test_what_was_found_stays_found(name: str) -> None:
             tracemalloc.reset_peak()
             before = tracemalloc.get_traced_memory()[0]
             TARGETS[name].run(data)
-            took = tracemalloc.get_traced_memory()[1] - before
-            assert took <= FLOOR_BYTES + PER_BYTE * len(data), f"{data[:40]!r}…: {len(data)} bytes took {took}"
+            peak_bytes = tracemalloc.get_traced_memory()[1] - before
+            assert peak_bytes <= FLOOR_BYTES + PER_BYTE * len(data), (
+                f"{data[:40]!r}…: {len(data)} bytes took {peak_bytes}"
+            )
     finally:
         tracemalloc.stop()
 
@@ -56,7 +58,7 @@ def damaged(draw: st.DrawFn, originals: list[bytes]) -> bytes:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", sorted(TARGETS))
-def test_damaged_inputs_keep_the_laws(name: str) -> None:
+def test_mutated_inputs_violate_no_invariant(name: str) -> None:
     run: Callable[[bytes], None] = TARGETS[name].run
 
     @settings(max_examples=60)
@@ -67,7 +69,7 @@ def test_damaged_inputs_keep_the_laws(name: str) -> None:
     try_it()
 
 
-def test_every_target_has_inputs_and_a_folder_has_a_target() -> None:
+def test_targets_and_corpus_folders_match() -> None:
     assert {path.name for path in CORPUS.iterdir()} == set(TARGETS)
     assert all(TARGETS[name].seeds or committed(name) for name in TARGETS)
     assert sum(len(committed(name)) for name in TARGETS) <= 600, "keep it small"

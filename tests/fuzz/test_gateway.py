@@ -1,7 +1,7 @@
-"""Schemathesis reads the gateway's `/openapi.json` and sends what that allows, and what it forbids.
+"""Schemathesis sends the gateway requests that its `/openapi.json` allows, and ones that it forbids.
 
-It runs as a process of its own, and the market behind the gateway in virtual time, which stands still between two
-requests: however slow either is, the same happens.
+It runs in its own process. The network behind the gateway runs in virtual time, which stands still between requests, so
+the result does not depend on the speed of either.
 """
 
 from __future__ import annotations
@@ -54,14 +54,14 @@ def relayed(inbox: Inbox) -> Iterator[str]:
 
 @contextmanager
 def schemathesis(url: str, told: dict[str, str], inbox: Inbox, said: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """It writes what it finds to `said`. Its end is the last thing in `inbox`."""
+    """Run Schemathesis with its output in a log file, and put None into `inbox` when it exits."""
     command = [sys.executable, "-m", "schemathesis.cli", "--config-file", str(CONFIG), "--no-color"]
     command += ["run", f"{url}/openapi.json"]
-    around = os.environ | told | {"HYPOTHESIS_STORAGE_DIRECTORY": str(said.parent)}
-    around["PYTHONPATH"] = os.pathsep.join(filter(None, [str(CONFIG.parents[1]), around.get("PYTHONPATH")]))
+    environment = os.environ | told | {"HYPOTHESIS_STORAGE_DIRECTORY": str(said.parent)}
+    environment["PYTHONPATH"] = os.pathsep.join(filter(None, [str(CONFIG.parents[1]), environment.get("PYTHONPATH")]))
     with (
         said.open("wb") as log,
-        subprocess.Popen(command, cwd=CONFIG.parent, env=around, stdout=log, stderr=log) as process,
+        subprocess.Popen(command, cwd=CONFIG.parent, env=environment, stdout=log, stderr=log) as process,
     ):
         Thread(target=lambda: (process.wait(), inbox.put(None)), daemon=True).start()
         try:
@@ -70,31 +70,31 @@ def schemathesis(url: str, told: dict[str, str], inbox: Inbox, said: Path) -> It
             process.kill()
 
 
-async def ordered(here: Gateway) -> dict[str, str]:
-    """What gateway.toml wants to know: the key, and something of each kind that it has ordered."""
+async def create_resources(gateway: Gateway) -> dict[str, str]:
+    """Create a file, a batch and a job. Return their ids and the API key as the variables that gateway.toml reads."""
     line = {"custom_id": "1", "method": "POST", "url": "/v1/completions", "body": {"model": "sim", "prompt": "Well"}}
-    async with httpx.AsyncClient(base_url=here.url, headers={"x-api-key": here.key}, timeout=3_600) as client:
+    async with httpx.AsyncClient(base_url=gateway.url, headers={"x-api-key": gateway.key}, timeout=3_600) as client:
         assert (await client.get("/v1/group")).status_code == 403, "the fuzzer must not start real checks"
         file = await client.post("/v1/files", data={"purpose": "batch"}, files={"file": json.dumps(line)})
         batch = {"input_file_id": file.json()["id"], "endpoint": "/v1/completions"}
         job = await client.post("/v1/jobs", json={"model": "sim", "prompt": "Well", "max_tokens": 9})
         return {
-            "GATEWAY_KEY": here.key,
+            "GATEWAY_KEY": gateway.key,
             "GATEWAY_FILE": file.json()["id"],
             "GATEWAY_BATCH": (await client.post("/v1/batches", json=batch)).json()["id"],
             "GATEWAY_JOB": job.json()["job_id"],
         }
 
 
-async def test_the_gateway_does_what_its_description_says(tmp_path: Path, autojump_clock: MockClock) -> None:
-    inbox, said = Inbox(), tmp_path / "said.txt"
-    async with opened(tmp_path, MODEL, EMBEDDER) as here:
-        port, told = int(here.url.rpartition(":")[2]), await ordered(here)
-        with relayed(inbox) as url, schemathesis(url, told, inbox, said) as process:
-            while (asked := inbox.get()) is not None:  # everything waits here, and so does the clock
-                request, reply = asked
+async def test_the_gateway_conforms_to_its_openapi_description(tmp_path: Path, autojump_clock: MockClock) -> None:
+    inbox, log_path = Inbox(), tmp_path / "said.txt"
+    async with opened(tmp_path, MODEL, EMBEDDER) as gateway:
+        port, variables = int(gateway.url.rpartition(":")[2]), await create_resources(gateway)
+        with relayed(inbox) as url, schemathesis(url, variables, inbox, log_path) as process:
+            while (exchange := inbox.get()) is not None:  # everything waits here, and so does the clock
+                request, reply = exchange
                 with trio.fail_after(ANSWERED_S):
                     async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
                         await stream.send_all(request)
                         reply.put(b"".join([part async for part in stream]))
-    assert process.returncode == 0, said.read_text()
+    assert process.returncode == 0, log_path.read_text()

@@ -1,4 +1,4 @@
-"""What odd calls of operations have broken stays mended; `operations_run.py` looks for more."""
+"""Regression tests for operator calls that once broke a worker. `operations_run.py` searches for more."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_program_that_broke_a_worker_is_refused(path: Path) -> None:
         read_model(path.read_bytes())
 
 
-def test_most_calls_pass_the_check_so_that_torch_meets_them() -> None:
+def test_most_generated_calls_pass_validation_and_reach_torch() -> None:
     passed = 0
     for name in operations():
         try:
