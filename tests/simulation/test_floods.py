@@ -1,4 +1,4 @@
-"""Who floods the network with all that strangers can send does not stop the market."""
+"""Floods of hostile traffic do not stop the market."""
 
 from __future__ import annotations
 
@@ -23,27 +23,26 @@ from support.network.flooders import FLOODS, Flooder, flood
 PEERS = 6
 
 
-async def _live(me: Flooder, task_status: Any) -> None:
-    async with me.transport.run():
+async def _live(flooder: Flooder, task_status: Any) -> None:
+    async with flooder.transport.run():
         task_status.started()
         await trio.sleep_forever()
 
 
 @pytest.mark.long
 async def test_ten_flooders_at_once_do_not_stop_a_job(autojump_clock: MockClock) -> None:
-    """Messages, garbage, wrong signatures, sybils, replays, connections, silent streams, unread answers, huge requests
-    and endless ones, for as long as a job takes."""
+    """All kinds of flood in FLOODS run concurrently for the whole job."""
     async with open_world(Plan(seed=1, peers=PEERS)) as world:
         for number in range(PEERS):
             world.peers.append(world.new_peer(f"peer{number}", machine(world.plan, number), micro_cyx=STAKE))
             await world.start(world.peers[-1])
-        desk = SimulatedBuyer(world, world.new_peer("requester", micro_cyx=BALANCE))
-        await desk.open()
+        buyer = SimulatedBuyer(world, world.new_peer("requester", micro_cyx=BALANCE))
+        await buyer.open()
         await trio.sleep(20)
         transports = [peer.node.party.wire.transport for peer in world.peers if peer.node is not None]
         for number, act in enumerate(FLOODS):
             key = KeyPair(bytes([number + 1]) * 32)
-            me = Flooder(
+            flooder = Flooder(
                 key=key,
                 transport=MemoryTransport(world.network, key.node_id),
                 genesis=world.cluster.genesis_hash,
@@ -52,9 +51,9 @@ async def test_ten_flooders_at_once_do_not_stop_a_job(autojump_clock: MockClock)
                 rng=random.Random(number),
                 blob=cid_of(b"of nobody"),
             )
-            await world.nursery.start(_live, me)
-            world.nursery.start_soon(flood, me, act)
+            await world.nursery.start(_live, flooder)
+            world.nursery.start_soon(flood, flooder, act)
         await trio.sleep(10)
         record = MarketJob(0, "requester", trio.current_time())
-        await desk.submit(record)
+        await buyer.submit(record)
         assert record.result is not None and record.result.phase.value == "settled", record

@@ -1,4 +1,4 @@
-"""Worlds whose buyers and workers sleep, detach and restart."""
+"""Simulation runs in which buyers and workers sleep, detach and restart."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ async def test_a_device_error_discards_the_checkpoints_that_it_may_have_damaged(
 
 
 @pytest.mark.parametrize("modes", [[TUNED, NO_GRAPHS], [TUNED, NO_GRAPHS, PLAIN]], ids=["graphs", "kernels"])
-async def test_each_retry_is_plainer_until_one_works(autojump_clock, modes):
+async def test_each_retry_uses_a_simpler_compute_mode_until_one_works(autojump_clock, modes):
     async with open_group(MACHINE, WEAK_MACHINE) as (group, pc, _):
         pc.compute.device.fail_below(modes[-1])
         job = await group.detach(wish(400).with_terms(instalment_s=10))
@@ -93,7 +93,9 @@ async def test_three_failures_in_the_plain_mode_close_the_contract(autojump_cloc
 
 @pytest.mark.parametrize("has_begun", [True, False], ids=["running", "queued"])
 @pytest.mark.parametrize(("fault", "resource"), [("full disk", "disk"), ("held memory", "memory")])
-async def test_a_lack_of_room_is_a_named_wait_without_bids(autojump_clock, fault, resource, has_begun):
+async def test_a_lack_of_disk_or_memory_pauses_the_job_with_a_reason_and_stops_bids(
+    autojump_clock, fault, resource, has_begun
+):
     async with open_group() as (group, pc):
         if not has_begun:
             pause_node(group.world, pc)

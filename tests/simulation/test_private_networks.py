@@ -78,7 +78,7 @@ def run_with(plan: Plan, action: Callable[[World, Peer], Awaitable[None]]) -> Si
 # members ------------------------------------------------------------------------------------------------------------
 
 
-def test_neither_a_stranger_nor_a_removed_member_gets_anything():
+def test_neither_a_non_member_nor_a_removed_member_gets_anything():
     run = run_plan(REMOVAL)
     assert len(events(run, "removed")) == 1 and events(run, "stranger")
     assert run.violations == []

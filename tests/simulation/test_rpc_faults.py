@@ -1,4 +1,4 @@
-"""Worlds whose peers reach the chain through a faulty RPC endpoint."""
+"""Simulation runs whose peers reach the chain through a faulty RPC endpoint."""
 
 import pytest
 
@@ -11,15 +11,15 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def endpoints(monkeypatch):
-    """The endpoints of the worlds that a test plays."""
-    made, real = [], rpc.PublicEndpoint
+    """The endpoints that the test's simulation runs create."""
+    instances, real = [], rpc.PublicEndpoint
 
     def record(*arguments):
-        made.append(real(*arguments))
-        return made[-1]
+        instances.append(real(*arguments))
+        return instances[-1]
 
     monkeypatch.setattr(rpc, "PublicEndpoint", record)
-    return made
+    return instances
 
 
 @pytest.mark.long

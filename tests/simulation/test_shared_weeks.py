@@ -21,7 +21,7 @@ pytestmark = pytest.mark.long
 DOWNLOAD_S = 16_061 / 2.5  # 16 GB at 20 Mbit/s
 
 
-def test_arithmetic_on_spans():
+def test_spans_are_subtracted_intersected_and_summed():
     assert without([(0, 5), (4, 10), (12, 11)], [(2, 3), (9, 20)]) == [(0, 2), (3, 9)]
     assert overlap([(0, 5)], [(1, 2), (4, 7)]) == [(1, 2), (4, 5)]
     assert total_s([(0, 5), (4, 10)]) == 10

@@ -1,4 +1,4 @@
-"""Story: `cyxnode sim` as a user types it: a world with its report, a bug that is found and made small, Ctrl-C."""
+"""The `cyxnode sim` command: reports, reproducing and shrinking a failure, and Ctrl-C."""
 
 from __future__ import annotations
 
@@ -28,24 +28,24 @@ from support.processes.commands import until
 TINY = ["--peers", "4", "--minutes", "0.5", "--jobs", "1", "--requesters", "1"]
 
 
-def asked(*arguments: str) -> Any:
+def invoke_sim(*arguments: str) -> Any:
     return CliRunner().invoke(sim, arguments, standalone_mode=False)
 
 
 @pytest.mark.long
-def test_one_world_as_json_and_as_a_page(tmp_path: Path) -> None:
+def test_a_run_writes_json_and_html_reports_and_is_reproducible(tmp_path: Path) -> None:
     page = tmp_path / "report.html"
-    end = asked("run", "--seed", "7", *TINY, "--json", "--html", str(page))
-    report = json.loads(end.stdout)
-    assert (end.return_value, report["jobs"], report["paid"], report["invariants_violated"]) == (0, 1, 1, [])
+    result = invoke_sim("run", "--seed", "7", *TINY, "--json", "--html", str(page))
+    report = json.loads(result.stdout)
+    assert (result.return_value, report["jobs"], report["paid"], report["invariants_violated"]) == (0, 1, 1, [])
     assert report["profits"].keys() == {"honest", "juror", "buyer"} and "details" not in report
     assert report["trace_hash"] in page.read_text()
-    again = asked(*shlex.split(report["command"])[2:], "--json")
-    assert json.loads(again.stdout)["trace_hash"] == report["trace_hash"]
+    replay = invoke_sim(*shlex.split(report["command"])[2:], "--json")
+    assert json.loads(replay.stdout)["trace_hash"] == report["trace_hash"]
 
 
-class Played(RunProcesses):
-    """Remembers what it was asked to play."""
+class RecordingRuns(RunProcesses):
+    """Records each plan and reports a crash instead of running it."""
 
     plans: list[Plan]
 
@@ -65,46 +65,48 @@ class Played(RunProcesses):
         Plan(seed=3, peers=1, private=True, removals=0.25, accepts=0.5, steps=40, unattended=0.5),
     ],
 )
-def test_the_printed_command_plays_the_same_plan(plan: Plan, monkeypatch: pytest.MonkeyPatch) -> None:
-    Played.plans = []
-    monkeypatch.setattr(process, "RunProcesses", Played)
+def test_the_printed_command_runs_the_same_plan(plan: Plan, monkeypatch: pytest.MonkeyPatch) -> None:
+    RecordingRuns.plans = []
+    monkeypatch.setattr(process, "RunProcesses", RecordingRuns)
     assert CliRunner().invoke(main.cli, shlex.split(plan.command())[1:], standalone_mode=False).return_value == 8
-    assert Played.plans == [plan]
+    assert RecordingRuns.plans == [plan]
 
 
 def test_a_cheat_whose_mechanism_is_gone_is_replaced_with_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
-    Played.plans = []
-    monkeypatch.setattr(process, "RunProcesses", Played)
-    end = CliRunner().invoke(main.cli, ["sim", "run", "--cheat", "objector", "--cheat", "withdrawer"])
-    assert [plan.cheats for plan in Played.plans] == [("early-closer", "withholder")]
-    assert end.stderr.count("no longer allow the cheat") == 2
+    RecordingRuns.plans = []
+    monkeypatch.setattr(process, "RunProcesses", RecordingRuns)
+    result = CliRunner().invoke(main.cli, ["sim", "run", "--cheat", "objector", "--cheat", "withdrawer"])
+    assert [plan.cheats for plan in RecordingRuns.plans] == [("early-closer", "withholder")]
+    assert result.stderr.count("no longer allow the cheat") == 2
 
 
 @pytest.mark.parametrize(
     "options", ["--removals 10%", "--accepts 10%", "--unattended 10%", "--endpoint public --private"]
 )
 def test_an_option_for_the_other_kind_of_network_is_refused(options: str) -> None:
-    error = asked("run", *options.split()).exception
+    error = invoke_sim("run", *options.split()).exception
     assert isinstance(error, LocalError) and options.startswith(f"--{error.field}") and "--private" in error.fix
 
 
-def test_an_unknown_cheat_is_answered_with_the_known() -> None:
-    end = asked("run", "--cheat", "nonsense")
-    assert isinstance(end.exception, LocalError) and "jumper" in end.exception.fix
+def test_an_unknown_cheat_is_refused_with_the_known_names() -> None:
+    result = invoke_sim("run", "--cheat", "nonsense")
+    assert isinstance(result.exception, LocalError) and "jumper" in result.exception.fix
 
 
 @pytest.mark.long
-def test_a_bug_is_found_made_small_and_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The planted bug breaks a law wherever a node crashes: the shrunk command still shows it."""
+def test_a_bug_is_found_shrunk_and_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The planted bug violates an invariant whenever a node crashes, and the shrunk command still reproduces it."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent.parent))
     monkeypatch.setattr(process, "RunProcesses", functools.partial(RunProcesses, module="support.market.planted_world"))
-    trouble = ["--faults", "harsh", "--haste", "40", "--endpoint", "none"]
-    end = asked("sweep", "--max-concurrency", "1", "--seeds", "30", "--shrink", "6", *TINY, *trouble, "--json")
-    found = json.loads(end.stdout)
-    assert end.return_value == 8
-    assert found["invariants_violated"][0]["number"] == found["shrunk_violations"][0]["number"] == 5
-    again = asked(*shlex.split(found["shrunk_command"])[2:], "--json")
-    assert json.loads(again.stdout)["invariants_violated"] == found["shrunk_violations"]
+    fault_options = ["--faults", "harsh", "--haste", "40", "--endpoint", "none"]
+    result = invoke_sim(
+        "sweep", "--max-concurrency", "1", "--seeds", "30", "--shrink", "6", *TINY, *fault_options, "--json"
+    )
+    summary = json.loads(result.stdout)
+    assert result.return_value == 8
+    assert summary["invariants_violated"][0]["number"] == summary["shrunk_violations"][0]["number"] == 5
+    replay = invoke_sim(*shlex.split(summary["shrunk_command"])[2:], "--json")
+    assert json.loads(replay.stdout)["invariants_violated"] == summary["shrunk_violations"]
 
 
 @pytest.mark.slow
@@ -113,7 +115,7 @@ def test_ctrl_c_leaves_no_process_behind() -> None:
     child = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
     worlds = until(psutil.Process(child.pid).children, "a world is started")
     child.send_signal(signal.SIGINT)
-    _, said = child.communicate(timeout=HANG_S)
+    _, stderr = child.communicate(timeout=HANG_S)
     assert child.returncode == 130
-    assert "Traceback" not in said
+    assert "Traceback" not in stderr
     assert all(not world.is_running() or world.status() == psutil.STATUS_ZOMBIE for world in worlds)

@@ -48,7 +48,9 @@ async def test_only_the_plain_mode_changes_the_root(autojump_clock):
         (Device.fail_once, DeviceFailed, ComputeMode.TUNED, False),
     ],
 )
-async def test_which_checkpoints_may_be_resumed(autojump_clock, crash, error, next_mode, is_valid):
+async def test_checkpoints_survive_a_killed_process_but_not_a_device_error(
+    autojump_clock, crash, error, next_mode, is_valid
+):
     true_weights = (await train(SimulatedCompute())).result
     compute = SimulatedCompute()
     with pytest.raises(ExecutionFailed) as caught:
