@@ -12,5 +12,5 @@ def is_linux() -> bool:
 
 
 def needs_linux(feature: str) -> LocalError:
-    fix = "run it on a Linux machine, or in WSL2 on Windows (docs/guides/wsl.md); buying compute works here"
+    fix = "run it on a Linux machine, or in WSL2 on Windows (docs/guides/installing.md); buying compute works here"
     return LocalError(f"{feature} needs Linux", field="platform", fix=fix)

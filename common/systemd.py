@@ -179,7 +179,10 @@ def require_systemd(command: str = "cyxnode up") -> None:
             f"log in directly rather than through su or sudo; without systemd, run `{command}` in tmux or a supervisor"
         )
         if is_wsl2():
-            fix = "set systemd=true under [boot] in /etc/wsl.conf, then run `wsl --shutdown`; see docs/guides/wsl.md"
+            fix = (
+                "set systemd=true under [boot] in /etc/wsl.conf, then run `wsl --shutdown`; "
+                "see docs/guides/installing.md"
+            )
         raise LocalError(f"systemd's user manager is not available: {problem}", field="service", fix=fix)
 
 

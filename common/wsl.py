@@ -1,4 +1,4 @@
-"""Detects WSL2, and names the settings of Windows that a node or a network needs there (docs/guides/wsl.md)."""
+"""Detects WSL2, and names the settings of Windows that a node or a network needs there (docs/guides/installing.md)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NAT_FIX = f"set networkingMode=mirrored under [wsl2] in {_CONFIG_FILE}, or run a
 SHUTDOWN_PROBLEM = "by default, Windows stops WSL2 and its services soon after the last terminal closes"
 SHUTDOWN_FIX = (
     f"set instanceIdleTimeout=-1 under [general] and vmIdleTimeout=-1 under [wsl2] in {_CONFIG_FILE}; "
-    "see docs/guides/wsl.md"
+    "see docs/guides/installing.md"
 )
 
 
@@ -59,7 +59,7 @@ def firewall_command(ports: Sequence[int]) -> str:
 def settings_text(ports: Sequence[int]) -> str:
     """Return the instructions for a process that other machines should reach on `ports`."""
     lines = [
-        f"note: this is WSL2, with {networking_mode()} networking (see docs/guides/wsl.md).",
+        f"note: this is WSL2, with {networking_mode()} networking (see docs/guides/installing.md).",
         f"  To be reachable, and to keep running without a terminal, it needs this in {_CONFIG_FILE}:",
         "    [general]",
         "    instanceIdleTimeout=-1",

@@ -1,7 +1,7 @@
 """The data types of inference: tasks, streamed tokens and results.
 
 A task fixes every sampling parameter, including the seed, so that its result can be verified
-(docs/guides/inference.md). The bounds are declared once, in the types. The codec enforces them for peers. For users,
+(docs/internals/verification.md). The types declare the bounds once. The codec enforces them for peers. For users,
 `check_task` in `executor/text/model.py` enforces them along with the rules that span several fields. There are no
 floats: `_micro` fields have a scale of 10^6.
 """

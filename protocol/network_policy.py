@@ -1,4 +1,4 @@
-"""Names every rule that depends on the kind of network (docs/internals/contracts.md, Groups and markets).
+"""Names every rule that depends on the kind of network (docs/reference/network.md, Groups and markets).
 
 A network with a closed member list and a faucet is a group: its members know each other, and its money is free. Every
 other network is a market, whose rules protect money from strangers. A few rules need only a list, or only a faucet.

@@ -1,4 +1,4 @@
-"""Draws what one run of `cyxnode demo` did, from `docs/pictures/demo.json`, for the README.
+"""Draws what one run of `cyxnode demo` did, from `docs/pictures/demo.json`, for the manual.
 
 With `--run`, the demo is run and recorded first. The diagram has a column for each phase of the job and a row for each
 party. One SVG is for light pages and one for dark pages, both in GitHub's colours.

@@ -89,7 +89,7 @@ def draw_model(page: Page) -> None:
 
 
 def save(page: Page, folder: Path, screen: str) -> None:
-    """Save the top of the screen without focus rings and hover effects. The README's is also saved in dark."""
+    """Save the top of the screen without focus rings and hover effects. The Fine-tune screen is also saved in dark."""
     page.mouse.move(0, 0)
     page.evaluate("document.activeElement.blur(); document.querySelector('main').scrollTo(0, 0)")
     for suffix in ("-dark", "") if screen == "finetune" else ("",):

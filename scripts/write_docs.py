@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import adr_index
 import api_reference
 import cli_reference
 import family_table
@@ -24,6 +25,7 @@ ROOT = Path(__file__).resolve().parent.parent
 WRITERS: dict[str, Callable[[], str]] = {
     "messages": message_tables.message_list,
     "commands": cli_reference.command_reference,
+    "decisions": adr_index.adr_index,
     "exit codes": cli_reference.exit_codes,
     "families": family_table.family_table,
     "metrics": cli_reference.metrics_table,
@@ -35,8 +37,8 @@ _PART = re.compile(r"(<!-- generated: (?P<name>[a-z ]+) -->\n).*?(<!-- end: (?P=
 
 
 def documents() -> list[Path]:
-    """Return the paths of the README, the changelog and all pages of the manual."""
-    return [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
+    """Return the paths of the top-level documents and of all pages of the manual."""
+    return [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
 
 
 def rewritten(text: str) -> str:

@@ -1,6 +1,6 @@
 """Rewrites the test vectors of the protocol version in development: `python scripts/write_vectors.py`.
 
-A version that a release in tests/releases/ speaks can only gain new kinds of messages (docs/guides/upgrading.md).
+A version that a release in tests/releases/ speaks can only gain new kinds of messages (docs/internals/releases.md).
 """
 
 from __future__ import annotations

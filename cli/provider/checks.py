@@ -17,7 +17,7 @@ from ..options.paying import send_policy
 # `up` creates the key and checks the funds itself, and prints the settings of WSL2. The DHT check is only informative.
 DISK_WRITES_NOTE = (
     "note: a verified 8B fine-tuning writes up to 1.8 TB of checkpoints a day; "
-    "--max-disk 100G cuts that to a quarter, for 4 % more computing (see docs/reference/disk.md)"
+    "--max-disk 100G cuts that to a quarter, for 4 % more computing (see docs/reference/provider.md)"
 )
 
 

@@ -1,7 +1,7 @@
 """Verifies generated text, without torch.
 
 The cheap checks come first: counts, limits, text and stop reason must agree with each other and with the task. Then
-each token's gap to the best token is measured by the verifier (see docs/guides/inference.md). Both the largest
+each token's gap to the best token is measured by the verifier (see docs/internals/verification.md). Both the largest
 gap and the sum are limited, and the sum allows for one maximal gap even in the shortest response.
 """
 

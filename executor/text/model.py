@@ -244,5 +244,5 @@ def _check_bounds(value: msgspec.Struct, prefix: str, fix: str = "") -> None:
     except (msgspec.ValidationError, UnicodeEncodeError) as error:
         match = _ERROR_LOCATION.fullmatch(str(error))
         message, where = (match[1], match[2] or "") if match else (str(error), "")
-        fix = fix or _FIXES.get(re.split(r"[.\[]", where)[0], "see docs/guides/inference.md")
+        fix = fix or _FIXES.get(re.split(r"[.\[]", where)[0], "see docs/reference/serving.md")
         raise LocalError(shortened(message, 120), field=f"{prefix}.{where}".rstrip("."), fix=fix) from None

@@ -101,7 +101,7 @@ def _generate_one(generator: TextGenerator, index: int) -> Generator[TokensGener
     elapsed_ms = round(1000 * (time.monotonic() - started))
     trace = struct.pack(f"<{len(chosen_logits)}f", *chosen_logits)
     if not engine.repeats:
-        # Decoding sums in another order than a verifier's prefill, so redo the trace (docs/guides/inference.md).
+        # Decoding sums in another order than a verifier's prefill, so redo the trace (docs/internals/verification.md).
         trace = b"".join([_trace(logits, part) for logits, part in _prefill(generator, prompt, tokens)])
     return _claim(generator, index, tokens, stop, elapsed_ms, trace)
 

@@ -1,1 +1,1 @@
-"""Serves hub models and buyers' adapters on demand (docs/reference/on-demand.md)."""
+"""Serves hub models and buyers' adapters on demand (docs/reference/serving.md)."""

@@ -22,7 +22,7 @@ from . import codec
 from .identity import KeyPair, verify
 
 PROTOCOL_VERSION = 3
-"""Incremented when a signed message differs from that of the last release (docs/guides/upgrading.md)."""
+"""Incremented when a signed message differs from that of the last release (docs/internals/releases.md)."""
 
 M = TypeVar("M", bound=msgspec.Struct)
 M_co = TypeVar("M_co", bound=msgspec.Struct, covariant=True)

@@ -1,4 +1,4 @@
-"""Finds wrong clocks, names them, and corrects for this machine's in a closed network (docs/guides/network.md, Clocks).
+"""Names wrong clocks, and corrects for this machine's in a closed network (docs/reference/network.md, Clocks).
 
 Gossip is ignored if its timestamp is more than CLOCK_SKEW_MS off. When a peer's timestamp is that far from ours, the
 chain's clock decides who is wrong. A peer can lie and a chain can stall, so a correction needs both: its size comes

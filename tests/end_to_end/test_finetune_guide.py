@@ -20,7 +20,7 @@ from support.programs.ollama_server import ollama_server, run_ollama
 peft = pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
 GUIDE = Path(__file__).parents[2] / "docs/guides/finetune.md"
-README = GUIDE.parents[1] / "README.md"
+README = GUIDE.parents[2] / "README.md"
 WITHOUT_EXTRAS = """
 import sys
 sys.modules.update(dict.fromkeys(["gguf", "huggingface_hub", "peft", "torch", "transformers", "xllamacpp"]))

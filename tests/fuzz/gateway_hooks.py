@@ -12,7 +12,7 @@ from cyxnode.gateway.description import DECLARATIONS
 from cyxnode.gateway.routes.schemas import request_schemas
 from support.gateway.api_contract import without_tuples
 
-MALFORMED = re.compile(r"is not a known field|is not supported on this network|see docs/gateway\.md")
+MALFORMED = re.compile(r"is not a known field|is not supported on this network|see docs/reference/gateway\.md")
 """What the gateway says of a body whose fields are not those that it reads."""
 
 

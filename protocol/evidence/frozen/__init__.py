@@ -1,1 +1,1 @@
-"""Receipt verifiers, frozen per version with their own message types and constants (docs/guides/upgrading.md)."""
+"""Receipt verifiers, frozen per version with their own message types and constants (docs/internals/releases.md)."""

@@ -1,4 +1,4 @@
-"""The table of checkpoint writes in docs/reference/disk.md follows from the code that spaces checkpoints."""
+"""The table of checkpoint writes in docs/reference/provider.md follows from the code that spaces checkpoints."""
 
 import itertools
 import os
@@ -10,7 +10,7 @@ from cyxnode.executor.sandbox.budget import HostBudget
 from cyxnode.executor.steps.checkpoints import Checkpoints, Scratch
 from cyxnode.executor.steps.restart_checkpoints import RestartCheckpoints
 
-PAGE = Path(__file__).parents[3] / "docs/reference/disk.md"
+PAGE = Path(__file__).parents[3] / "docs/reference/provider.md"
 STATE_BYTES = 252_000_000
 STEPS = 150
 STEP_S = 12

@@ -18,7 +18,8 @@ from cyxnode.cli.main import cli
 
 ROOT = Path(__file__).resolve().parents[3]
 SCRIPTS = ROOT / "scripts"
-DOCUMENTS = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
+PAGES = sorted((ROOT / "docs").rglob("*.md"))
+DOCUMENTS = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "CONTRIBUTING.md", *PAGES]
 FOLDERS = (
     "common|prepare|node|protocol|scheduler|p2p|executor|ledger|bootstrap|client|gateway|cli|simulation|status|"
     "scripts|benchmarks|examples|tests|docs|packaging|web/src"
@@ -67,7 +68,7 @@ def test_the_python_reference_has_every_default_and_describes_every_parameter(wr
     )
     pages = "".join(
         (ROOT / "docs" / f"{page}.md").read_text()
-        for page in ("reference/python", "guides/training", "guides/data", "reference/settings")
+        for page in ("reference/python", "reference/training", "reference/settings")
     )
     described = re.findall(r"`(\w+)`", "".join(re.findall(r"^\| (`[^|]*) \|", pages, re.MULTILINE)))
     assert {"rank", "after", "gpus"} <= names
@@ -155,7 +156,7 @@ def test_command_lines_parse(line: str) -> None:
 
 def test_the_readme_stays_a_front_page() -> None:
     readme = (ROOT / "README.md").read_text()
-    assert len(readme.splitlines()) <= 150
+    assert len(readme.splitlines()) <= 100
     assert "make demo" in readme
     assert "make test" in readme
 
@@ -185,6 +186,14 @@ def test_every_command_has_a_row_in_the_reference() -> None:
             assert line in reference
 
 
-def test_the_readme_links_every_page():
-    readme = (ROOT / "README.md").read_text()
-    assert [page.name for page in (ROOT / "docs").glob("*.md") if f"(docs/{page.name}" not in readme] == []
+def _listed_pages(index):
+    """The pages that an index links, and those of the indexes in its subfolders."""
+    pages = {(index.parent / name).resolve() for name in re.findall(r"\]\(([^)#]+\.md)", index.read_text())}
+    inner = [page for page in pages if page.name == "README.md" and index.parent in page.parent.parents]
+    return pages.union(*map(_listed_pages, inner))
+
+
+def test_the_table_of_contents_links_every_page():
+    contents = ROOT / "docs/README.md"
+    assert "(docs/README.md)" in (ROOT / "README.md").read_text()
+    assert set(PAGES) - _listed_pages(contents) == {contents}

@@ -144,7 +144,7 @@ def test_cheaper_steps_are_found_everywhere(kind: str, optimizer: str) -> None:
 
 
 def test_a_push_within_the_tolerance_passes_and_moves_weights_that_have_no_gradient() -> None:
-    """The limit that docs/guides/verification.md states: Adam turns a tiny push on black pixels into most of a step."""
+    """A limit in docs/internals/verification.md: Adam turns a tiny push on black pixels into most of a step."""
     compute = Computation(judged_order(), CPU)
     gradient = dict(compute.gradient(compute.first, 0))
     unused = (weights := gradient["g.1.weight"]) == 0

@@ -1,4 +1,4 @@
-"""The sampling law beside a second implementation without numpy, as docs/guides/inference.md describes it."""
+"""The sampling law beside a second implementation without numpy, as docs/internals/verification.md describes it."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ from cyxnode.protocol.errors import LocalError
 from support.serving.scripted_worker import Worker, ask
 
 HELLO = {"role": "user", "content": "Hello"}
-MALFORMED = re.compile(r"is not a known field|see docs/gateway\.md")
+MALFORMED = re.compile(r"is not a known field|see docs/reference/gateway\.md")
 SAMPLES = {str: "zq", int: 1, float: 1.0, bool: True, type(None): None, object: {}}
 OTHER_SAMPLES = {int: 2, float: 0.5, bool: False, dict: {"a": {}}}
 

@@ -138,7 +138,7 @@ def test_advice_and_aliases_name_settings_that_exist():
 
 @pytest.mark.parametrize("blocks", [1, 2])
 def test_the_examples_of_the_docs(tmp_path, blocks):
-    page = (Path(__file__).parents[4] / "docs/reference/optimizers.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/reference/training.md").read_text()
     first, second = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     source = first if blocks == 1 else first.partition("scheduler =")[0] + second
     (tmp_path / "job.py").write_text(source)

@@ -23,7 +23,7 @@ from fuzz.sample_receipt import JURORS, NETWORK, WORKER, awarded, receipt
 from support.network.sample_messages import GENESIS, KEY, MESSAGES
 
 RULES = NEWEST.protocols[-1]
-MIRROR = "repeat the change in protocol/evidence/frozen/ for the version in development (docs/guides/upgrading.md)"
+MIRROR = "repeat the change in protocol/evidence/frozen/ for the version in development (docs/internals/releases.md)"
 KINDS = st.sampled_from(["train", "predict", "infer", "converse"])
 POOLS = st.sampled_from([*PROGRAM_POOLS, bytes(32), inference_pool(bytes(32), "llama.cpp/1/1")])
 NUMBERS = st.integers(1, 30).flatmap(lambda bits: st.integers(1, 2**bits))

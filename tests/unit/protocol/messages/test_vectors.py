@@ -1,7 +1,7 @@
 """The bytes of every message, frozen, sealed in an envelope and alone: a changed byte is a fork of the network.
 
 A failure lists the kinds whose bytes changed. `python scripts/write_vectors.py` rewrites the vectors of a protocol
-version that is not released yet; those of a released version are pinned by their hash (docs/guides/upgrading.md).
+version that is not released yet; those of a released version are pinned by their hash (docs/internals/releases.md).
 """
 
 from __future__ import annotations
