@@ -153,7 +153,7 @@ class NetworkOptions:
         "Remove all other members and write a new invite, with which they can join again.", is_flag=True
     )
     tls: bool | None = _remembered(
-        "Enable TLS for a private chain that release 0.3.0 created. Newer chains always use it.", is_flag=True
+        "Enable TLS for a private chain that still uses plain HTTP. A new chain always uses TLS.", is_flag=True
     )
     allow_sleep: bool | None = _remembered(
         "Let this machine sleep even while other members' jobs need its chain.",

@@ -42,7 +42,7 @@ def remove(member: str, home: Path, as_json: bool) -> None:
 @click.option("--new-invite", is_flag=True, help="Also replace the invite. Homes that have enrolled stay members.")
 @json_option
 def close(home: Path, new_invite: bool, as_json: bool) -> None:
-    """Let only enrolled homes connect. A network from before release 0.5.0 is open until then."""
+    """Let only enrolled homes connect, if the network does not enforce its member list yet."""
     from ...node.network.managing import close_network
 
     result = trio.run(partial(close_network, home, new_invite=new_invite))
