@@ -197,8 +197,10 @@ def _path_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
             f"digits, ipfs://CID, OWNER/NAME on Hugging Face, a folder or its ZIP, or a file that ends with {suffixes}"
         )
         raise LocalError("is not a dataset", field=str(source)[:_PATH_MAX_CHARS] or "data", fix=fix)
-    notes = encoding_notes(path)
-    return (replace(piece, notes=(*piece.notes, *notes)) if notes else piece for piece in read(path, reading))
+    return (
+        replace(piece, notes=(*piece.notes, *notes)) if (notes := encoding_notes(path)) else piece
+        for piece in read(path, reading)
+    )
 
 
 def _split_pieces(files: SplitFiles, reading: ReadOptions) -> Iterator[Columns]:

@@ -33,11 +33,15 @@ _BOM_ENCODINGS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", c
 
 def text_pieces(path: Path, window: int = WINDOW) -> Iterator[Columns]:
     """Yield `x` and `y` as int64 arrays of shape (count, window)."""
+    too_large = LocalError("is too large", field=str(path), fix=f"at most {TEXT_MAX_BYTES >> 10} KiB of text")
+    # Guessing the encoding reads the whole file. UTF-16 takes up to twice the bytes of UTF-8, and a byte order mark.
+    if path.is_file() and path.stat().st_size > 2 * (TEXT_MAX_BYTES + 1):
+        raise too_large
     with open_text(path) as file:
         text = file.read(TEXT_MAX_BYTES + 1)
     data = text.encode()
     if len(data) > TEXT_MAX_BYTES:
-        raise LocalError("is too large", field=str(path), fix=f"at most {TEXT_MAX_BYTES >> 10} KiB of text")
+        raise too_large
     if len(data) < max(1, window):
         raise LocalError(f"has {len(data)} bytes", field=str(path), fix=f"at least {window} are needed for one example")
     tokens = np.append(np.frombuffer(data, np.uint8), np.int16(END))
