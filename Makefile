@@ -21,8 +21,8 @@ ADD_EXTRAS := $(BIN)/python -P -m cyxnode.install --exact --torch none --extras
 WEB_READY := web/node_modules/.ready
 DENO := cd web && DENO_NO_UPDATE_CHECK=1 DENO_TLS_CA_STORE=$${DENO_TLS_CA_STORE:-mozilla,system} "$(abspath $(BIN))/deno"
 ARGS ?=
-# Test files that run side by side. Many wait for processes or timers most of their time.
-JOBS ?= 3
+# Test files that run side by side. The long ones wait for processes or timers most of their time.
+JOBS ?= $(if $(filter test,$@),2,3)
 GPU_JOBS ?= 2
 # A simulated run follows from its seed only if string hashing is fixed, too.
 # Workers lower their priority, so the tests beside them take the lowest too, or they would starve them.
@@ -40,8 +40,8 @@ help:
 	@echo 'make demo       install cyxnode into .venv, then run a whole network and one paid job on this machine'
 	@echo 'make studio     install cyxnode with fine-tuning and serving, then open the studio on a network on this machine'
 	@echo 'make setup      install cyxnode and the developer tools (TORCH=cpu or TORCH=cuda overrides the build of PyTorch that it chooses)'
-	@echo 'make test       every test but the long ones (ARGS="-m \"not slow and not long\"" skips those that take over half a second)'
-	@echo 'make test-long  the long tests: networks of real processes, third-party programs, and larger sweeps'
+	@echo 'make test       the quick tests (PACKAGE=scheduler runs the unit tests of one package, with its slow ones)'
+	@echo 'make test-long  the slow and long tests: real trainings, networks of real processes, third-party programs, and larger sweeps'
 	@echo 'make test-gpu   the GPU tests, on the CUDA build of PyTorch and a mock driver (make mock-cuda only builds .venv/cuda: 5 GB)'
 	@echo 'make test-machines  real systemd, a Windows buyer under Wine, and miniupnpd; needs root (see docs/internals/testing.md)'
 	@echo 'make test-cluster RPC=URL  deploy to a Solana test cluster and run real nodes on it (KEY=FILE pays instead of the faucet)'
@@ -115,13 +115,13 @@ demo: $(RUNTIME_READY)
 	@$(BIN)/cyxnode demo $(ARGS)
 
 test: $(READY) $(MODELS_READY) page
-	$(PYTEST) -m 'not long' $(ARGS)
+	$(PYTEST) $(if $(PACKAGE),-m 'not long' tests/unit/$(PACKAGE),-m 'not slow and not long') $(ARGS)
 
 setup-tests: $(MODELS_READY) $(RAY_READY) $(PROGRAMS)/.ready page
 	PYTHONPATH=tests $(BIN)/python tests/support/programs/vulkan.py
 
 test-long: setup-tests
-	$(PYTEST) -m 'long and not soak' $(ARGS) $(call marked,long)
+	$(PYTEST) -m '(slow or long) and not soak' $(ARGS)
 
 mock-cuda: $(READY)
 	$(BIN)/python -P tests/mock_cuda/build.py
