@@ -70,7 +70,7 @@ class GatewayOptions(ServingOptions):
 @bundled("options", GatewayOptions)
 def gateway(options: GatewayOptions) -> None:
     """Serve OpenAI-, Anthropic- and Ollama-compatible APIs backed by the network. Each response is paid per token,
-    by default to the cheapest reliable worker. Workers can read the prompts."""
+    by default to the reliable worker with the best bid. Workers can read the prompts."""
     if click.get_current_context().invoked_subcommand is not None:
         return
     if options.no_key and not is_loopback(options.listen[0]):

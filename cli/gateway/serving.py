@@ -70,7 +70,10 @@ purchase_options = stacked(
         type=click.Choice(["cheapest", "fastest"]),
         default="cheapest",
         show_default=True,
-        help="How to choose a worker. A request can override it with MODEL:cheapest, MODEL:fastest or MODEL:NODE_ID.",
+        help=(
+            "How to choose a worker. In a group, cheapest takes the bid that would end first. "
+            "A request can override it with MODEL:cheapest, MODEL:fastest or MODEL:NODE_ID."
+        ),
         group=Heading.PRICE,
     ),
     node_option,

@@ -46,7 +46,7 @@ def close(home: Path, new_invite: bool, as_json: bool) -> None:
     from ...node.network.managing import close_network
 
     result = trio.run(partial(close_network, home, new_invite=new_invite))
-    lines = ["The network is closed. A latecomer upgrades, joins with the invite, and keeps its keys and money."]
+    lines = ["The network is closed. A home that has not enrolled can join with the invite, and keeps its money."]
     _report(result, lines, as_json, new_invite=new_invite)
 
 

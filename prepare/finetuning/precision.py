@@ -16,7 +16,7 @@ GpuPrecision = Callable[[], Precision]
 def with_precision(job: Job, large: bool, gpu_precision: GpuPrecision | None) -> Job:
     """Return the job with its default precision. A `large` job is for GPUs, and is bf16 if no network can be asked.
 
-    A small job stays float32 even on a GPU: with the default stake, no GPU is a juror in the small bf16 pool."""
+    A small job stays float32 even on a GPU, so that any node can be its juror."""
     if job.recipe.precision is not None or not large:
         return job
     if gpu_precision is not None and gpu_precision() == "float32":
