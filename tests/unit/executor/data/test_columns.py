@@ -1,4 +1,4 @@
-"""Named columns: what belongs together, how it is split, and what of it becomes a blob."""
+"""Tests validating, splitting, joining and serialising named columns."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ KINDS = [kind for name, kind in TYPES.items() if name not in ("bfloat16", "compl
 @st.composite
 def columns(draw: st.DrawFn) -> Columns:
     rows = draw(st.integers(1, 9))
-    held = {}
+    array_by_name = {}
     for name in draw(st.lists(st.text(min_size=1, max_size=8), min_size=1, max_size=4, unique=True)):
         shape = (rows, *draw(st.lists(st.integers(0, 3), max_size=2)))
         kind = draw(st.sampled_from(KINDS))
         finite = {"allow_nan": False, "allow_infinity": False} if kind.kind == "f" else {}
-        held[name] = draw(arrays.arrays(kind, shape, elements=arrays.from_dtype(kind, **finite)))
-    return Columns(held)
+        array_by_name[name] = draw(arrays.arrays(kind, shape, elements=arrays.from_dtype(kind, **finite)))
+    return Columns(array_by_name)
 
 
 @given(columns())
-def test_a_blob_gives_its_columns_back(held: Columns) -> None:
+def test_columns_round_trip_through_a_blob(held: Columns) -> None:
     again = read(blob(held))
     assert again == Columns({name: held[name] for name in sorted(held)})
     assert blob(again) == blob(held)
@@ -52,7 +52,7 @@ def test_a_split_loses_nothing(held: Columns, seed: int) -> None:
     assert join([train, validation]) == numbered.take(np.array(rows))
 
 
-def test_nothing_or_what_the_source_holds_out() -> None:
+def test_a_split_can_be_empty_or_use_the_sources_validation_set() -> None:
     own = Columns({"x": np.arange(5)}, held_out=2)
     train, validation = split(own)
     assert validation is not None
@@ -63,7 +63,7 @@ def test_nothing_or_what_the_source_holds_out() -> None:
         split(own, 1.5)
 
 
-def test_parts_agree_about_class_numbers() -> None:
+def test_joining_parts_merges_their_class_indices() -> None:
     one = Columns({"y": np.array([0, 1])}, classes={"y": ("cat", "owl")})
     two = Columns({"y": np.array([1, 0])}, classes={"y": ("bee", "owl")})
     both = join([one, two])
@@ -79,27 +79,27 @@ WRONG: dict[str, tuple[dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize(("held", "message"), WRONG.values(), ids=WRONG)
-def test_what_is_no_dataset(held: dict[str, Any], message: str) -> None:
+def test_invalid_columns_are_refused(held: dict[str, Any], message: str) -> None:
     with pytest.raises(LocalError, match=message) as caught:
         Columns(held, "my.csv")
     assert caught.value.field == "my.csv"
 
 
 def test_a_missing_number_is_named_by_its_line() -> None:
-    held = Columns(
+    table = Columns(
         {"age": np.array([[1], [np.nan], [np.inf]])}, "people.csv", places=np.array([2, 3, 7]), in_lines=True
     )
     with pytest.raises(LocalError) as caught:
-        blob(held)
+        blob(table)
     assert str(caught.value).startswith("people.csv: column 'age' has a missing value in line 3 (and 1 more) (fix: ")
 
 
-def test_examples_remember_where_they_stood() -> None:
-    held = Columns({"x": np.arange(5)})
-    assert [held.take(np.array([4, 1])).take(slice(1, 2)).place(0), held.place(3)] == ["row 2", "row 4"]
+def test_selected_examples_keep_their_source_row() -> None:
+    table = Columns({"x": np.arange(5)})
+    assert [table.take(np.array([4, 1])).take(slice(1, 2)).place(0), table.place(3)] == ["row 2", "row 4"]
 
 
-def test_parts_that_differ() -> None:
+def test_joining_mismatched_parts_is_refused() -> None:
     x = Columns({"x": np.zeros((2, 3))})
     for other, message in ((np.zeros((2, 4)), r"continues as float64 \[4\]"), (np.zeros((2, 3), int), "int64")):
         with pytest.raises(LocalError, match=message):
@@ -108,6 +108,6 @@ def test_parts_that_differ() -> None:
         join([x, Columns({"x": x["x"], "y": x["x"]})])
 
 
-def test_a_blob_of_a_stranger_is_refused() -> None:
+def test_a_malformed_blob_is_refused() -> None:
     with pytest.raises(LocalError, match="data: "):
         read(b"junk")

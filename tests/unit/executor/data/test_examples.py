@@ -1,4 +1,4 @@
-"""Examples as they enter a node: what a program can take, and refusals that name the column."""
+"""A node validates examples against the graph's inputs, and its errors name the column."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def read(blob: bytes) -> Any:
     return read_examples(blob, PROGRAM.document, PROGRAM.training.graph, part="train")
 
 
-def test_what_fits_is_read_as_it_is() -> None:
+def test_valid_examples_are_read_unchanged() -> None:
     found = read(write_tensors({"x": X, "y": Y}))
     assert len(found) == 4
     assert found.columns["y"].tolist() == Y.tolist()
@@ -52,14 +52,14 @@ WRONG: dict[str, tuple[dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize(("tensors", "message"), WRONG.values(), ids=WRONG)
-def test_what_does_not_fit_names_the_column(tensors: dict[str, Any], message: str) -> None:
+def test_invalid_examples_are_refused_by_column(tensors: dict[str, Any], message: str) -> None:
     with pytest.raises(LocalError) as caught:
         read(write_tensors({name: np.asarray(value) for name, value in tensors.items()}))
     assert str(caught.value).startswith(message)
     assert caught.value.fix
 
 
-def test_bytes_that_are_no_examples(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_malformed_or_oversized_blob_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(LocalError, match=r"data\.train: "):
         read(b"junk")
     monkeypatch.setattr("cyxnode.executor.data.examples.DATASET_MAX_BYTES", 100)
@@ -67,16 +67,18 @@ def test_bytes_that_are_no_examples(monkeypatch: pytest.MonkeyPatch) -> None:
         read(write_tensors({"x": X, "y": Y}))
 
 
-def test_rows_are_brought_and_checked_when_they_are_taken() -> None:
+def test_rows_are_fetched_and_checked_on_demand() -> None:
     y = np.zeros(100_000, np.int64)
     y[70_000] = 3
-    blob, asked = write_tensors({"x": np.zeros((len(y), 1, 4, 4), np.float32), "y": y}), list[int]()
-    found = read_examples(blob, PROGRAM.document, PROGRAM.training.graph, part="train", fetch_chunks=asked.extend)
-    assert not asked
+    blob, fetched_chunks = write_tensors({"x": np.zeros((len(y), 1, 4, 4), np.float32), "y": y}), list[int]()
+    found = read_examples(
+        blob, PROGRAM.document, PROGRAM.training.graph, part="train", fetch_chunks=fetched_chunks.extend
+    )
+    assert not fetched_chunks
     found.need(np.array([0, 99_999, 5]))
-    assert asked == [0, 3, 27], "y ends and x begins in the same chunk"
+    assert fetched_chunks == [0, 3, 27], "y ends and x begins in the same chunk"
     found.need(np.array([1]))
-    assert asked == [0, 3, 27]
+    assert fetched_chunks == [0, 3, 27]
     with pytest.raises(LocalError, match="there are 3 classes, first in example 70000"):
         found.need(np.array([1, 70_000]))
 
@@ -85,7 +87,7 @@ def test_rows_are_brought_and_checked_when_they_are_taken() -> None:
 def test_no_juror_fetches_more_than_it_is_paid_for(
     count: int, size: int, stretches: int, rows: int, random: Random
 ) -> None:
-    """From wherever the rows are drawn."""
+    """The bound holds for any position of the sampled rows."""
     column = np.zeros((min(count, 4_000_000 // size), size), np.uint8)
     rows = min(rows, len(column))
     fetched = set[int]()

@@ -19,7 +19,7 @@ from cyxnode.prepare.readers.load import load
 from cyxnode.protocol.errors import LocalError
 
 
-def test_what_is_larger_than_memory_lies_on_the_disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_data_larger_than_memory_spills_to_disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr(tempfile, "tempdir", None)
     path, whole = tmp_path / "large.npy", np.arange(300_000.0, dtype=np.float32).reshape(100_000, 3)
@@ -43,7 +43,7 @@ def test_what_is_larger_than_memory_lies_on_the_disk(monkeypatch: pytest.MonkeyP
         split(found)
 
 
-def test_many_small_columns_lie_on_the_disk_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_small_columns_spill_to_disk_by_their_total_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scratch, "LOADED_MAX_BYTES", 1 << 10)
     wide = columns_module.Columns({f"c{place}": np.arange(11, dtype=np.int8) + place for place in range(100)})
     some = wide.take(np.array([10, 0, 3]).repeat(3))

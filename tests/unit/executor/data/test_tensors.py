@@ -1,4 +1,4 @@
-"""Safetensors from strangers, and our own canonical form."""
+"""Tests reading untrusted safetensors, and writing them in canonical form."""
 
 from __future__ import annotations
 
@@ -55,13 +55,13 @@ def test_every_type_keeps_its_bits() -> None:
     assert {name: str(tensor.dtype) for name, tensor in theirs.items()} == {name: f"torch.{name}" for name in TYPES}
 
 
-def test_the_other_byte_order_is_turned() -> None:
+def test_big_endian_arrays_are_converted() -> None:
     array = np.arange(5, dtype=np.float32)
     assert write_tensors({"x": array.astype(">f4")}) == write_tensors({"x": array})
 
 
 @pytest.mark.parametrize("array", [np.array(["a"]), np.array([None]), np.array([1], np.uint64)])
-def test_what_has_no_place_in_a_blob(array: Any) -> None:
+def test_unsupported_arrays_are_refused(array: Any) -> None:
     with pytest.raises(BadTensors, match="cannot be stored"):
         write_tensors({"x": array})
 
@@ -106,7 +106,7 @@ def test_hostile_blobs_are_refused(data: bytes) -> None:
 
 
 @given(st.binary(max_size=300), st.integers(0, 200), st.integers(1, 40))
-def test_damaged_blobs_raise_nothing_else(noise: bytes, place: int, count: int) -> None:
+def test_damaged_blobs_raise_only_bad_tensors(noise: bytes, place: int, count: int) -> None:
     good = write_tensors({"x": np.arange(4, dtype=np.float32), "y": np.arange(3, dtype=np.int64)})
     for data in (noise, good[:place] + noise[:count] + good[place + count :]):
         with suppress(BadTensors):

@@ -20,7 +20,7 @@ V1 = {
 
 
 def split(root, count, threads=None, allowed=range(8), files=None):
-    """On four physical cores with two hyperthreads each: 0 and 4, 1 and 5, and so on."""
+    """Split four physical cores with two hyperthreads each: 0 and 4, 1 and 5, and so on."""
     siblings = "sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
     for name, text in ({siblings.format(cpu): f"{cpu % 4},{cpu % 4 + 4}" for cpu in range(8)} | (files or {})).items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)

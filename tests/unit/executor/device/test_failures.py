@@ -67,7 +67,7 @@ class Lookup(nn.Module):
 
 
 @pytest.mark.gpu
-def test_the_cpu_tells_an_orders_bad_index_from_a_failure_of_the_gpu(device):
+def test_the_cpu_distinguishes_an_orders_bad_index_from_a_gpu_failure(device):
     sound, bad = posted(make=Lookup), TRAIN["x"] + 100
     work = TrainingWork(sound, device)
     mock_cuda.configure(failure=mock_cuda.DEVICE_SIDE_ASSERT, failure_after=3)

@@ -1,4 +1,4 @@
-"""Who else uses this machine, as the kernel and a driver tell."""
+"""Measures other programs' use of the machine, as the kernel and the GPU driver report it."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ import pytest
 from cyxnode.executor.device import gpus, usage
 
 
-def test_others_are_told_from_ourselves(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What all have spent is a number that we choose; ours are this process and a child of it, as they are."""
-    whole_s, asked = [1_000.0], list[tuple[Collection[int], int]]()
+def test_usage_by_others_excludes_our_own_processes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The machine's total CPU time is faked. Our own processes are this one and a real child."""
+    whole_s, queries = [1_000.0], list[tuple[Collection[int], int]]()
     monkeypatch.setattr(usage, "_spent_s", lambda: whole_s[0])
-    monkeypatch.setattr(psutil.Process, "nice", lambda _: 0)  # whoever runs the tests may have lowered theirs
+    monkeypatch.setattr(psutil.Process, "nice", lambda _: 0)  # The tests may run with a lower priority.
 
     def card(ours: Collection[int], since_us: int) -> float:
-        asked.append((ours, since_us))
+        queries.append((ours, since_us))
         return 0.25
 
     others, began_s = usage.ForeignUsage(card), time.monotonic()
@@ -35,12 +35,12 @@ def test_others_are_told_from_ourselves(monkeypatch: pytest.MonkeyPatch) -> None
         cores, _ = others.look()
         child.kill()
     assert cores > 900 / (time.monotonic() - began_s)
-    (ours, since_us), (_, later_us) = asked
+    (ours, since_us), (_, later_us) = queries
     assert {child.pid, psutil.Process().pid} <= set(ours) and since_us < later_us
 
 
 class Nvml:
-    """A driver with some cards, of which all but the first tell little."""
+    """A fake NVML driver. Only its first GPU supports all queries."""
 
     NVML_TEMPERATURE_GPU = 0
 
@@ -79,7 +79,7 @@ class Nvml:
         return value
 
 
-def test_cards_tell_what_they_can(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsupported_gpu_sensors_read_as_none(monkeypatch: pytest.MonkeyPatch) -> None:
     driver = Nvml(2)
     monkeypatch.setitem(sys.modules, "pynvml", driver)
     first, second = gpus.read_gpus()
@@ -89,7 +89,7 @@ def test_cards_tell_what_they_can(monkeypatch: pytest.MonkeyPatch) -> None:
     assert not driver.opened
 
 
-def test_without_a_driver_there_are_no_cards(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_driver_there_are_no_gpus(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pynvml", Nvml(0))
     assert (gpus.read_gpus(), gpus.driver_version(), gpus.used_by_others((), 5)) == ((), "unknown", 0.0)
 

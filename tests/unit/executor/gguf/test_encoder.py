@@ -1,6 +1,7 @@
-"""Models that make vectors, written as GGUF files, give in llama.cpp what they give in transformers with the pooling
-that their own files name: a small untrained BERT; and, where there is a hub, all-MiniLM-L6-v2 and the tokenizer of
-models that know many languages."""
+"""Embedding models converted to GGUF give the same output in llama.cpp as in transformers, with their own pooling.
+
+The tests use a small untrained BERT and, if a hub is reachable, all-MiniLM-L6-v2 and a multilingual tokenizer.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +44,7 @@ SHAPE |= {"max_position_embeddings": 96, "initializer_range": 0.4}
 
 
 def save_bert(folder: Path, pooling: str = "mean_tokens", *modules: str) -> tuple[Any, Any]:
-    """An untrained one, as sentence-transformers saves it. A trained vocabulary would differ from run to run."""
+    """Save an untrained BERT as sentence-transformers does. The vocabulary is fixed, since a trained one would vary."""
     from tokenizers.implementations import BertWordPieceTokenizer
 
     text = (EXAMPLES / "tiny_lm.txt").read_text().lower()
@@ -55,25 +56,25 @@ def save_bert(folder: Path, pooling: str = "mean_tokens", *modules: str) -> tupl
 
 
 def save(folder: Path, kind: Any, words: Any, pooling: str, *modules: str) -> Any:
-    """An untrained model of that `kind`, with a tokenizer; some have more places than tokens."""
+    """Save an untrained model of `kind` with a tokenizer. RoBERTa gets more embedding rows than tokens."""
     torch.manual_seed(3)
     model = kind(kind.config_class(vocab_size=len(words) + 7 * ("Roberta" in kind.__name__), **SHAPE)).eval()
     model.save_pretrained(folder)
     words.save_pretrained(folder)
     (folder / "1_Pooling").mkdir()
     names = ["Transformer", "Pooling", *modules]
-    for name, said in {
+    for name, content in {
         "modules.json": [{"type": f"sentence_transformers.models.{one}", "path": "", "idx": 0} for one in names],
         "sentence_bert_config.json": {"max_seq_length": 64},
         "1_Pooling/config.json": {f"pooling_mode_{one}": one == pooling for one in POOLINGS},
     }.items():
-        (folder / name).write_text(json.dumps(said))
+        (folder / name).write_text(json.dumps(content))
     return model
 
 
 @pytest.mark.parametrize("quantisation", ["F32", "F16"])
 @pytest.mark.parametrize(("pooling", "modules"), [("mean_tokens", ("Normalize",)), ("cls_token", ())])
-async def test_a_bert_gives_the_same_in_both(
+async def test_bert_embeddings_match_transformers(
     quantisation: str, pooling: str, modules: tuple[str, ...], tmp_path: Path
 ) -> None:
     model, words = save_bert(tmp_path / "bert", pooling, *modules)
@@ -83,7 +84,7 @@ async def test_a_bert_gives_the_same_in_both(
     await same_vectors(files, model, words, 64, pooling, scaled=bool(modules))
 
 
-async def test_minilm_gives_the_same_in_both() -> None:
+async def test_minilm_embeddings_match_transformers() -> None:
     files = _files(small_gguf("F16", EMBEDDER))
     words = transformers.AutoTokenizer.from_pretrained(EMBEDDER)
     model = transformers.AutoModel.from_pretrained(EMBEDDER, dtype=torch.float32).eval()
@@ -91,7 +92,7 @@ async def test_minilm_gives_the_same_in_both() -> None:
 
 
 @pytest.mark.long
-async def test_one_of_many_languages_gives_the_same_in_both(tmp_path: Path) -> None:
+async def test_xlm_roberta_embeddings_match_transformers(tmp_path: Path) -> None:
     try:
         words = transformers.AutoTokenizer.from_pretrained("FacebookAI/xlm-roberta-base")
     except OSError as error:
@@ -111,17 +112,17 @@ async def same_vectors(
         assert answer.prompt_tokens == tokens["input_ids"].shape[1]
         with torch.no_grad():
             states = model(**tokens).last_hidden_state[0].numpy()
-        due, made = states[0] if pooling == "cls_token" else states.mean(0), np.frombuffer(answer.vector, "<f4")
+        due, embedding = states[0] if pooling == "cls_token" else states.mean(0), np.frombuffer(answer.vector, "<f4")
         length = np.linalg.norm(due)
-        assert due @ made / length / np.linalg.norm(made) > 0.9999
-        assert np.linalg.norm(made) == pytest.approx(1 if scaled else length, rel=0.001)
+        assert due @ embedding / length / np.linalg.norm(embedding) > 0.9999
+        assert np.linalg.norm(embedding) == pytest.approx(1 if scaled else length, rel=0.001)
 
 
-async def test_it_is_tried_as_others_are_and_says_what_it_cannot(tmp_path: Path) -> None:
+async def test_an_embedding_model_passes_its_trial_and_refuses_invalid_requests(tmp_path: Path) -> None:
     save_bert(tmp_path / "bert")
-    path, said = gguf_file(str(tmp_path / "bert"), tmp_path, print), list[str]()
-    draft = await try_draft(draft_gguf("x", path, 0), LlamaSource(), said.append)
-    assert "".join(said) == "an embedding of 64 dimensions" and draft.record.tokens_per_s_micro > 0
+    path, messages = gguf_file(str(tmp_path / "bert"), tmp_path, print), list[str]()
+    draft = await try_draft(draft_gguf("x", path, 0), LlamaSource(), messages.append)
+    assert "".join(messages) == "an embedding of 64 dimensions" and draft.record.tokens_per_s_micro > 0
     files, texts = _files(path), InferTask(prompts=("night " * 99,), dimensions=64)
     async with serving(files) as model:
         tokens = InferTask(prompts=("2 5 3",), dimensions=64, tokenized=True)
@@ -144,7 +145,9 @@ async def test_it_is_tried_as_others_are_and_says_what_it_cannot(tmp_path: Path)
         ("tokenizer.json", '{"model": {"type": "Unigram", "vocab": [["<s>", 0]]}}', "tokenizer does not fit"),
     ],
 )
-def test_what_llama_cpp_could_not_do_is_refused(name: str, text: str | None, problem: str, tmp_path: Path) -> None:
+def test_an_encoder_that_llama_cpp_cannot_run_is_refused(
+    name: str, text: str | None, problem: str, tmp_path: Path
+) -> None:
     save_bert(tmp_path / "bert")
     (tmp_path / "bert" / name).unlink()
     if text is not None:

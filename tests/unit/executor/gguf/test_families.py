@@ -1,5 +1,7 @@
-"""Models of each family, written as GGUF files, say in llama.cpp what they say in transformers: small untrained ones,
-each with a vocabulary of its kind, and SmolLM2 where there is a hub."""
+"""Models converted to GGUF give the same output in llama.cpp as in transformers.
+
+The tests use a small untrained model of each family with its kind of vocabulary, and SmolLM2 if a hub is reachable.
+"""
 
 from __future__ import annotations
 
@@ -63,19 +65,19 @@ def test_a_family_predicts_the_same_in_the_real_ollama(family: str, tmp_path: Pa
     with ollama_server(tmp_path) as url:
         run_ollama(tmp_path, url, "create", "tiny", "-f", str(tmp_path / "Modelfile"))
 
-        def generate(**asked: Any) -> Any:
-            asked |= {
+        def generate(**fields: Any) -> Any:
+            fields |= {
                 "model": "tiny",
                 "prompt": prompt,
                 "stream": False,
                 "options": {"temperature": 0, "num_predict": 1},
             }
-            return httpx.post(f"{url}/api/generate", json=asked, trust_env=False, timeout=HANG_S).json()
+            return httpx.post(f"{url}/api/generate", json=fields, trust_env=False, timeout=HANG_S).json()
 
-        said, rendered = generate(raw=True, logprobs=True, top_logprobs=5), generate(_debug_render_only=True)
-    assert said.get("prompt_eval_count") == len(tokens), said
+        response, rendered = generate(raw=True, logprobs=True, top_logprobs=5), generate(_debug_render_only=True)
+    assert response.get("prompt_eval_count") == len(tokens), response
     expected = likeliest.values.tolist()
-    assert [one["logprob"] for one in said["logprobs"][0]["top_logprobs"]] == pytest.approx(expected, abs=0.05)
+    assert [one["logprob"] for one in response["logprobs"][0]["top_logprobs"]] == pytest.approx(expected, abs=0.05)
     follows_template = rendered["_debug_info"]["rendered_template"] == f"{prompt}!"
     assert follows_template != family.startswith("gemma4"), "`export` says so of Gemma 4 alone"
 
@@ -96,7 +98,7 @@ def test_what_llama_cpp_would_compute_differently_is_refused(family, change, pro
 
 
 @pytest.mark.long
-async def test_smollm2_says_the_same_in_both() -> None:
+async def test_smollm2_completions_match_transformers() -> None:
     files = small_model(512, "F32")
     words = transformers.AutoTokenizer.from_pretrained(REPOSITORY)
     model = transformers.AutoModelForCausalLM.from_pretrained(REPOSITORY, dtype=torch.float32)
@@ -104,24 +106,24 @@ async def test_smollm2_says_the_same_in_both() -> None:
 
 
 async def same_answers(files: ModelFiles, model: Any, words: Any) -> None:
-    """24 tokens of each prompt, without chance, and how likely they were."""
+    """Compare 24 greedy tokens and their log-probabilities for each prompt."""
     for prompt in PROMPTS:
-        asked = torch.tensor([words(prompt, add_special_tokens=False)["input_ids"]])
-        said = model.generate(
-            asked, attention_mask=torch.ones_like(asked), max_new_tokens=24, do_sample=False, pad_token_id=0
+        input_ids = torch.tensor([words(prompt, add_special_tokens=False)["input_ids"]])
+        output = model.generate(
+            input_ids, attention_mask=torch.ones_like(input_ids), max_new_tokens=24, do_sample=False, pad_token_id=0
         )
-        heard = Heard()
+        collector = Heard()
         async with LlamaInference().inference_session(
             files, ask(prompt, plain=True, num_predict=24, logprobs=3)
         ) as session:
-            (answer,) = await session.generate(heard)
-        assert answer.prompt_tokens == asked.shape[1]
-        assert list(answer.tokens) == said[0, asked.shape[1] :].tolist()
+            (answer,) = await session.generate(collector)
+        assert answer.prompt_tokens == input_ids.shape[1]
+        assert list(answer.tokens) == output[0, input_ids.shape[1] :].tolist()
         with torch.no_grad():
-            places = model(said).logits[0, asked.shape[1] - 1 : -1].log_softmax(-1).topk(3).values
-        told = [[micro / 1e6 for _, micro in odds] for event in heard.events for odds in event.logprobs]
-        assert [chosen for chosen, *_ in told] == [best for _, best, *_ in told], "the likeliest is chosen"
-        assert torch.allclose(torch.tensor([likeliest for _, *likeliest in told]), places, atol=0.05)
+            places = model(output).logits[0, input_ids.shape[1] - 1 : -1].log_softmax(-1).topk(3).values
+        logprobs = [[micro / 1e6 for _, micro in odds] for event in collector.events for odds in event.logprobs]
+        assert [chosen for chosen, *_ in logprobs] == [best for _, best, *_ in logprobs], "the likeliest is chosen"
+        assert torch.allclose(torch.tensor([likeliest for _, *likeliest in logprobs]), places, atol=0.05)
 
 
 @pytest.mark.parametrize(
@@ -131,14 +133,14 @@ async def same_answers(files: ModelFiles, model: Any, words: Any) -> None:
         ({}, "configuration cannot be stored in a GGUF file"),
     ],
 )
-def test_texts_of_a_stranger_take_no_memory_and_are_no_defect(
+def test_a_hostile_config_is_refused_without_exhausting_memory(
     change: dict[str, Any], problem: str, tmp_path: Path
 ) -> None:
     from safetensors.torch import save_file
 
-    said = {"model_type": "llama", "vocab_size": 8, "hidden_size": 4, "intermediate_size": 4, "num_hidden_layers": 1}
-    said |= {"num_attention_heads": 1, "rms_norm_eps": 1e-5, "rope_scaling": {"rope_type": "llama3"}, **change}
-    (tmp_path / "config.json").write_text(json.dumps(said))
+    config = {"model_type": "llama", "vocab_size": 8, "hidden_size": 4, "intermediate_size": 4, "num_hidden_layers": 1}
+    config |= {"num_attention_heads": 1, "rms_norm_eps": 1e-5, "rope_scaling": {"rope_type": "llama3"}, **change}
+    (tmp_path / "config.json").write_text(json.dumps(config))
     words = {"model": {"vocab": {}, "merges": []}, "pre_tokenizer": {"type": "ByteLevel"}}
     (tmp_path / "tokenizer.json").write_text(json.dumps(words))
     (tmp_path / "tokenizer_config.json").write_text('{"chat_template": ["none"]}')
@@ -158,7 +160,7 @@ def test_texts_of_a_stranger_take_no_memory_and_are_no_defect(
         ({"config.json": '{"model_type": "llama"}'}, "missing required field"),
     ],
 )
-def test_a_folder_that_is_none(files: dict[str, str], problem: str, tmp_path: Path) -> None:
+def test_an_invalid_model_folder_is_refused(files: dict[str, str], problem: str, tmp_path: Path) -> None:
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     with pytest.raises(LocalError, match=problem) as caught:

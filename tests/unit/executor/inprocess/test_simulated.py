@@ -25,20 +25,20 @@ def order(units: int, batches: int = 1, data: bytes = b"") -> Order:
 
 
 async def test_units_take_virtual_seconds(autojump_clock: MockClock) -> None:
-    made: list[tuple[float, int]] = []
+    reports: list[tuple[float, int]] = []
 
     async def emit(event: BatchDone) -> None:
         if isinstance(event, BatchDone):
-            made.append((round(trio.current_time() - began), event.step))
+            reports.append((round(trio.current_time() - began), event.step))
 
     began = trio.current_time()
     async with SimulatedCompute(unit_s=10.0).work(order(20, batches=3)) as session:
         done = await session.work(emit)
     assert done.units == 20 and not done.ended
-    assert made == [(30 * step, step) for step in (4, 8, 12, 16, 20)]
+    assert reports == [(30 * step, step) for step in (4, 8, 12, 16, 20)]
 
 
-async def test_data_may_break_the_order_on_the_way(autojump_clock: MockClock) -> None:
+async def test_bad_data_ends_the_job_as_the_orders_fault(autojump_clock: MockClock) -> None:
     async def emit(event: BatchDone) -> None: ...
 
     async with SimulatedCompute().work(order(20, data=broken_data(7))) as session:
@@ -63,7 +63,7 @@ async def test_instalments_give_the_uncut_result_and_jurors_have_the_workers_pro
     assert (done.result, len(state)) == (whole.result, sum(found.state_sizes))
 
 
-async def test_a_recheck_finds_faulty_hardware_and_no_lie(autojump_clock: MockClock) -> None:
+async def test_a_recheck_finds_faulty_hardware_but_not_deliberate_cheating(autojump_clock: MockClock) -> None:
     for faulty in False, True:
         async with SimulatedCompute(lies=Misbehavior(frozenset({3}), faulty_hardware=faulty)).work(order(5)) as session:
             await session.work(ignore)

@@ -75,7 +75,7 @@ def test_a_subset_of_the_calibration(family):
     assert outcomes["the gradient of another batch"] == "slashed"
 
 
-def test_just_beyond_the_limit_is_grey_and_far_beyond_is_false(compute):
+def test_just_beyond_the_limit_is_inconclusive_and_far_beyond_is_invalid(compute):
     exact, own = (one.gradient(compute.first, 0) for one in (compute.variant("float32"), compute))
 
     def outcome(times):
@@ -101,7 +101,7 @@ def test_the_optimizers_formula_is_exact(compute):
 
 
 @pytest.mark.parametrize("name", ["b.1.running_var", "b.1.num_batches_tracked"])
-def test_a_buffer_that_is_not_updated_is_false(compute, name):
+def test_a_buffer_that_is_not_updated_is_invalid(compute, name):
     finding = judged(compute, compute.gradient(compute.first, 0) | {name: compute.first[name]})
     assert finding.invalid
     assert finding.reason.startswith(f"the buffer {name[2:]} ")
@@ -131,7 +131,7 @@ class Cancelling(nn.Module):
 
 
 def test_a_state_with_a_huge_rounding_error_proves_nothing():
-    """So a claim in which it is drawn is not approved."""
+    """A claim in which such a state is sampled is therefore not approved."""
     torch.manual_seed(0)
     compute = Computation(check_order(*order_for(Cancelling())), CPU)
     jumped = {**compute.first, "w.offset": torch.full((8,), 1_000.0)}
@@ -140,7 +140,7 @@ def test_a_state_with_a_huge_rounding_error_proves_nothing():
     assert judged(compute, compute.variant("half batch").gradient(jumped, 0), jumped).unverifiable
 
 
-def test_a_gradient_that_hangs_on_float32_rounding_slashes_nobody():
+def test_a_gradient_that_depends_on_float32_rounding_slashes_nobody():
     def chaotic(module, batch):
         return classified(module, {"x": torch.sin(3e7 * (batch["x"] + 1).sqrt()), "y": batch["y"]})
 
@@ -188,8 +188,8 @@ class Scores(nn.Module):
 
 
 def predictions_of(module, device=CPU):
-    wish = prepare_request(PredictJob(model=module, data=torch.randn(64, 6), batch_size=64, precision="bf16"))
-    return BatchPredictor(check_predictions(wish.order, wish.blobs), device)
+    job_request = prepare_request(PredictJob(model=module, data=torch.randn(64, 6), batch_size=64, precision="bf16"))
+    return BatchPredictor(check_predictions(job_request.order, job_request.blobs), device)
 
 
 def test_outputs_are_judged_as_a_whole_and_one_by_one():
@@ -197,8 +197,8 @@ def test_outputs_are_judged_as_a_whole_and_one_by_one():
     compute = predictions_of(Scores(lambda scores: scores.masked_fill(torch.arange(8) == 7, -math.inf)))
     own = compute.outputs(0)
 
-    def finding(shown):
-        return result_of(judge_batch(compute, 0, shown, own, 1))
+    def finding(claimed_outputs):
+        return result_of(judge_batch(compute, 0, claimed_outputs, own, 1))
 
     with Dithered(99):
         elsewhere = compute.outputs(0)
@@ -212,7 +212,7 @@ def test_outputs_are_judged_as_a_whole_and_one_by_one():
     assert "example 6 " in finding(spoilt).reason
 
 
-def test_whole_numbers_are_no_bf16_outputs():
+def test_integer_outputs_are_refused_in_bf16():
     with pytest.raises(LocalError, match=r"returns int64.*return scores"):
         predictions_of(Scores(lambda scores: scores.argmax(-1)))
 
@@ -228,4 +228,7 @@ def test_a_juror_on_a_device_judges_a_cpu(device):
     assert outcomes == ["passed", "slashed"]
     compute = predictions_of(Scores(), device)
     own = compute.outputs(0)
-    assert [result_of(judge_batch(compute, 0, shown, own, 1)).invalid for shown in (own, -own)] == [False, True]
+    assert [result_of(judge_batch(compute, 0, claimed_outputs, own, 1)).invalid for claimed_outputs in (own, -own)] == [
+        False,
+        True,
+    ]

@@ -206,7 +206,7 @@ def test_unused_rows_and_a_new_adapter_are_not_dead(each_size):
 
 def test_one_drawn_step_that_cannot_be_judged_is_not_replaced():
     class Unstable(Computation):
-        """Rounding decides about step 8."""
+        """The result of step 8 depends on rounding."""
 
         def gradient(self, state, step):
             if step != 8:

@@ -1,4 +1,4 @@
-"""One false step to a state from which any gradient would pass: nobody would need to compute anything after it."""
+"""A cheat might forge one step to a state in which any gradient passes, and then compute nothing more."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ MUTED = msgspec.msgpack.encode([(np.arange(2_048, dtype="<u4").tobytes(), bytes(
 
 
 class Muting(Computation):
-    """One unit of each layer falls so low that all others look as if they were near their edge."""
+    """Makes one unit of each layer so negative that all other activations appear to be near zero."""
 
     def attempt(self, state: Any, step: int, edges: Edges | None = None) -> StepGradient:
         return super().attempt(state, step, Sides(MUTED).applying_hook() if step > JUMP else edges)
@@ -41,7 +41,7 @@ class Muting(Computation):
 
 
 class Hiding(Computation):
-    """Its moments are so long that no gradient shows in them, so it shows the same one for every step."""
+    """Inflates the optimizer state until it hides any gradient, and then reveals the same gradient for every step."""
 
     def attempt(self, state: Any, step: int, edges: Edges | None = None) -> StepGradient:
         return super().attempt(state, step, edges) if step <= JUMP else super().attempt(self.first, JUMP)
@@ -54,7 +54,7 @@ class Hiding(Computation):
 
 @pytest.mark.parametrize("drawn", [(3, 12, 50, 60), (9, 40, 55, 61)])
 @pytest.mark.parametrize("make", [Muting, Hiding])
-def test_a_state_from_which_any_gradient_passes_is_of_no_use(
+def test_a_jump_to_a_state_that_hides_gradients_is_rejected(
     make: Callable[[CheckedOrder, torch.device], Computation], drawn: tuple[int, ...]
 ) -> None:
     checked = judged_order("mlp", "adamw", 64)

@@ -1,4 +1,4 @@
-"""A juror with real trainings: honest claims are right, false steps are found, and nothing shown is trusted."""
+"""Tests a juror on real training jobs: it accepts honest claims, finds invalid steps, and checks all revealed data."""
 
 from __future__ import annotations
 
@@ -40,32 +40,32 @@ def judge(
 
 
 @pytest.mark.parametrize("optimizer", ["adamw", "sgd"])
-def test_an_honest_claim_is_right(optimizer: str) -> None:
+def test_an_honest_claim_is_accepted(optimizer: str) -> None:
     checked = small_order(optimizer=optimizer, epochs=8)
     assert judge(checked) == Judgement(Verdict.RIGHT)
 
 
 @pytest.mark.long
-def test_numbers_near_an_edge_fall_as_they_did_for_the_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_juror_uses_the_workers_activation_masks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shaking.Noise.__init__, "__defaults__", (1e-6,))  # flips activations in most steps
     checked = judged_order("deep", "sgd", 16)
     worker = Coarse(checked, CPU)
     trainer, outcome = train(worker)
-    asked, show = list[StateQuery](), shown_by(trainer)
+    queries, show = list[StateQuery](), shown_by(trainer)
 
-    def judged(answer: Callable[[StateQuery], ShownState | None]) -> Judgement:
-        asked.clear()
+    def judge_with(answer: Callable[[StateQuery], ShownState | None]) -> Judgement:
+        queries.clear()
         drawn = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), (3, 6, 9, 12), seed=1)
-        return drive(drawn, lambda ask: asked.append(ask) or answer(ask))  # type: ignore[func-returns-value]
+        return drive(drawn, lambda ask: queries.append(ask) or answer(ask))  # type: ignore[func-returns-value]
 
-    assert judged(show) == Judgement(Verdict.RIGHT)
-    assert (Part.SIDES,) in {ask.parts for ask in asked}
-    silent = judged(lambda ask: None if Part.SIDES in ask.parts else show(ask))
+    assert judge_with(show) == Judgement(Verdict.RIGHT)
+    assert (Part.SIDES,) in {ask.parts for ask in queries}
+    silent = judge_with(lambda ask: None if Part.SIDES in ask.parts else show(ask))
     assert (silent.verdict, "was not provided" in silent.reason) == (Verdict.NOT_SHOWN, True)
 
 
-def test_a_matrix_that_begins_with_zeros_is_no_obstacle() -> None:
-    """As the second one of every LoRA adapter does."""
+def test_a_zero_initialised_matrix_can_be_verified() -> None:
+    """The second matrix of every LoRA adapter starts at zero."""
 
     def adapted() -> nn.Module:
         module = nn.Sequential(nn.Flatten(), nn.Linear(16, 16), nn.Linear(16, 3))
@@ -75,7 +75,7 @@ def test_a_matrix_that_begins_with_zeros_is_no_obstacle() -> None:
     assert judge(small_order(make=adapted)) == Judgement(Verdict.RIGHT)
 
 
-def test_a_false_step_is_named() -> None:
+def test_an_invalid_step_is_identified() -> None:
     checked = small_order()
     lazy = Cheating(checked, lambda step, before, after: {**before} if step == 9 else after)
     found = judge(checked, lazy, (1, 10, 5, 6))
@@ -84,7 +84,7 @@ def test_a_false_step_is_named() -> None:
     assert judge(checked, lazy, (1, 9, 11, 5)).verdict is Verdict.RIGHT
 
 
-def test_weights_and_beginning_are_held_against_the_claim() -> None:
+def test_final_weights_and_initial_state_are_checked_against_the_claim() -> None:
     checked = small_order()
     other = judge(checked, weights="bafkreie" + "a" * 51)
     assert (other.verdict, other.unit) == (Verdict.FALSE, 24)
@@ -94,7 +94,7 @@ def test_weights_and_beginning_are_held_against_the_claim() -> None:
     assert judge(checked, worker).unit == 1
 
 
-def test_an_order_built_to_deceive_cannot_be_judged() -> None:
+def test_a_numerically_unstable_order_gives_an_unclear_verdict() -> None:
     class OtherMachine(Computation):
         def gradient(self, state: State, step: int) -> State:
             with PerturbedOperands(Noise(99)):
@@ -137,13 +137,13 @@ def claim() -> tuple[CheckedOrder, ClaimedSteps, Callable[[StateQuery], ShownSta
 
 def test_only_the_ends_of_the_claim_and_of_the_drawn_units_are_asked_for(claim: Any) -> None:
     checked, claimed, show = claim
-    asked = list[StateQuery]()
+    queries = list[StateQuery]()
     work = judge_claim(Computation(checked, CPU), claimed, (5, 1), seed=1, probe_key=b"key")
-    assert drive(work, lambda ask: asked.append(ask) or show(ask)).verdict is Verdict.RIGHT
-    assert sorted(ask.step for ask in asked) == [0, 1, 4, 5, 8] and asked[0] == StateQuery(0, ())
+    assert drive(work, lambda ask: queries.append(ask) or show(ask)).verdict is Verdict.RIGHT
+    assert sorted(ask.step for ask in queries) == [0, 1, 4, 5, 8] and queries[0] == StateQuery(0, ())
 
 
-def test_what_is_not_shown_is_not_signed(claim: Any) -> None:
+def test_a_withheld_state_prevents_approval(claim: Any) -> None:
     checked, claimed, show = claim
     for hidden in (0, 4, 8):
         work = judge_claim(Computation(checked, CPU), claimed, (4, 6), seed=1)
@@ -153,24 +153,28 @@ def test_what_is_not_shown_is_not_signed(claim: Any) -> None:
 
 @settings(max_examples=30)
 @given(st.data())
-def test_strange_bytes_are_never_used(claim: Any, data: st.DataObject) -> None:
+def test_a_tampered_state_counts_as_withheld(claim: Any, data: st.DataObject) -> None:
     checked, claimed, show = claim
     field = data.draw(st.sampled_from(["parts", "hashes", "proof"]))
 
     def spoiled(ask: StateQuery) -> ShownState:
-        shown: ShownState = show(ask)
+        revealed_state: ShownState = show(ask)
         if ask.step != 4:
-            return shown
+            return revealed_state
         if field == "parts":
             part = data.draw(st.sampled_from(ask.parts))
-            bytes_ = bytes(shown.parts[part])
+            bytes_ = bytes(revealed_state.parts[part])
             strange = data.draw(st.sampled_from([b"", bytes_ + b"\0", bytes_[:-4], bytes_[::-1], b"x"]))
-            return dataclasses.replace(shown, parts={**shown.parts, part: strange if strange != bytes_ else b"x"})
+            return dataclasses.replace(
+                revealed_state, parts={**revealed_state.parts, part: strange if strange != bytes_ else b"x"}
+            )
         if field == "hashes":
             place = data.draw(st.integers(0, 5))
-            hashes = shown.hashes._replace(**{shown.hashes._fields[place]: data.draw(st.binary(max_size=40))})
-            return dataclasses.replace(shown, hashes=hashes)
-        return dataclasses.replace(shown, proof=tuple(data.draw(st.lists(st.binary(max_size=33), max_size=5))))
+            hashes = revealed_state.hashes._replace(
+                **{revealed_state.hashes._fields[place]: data.draw(st.binary(max_size=40))}
+            )
+            return dataclasses.replace(revealed_state, hashes=hashes)
+        return dataclasses.replace(revealed_state, proof=tuple(data.draw(st.lists(st.binary(max_size=33), max_size=5))))
 
     work = judge_claim(Computation(checked, CPU), claimed, (4, 6), seed=1)
     assert drive(work, spoiled).verdict is Verdict.NOT_SHOWN

@@ -40,7 +40,7 @@ def test_a_copy_keeps_order_and_alignment_but_not_the_gaps(monkeypatch, layout, 
 
 
 def test_broadcast_elements_move_independently():
-    """Or the variance of equal numbers, which some machines round to zero, would look stable."""
+    """Otherwise the variance of equal values, which some machines round to zero, would look stable."""
     equal = torch.ones(1).expand(100)
     with PerturbedOperands(Noise(0)):
         assert equal.var() > 0
@@ -63,7 +63,7 @@ def test_cudas_attention_accepts_a_perturbed_mask_of_any_length(device, dtype, p
 
 
 def peak_bytes(compute):
-    """As requested: the blocks that the allocator hands out depend on what it has cached."""
+    """Measure the requested bytes, because the allocator's block sizes depend on its cache."""
     gc.collect()
     torch.cuda.reset_peak_memory_stats()
     before = torch.cuda.memory_stats()["requested_bytes.all.current"]

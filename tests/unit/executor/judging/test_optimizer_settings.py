@@ -79,7 +79,7 @@ def precision(request, monkeypatch):
 
 @pytest.mark.parametrize("optimizer", TABLES)
 @pytest.mark.long
-def test_an_honest_claim_is_right(optimizer, precision):
+def test_an_honest_claim_is_accepted(optimizer, precision):
     checked = table_order(optimizer, precision)
     assert verdict(Computation(checked, CPU), checked) is Verdict.RIGHT
 
@@ -101,7 +101,7 @@ def test_an_honest_claim_is_right(optimizer, precision):
     ],
 )
 @pytest.mark.long
-def test_another_setting_in_one_group_is_false(optimizer, other, precision):
+def test_another_setting_in_one_group_is_rejected(optimizer, other, precision):
     worker = Computation(table_order(optimizer, precision, **other), CPU)
     assert verdict(worker, table_order(optimizer, precision)) is Verdict.FALSE
 
@@ -176,7 +176,7 @@ def cuda_update(group, weights, moments, squares, gradient):
 
 @pytest.mark.parametrize("update", [own_update, cuda_update])
 @pytest.mark.parametrize("step", [0, 1, 1_000])
-def test_a_rate_that_is_a_thousandth_off_is_false(update, step):
+def test_a_learning_rate_that_is_a_thousandth_off_is_rejected(update, step):
     group, gradient = AdamW(step, 1e-3, 0.01, 0.9, 0.999, 1e-8), torch.linspace(-1, 1, 100)
     before = dict.fromkeys(("w.a", "m.a", "v.a"), torch.zeros(100))
     for rate, invalid in (1e-3, False), (1.001e-3, True):
@@ -197,13 +197,13 @@ def test_the_formula_holds_for_numbers_of_any_size(group, seed, update):
 
     before, gradient = {"w.a": numbers(2), "m.a": numbers(2), "v.a": numbers(4).abs()}, numbers(2)
     after = {name: value.clone() for name, value in before.items()}
-    kept = gradient.clone()
+    original_gradient = gradient.clone()
     update(group, [after["w.a"]], [after["m.a"]], [after["v.a"]] if "v" in group.slots else [], [gradient])
-    assert torch.equal(gradient, kept)
+    assert torch.equal(gradient, original_gradient)
     assert check_update(OneGroup(group), before, after | {"g.a": gradient}).excess <= 0.6
 
 
-def test_weights_that_overflow_beside_finite_squares_end_the_training():
+def test_weights_that_overflow_beside_a_finite_optimizer_state_end_the_training():
     compute = Computation(table_order("adamw"), CPU)
     broken = {**compute.first, "w.1.bias": torch.full_like(compute.first["w.1.bias"], torch.inf)}
     assert not all(one.isfinite().all() for one in compute.tensors_to_check(broken, 0))
@@ -227,7 +227,7 @@ def test_weights_that_overflow_beside_finite_squares_end_the_training():
         ("sgd", {"nesterov": [[0.0, 1.0, 0.0]]}, "without momentum"),
     ],
 )
-def test_a_node_refuses_a_table(optimizer, changes, said):
+def test_a_node_refuses_an_invalid_optimizer_table(optimizer, changes, said):
     with pytest.raises(LocalError, match=said):
         table_order(optimizer, **changes)
 

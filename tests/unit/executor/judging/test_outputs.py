@@ -1,4 +1,4 @@
-"""Outputs by the rule: what machines compute differently passes, what saves work or spoils an example does not."""
+"""Tests the tolerance for predictions: rounding differences pass, and cheaper arithmetic or a wrong example fails."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ class Batch:
         found: Tensor = self.module(self.x)
         return found
 
-    def judge(self, shown: Tensor) -> StepFinding:
-        finding: StepFinding = result_of(judge_outputs(self, shown, self(), 7))
+    def judge(self, claimed_outputs: Tensor) -> StepFinding:
+        finding: StepFinding = result_of(judge_outputs(self, claimed_outputs, self(), 7))
         return finding
 
 
@@ -41,33 +41,33 @@ def test_rounding_passes_and_cheaper_arithmetic_does_not(kind: str) -> None:
     with PerturbedOperands(Noise(3)):
         other = one()
     assert not torch.equal(other, one()) and one.judge(other).excess < 0.05
-    with Arithmetic(10):  # TF32, which graphics cards like to use
+    with Arithmetic(10):  # TF32, which GPUs often use
         cheaper = one()
     assert one.judge(cheaper).invalid
 
 
-def test_one_example_cannot_hide_behind_larger_ones() -> None:
+def test_an_error_in_a_small_example_is_found_beside_large_ones() -> None:
     one = Batch(nn.Identity(), torch.tensor([[1e6, 1e6], [1.0, 2.0], [3.0, 4.0]]))
     assert one.judge(one() + torch.tensor([[0.0, 0], [0, 0.1], [0, 0]])).reason.startswith("example 2 of the batch")
 
 
-def test_what_is_no_number_must_be_so_for_both() -> None:
+def test_non_finite_outputs_must_match() -> None:
     one = Batch(nn.Identity(), torch.tensor([[torch.nan, 1.0], [-torch.inf, 2.0]]))
     assert one.judge(one()).excess == 0
     for place, number in (((0, 0), 0.0), ((1, 0), torch.inf), ((1, 0), -3e38), ((0, 1), torch.nan), ((0, 1), 1.1)):
-        shown = one().clone()
-        shown[place] = number
-        assert one.judge(shown).invalid, (place, number)
+        claimed_outputs = one().clone()
+        claimed_outputs[place] = number
+        assert one.judge(claimed_outputs).invalid, (place, number)
 
 
 class Edge(nn.Module):
-    """Classes of examples of which half lie on the border of two."""
+    """Classifies examples, half of which lie on the decision boundary."""
 
     def forward(self, x: Tensor) -> Tensor:
         return torch.stack([x.sum(1), x.flip(1).sum(1) * 1.00000001], 1).argmax(1)
 
 
-def test_what_rounding_decides_is_not_judged() -> None:
+def test_outputs_that_depend_on_rounding_are_unverifiable() -> None:
     torch.manual_seed(1)
     hangs = Batch(trapped(), torch.rand(32, 1, 12, 12))
     assert not result_of(outputs_can_be_judged(hangs, hangs(), 1))
@@ -90,7 +90,7 @@ class Looked(nn.Module):
         return found
 
 
-def test_what_is_read_from_data_is_the_same_everywhere() -> None:
+def test_lookups_and_comparisons_of_input_data_are_verifiable() -> None:
     table = Batch(
         Looked(), torch.arange(64.0).reshape(32, 2).remainder(50).where(torch.arange(64).view(32, 2) % 3 > 0, 1)
     )

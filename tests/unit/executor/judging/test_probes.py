@@ -38,7 +38,7 @@ def distance(own, other):
 
 
 def assert_only_work_matches(probes_of, honest_max):
-    """`probes_of` gives those of a unit for all KEYS."""
+    """Assert that only real computation matches the probes. `probes_of` returns a unit's probes for all KEYS."""
     own, other_batch = probes_of(1), probes_of(0)
     with Dithered(1):
         elsewhere = probes_of(1)
@@ -63,7 +63,7 @@ def test_another_machine_matches_and_no_guess_does(kind):
     assert_only_work_matches(lambda step: compute.probes(compute.first, step, KEYS), 0.2 if kind == "bf16" else 0.01)
 
 
-def test_it_is_the_gradient_that_pytorch_has_at_the_middle_layer_also_before_a_write():
+def test_the_probe_is_pytorchs_middle_layer_gradient_also_before_an_in_place_write():
     torch.manual_seed(0)
     layers = [nn.Linear(6, 6) for _ in range(4)]
     module = nn.Sequential(*layers[:3], nn.ReLU(inplace=True), layers[3])
@@ -75,7 +75,7 @@ def test_it_is_the_gradient_that_pytorch_has_at_the_middle_layer_also_before_a_w
     assert distance(project(expected, [KEY])[0], compute.probes(compute.first, 0, [KEY])[0]) < 1e-6
 
 
-def test_recomputation_does_not_change_it():
+def test_recomputation_does_not_change_the_probe():
     compute = Computation(judged_order("gpt", steps=16), CPU)
     expected = compute.probes(compute.first, 0, KEYS)
     compute._model = compute._model.within(replace(compute._budget, limit_bytes=0))

@@ -1,4 +1,4 @@
-"""One step by the rule: honest ones pass between machines, and everything that saves work is found."""
+"""Tests the verification of one step: honest steps pass across hardware, and every shortcut is detected."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ MACHINES = {
 
 def judge(compute: Computation, step: int, before: State, after: State, sides: bytes | None = None) -> StepFinding:
     def elsewhere() -> Generator[None, None, Computation]:
-        """Without `sides` they fell there as they do here."""
+        """Apply the worker's activation masks `sides`, or the juror's own if there are none."""
         yield
         return compute.with_masks(compute.sides(before, step) if sides is None else sides)
 
@@ -46,11 +46,11 @@ def judge(compute: Computation, step: int, before: State, after: State, sides: b
     return finding
 
 
-def states_from(machine: str, folder: Path, steps: int, kept: list[int], kinds: list[str]) -> None:
+def states_from(machine: str, folder: Path, steps: int, saved_steps: list[int], kinds: list[str]) -> None:
     """Let another process train, with the arithmetic of `machine`."""
     settings = {"OMP_WAIT_POLICY": "PASSIVE", "PYTHONPATH": str(Path(judged_orders.__file__).parents[2])}
     threads = MACHINES[machine].get("THREADS", "1")
-    arguments = [str(folder), threads, str(steps), ",".join(map(str, kept)), ",".join(kinds)]
+    arguments = [str(folder), threads, str(steps), ",".join(map(str, saved_steps)), ",".join(kinds)]
     command = [sys.executable, judged_orders.__file__, *arguments]
     subprocess.run(command, env=os.environ | settings | MACHINES[machine], check=True)
 
@@ -71,8 +71,8 @@ def test_an_honest_step_passes_on_another_machine(tmp_path: Path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("machine", MACHINES)
 def test_honest_steps_pass_on_all_machines(machine: str, tmp_path: Path) -> None:
-    kept = [*range(4), *range(100, 112), *range(236, 248)]
-    states_from(machine, tmp_path, 256, kept, list(MODULES))
+    saved_steps = [*range(4), *range(100, 112), *range(236, 248)]
+    states_from(machine, tmp_path, 256, saved_steps, list(MODULES))
     findings = []
     for kind in MODULES:
         for optimizer in RATES:
@@ -85,7 +85,7 @@ def test_honest_steps_pass_on_all_machines(machine: str, tmp_path: Path) -> None
 
 
 def cheats(compute: Computation, step: int, earlier: State, before: State) -> dict[str, State]:
-    """What cheaters show as the state after `step`."""
+    """Return the states that various cheats would reveal after `step`."""
     own, order = compute.gradient(before, step), compute.order
     with Arithmetic(10):
         tf32 = compute.gradient(before, step)
@@ -138,7 +138,7 @@ def test_cheaper_steps_are_found() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("optimizer", RATES)
 @pytest.mark.parametrize("kind", MODULES)
-def test_cheaper_steps_are_found_everywhere(kind: str, optimizer: str) -> None:
+def test_cheaper_steps_are_found_for_every_model_and_optimizer(kind: str, optimizer: str) -> None:
     for steps in (16, 256):
         check_cheats(kind, optimizer, steps)
 
@@ -158,8 +158,8 @@ def test_a_push_within_the_tolerance_passes_and_moves_weights_that_have_no_gradi
 def test_a_muted_last_layer_does_not_hide_a_skipped_backward_pass() -> None:
     compute = Computation(judged_order(), CPU)
     muted = {**compute.first, "w.6.weight": 1e-6 * compute.first["w.6.weight"]}
-    shown = {name: one * name.startswith("g.6.") for name, one in compute.gradient(muted, 0).items()}
-    finding = judge(compute, 0, muted, stepped(compute, muted, shown, 0))
+    claimed_gradient = {name: one * name.startswith("g.6.") for name, one in compute.gradient(muted, 0).items()}
+    finding = judge(compute, 0, muted, stepped(compute, muted, claimed_gradient, 0))
     assert (finding.invalid, finding.reason) == (True, "the gradient of 1.weight differs")
     assert finding.figures == "relative distance 1, limit 0.001"
 
@@ -196,15 +196,17 @@ def test_a_winograd_kernel_passes_although_it_leaves_noise_where_the_gradient_is
     state, noisy = compute.first, 0
     for step in range(6):
         with Winograd():
-            shown = compute.gradient(state, step)
-        noisy += sum(int(shown[name][own == 0].count_nonzero()) for name, own in compute.gradient(state, step).items())
-        after = stepped(compute, state, shown, step)
+            claimed_gradient = compute.gradient(state, step)
+        noisy += sum(
+            int(claimed_gradient[name][own == 0].count_nonzero()) for name, own in compute.gradient(state, step).items()
+        )
+        after = stepped(compute, state, claimed_gradient, step)
         finding, state = judge(compute, step, state, after), after
         assert finding.excess < 0.5 and not finding.unverifiable, finding
     assert noisy > 100
 
 
-def test_shaking_covers_the_rounding_of_a_fitted_classifier() -> None:
+def test_perturbation_covers_the_rounding_of_a_fitted_classifier() -> None:
     """Its gradient is 1 - p with p near 1, so one rounding of p changes it by more than the fixed limit."""
     logits = torch.randn(64, 10, generator=torch.Generator().manual_seed(0)) + 13 * (torch.arange(10) == 0)
 
@@ -220,7 +222,7 @@ def test_shaking_covers_the_rounding_of_a_fitted_classifier() -> None:
 
 def test_an_order_on_which_machines_disagree_cannot_be_judged() -> None:
     compute = Computation(judged_order("trapped"), CPU)
-    with PerturbedOperands(Noise(77)):  # an honest worker whose rounding is another
+    with PerturbedOperands(Noise(77)):  # an honest worker with different rounding
         gradient = compute.gradient(compute.first, 0)
     assert judge(compute, 0, compute.first, stepped(compute, compute.first, gradient, 0)).unverifiable
     assert not result_of(can_be_judged(compute, 0, compute.first, 3))
@@ -231,7 +233,7 @@ def test_an_order_on_which_machines_disagree_cannot_be_judged() -> None:
 
 @pytest.mark.parametrize("part", ["w", "m", "v", "b", "g"])
 @pytest.mark.parametrize("value", [math.nan, math.inf, -math.inf, 3e38])
-def test_numbers_that_no_honest_worker_has(part: str, value: float) -> None:
+def test_impossible_values_in_a_state_are_rejected(part: str, value: float) -> None:
     compute = Computation(judged_order("cnn"), CPU)
     after = dict(stepped(compute, compute.first, compute.gradient(compute.first, 0), 0))
     name = next(name for name, one in after.items() if name.startswith(f"{part}.") and one.is_floating_point())
@@ -240,7 +242,7 @@ def test_numbers_that_no_honest_worker_has(part: str, value: float) -> None:
     assert judge(compute, 0, compute.first, after).invalid
 
 
-def test_a_mean_that_should_be_zero_may_be_any_rounding() -> None:
+def test_a_zero_running_mean_may_differ_only_by_rounding() -> None:
     compute = Computation(judged_order("centred"), CPU)
     after = stepped(compute, compute.first, compute.gradient(compute.first, 0), 0)
     mean, spread = "b.3.running_mean", after["b.3.running_var"].sqrt()
@@ -250,7 +252,7 @@ def test_a_mean_that_should_be_zero_may_be_any_rounding() -> None:
         assert finding.invalid is invalid, finding
 
 
-def test_a_counter_must_be_right() -> None:
+def test_a_wrong_batch_counter_is_rejected() -> None:
     compute = Computation(judged_order("cnn"), CPU)
     after = dict(stepped(compute, compute.first, compute.gradient(compute.first, 0), 0))
     assert not judge(compute, 0, compute.first, after).invalid
@@ -258,20 +260,20 @@ def test_a_counter_must_be_right() -> None:
     assert "num_batches_tracked" in judge(compute, 0, compute.first, after).reason
 
 
-def test_units_in_the_last_place() -> None:
+def test_ulp_equals_the_distance_to_the_next_float() -> None:
     values = torch.tensor([1.0, -1.5, 3e38, 1e-45, 0.0, 1e-38, 0.1])
     exact = torch.nextafter(values.abs(), torch.tensor(math.inf)).double() - values.abs().double()
     assert torch.equal(ulp(values), exact)
 
 
-def test_what_returns_nothing_still_writes_while_it_is_shaken() -> None:
+def test_an_in_place_operator_without_a_result_still_writes_under_perturbation() -> None:
     sums = [torch.zeros(3)]
     with PerturbedOperands(Noise(1)):
         torch._foreach_add_(sums, [torch.ones(3)])
     assert torch.equal(sums[0], torch.ones(3))
 
 
-def test_labels_and_probabilities_stay_within_one_while_they_are_shaken() -> None:
+def test_labels_and_probabilities_stay_within_one_under_perturbation() -> None:
     logits = torch.tensor([40.0, 17.0, 3.0, -0.5, -40.0]).repeat(20).requires_grad_()
     labels = torch.tensor([1.0, 1.0, 1.0, 0.0, 0.0]).repeat(20)
 
@@ -284,7 +286,7 @@ def test_labels_and_probabilities_stay_within_one_while_they_are_shaken() -> Non
         assert torch.allclose(gradient(), exact, rtol=1e-5, atol=1e-8)
 
 
-def test_infinity_beside_a_padding_is_not_the_same_everywhere() -> None:
+def test_perturbation_exposes_an_infinite_weight_beside_padding_as_unstable() -> None:
     x, infinite = torch.ones(1, 4, 6, 6), torch.full((4, 1, 3, 3), math.inf)
     with PerturbedOperands(Noise(1)):
         found = [torch.conv2d(x, infinite, padding=1, groups=4).isnan().any() for _ in range(8)]

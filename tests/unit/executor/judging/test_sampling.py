@@ -23,19 +23,19 @@ def every_state_is_large(monkeypatch):
     monkeypatch.setattr(juror, "SLICED_FROM_BYTES", 0)
 
 
-def judged(worker, drawn=DRAWN, spoil=lambda ask, shown: shown):
+def judged(worker, drawn=DRAWN, spoil=lambda ask, revealed_state: revealed_state):
     """The judgement, what was asked, and the bytes that were shown."""
     trainer, outcome = train(worker)
-    show, asked, sizes = shown_by(trainer), [], []
+    show, queries, sizes = shown_by(trainer), [], []
 
     def answer(ask):
-        asked.append(ask)
-        shown = show(ask)
-        sizes.extend(map(len, shown.parts.values()))
-        return spoil(ask, shown)
+        queries.append(ask)
+        revealed_state = show(ask)
+        sizes.extend(map(len, revealed_state.parts.values()))
+        return spoil(ask, revealed_state)
 
     work = judge_claim(Computation(worker.checked, CPU), claim_of(worker, outcome), drawn, seed=1)
-    return drive(work, answer), asked, sum(sizes)
+    return drive(work, answer), queries, sum(sizes)
 
 
 @pytest.mark.parametrize(
@@ -44,9 +44,9 @@ def judged(worker, drawn=DRAWN, spoil=lambda ask, shown: shown):
 @pytest.mark.long
 def test_an_honest_claim_is_right_without_a_whole_state(kind, optimizer):
     worker = Computation(judged_order(kind, optimizer, 16), CPU)
-    found, asked, size = judged(worker)
+    found, queries, size = judged(worker)
     assert found == Judgement(Verdict.RIGHT)
-    assert all(ask.slices or not {Part.MOMENTS, Part.GRADIENT} & {*ask.parts} for ask in asked)
+    assert all(ask.slices or not {Part.MOMENTS, Part.GRADIENT} & {*ask.parts} for ask in queries)
     if kind == "wide":
         assert size < 3 * worker.layout.state_bytes
 
@@ -54,9 +54,9 @@ def test_an_honest_claim_is_right_without_a_whole_state(kind, optimizer):
 @pytest.mark.long
 def test_activation_masks_serve_a_sample_too(monkeypatch):
     monkeypatch.setattr(shaking.Noise.__init__, "__defaults__", (1e-6,))
-    found, asked, _ = judged(Coarse(judged_order("deep", "sgd", 16), CPU), (3, 6, 9, 12))
+    found, queries, _ = judged(Coarse(judged_order("deep", "sgd", 16), CPU), (3, 6, 9, 12))
     assert found == Judgement(Verdict.RIGHT)
-    assert (Part.SIDES,) in {ask.parts for ask in asked}
+    assert (Part.SIDES,) in {ask.parts for ask in queries}
 
 
 class Tf32(Computation):
@@ -66,9 +66,9 @@ class Tf32(Computation):
 
 
 def test_cheaper_arithmetic_is_rejected_and_on_whole_states_only():
-    found, asked, _ = judged(Tf32(judged_order("wide", steps=16), CPU))
+    found, queries, _ = judged(Tf32(judged_order("wide", steps=16), CPU))
     assert (found.verdict, found.unit) == (Verdict.FALSE, 3)
-    assert [ask.step for ask in asked if set(ask.parts) >= set(STATE)] == [2, 3]
+    assert [ask.step for ask in queries if set(ask.parts) >= set(STATE)] == [2, 3]
 
 
 @pytest.mark.parametrize("name", ["w.4.weight", "m.1.weight", "v.6.weight", "w.1.bias"])
@@ -82,7 +82,7 @@ def test_every_tensor_of_every_part_is_sampled(name):
 
 
 def pushed(step, before, after):
-    """A single weight, in one step."""
+    """Shift a single weight in step 8."""
     weight = after["w.4.weight"].clone()
     weight[300, 7] += 50 * (step == 8)
     return {**after, "w.4.weight": weight}
@@ -97,11 +97,13 @@ def test_a_push_on_one_weight_escapes_the_sample_but_not_a_whole_check(monkeypat
 
 @pytest.mark.parametrize("part", [Part.MOMENTS, Part.GRADIENT])
 def test_slices_that_are_not_proven_are_not_used(part):
-    def spoil(ask, shown):
+    def spoil(ask, revealed_state):
         if not ask.slices or part not in ask.parts:
-            return shown
-        opening = shown.parts[part]
-        return dataclasses.replace(shown, parts={**shown.parts, part: opening[:8] + b"x" * 4 + opening[12:]})
+            return revealed_state
+        opening = revealed_state.parts[part]
+        return dataclasses.replace(
+            revealed_state, parts={**revealed_state.parts, part: opening[:8] + b"x" * 4 + opening[12:]}
+        )
 
     found, _, _ = judged(Computation(judged_order("wide", steps=16), CPU), spoil=spoil)
     assert found.verdict is Verdict.NOT_SHOWN and "do not match the claim" in found.reason

@@ -1,4 +1,4 @@
-"""What shaking finds must cover what machines make of an operation."""
+"""Perturbation analysis must bound the rounding error of an operator."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from support.training.training_orders import result_of
 
 
 @pytest.mark.parametrize("approximate", ["none", "tanh"])
-def test_what_cancels_within_an_operation_counts(approximate: str) -> None:
+def test_perturbation_covers_cancellation_inside_an_operator(approximate: str) -> None:
     x = torch.linspace(-7, 7, 30_000)
 
     def computed(x: Tensor) -> dict[str, Tensor]:

@@ -1,4 +1,4 @@
-"""Jobs of predictions: outputs are the module's own, honest workers pass before jurors, and each lie is found."""
+"""Prediction jobs give the module's own outputs. Jurors accept honest workers and detect each kind of cheat."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ from support.training.predict_orders import BATCH, ROWS, Spoil, Spoiled, asked, 
 from support.training.process_claims import task_of
 from support.training.training_orders import CPU, result_of
 
-WISH, WANTED = asked()
-ORDER = posted(WISH)
+REQUEST, WANTED = asked()
+ORDER = posted(REQUEST)
 
 
 def worked(order: Order = ORDER, spoil: Spoil | None = None, stop: int = 0) -> tuple[PredictionWork, WorkDone]:
@@ -50,20 +50,20 @@ def judged(done: WorkDone, order: Order = ORDER, **changes: Any) -> Finding:
     return found
 
 
-def test_the_outputs_are_the_modules_own_and_can_be_shown() -> None:
+def test_outputs_equal_the_modules_own_and_have_valid_proofs() -> None:
     work, done = worked()
     assert result_of(work.attempt()).objection == ""
     assert (done.units, done.fault, done.ended) == (-(-ROWS // BATCH), False, "")
     assert WANTED.shape == (ROWS, 3)
     assert_outputs(done.result, WANTED)
-    assert len(done.result) == WISH.size.state_bytes
+    assert len(done.result) == REQUEST.size.state_bytes
     for leaf in range(done.units + 1):
         result_of(work.show(leaf, Part.WEIGHTS)).check(done.root, done.units + 1, leaf)
     assert judged(done).status is ClaimStatus.VALID
 
 
 def one_row(batch: int, found: Tensor) -> Tensor:
-    """One number of one example, where most of a batch would hide it."""
+    """Falsify one value of one example, which a norm over the batch would hide."""
     found[-1, 0] += 0.01 * found[-1].norm()
     return found
 
@@ -80,12 +80,12 @@ def one_row(batch: int, found: Tensor) -> Tensor:
     ],
     ids=["nothing", "half precision", "a little more", "in another order", "not a number", "one number"],
 )
-def test_other_outputs_are_false(spoil: Spoil) -> None:
+def test_falsified_outputs_are_rejected(spoil: Spoil) -> None:
     found = judged(worked(spoil=spoil)[1])
     assert found.status is ClaimStatus.INVALID and found.reason
 
 
-def test_bf16_outputs_are_right_inconclusive_or_false() -> None:
+def test_bf16_outputs_are_valid_inconclusive_or_invalid() -> None:
     torch.manual_seed(0)
     module = nn.Sequential(nn.Linear(6, 32), nn.GELU(), nn.Linear(32, 8))
     order = posted(prepare_request(PredictJob(model=module, data=torch.randn(16, 6), batch_size=8, precision="bf16")))
@@ -99,7 +99,7 @@ def test_bf16_outputs_are_right_inconclusive_or_false() -> None:
     assert verdict(1.015, 2) is verdict(2, 1.015) is ClaimStatus.INVALID
 
 
-def test_a_file_that_is_not_what_was_claimed_is_false() -> None:
+def test_a_result_that_differs_from_the_claim_is_rejected() -> None:
     done, other = worked()[1], worked(spoil=lambda batch, found: found + 1)[1]
     short = write_tensors({OUTPUTS: WANTED.numpy()[1:]})
     for result in (b"", done.result[:-1], short, other.result):
@@ -107,22 +107,22 @@ def test_a_file_that_is_not_what_was_claimed_is_false() -> None:
     assert judged(replace(done, units=done.units + 1)).status is ClaimStatus.INVALID
 
 
-def test_somebody_else_goes_on_where_a_worker_stopped() -> None:
+def test_another_worker_resumes_a_stopped_job() -> None:
     half = worked(stop=5)[1]
     assert (half.units, half.ended) == (5, "stopped") and judged(half).status is ClaimStatus.VALID
-    rest = WISH.remaining_after(half.units, cid_of(half.result), half.result)
-    assert (rest.units, rest.order.blobs[-1]) == (WISH.units - 5, cid_of(half.result))
+    rest = REQUEST.remaining_after(half.units, cid_of(half.result), half.result)
+    assert (rest.units, rest.order.blobs[-1]) == (REQUEST.units - 5, cid_of(half.result))
     whole = worked(posted(rest))[1]
     assert_outputs(whole.result, WANTED)
     assert whole.result == worked()[1].result, "the same batches give the same bits"
     assert judged(whole, posted(rest)).status is ClaimStatus.VALID
     invented = write_tensors({OUTPUTS: np.zeros((5 * BATCH, 3), np.float32)})
-    other = worked(posted(WISH.remaining_after(5, cid_of(invented), invented)))[1]
+    other = worked(posted(REQUEST.remaining_after(5, cid_of(invented), invented)))[1]
     assert judged(other, posted(rest)).status is ClaimStatus.INVALID
 
 
 class Looks(nn.Module):
-    """Has a row for each number from 0 to 3."""
+    """An embedding lookup for the indices 0 to 3."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -133,7 +133,7 @@ class Looks(nn.Module):
         return found
 
 
-def test_an_order_that_fails_on_the_way_is_paid_up_to_there() -> None:
+def test_a_failing_order_is_valid_only_up_to_the_failing_batch() -> None:
     order = posted(prepare_request(PredictJob(model=Looks(), data=torch.arange(8.0)[:, None] / 2, batch_size=2)))
     assert judged(worked(order)[1], order).status is ClaimStatus.VALID
     order = posted(prepare_request(PredictJob(model=Looks(), data=torch.arange(20.0)[:, None] / 2, batch_size=2)))
@@ -145,19 +145,19 @@ def test_an_order_that_fails_on_the_way_is_paid_up_to_there() -> None:
 
 
 class Named(nn.Module):
-    """Takes columns by name, gives whole numbers."""
+    """Takes named inputs and returns integers."""
 
     def forward(self, words: Tensor, weight: Tensor) -> Tensor:
         return (words * weight[:, None]).argmax(1)
 
 
-def test_columns_have_names_and_outputs_any_type() -> None:
+def test_inputs_may_be_named_and_outputs_may_have_any_dtype() -> None:
     data = {"words": torch.randint(0, 99, (10, 5)), "weight": torch.rand(10)}
-    wish, wanted = asked(Named(), data)
-    assert wanted.dtype == torch.int64
-    done = worked(posted(wish))[1]
-    assert np.array_equal(read_tensors(done.result)[OUTPUTS], wanted.numpy())
-    assert judged(done, posted(wish)).status is ClaimStatus.VALID
+    job_request, expected = asked(Named(), data)
+    assert expected.dtype == torch.int64
+    done = worked(posted(job_request))[1]
+    assert np.array_equal(read_tensors(done.result)[OUTPUTS], expected.numpy())
+    assert judged(done, posted(job_request)).status is ClaimStatus.VALID
 
 
 class Given(nn.Module):
@@ -182,27 +182,27 @@ class Given(nn.Module):
         ),
     ],
 )
-def test_what_nobody_could_deliver_is_refused_at_once(what: Any, said: str) -> None:
+def test_undeliverable_outputs_are_refused_before_submission(what: Any, said: str) -> None:
     with pytest.raises(LocalError, match=said):
         prepare_request(PredictJob(model=Given(what), data=torch.ones(1_000, 1), batch_size=4))
 
 
-def test_hostile_orders_are_refused_before_anything_binds() -> None:
-    assert isinstance(WISH.order, PredictOrder)
+def test_hostile_orders_are_refused_when_they_are_loaded() -> None:
+    assert isinstance(REQUEST.order, PredictOrder)
     for changes, field in (
         ({"batches": 11}, "batches"),
         ({"first_batch": 2}, "first_outputs"),
         ({"fixed": None}, "fixed"),
     ):
-        wish = replace(WISH, order=altered(WISH.order, **changes))
+        job_request = replace(REQUEST, order=altered(REQUEST.order, **changes))
         with pytest.raises(LocalError) as refused:
-            PredictionWork(posted(wish), CPU)
+            PredictionWork(posted(job_request), CPU)
         assert refused.value.field == field
 
 
-def test_a_juror_takes_no_more_examples_than_it_looks_at() -> None:
+def test_a_juror_fetches_only_the_examples_that_it_verifies() -> None:
     order = posted(prepare_request(PredictJob(model=nn.Linear(4_096, 1), data=torch.ones(1_000, 4_096), batch_size=10)))
-    done, brought = worked(order)[1], set[int]()
-    found = result_of(judge(order, case_of(task_of(order, done), done.result), brought.update))
+    done, fetched_chunks = worked(order)[1], set[int]()
+    found = result_of(judge(order, case_of(task_of(order, done), done.result), fetched_chunks.update))
     assert found.status is ClaimStatus.VALID
-    assert 4 <= len(brought) <= 8, "of 63 chunks"
+    assert 4 <= len(fetched_chunks) <= 8, "of 63 chunks"

@@ -1,4 +1,4 @@
-"""A checked program at work: it keeps to what it says of itself, or its first batch ends it."""
+"""A validated graph must behave as it declares, or it fails at its first batch."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ VIEWS = "view.default", "_unsafe_view.default"
     ("kind", "through_view", "view"),
     [("fixed", False, VIEWS[0]), ("fixed", True, VIEWS[0]), ("fixed", True, VIEWS[1]), ("written", False, VIEWS[0])],
 )
-def test_nothing_is_written_that_is_said_to_stay(kind: str, through_view: bool, view: str) -> None:
-    seen = node(view, value(1), [1], result=["float32", [1]])
+def test_a_write_to_a_fixed_tensor_is_refused(kind: str, through_view: bool, view: str) -> None:
+    view_node = node(view, value(1), [1], result=["float32", [1]])
     nodes = [
-        seen,
+        view_node,
         node("add_.Tensor", value(4 if through_view else 1), 1.0, result=["float32", [1]]),
         node("linear.default", value(2), value(0), result=["float32", [4, 1]]),
         node("mse_loss.default", value(6), value(3), result=["float32", []]),
@@ -34,17 +34,17 @@ def test_nothing_is_written_that_is_said_to_stay(kind: str, through_view: bool, 
         GraphRunner(document, document.evaluation, torch.device("cpu")),
         {"x": torch.ones(4, 2), "y": torch.ones(4, 1)},
     )
-    held = {"w": torch.ones(1, 2), "count": torch.zeros(1)}
+    state = {"w": torch.ones(1, 2), "count": torch.zeros(1)}
     if kind == "written":
-        assert calls.run(held, batch, None)["loss"] == 1 and held["count"] == 1
+        assert calls.run(state, batch, None)["loss"] == 1 and state["count"] == 1
         return
     with pytest.raises(LocalError, match="not declared as mutable"):
-        calls.run(held, batch, None)
+        calls.run(state, batch, None)
 
 
 @pytest.mark.parametrize("operation", ["t_.default", "unsqueeze_.default", "squeeze_.default"])
 def test_a_buffer_keeps_its_shape(operation: str) -> None:
-    """A juror reads it in the shape that is claimed: it would condemn a worker who went on with another."""
+    """A juror reads a buffer in its declared shape, and would reject a worker that continued with another."""
     sides = {"t_.default": [3, 1], "unsqueeze_.default": [1, 1, 3], "squeeze_.default": [3]}[operation]
     nodes = [
         node(operation, value(1), *([0] if operation.startswith("un") else []), result=["float32", sides]),
@@ -59,8 +59,8 @@ def test_a_buffer_keeps_its_shape(operation: str) -> None:
 
 
 @pytest.mark.parametrize("sign", [math.nan, -math.nan, 2.0, -2.0])
-def test_what_is_no_number_has_no_sign(sign: float) -> None:
-    """That of a product of two such depends on the processor."""
+def test_the_sign_of_nan_is_ignored(sign: float) -> None:
+    """The sign of a product of two NaNs depends on the CPU."""
     nodes = [
         node("signbit.default", value(1), result=["bool", [4]]),
         node("copysign.Tensor", value(0), value(1), result=["float32", [4]]),
@@ -76,7 +76,7 @@ def test_what_is_no_number_has_no_sign(sign: float) -> None:
     assert found["copied"].tolist() == [-1.0 if sign < 0 else 1.0] * 4
 
 
-def test_a_norm_has_the_same_variance_however_its_numbers_lie() -> None:
+def test_batch_norm_is_accurate_for_a_permuted_memory_layout() -> None:
     forms = ["float32", [8, 3, 5, 5]]
     nodes = [
         node("permute.default", value(1), [0, 3, 1, 2], result=forms),

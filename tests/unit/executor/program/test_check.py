@@ -1,4 +1,4 @@
-"""What a stranger's program may say: everything that torch would stumble over is refused before torch sees it."""
+"""Validation of untrusted graphs: anything that could crash torch is refused before torch sees it."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def with_nodes(*nodes: list[Any], tensors: list[Any] | None = None) -> dict[str,
         ),
     ],
 )  # fmt: skip
-def test_refusals_name_the_place(document: dict[str, Any], said: str | None) -> None:
+def test_refusals_name_the_invalid_part_of_the_graph(document: dict[str, Any], said: str | None) -> None:
     if said is None:
         read_program(packed(document))
         return
@@ -115,7 +115,7 @@ def test_refusals_name_the_place(document: dict[str, Any], said: str | None) -> 
 
 
 def lstm(states: tuple[int, int], *weights: list[int], layers: int = 1, both_ways: bool = False) -> dict[str, Any]:
-    """A program that runs one over `x`, 4 texts of 2 words of 3 numbers."""
+    """Return a graph that runs an LSTM over `x`: 4 sequences of 2 steps with 3 features."""
     shapes = [[layers * (1 + both_ways), 4, size] for size in states]
     tensors = [[f"t{place}", "float32", shape, "fixed"] for place, shape in enumerate([*shapes, *weights])]
     slots = [value(place) for place in range(len(tensors) + 1)]
@@ -137,7 +137,7 @@ SECOND = [20, 10], [20, 5], [20], [20]
     ],
     ids=["one layer", "two layers both ways", "projected"],
 )
-def test_an_lstm_gets_what_fits_it_and_nothing_else(fitting: dict[str, Any]) -> None:
+def test_an_lstm_with_mismatched_shapes_is_refused(fitting: dict[str, Any]) -> None:
     """With other shapes torch 2.13 reads and writes beyond the ends of its operands."""
 
     def refusal() -> str:
@@ -148,10 +148,10 @@ def test_an_lstm_gets_what_fits_it_and_nothing_else(fitting: dict[str, Any]) -> 
         return ""
 
     assert "do not match" not in refusal()
-    for held in fitting["tensors"]:
-        held[2][0] += 2
+    for tensor_spec in fitting["tensors"]:
+        tensor_spec[2][0] += 2
         assert "do not match" in refusal()
-        held[2][0] -= 2
+        tensor_spec[2][0] -= 2
     fitting["evaluation"]["nodes"][0][1][4] = 1 << 31
     assert "do not match" in refusal()
 
@@ -168,14 +168,14 @@ def test_both_graphs_have_the_same_metrics_and_not_too_many() -> None:
         read_program(packed(document | {"training": many}))
 
 
-def test_a_model_that_is_only_used_needs_no_loss() -> None:
+def test_an_inference_graph_needs_no_loss() -> None:
     one = graph([node("linear.default", value(1), value(0), result=["float32", [4, 1]])], 2, x=["float32", [4, 2]])
     document = line_document(evaluation=one)
     del document["training"]
     assert read_model(packed(document))[1].metrics == ()
 
 
-def test_lists_of_any_depth_are_no_argument() -> None:
+def test_deeply_nested_lists_are_refused_as_arguments() -> None:
     deep: Any = 1
     for _ in range(500):
         deep = [deep]
@@ -191,7 +191,7 @@ EVERY_KEY = st.recursive(
 
 @given(st.data())
 @settings(max_examples=400, deadline=None)
-def test_a_damaged_document_is_refused_or_read_and_nothing_else(data: st.DataObject) -> None:
+def test_a_damaged_document_raises_only_local_errors(data: st.DataObject) -> None:
     document = copy.deepcopy(line_document())
     place: Any = document
     while True:

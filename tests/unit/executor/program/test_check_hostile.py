@@ -55,7 +55,7 @@ def argument(kind, tensor, number, filled):
     return {"T": tensor, "b": bool(number), "s": "a", "G": None, **tagged}.get(kind, number)
 
 
-def test_numbers_and_empty_lists_in_the_place_of_tensors_raise_nothing_else():
+def test_numbers_and_empty_lists_in_place_of_tensors_raise_only_local_errors():
     refused = 0
     for operation in operations().values():
         for tensor, number, filled in product((1, value(1), value(2)), (0, 1), (0, 1)):

@@ -1,4 +1,4 @@
-"""Each random operation beside PyTorch's own: the same numbers without chance, the same distribution with it."""
+"""Compares each random operator with PyTorch's: equal values when deterministic, equal distributions otherwise."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ X = torch.linspace(-2, 2, MANY).reshape(4, 100, 10, 10)
 LARGEST = 4.5  # standard errors that a mean may lie off
 
 
-def both(name: str, *args: Any, seed: int = 1, **named: Any) -> tuple[Any, Any]:
-    """(The protocol's result, torch's), from arguments of their own."""
+def both(name: str, *args: Any, seed: int = 1, **kwargs: Any) -> tuple[Any, Any]:
+    """Return our result and torch's, each computed from a copy of the arguments."""
     packet, overload = name.split(".")
     own, torchs = ([one.clone() if isinstance(one, Tensor) else one for one in args] for _ in range(2))
     torch.manual_seed(seed)
-    return RANDOM_OPERATORS[name](RandomStream("step", seed, 0), *own, **named), getattr(
+    return RANDOM_OPERATORS[name](RandomStream("step", seed, 0), *own, **kwargs), getattr(
         getattr(ATEN, packet), overload
-    )(*torchs, **named)
+    )(*torchs, **kwargs)
 
 
-def test_each_random_operation_is_drawn_here() -> None:
+def test_every_random_operator_has_a_seeded_implementation() -> None:
     assert (
         {name for name, row in operations().items() if row.family == "random"}
         <= set(RANDOM_OPERATORS)
@@ -53,7 +53,7 @@ def test_each_random_operation_is_drawn_here() -> None:
         ("bernoulli_.float", (X, 1.0)),
     ],
 )  # fmt: skip
-def test_without_chance_the_numbers_are_torchs(name: str, args: tuple[Any, ...]) -> None:
+def test_deterministic_cases_equal_torch(name: str, args: tuple[Any, ...]) -> None:
     own, torchs = both(name, *args)
     assert torch.equal(own, torchs)
 
@@ -77,7 +77,7 @@ def test_without_chance_the_numbers_are_torchs(name: str, args: tuple[Any, ...])
         ("randperm.default", (MANY,)),
     ],
 )
-def test_with_chance_the_distribution_is_torchs(name: str, args: tuple[Any, ...]) -> None:
+def test_random_cases_have_torchs_distribution(name: str, args: tuple[Any, ...]) -> None:
     own, torchs = (one.double().flatten() for one in both(name, *args))
     assert own.shape == torchs.shape
     independent = 400 if name == "feature_dropout.default" else MANY
@@ -85,7 +85,7 @@ def test_with_chance_the_distribution_is_torchs(name: str, args: tuple[Any, ...]
         a, b = own**moment, torchs**moment
         error = math.sqrt((float(a.var()) + float(b.var())) / independent)
         assert abs(float(a.mean() - b.mean())) <= LARGEST * error
-    # the same shares below the same bounds
+    # The quantiles must agree too.
     for bound in torchs.quantile(torch.tensor([0.05, 0.25, 0.5, 0.75, 0.95], dtype=torch.double)) + 1e-6:
         assert abs(float((own < bound).double().mean() - (torchs < bound).double().mean())) <= LARGEST / math.sqrt(
             independent
@@ -93,13 +93,13 @@ def test_with_chance_the_distribution_is_torchs(name: str, args: tuple[Any, ...]
 
 
 @pytest.mark.parametrize("name", ["dropout.default", "feature_dropout.default", "alpha_dropout.default"])
-def test_gradients_pass_where_numbers_do(name: str) -> None:
+def test_gradients_flow_only_through_kept_elements(name: str) -> None:
     x = torch.ones(4, 5, 3, requires_grad=True)
     out = RANDOM_OPERATORS[name](RandomStream("step", 1, 1), x, 0.5, True)
     (gradient,) = torch.autograd.grad(out.sum(), x)
-    kept = out == out.max()
-    assert 0 < int(kept.sum()) < out.numel()
-    assert torch.equal(gradient != 0, kept)
+    keep_mask = out == out.max()
+    assert 0 < int(keep_mask.sum()) < out.numel()
+    assert torch.equal(gradient != 0, keep_mask)
 
 
 def layers(kind: type[nn.RNNBase], **options: Any) -> tuple[Tensor, Any, list[Tensor], list[Any]]:
@@ -118,10 +118,10 @@ def layers(kind: type[nn.RNNBase], **options: Any) -> tuple[Tensor, Any, list[Te
 @pytest.mark.parametrize(
     ("kind", "name"), [(nn.LSTM, "lstm"), (nn.GRU, "gru"), (nn.RNN, "rnn_tanh"), (nn.RNN, "rnn_relu")]
 )
-def test_a_stack_taken_apart_gives_what_torchs_stack_gives(
+def test_an_rnn_run_layer_by_layer_equals_torchs_stacked_one(
     kind: type[nn.RNNBase], name: str, options: dict[str, Any]
 ) -> None:
-    """A share of 10^-9 drops nothing, and still takes the layers apart."""
+    """A dropout rate of 1e-9 drops nothing, but still makes the layers run separately."""
     x, hidden, weights, last = layers(kind, **options)
     apart = RANDOM_OPERATORS[f"{name}.input"](RandomStream("step", 1, 1), x, hidden, weights, *last)
     last[2] = 0.0
@@ -151,8 +151,8 @@ MASKS: list[Callable[[], dict[str, Any]]] = [
 
 
 @pytest.mark.parametrize("mask", MASKS)
-def test_attention_written_out_is_torchs(mask: Callable[[], dict[str, Any]]) -> None:
-    """Likewise with a share that drops nothing."""
+def test_unfused_attention_equals_torchs(mask: Callable[[], dict[str, Any]]) -> None:
+    """The dropout rate is so small that nothing is dropped."""
     torch.manual_seed(4)
     options = mask()
     heads = 2 if options.get("enable_gqa") else 4
@@ -164,7 +164,7 @@ def test_attention_written_out_is_torchs(mask: Callable[[], dict[str, Any]]) -> 
     torch.testing.assert_close(own, torchs, rtol=1e-5, atol=1e-6)
 
 
-def test_attention_drops_shares_and_keeps_the_mean() -> None:
+def test_attention_dropout_keeps_the_mean() -> None:
     torch.manual_seed(5)
     query, key = torch.randn(64, 8, 4), torch.randn(64, 8, 4)
     whole = functional.scaled_dot_product_attention(query, key, torch.ones(64, 8, 1))
@@ -175,14 +175,14 @@ def test_attention_drops_shares_and_keeps_the_mean() -> None:
     assert abs(float(dropped.mean()) - 1) < 0.1
 
 
-def test_each_takes_the_arguments_of_its_overload() -> None:
+def test_each_implementation_takes_the_arguments_of_its_overload() -> None:
     for name, function in RANDOM_OPERATORS.items():
         library, _, own = name.rpartition("::")
         packet, overload = own.split(".")
         row = operations()[name]
         schema = getattr(getattr(getattr(torch.ops, library or "aten"), packet), overload)._schema
         places = [one.name for one in schema.arguments]
-        taken = list(inspect.signature(function).parameters.values())
-        positional = [one for one in taken if one.kind is one.POSITIONAL_OR_KEYWORD]
-        if all(one.kind is not one.VAR_POSITIONAL for one in taken):
+        parameters = list(inspect.signature(function).parameters.values())
+        positional = [one for one in parameters if one.kind is one.POSITIONAL_OR_KEYWORD]
+        if all(one.kind is not one.VAR_POSITIONAL for one in parameters):
             assert len(positional) - 1 == len(row.positional) <= len(places), name

@@ -1,4 +1,4 @@
-"""Chance in programs comes from the protocol's own generator, and is as PyTorch's in all but its bits."""
+"""Random operators use the protocol's deterministic RNG, and have the same distributions as PyTorch's."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ ZEROS = torch.zeros(20_000)
 WEIGHTS = torch.tensor([1.0, 2.0, 5.0])
 
 
-def _drawn(name: str, *args: Any, **named: Any) -> Tensor:
+def _drawn(name: str, *args: Any, **kwargs: Any) -> Tensor:
     torch.manual_seed(0)
     before = torch.get_rng_state()
-    result = RANDOM_OPERATORS[name](RandomStream("step", 1), *args, **named)
+    result = RANDOM_OPERATORS[name](RandomStream("step", 1), *args, **kwargs)
     assert torch.equal(torch.get_rng_state(), before)
     assert isinstance(result, Tensor)
     return result
@@ -39,12 +39,12 @@ def _drawn(name: str, *args: Any, **named: Any) -> Tensor:
         ("multinomial.default", (WEIGHTS.expand(20_000, 3), 1), 1.5, 0.5**0.5),
     ],
 )
-def test_numbers_spread_as_they_should(name: str, args: Any, mean: float, deviation: float) -> None:
+def test_samples_have_the_expected_mean_and_deviation(name: str, args: Any, mean: float, deviation: float) -> None:
     found = _drawn(name, *args).double()
     assert float(found.mean()) == pytest.approx(mean, abs=0.06)
     assert float(found.std()) == pytest.approx(deviation, abs=0.04)
 
 
-def test_nobody_is_chosen_twice_without_replacement() -> None:
+def test_multinomial_without_replacement_repeats_no_index() -> None:
     chosen = _drawn("multinomial.default", WEIGHTS.expand(100, 3), 3)
     assert torch.equal(chosen.sort(-1).values, torch.arange(3).expand(100, 3))

@@ -1,4 +1,4 @@
-"""Random numbers of a training: frozen bits, and the distributions that they promise."""
+"""Tests the deterministic RNG: its frozen output and its distributions."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ def digest(*values: torch.Tensor) -> str:
     return sha256(b"".join(value.numpy().astype("<f4").tobytes() for value in values)).hexdigest()[:32]
 
 
-def test_the_bits_that_all_machines_draw() -> None:
-    """Frozen: whoever changes them makes each machine judge every other wrong."""
+def test_the_random_stream_matches_its_frozen_digest() -> None:
+    """If these bits change, nodes of different releases reject each other's work."""
     draws = RandomStream("step", 7, 3)
     values = draws.uniform((3, 5)), draws.normal((7,)), draws.mask((4, 3), 0.25)
     assert digest(*values) == "4d238c1551e7cba4d9f6fab0658adfd8"
 
 
-def test_a_place_has_its_own_numbers_and_always_the_same() -> None:
+def test_each_stream_key_gives_distinct_and_repeatable_numbers() -> None:
     first = RandomStream("step", 7, 3).uniform((8,))
     assert torch.equal(first, RandomStream("step", 7, 3).uniform((8,)))
     for other in (RandomStream("step", 7, 4), RandomStream("step", 8, 3), RandomStream("evaluation", 7, 3)):
         assert not torch.equal(first, other.uniform((8,)))
 
 
-def test_distributions() -> None:
+def test_uniform_and_normal_samples_have_the_right_moments() -> None:
     draws = RandomStream("step", 1)
     share, normal = draws.uniform((200_000,)).double(), draws.normal((200_000,)).double()
     assert 0 <= float(share.min()) < float(share.max()) < 1
@@ -47,7 +47,7 @@ def test_a_mask_drops_its_share_and_keeps_the_mean(dropped: float) -> None:
     assert len(mask.unique()) <= 2
 
 
-def test_whole_numbers_and_orders() -> None:
+def test_integers_are_uniform_and_permutations_are_complete() -> None:
     draws = RandomStream("step", 1)
     numbers = draws.integers(-3, 4, (70_000,))
     assert [int(one) for one in numbers.unique()] == [-3, -2, -1, 0, 1, 2, 3]

@@ -1,4 +1,4 @@
-"""Numbers near an edge fall as they did elsewhere, and no others."""
+"""Activation masks make a juror take the worker's branch near a non-differentiable point, and nowhere else."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ARGUMENTS |= {"clamp_max": (0.25,), "threshold": (0.5, 0.5), "prelu": (torch.ten
 
 
 def slopes(operation: str, operand: Tensor, edges: Edges) -> Tensor:
-    """What each number passes on, once `edges` have met it."""
+    """Return the operator's gradient for each element, with the mask hook `edges` applied."""
     kind = operation.partition(".")[0]
     given, leaf = ARGUMENTS.get(kind.rstrip("_"), ()), operand.clone().requires_grad_()
     x = leaf * 1  # a leaf cannot be written to
@@ -31,7 +31,7 @@ def slopes(operation: str, operand: Tensor, edges: Edges) -> Tensor:
 
 
 @pytest.mark.parametrize("operation", [name for name in EDGES if hasattr(ATEN, name.partition(".")[0])])
-def test_numbers_fall_as_they_did_elsewhere(operation: str) -> None:
+def test_masks_reproduce_the_workers_gradient_near_a_kink(operation: str) -> None:
     given = ARGUMENTS.get(operation.partition(".")[0].rstrip("_"), ())
     edges = EDGES[operation]([None, *given])
     there = torch.randn(50_000, generator=torch.Generator().manual_seed(5))
@@ -45,7 +45,7 @@ def test_numbers_fall_as_they_did_elsewhere(operation: str) -> None:
 
 
 @pytest.mark.parametrize("window", [([3, 3], [2, 2], [1, 1]), ([2, 2],), ([3], [2], [0], [1], True), ([2, 3], [1, 2])])
-def test_the_largest_number_is_the_one_that_was_largest_elsewhere(window: tuple[object, ...]) -> None:
+def test_max_pooling_selects_the_workers_maximum(window: tuple[object, ...]) -> None:
     levels = torch.randint(0, 3, (2, 3, 13, 11), generator=torch.Generator().manual_seed(1)).float()
     there, here = (levels + 1e-5 * torch.randn(levels.shape) for _ in range(2))
 
@@ -63,7 +63,7 @@ def test_the_largest_number_is_the_one_that_was_largest_elsewhere(window: tuple[
     assert torch.equal(passed(here, Sides(watched.encoded()).applying_hook()), due)
 
 
-def test_a_window_gives_nothing_from_elsewhere() -> None:
+def test_a_pooling_index_outside_its_window_is_ignored() -> None:
     places, strange = (np.array(one, "<u4").tobytes() for one in ([0, 1, 2, 3], [6, 4, 0, 3]))
     leaf = torch.ones(1, 1, 4, 4, requires_grad=True)
     pooled = Sides(msgspec.msgpack.encode([(places, strange)])).applying_hook().pool(leaf, [2, 2])
@@ -71,27 +71,27 @@ def test_a_window_gives_nothing_from_elsewhere() -> None:
     assert passed.nonzero()[:, 2:].tolist() == [[0, 0], [0, 2], [2, 0], [2, 2]]
 
 
-def test_what_is_told_of_edges_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_size_of_activation_masks_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(edges, "MASKS_MAX_BYTES", 500)
     watched = SideRecorder()
-    for count in (10, 100, 10):  # nothing after what has no room, for the places of all later ones would shift
+    for count in (10, 100, 10):  # Nothing is recorded after a mask that does not fit, because later masks would shift.
         watched.visit(1e-5 * torch.randn(count) + torch.eye(1, count)[0], 0, write=False)
     assert len(msgspec.msgpack.decode(watched.encoded())) == 1
     with pytest.raises(RemoteError, match="501 bytes"):
         Sides(bytes(501))
 
 
-def test_numbers_far_from_an_edge_stay_where_they_are() -> None:
+def test_masks_do_not_move_values_far_from_a_kink() -> None:
     here = torch.linspace(-1, 1, 1_001)
     watched = SideRecorder()
-    watched.visit(-1e-9 * here, 0, write=False)  # it says that all of them fell on the other side
+    watched.visit(-1e-9 * here, 0, write=False)  # The mask claims that every sign was the opposite.
     moved = Sides(watched.encoded()).applying_hook().visit(here, 0, write=False) != here
     assert 0 < int(moved.sum()) <= 1_001 * 2 * NEAR
     assert float(here[moved].abs().max()) <= 2 * NEAR
 
 
 @given(st.binary(max_size=64) | st.lists(st.tuples(st.binary(max_size=16), st.binary(max_size=16)), max_size=3))
-def test_strange_sides_are_refused_or_do_nothing(strange: object) -> None:
+def test_malformed_masks_are_refused_or_harmless(strange: object) -> None:
     encoded = strange if isinstance(strange, bytes) else msgspec.msgpack.encode(strange)
     try:
         settled = Sides(encoded).applying_hook()
@@ -103,14 +103,14 @@ def test_strange_sides_are_refused_or_do_nothing(strange: object) -> None:
         assert torch.allclose(settled.pool(x, [2, 2]), ATEN.max_pool2d.default(x, [2, 2]), atol=4 * NEAR)
 
 
-def test_many_empty_notes_are_refused_before_they_take_memory() -> None:
+def test_many_empty_masks_are_refused_before_they_take_memory() -> None:
     empty, count = msgspec.msgpack.encode((b"", b"")), 1 << 20
     with pytest.raises(RemoteError, match="form"):
         Sides(b"\xdd" + count.to_bytes(4, "big") + empty * count)
 
 
-def test_only_what_rounding_moves_so_far_is_taken() -> None:
-    """One number is so large that all others look near."""
+def test_a_mask_applies_only_within_the_measured_rounding_error() -> None:
+    """One value is so large that all others appear to be near zero."""
     there = torch.cat([torch.tensor([-1e8, 1e-6]), torch.linspace(-1, 1, 1_000)])
     watched = SideRecorder()
     watched.visit(-there, 0, write=False)
@@ -122,16 +122,16 @@ def test_only_what_rounding_moves_so_far_is_taken() -> None:
 
 
 @pytest.mark.parametrize("size", [1e-7, 1e-5, 1e-4, 1e-3])
-def test_what_may_be_zero_elsewhere_is_not_settled(size: float) -> None:
-    """A buyer may have sums that are zero on one make of machine only: whoever works there tells nothing of them."""
+def test_cautious_recording_skips_values_that_may_be_zero_elsewhere(size: float) -> None:
+    """A sum may be exactly zero on some hardware only, where the worker records no mask for it."""
     few, many = torch.randn(100_000, generator=torch.Generator().manual_seed(1)), size * torch.ones(200)
     there, here = SideRecorder(), SideRecorder(cautious=True)
     there.visit(torch.cat([few, 0 * many]), 0, write=False)
     here.visit(torch.cat([few, many]), 0, write=False)
-    told, settled = (
+    worker_indices, settled = (
         set(np.frombuffer(msgspec.msgpack.decode(one.encoded())[0][0], "<u4").tolist()) for one in (there, here)
     )
-    assert settled <= told
+    assert settled <= worker_indices
 
 
 @pytest.mark.parametrize("masked", [-2.0, -torch.inf, -3e38])

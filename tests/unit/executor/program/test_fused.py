@@ -1,4 +1,4 @@
-"""The fused operators against plain PyTorch, and as a stranger may call them."""
+"""Compares the fused operators with plain PyTorch, and calls them with invalid arguments."""
 
 import contextlib
 import math
@@ -70,9 +70,9 @@ def test_the_loss_and_its_gradients_are_those_of_all_logits(
         logits = logits if softcap is None else softcap * torch.tanh(logits / softcap)
         return functional.cross_entropy(logits, target, reduction="none" if per_token else "sum")
 
-    def own(*given):
+    def own(*inputs):
         return fused_linear_cross_entropy(
-            given[:2], given[2:], target, scale=scale, softcap=softcap, per_token=per_token
+            inputs[:2], inputs[2:], target, scale=scale, softcap=softcap, per_token=per_token
         )
 
     with Largest() as largest:
@@ -93,7 +93,7 @@ def test_a_bf16_weight_is_never_converted_whole(small_pieces, monkeypatch, dtype
     assert largest.elements < weight.numel() / 2
 
 
-def test_no_target_gives_zero_and_an_unknown_class_no_number():
+def test_no_target_gives_zero_and_an_unknown_class_gives_nan():
     x, weight = torch.randn(2, 4), torch.randn(3, 4)
     loss, gradient = with_gradients(lambda x: fused_linear_cross_entropy([x], [weight], torch.full((2,), IGNORED)), [x])
     assert loss == 0
@@ -107,8 +107,8 @@ def test_packed_attention_is_that_of_each_sequence_alone(small_pieces, options, 
     operands, positions = attention_operands(LENGTHS), positions_of(LENGTHS)
     with unfused_attention() if unfused else contextlib.nullcontext():
         found = with_gradients(lambda *qkv: fused_packed_attention(*qkv, positions, sequences=6, **options), operands)
-    wanted = with_gradients(lambda *qkv: plain_packed_attention(*qkv, LENGTHS, **options), operands)
-    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
+    expected = with_gradients(lambda *qkv: plain_packed_attention(*qkv, LENGTHS, **options), operands)
+    torch.testing.assert_close(found, expected, rtol=1e-4, atol=1e-5)
 
 
 def test_the_last_sequence_takes_in_those_beyond_the_declared_number():
@@ -121,13 +121,13 @@ def test_the_last_sequence_takes_in_those_beyond_the_declared_number():
 def test_a_jurors_noise_reaches_both_operators():
     (x, _, weight, _), target = head_operands()
     operands, positions = attention_operands(LENGTHS), positions_of(LENGTHS)
-    for function, given in (
+    for function, inputs in (
         (lambda x: fused_linear_cross_entropy([x], [weight], target), [x.bfloat16()]),
         (lambda *qkv: fused_packed_attention(*qkv, positions, sequences=4), [one.bfloat16() for one in operands]),
     ):
-        exact = with_gradients(function, given)[1].float()
+        exact = with_gradients(function, inputs)[1].float()
         with Dithered(1, coarse=True):
-            moved = with_gradients(function, given)[1].float()
+            moved = with_gradients(function, inputs)[1].float()
         assert 1e-3 < (moved - exact).norm() / exact.norm() < 0.1
 
 
@@ -136,11 +136,11 @@ def test_unfused_attention_holds_one_block_of_scores(small_pieces, mask):
     operands = [torch.randn(2, 4, 32, 2), torch.randn(2, 2, 24, 2), torch.randn(2, 2, 24, 2)]
     operands += [torch.randn(mask)] if isinstance(mask, tuple) else []
     options = {"is_causal": mask == "causal", "enable_gqa": True}
-    wanted = with_gradients(lambda *given: functional.scaled_dot_product_attention(*given, **options), operands)
+    expected = with_gradients(lambda *inputs: functional.scaled_dot_product_attention(*inputs, **options), operands)
     own = RANDOM_OPERATORS["scaled_dot_product_attention.default"]
     with unfused_attention(), Largest() as largest:
-        found = with_gradients(lambda *given: own(None, *given, **options), operands)
-    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
+        found = with_gradients(lambda *inputs: own(None, *inputs, **options), operands)
+    torch.testing.assert_close(found, expected, rtol=1e-4, atol=1e-5)
     assert largest.elements <= max(one.numel() for one in operands)  # of 6,144 scores
 
 
@@ -161,24 +161,26 @@ def test_attention_with_dropout_holds_one_block_and_both_passes_have_one_mask(sm
     query, key, _ = operands = attention_operands(LENGTHS)
     tokens, group = query.shape[2], query.shape[1] // key.shape[1]
     sequence = (positions_of(LENGTHS) == 0).cumsum(1) * (kind == "packed")
-    seen = (sequence[:, None, :, None] == sequence[:, None, None]).tril()
+    visibility = (sequence[:, None, :, None] == sequence[:, None, None]).tril()
 
     def shares(query, key):
         scores = query @ key.repeat_interleave(group, 1).mT * query.shape[3] ** -0.5
-        return scores.masked_fill(~seen, -math.inf).softmax(-1)
+        return scores.masked_fill(~visibility, -math.inf).softmax(-1)
 
     draws, identity = RandomStream("step", 1), torch.eye(tokens).expand(*key.shape[:2], -1, -1)
-    kept, again = (with_dropout(kind, draws)(query, key, identity) != 0 for _ in range(2))
-    assert kept.sum() / seen.expand_as(kept).sum() == pytest.approx(0.75, abs=0.03)
-    assert not torch.equal(kept, again) and not torch.equal(kept[:, 0], kept[:, -1])
+    first_result, again = (with_dropout(kind, draws)(query, key, identity) != 0 for _ in range(2))
+    assert first_result.sum() / visibility.expand_as(first_result).sum() == pytest.approx(0.75, abs=0.03)
+    assert not torch.equal(first_result, again) and not torch.equal(first_result[:, 0], first_result[:, -1])
     with Largest() as largest:  # a dispatch mode does not see into the blocks, so they are measured where they draw
         sizes, draws = [], RandomStream("step", 1)
         draws.dropout = lambda x, dropped: sizes.append(x.numel()) or x
         with_dropout(kind, draws)(*operands)
-    assert max(sizes) <= 400 and largest.elements <= query.numel() < kept.numel()
+    assert max(sizes) <= 400 and largest.elements <= query.numel() < first_result.numel()
     found = with_gradients(with_dropout(kind, RandomStream("step", 1)), operands)
-    wanted = with_gradients(lambda q, k, v: (shares(q, k) * kept / 0.75) @ v.repeat_interleave(group, 1), operands)
-    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
+    expected = with_gradients(
+        lambda q, k, v: (shares(q, k) * first_result / 0.75) @ v.repeat_interleave(group, 1), operands
+    )
+    torch.testing.assert_close(found, expected, rtol=1e-4, atol=1e-5)
 
 
 @pytest.mark.parametrize("tokens", [4, 32])
@@ -186,8 +188,8 @@ def test_with_dropout_a_query_that_sees_no_key_gets_zeros_as_in_pytorch(small_pi
     operands, mask = [torch.randn(2, 2, tokens, 4) for _ in range(3)], torch.ones(tokens, tokens).tril(-1).bool()
     own = RANDOM_OPERATORS["scaled_dot_product_attention.default"]
     found = with_gradients(lambda *qkv: own(RandomStream("step", 1), *qkv, mask, 1e-9), operands)
-    wanted = with_gradients(lambda *qkv: functional.scaled_dot_product_attention(*qkv, mask), operands)
-    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
+    expected = with_gradients(lambda *qkv: functional.scaled_dot_product_attention(*qkv, mask), operands)
+    torch.testing.assert_close(found, expected, rtol=1e-4, atol=1e-5)
 
 
 def test_the_memory_of_attention_with_dropout_grows_with_the_tokens_and_not_their_square():
@@ -232,11 +234,11 @@ def test_packed_attention_on_a_gpu_takes_the_best_kernel(device, small_pieces, d
         found, counts = on_gpu(
             lambda *qkv: fused_packed_attention(*qkv, positions, sequences=6, **options), operands, device
         )
-    wanted = with_gradients(
+    expected = with_gradients(
         lambda *qkv: plain_packed_attention(*qkv, LENGTHS, **options), [one.float() for one in operands]
     )
     tolerance = 1e-4 if dtype == torch.float32 else 6e-2
-    torch.testing.assert_close(found, wanted, rtol=tolerance, atol=tolerance, check_dtype=False)
+    torch.testing.assert_close(found, expected, rtol=tolerance, atol=tolerance, check_dtype=False)
     assert counts is None or {name for name in ATTENTION_KERNELS if counts.launches_of(name)} == kernels
 
 
@@ -245,8 +247,8 @@ def test_packed_attention_on_a_gpu_takes_the_best_kernel(device, small_pieces, d
 def test_a_gpu_draws_the_cpus_masks_for_attention(device, small_pieces, kind):
     operands = attention_operands(LENGTHS)
     found = with_gradients(with_dropout(kind, RandomStream("step", 1), device), [one.to(device) for one in operands])
-    wanted = with_gradients(with_dropout(kind, RandomStream("step", 1)), operands)
-    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-4, check_device=False)
+    expected = with_gradients(with_dropout(kind, RandomStream("step", 1)), operands)
+    torch.testing.assert_close(found, expected, rtol=1e-4, atol=1e-4, check_device=False)
 
 
 @pytest.mark.gpu
@@ -254,8 +256,8 @@ def test_float32_attention_with_shared_keys_takes_the_memory_efficient_kernel(de
     operands, options = attention_operands(LENGTHS), {"is_causal": True, "enable_gqa": True}
     own = RANDOM_OPERATORS["scaled_dot_product_attention.default"]
     found, counts = on_gpu(lambda *qkv: own(None, *qkv, **options), operands, device)
-    wanted = with_gradients(lambda *qkv: functional.scaled_dot_product_attention(*qkv, **options), operands)
-    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-4)
+    expected = with_gradients(lambda *qkv: functional.scaled_dot_product_attention(*qkv, **options), operands)
+    torch.testing.assert_close(found, expected, rtol=1e-4, atol=1e-4)
     assert counts is None or counts.launches_of("fmha_cutlassF") == counts.launches_of("fmha_cutlassB") == 1
 
 
@@ -266,7 +268,7 @@ def test_the_loss_on_a_gpu_is_that_of_the_cpu(device, small_pieces, dtype, toler
     operands[:2] = [one.to(dtype) for one in operands[:2]]
 
     def loss(target):
-        return lambda *given: fused_linear_cross_entropy(given[:2], given[2:], target, scale=0.5, softcap=2.0)
+        return lambda *inputs: fused_linear_cross_entropy(inputs[:2], inputs[2:], target, scale=0.5, softcap=2.0)
 
     found, _ = on_gpu(loss(target.to(device)), operands, device)
     torch.testing.assert_close(found, with_gradients(loss(target), operands), rtol=tolerance, atol=tolerance)

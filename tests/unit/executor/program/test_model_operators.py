@@ -56,7 +56,7 @@ def test_result_and_gradients_follow_the_definition_on_a_gpu(check, device) -> N
     check(device)
 
 
-def test_a_row_without_an_expert_is_no_number() -> None:
+def test_a_row_without_an_expert_gives_nan() -> None:
     result = expert_linear(torch.ones(3, 2), torch.ones(2, 1, 2), torch.tensor([2, 1, -1]))
     assert result.isnan().flatten().tolist() == [True, False, True]
 

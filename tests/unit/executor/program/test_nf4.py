@@ -18,7 +18,7 @@ CPU = torch.device("cpu")
 
 
 def weight(rows=37, columns=101, dtype=torch.bfloat16):
-    """With a block of zeros, an outlier, tiny numbers, and a last block that is not full."""
+    """Return a weight with a block of zeros, an outlier, tiny values and a partial last block."""
     words = np.random.Philox(key=1).random_raw(rows * columns)
     numbers = torch.from_numpy(((words % 2001).astype(np.float32) - 1000) / 4096)
     numbers[64:128], numbers[130] = 0, 40
@@ -37,8 +37,8 @@ def digest(packed):
 FROZEN = "f0ccaba7ec36ce2f6ba6740ca8400926"
 
 
-def test_the_bytes_that_all_nodes_make():
-    """Whoever changes them makes each node judge every other wrong."""
+def test_nf4_bytes_match_their_frozen_digest():
+    """If these bytes change, nodes of different releases reject each other's work."""
     assert digest(quantized(weight())) == digest(quantized(weight(), piece=64_000)) == FROZEN
 
 

@@ -25,24 +25,24 @@ NOT_OF_SCALARS = {"index_add.default", "index_add_.default", "max.dim", "min.dim
 """In deterministic mode CUDA indexes the operand, or its gradient, which fails if it has no dimension."""
 
 
-def numbers(held, generator):
+def numbers(tensor_spec, generator):
     """Fractions suit probabilities and logarithms, and zeros and ones suit indices."""
-    dtype = getattr(torch, held.dtype)
+    dtype = getattr(torch, tensor_spec.dtype)
     if dtype.is_floating_point or dtype.is_complex:
-        return torch.rand(held.shape, dtype=dtype, generator=generator) * 0.8 + 0.1
-    return torch.randint(0, 2, held.shape, generator=generator).to(dtype)
+        return torch.rand(tensor_spec.shape, dtype=dtype, generator=generator) * 0.8 + 0.1
+    return torch.randint(0, 2, tensor_spec.shape, generator=generator).to(dtype)
 
 
 def run(name, call, device, differentiated):
     """The results of one call, what its operands hold afterwards, and the gradients of the first few."""
     document, generator = decode_document(packed(document_of(name, *call))), torch.Generator().manual_seed(0)
-    leaves = {held.name: numbers(held, generator).to(device) for held in document.tensors}
+    leaves = {tensor_spec.name: numbers(tensor_spec, generator).to(device) for tensor_spec in document.tensors}
     if name == "embedding_bag.padding_idx":
         leaves["t2"].copy_(torch.arange(len(leaves["t2"])))  # offsets
     elif name.startswith("index_add"):
         leaves["t1"].zero_()
     floats = [one for one in leaves.values() if one.is_floating_point() or one.is_complex()]
-    wanted = [one.requires_grad_() for one in floats[:differentiated]]
+    grad_inputs = [one.requires_grad_() for one in floats[:differentiated]]
     tensors = {key: one.clone() for key, one in leaves.items()}  # so that they may be written to
     calls = GraphRunner(document, document.evaluation, device)
     calls._declarations_checked = True  # the document claims no shapes
@@ -51,7 +51,7 @@ def run(name, call, device, differentiated):
     assert all(one.device == device for one in found), "a result left the device"
     moved = [one for one in found if one.requires_grad]
     seeds = [torch.rand(one.shape, generator=generator).to(device, one.dtype) for one in moved]
-    gradients = torch.autograd.grad(moved, wanted, seeds, materialize_grads=True) if moved else ()
+    gradients = torch.autograd.grad(moved, grad_inputs, seeds, materialize_grads=True) if moved else ()
     return specs_of(result), [one.detach().cpu() for one in (*found, *tensors.values(), *gradients)]
 
 

@@ -1,4 +1,4 @@
-"""A program as layers: named by the weights that they read, with what each costs and takes from others."""
+"""Summarises a graph as layers, each named after its weights, with its cost and its input layers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ TENSORS = [
 
 
 def layers(most: int) -> list[Layer]:
-    """Of x + b(a(x)), where `a` has two parts."""
+    """Return at most `most` layers for x + b(a(x)), where `a` has two submodules."""
     nodes = [
         node("div.Tensor", value(3), 2, result=FORM),
         node("linear.default", value(5), value(0), result=FORM),
@@ -45,5 +45,5 @@ def test_operations_belong_to_the_module_whose_weights_they_read() -> None:
     assert [layer.shape for layer in found] == [(4, 2)] * 4 + [()]
 
 
-def test_inner_modules_are_taken_together_where_there_are_many() -> None:
+def test_submodules_are_merged_when_there_are_too_many_layers() -> None:
     assert [layer.name for layer in layers(4)] == ["(input)", "a", "b", "(loss)"]

@@ -1,4 +1,4 @@
-"""What a pass holds at a time: results go after their last use, whoever looks at them through a view."""
+"""Tests the peak memory of a pass. A result is freed after its last use, including uses through views."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from support.training.small_programs import graph, line_document, node, packed, 
 WIDE, NARROW = ["float32", [4, 100]], ["float32", [4]]
 
 
-def test_results_go_after_their_last_use() -> None:
+def test_results_are_freed_after_their_last_use() -> None:
     nodes = [
         node("relu.default", value(1), result=WIDE),  # 2
         node("relu.default", value(2), result=WIDE),  # 3: both are there
         node("view.default", value(3), [400], result=["float32", [400]]),  # 4 is 3
-        node("relu.default", value(1), result=WIDE),  # 5: 3 is still needed by who looks through 4
-        node("relu.default", value(5), result=WIDE),  # 6: with 3 and 5 the most
+        node("relu.default", value(1), result=WIDE),  # 5: 3 is still needed through its view 4
+        node("relu.default", value(5), result=WIDE),  # 6: the peak, with 3 and 5
         node("sum.default", value(4), result=["float32", []]),  # 7
         node("sum.dim_IntList", value(6), [1], result=NARROW),  # 8
     ]

@@ -32,5 +32,5 @@ def gradient(dtype):
 
 
 @pytest.mark.parametrize("dtype", [torch.float16, torch.bfloat16])
-def test_they_train_as_the_same_weights_in_float32_do(dtype):
+def test_half_precision_frozen_weights_train_like_float32_ones(dtype):
     torch.testing.assert_close(gradient(dtype), gradient(torch.float32), rtol=1e-5, atol=1e-7)

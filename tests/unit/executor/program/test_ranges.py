@@ -1,4 +1,4 @@
-"""Ranges of inputs: those of a column hold for that column, however a module gets at it."""
+"""Index ranges are checked for each column, however the module extracts that column."""
 
 from __future__ import annotations
 

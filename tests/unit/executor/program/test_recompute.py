@@ -46,10 +46,10 @@ class Stateful(nn.Module):
     def forward(self, x):
         for layer in self.layers:
             y = layer(x) * self.level.clone()
-            kept = y[:, :4]
+            view = y[:, :4]
             functional.dropout(y, 0.0).mul_(0.5)
             self.level.mul_(0.9).add_(y.detach().mean(0))
-            x = torch.cat([kept, y[:, 4:]], 1).tanh()
+            x = torch.cat([view, y[:, 4:]], 1).tanh()
         return x
 
 
@@ -76,8 +76,8 @@ def captured(build):
 
 def step(build, recomputed, edges=None, device=CPU):
     """The loss, the gradients and the buffers, and the peak of the pass."""
-    document, graph, held, batch = captured(build)
-    tensors = {name: one.detach().to(device, copy=True) for name, one in held.items()}
+    document, graph, state, batch = captured(build)
+    tensors = {name: one.detach().to(device, copy=True) for name, one in state.items()}
     leaves = [tensors[name].requires_grad_() for name in document.names("trained")]
     calls, batch = GraphRunner(document, graph, device), {name: one.to(device) for name, one in batch.items()}
     with TensorMeter() as meter:
@@ -104,13 +104,13 @@ def test_a_cut_at_every_allowed_place_changes_no_bit(build, group_size):
 
 @pytest.mark.gpu
 @pytest.mark.parametrize("build", [transformer, stateful])
-def test_nor_on_a_gpu_whose_kernel_draws_the_masks(build, device):
+def test_recomputation_changes_no_bit_with_gpu_generated_masks(build, device):
     assert step(build, at_every_cut(build, 5), device=device)[0] == step(build, (), device=device)[0]
 
 
 @pytest.mark.parametrize("build", MODELS)
 @pytest.mark.long
-def test_each_plan_has_the_peak_that_it_names(build):
+def test_each_plans_estimate_bounds_its_peak_memory(build):
     plans = list(recompute_plans(Activations(*captured(build)[:2], training=True)))
     lowest = min(plans, key=lambda plan: plan.peak_bytes)
     peaks = [step(build, plan.groups)[1] for plan in (plans[0], plans[4], lowest)]
@@ -136,8 +136,8 @@ def test_activation_masks_are_noted_once_and_taken_alike():
     flipped._records = [
         (places, (2 - np.frombuffer(sides, "<u4")).tobytes()) for places, sides in flipped._records[:-1]
     ]
-    taken = step(convolutions, (), flipped.applying_hook())[0]
-    assert step(convolutions, groups, flipped.applying_hook())[0] == taken != step(convolutions, ())[0]
+    masked_result = step(convolutions, (), flipped.applying_hook())[0]
+    assert step(convolutions, groups, flipped.applying_hook())[0] == masked_result != step(convolutions, ())[0]
 
 
 def test_a_write_that_the_plan_overlooks_is_no_fault_of_the_order():

@@ -67,10 +67,10 @@ def test_the_float32_variant_is_the_model_in_float32_without_a_copy_of_it():
     module, batch = frozen_base()
     captured, exact = capture(module, loss, batch, precision="bf16"), copy.deepcopy(module).float()
     loss(exact, batch).backward()
-    with Watching() as seen:
+    with Watching() as watcher:
         found = gradient(captured, batch, "float32")
     torch.testing.assert_close(found, exact[0].weight.grad, rtol=1e-5, atol=1e-9)
-    assert (len(seen.copies), seen.most, seen.products) == (12, 1, {torch.float32})
+    assert (len(watcher.copies), watcher.most, watcher.products) == (12, 1, {torch.float32})
 
 
 def test_a_cpu_without_bf16_multiplies_in_float32_and_rounds_alike(monkeypatch):

@@ -48,7 +48,7 @@ def test_ram_is_the_machines_within_the_limits_of_control_groups(tmp_path, monke
 
 
 def slot_of(free, gpu=None, **described):
-    """On a machine of 64 GB, whose free RAM and VRAM are read from `free`."""
+    """Return a slot on a 64 GB machine, whose free RAM and VRAM are read from `free`."""
     ready = Ready(described, "cuda:0" if gpu else "cpu", "yes", "yes", forks=False, gpu=gpu)
     budget = HostBudget(32 * GB, read_ram=lambda: Memory(64 * GB, free["ram"]))
     return SlotCapacity(ready, budget, read_vram=lambda uuid: free["vram"])

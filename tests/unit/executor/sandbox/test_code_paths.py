@@ -31,7 +31,7 @@ def test_a_juror_begins_on_its_gpu_and_confirms_where_the_job_fits(device, fits_
 
 
 async def outcome(*looks):
-    """With one code path for each look, all of which must be needed."""
+    """Verify with one code path for each scripted outcome, and assert that all of them are used."""
     left = list(looks)
 
     async def look(path):

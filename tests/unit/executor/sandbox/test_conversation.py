@@ -1,4 +1,4 @@
-"""Questions to a worker, and which answer belongs to which."""
+"""Tests matching a worker's responses to the node's requests."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ class Slow:
 
     async def send(self, command: object) -> None:
         await trio.lowlevel.checkpoint()
-        shown = ShownState({}, single(b"%d" % command.leaf), ()) if isinstance(command, ShowPart) else Alive()
+        response = ShownState({}, single(b"%d" % command.leaf), ()) if isinstance(command, ShowPart) else Alive()
         begun_s = max([trio.current_time(), *(ready_s for ready_s, _ in self._reports)])
-        self._reports.append((begun_s + 10, shown))
+        self._reports.append((begun_s + 10, response))
 
     async def receive(self, *, silence_max_s: float) -> object:
         await trio.sleep_until(self._reports[0][0])
         return self._reports.pop(0)[1]
 
 
-async def test_who_gives_up_leaves_no_answer_to_the_next(autojump_clock: MockClock) -> None:
+async def test_a_cancelled_requests_response_is_not_given_to_the_next(autojump_clock: MockClock) -> None:
     pipe: Any = Slow()
-    talk = WorkerExchange(pipe, Alive(), silence_max_s=60, time_max_s=60)
-    assert (await talk.ask(ShowPart(1, "w"), ShownState)).hashes == single(b"1")
+    exchange = WorkerExchange(pipe, Alive(), silence_max_s=60, time_max_s=60)
+    assert (await exchange.ask(ShowPart(1, "w"), ShownState)).hashes == single(b"1")
     with trio.move_on_after(5) as patience:
-        await talk.ask(ShowPart(2, "w"), ShownState)
+        await exchange.ask(ShowPart(2, "w"), ShownState)
     assert patience.cancelled_caught
-    assert (await talk.ask(ShowPart(3, "w"), ShownState)).hashes == single(b"3")
+    assert (await exchange.ask(ShowPart(3, "w"), ShownState)).hashes == single(b"3")

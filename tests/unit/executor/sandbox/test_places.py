@@ -1,4 +1,4 @@
-"""Who gets a place for a session, while others keep theirs for hours."""
+"""Tests the allocation of session slots while other sessions stay open for hours."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from cyxnode.executor.sandbox.places import ProcessLimiter
 
 @dataclass(eq=False)
 class Worker:
-    """A pipe, as far as places know it."""
+    """A stand-in for a worker's pipe."""
 
     idle_since_s: float
     killed: bool = False
@@ -32,7 +32,7 @@ async def started(worker: Worker) -> AsyncIterator[Any]:
     yield worker
 
 
-async def test_a_session_that_nobody_asks_makes_room_for_one_that_is_needed(autojump_clock: MockClock) -> None:
+async def test_an_idle_session_is_evicted_for_a_new_one(autojump_clock: MockClock) -> None:
     places = ProcessLimiter(2)
     busy, idle, later = Worker(math.inf), Worker(10.0), Worker(math.inf)
     async with places.hold(started(busy)), places.hold(started(idle)):

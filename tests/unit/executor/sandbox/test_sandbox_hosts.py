@@ -50,7 +50,7 @@ def test_a_folder_that_landlock_allows_stays_open_on_9p_alone(tmp_path, other, k
     assert int(output(sys.executable, KEPT_OPEN.format(other=other), tmp_path)) == kept
 
 
-def test_file_systems_are_told_by_their_magic_numbers():
+def test_file_systems_are_identified_by_their_magic_numbers():
     folder = os.open("/proc", os.O_PATH)
     assert landlock._file_system(folder) == 0x9FA0
     os.close(folder)

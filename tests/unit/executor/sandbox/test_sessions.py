@@ -1,4 +1,4 @@
-"""What a node tells its worker in the middle of a command, and what it does not let a worker say."""
+"""Tests stopping a worker during a command, and the validation of its reports."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DONE = WorkDone(1, b"", b"", b"", fault=False, ended="stopped")
 
 
 class Silent:
-    """A conversation with a worker that looks at held-out examples: it says that it is alive, and no more."""
+    """An exchange with a worker that is evaluating, and sends only heartbeats."""
 
     def __init__(self) -> None:
         self.told: list[object] = []
@@ -33,15 +33,15 @@ class Silent:
         return DONE
 
 
-async def test_a_worker_with_nothing_to_report_hears_that_it_should_stop() -> None:
+async def test_a_worker_that_sends_only_heartbeats_gets_the_stop_command() -> None:
     async def emit(event: BatchDone) -> None:
         raise AssertionError(f"{event} is no event")
 
-    talk = Silent()
-    work = ProcessWork(talk)  # type: ignore[arg-type]
+    exchange = Silent()
+    work = ProcessWork(exchange)  # type: ignore[arg-type]
     work.stop()
     assert await work.work(emit) == DONE
-    assert talk.told == [StopTraining()]
+    assert exchange.told == [StopTraining()]
 
 
 FIRST = TokensGenerated(0, 0, (1, 2), "Hi", False, 3)
@@ -49,15 +49,15 @@ LAST = TokensGenerated(0, 2, (3,), "!", True, 3, "end")
 ANSWER = Generated(0, "Hi!", (1, 2, 3), 3, 3, "end", 1, b"")
 
 
-class Said:
-    """A conversation with a worker that says this."""
+class ScriptedExchange:
+    """An exchange with a worker that sends the given reports."""
 
     def __init__(self, *pieces: TokensGenerated, answers: tuple[Generated, ...] = (ANSWER,)) -> None:
         self._said = (*pieces, GenerationDone(answers))
 
     async def ask(self, command: object, answer: type, events: tuple[type, ...], emit: Any) -> Any:
-        for said in self._said:
-            report = decode_frame(encode_frame(said)[4:], REPORTS)
+        for message in self._said:
+            report = decode_frame(encode_frame(message)[4:], REPORTS)
             if isinstance(report, answer):
                 return report
             await emit(report)
@@ -66,24 +66,24 @@ class Said:
 @pytest.mark.parametrize(
     "said",
     [
-        Said(FIRST, FIRST, FIRST),
-        Said(*[replace(FIRST, tokens=())] * 5),
-        Said(replace(FIRST, text="x" * 4_000)),
-        Said(replace(LAST, stop_reason=None)),
-        Said(replace(LAST, tokens=(-1,))),
-        Said(replace(LAST, prompt_tokens=2**40)),
-        Said(FIRST, LAST, answers=()),
-        Said(FIRST, LAST, answers=(replace(ANSWER, generated_tokens=10**9),)),
+        ScriptedExchange(FIRST, FIRST, FIRST),
+        ScriptedExchange(*[replace(FIRST, tokens=())] * 5),
+        ScriptedExchange(replace(FIRST, text="x" * 4_000)),
+        ScriptedExchange(replace(LAST, stop_reason=None)),
+        ScriptedExchange(replace(LAST, tokens=(-1,))),
+        ScriptedExchange(replace(LAST, prompt_tokens=2**40)),
+        ScriptedExchange(FIRST, LAST, answers=()),
+        ScriptedExchange(FIRST, LAST, answers=(replace(ANSWER, generated_tokens=10**9),)),
     ],
 )
-async def test_a_worker_says_no_more_than_a_model_could(said: Said) -> None:
-    """Who breaks out of an engine may say anything, and the node lives on what it is told."""
+async def test_impossible_generation_reports_are_refused(said: ScriptedExchange) -> None:
+    """A compromised engine can send any report, so the node must validate them."""
     with pytest.raises(ExecutionFailed):
         await ProcessInferenceSession(said, ask(num_predict=4)).generate(Heard())  # type: ignore[arg-type]
 
 
-async def test_what_a_model_says_comes_through() -> None:
-    heard = Heard()
-    session = ProcessInferenceSession(Said(FIRST, LAST), ask(num_predict=4))  # type: ignore[arg-type]
-    assert await session.generate(heard) == (ANSWER,)
-    assert heard.events == [FIRST, LAST]
+async def test_valid_generation_reports_are_passed_on() -> None:
+    collector = Heard()
+    session = ProcessInferenceSession(ScriptedExchange(FIRST, LAST), ask(num_predict=4))  # type: ignore[arg-type]
+    assert await session.generate(collector) == (ANSWER,)
+    assert collector.events == [FIRST, LAST]

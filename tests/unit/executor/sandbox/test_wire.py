@@ -26,7 +26,7 @@ from support.harness.patience import HANG_S
 
 
 @pytest.mark.parametrize("message", [BatchDone(1, 0, (2, 3), 4, 5), wire.Alive()])
-def test_reports_survive_the_trip(message: object) -> None:
+def test_reports_round_trip(message: object) -> None:
     frame = wire.encode_frame(message)
     assert wire.frame_length(frame[:4]) == len(frame) - 4
     assert wire.decode_frame(frame[4:], wire.REPORTS) == message
@@ -56,16 +56,16 @@ def test_nonsense_from_a_worker_is_a_failed_execution(payload: bytes) -> None:
 
 
 def test_only_results_may_be_large() -> None:
-    """A list of small numbers takes 17 times its bytes: a node had no memory left for anything else."""
+    """A decoded list of small integers takes 17 times its encoded size, which could exhaust the node's memory."""
     data = bytes(WORKER_REPORT_MAX_BYTES)
-    shown = ShownState({Part.WEIGHTS: data}, single(data), ())
-    for result in WorkDone(1, bytes(32), b"", data, fault=False, ended=""), shown:
+    revealed_state = ShownState({Part.WEIGHTS: data}, single(data), ())
+    for result in WorkDone(1, bytes(32), b"", data, fault=False, ended=""), revealed_state:
         assert wire.decode_frame(wire.encode_frame(result)[4:], wire.REPORTS) == result
     with pytest.raises(ExecutionFailed, match="bytes of WantedChunks"):
         wire.decode_frame(wire.encode_frame(WantedChunks((0,) * len(data)))[4:], wire.REPORTS)
 
 
-async def test_whoever_floods_its_node_with_reports_keeps_nothing_else_from_being_done() -> None:
+async def test_a_flood_of_reports_does_not_starve_other_tasks() -> None:
     turns, alive = 0, wire.encode_frame(wire.Alive())
 
     def begin(commands: int, reports: int, errors: int) -> Any:
@@ -114,7 +114,7 @@ def test_filter_has_whole_instructions_and_short_jumps() -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="seccomp is a part of Linux")
-def test_filter_lets_threads_start_and_nothing_else() -> None:
+def test_the_seccomp_filter_allows_threads_and_denies_forbidden_calls() -> None:
     script = """
 import os, socket, threading, subprocess
 from cyxnode.executor.sandbox.seccomp import confine

@@ -27,7 +27,7 @@ LONG_EPOCH = examples(800, 1)  # 100 steps
 
 
 def reported(events):
-    """All that does not depend on timing."""
+    """Return the reported values that do not depend on timing."""
     leaves = [event for event in events if isinstance(event, Leaves)]
     epochs = [event for event in events if isinstance(event, EpochDone)]
     return [leaf for event in leaves for leaf in event.hashes], b"".join(event.losses for event in leaves), epochs
@@ -121,9 +121,9 @@ def test_the_slower_the_steps_the_fewer_are_queued_when_it_is_told_to_stop(devic
     mock_cuda.configure(launch_ms=launch_ms, queue_depth=mock_cuda.UNLIMITED)
     trainer = Trainer(Computation(check_order(*make_order(train=LONG_EPOCH)), device), bytes_max=0)
     work = trainer.train()
-    seen = next(event.step for event in work if isinstance(event, StepProgress) and event.step >= 20)
+    reported_step = next(event.step for event in work if isinstance(event, StepProgress) and event.step >= 20)
     trainer.stop("enough")
-    assert seen < result_of(work).step <= seen + ahead
+    assert reported_step < result_of(work).step <= reported_step + ahead
     assert (mock_cuda.take_counts().syncs["event"] > 8) == (ahead == readback.AHEAD_MIN)
 
 

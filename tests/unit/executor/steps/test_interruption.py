@@ -19,12 +19,12 @@ def test_a_dropped_step_leaves_the_claim_of_the_steps_before_it(monkeypatch, own
     def trainer():
         return Trainer(Computation(checked, CPU), bytes_max=1 << 24)
 
-    def signalled_in_the_fourth(*arguments, **named):
+    def signalled_in_the_fourth(*arguments, **kwargs):
         if not torch.is_grad_enabled():  # the evaluation before the first step
-            return real(*arguments, **named)
+            return real(*arguments, **kwargs)
         if len(completed) == 3:
             INTERRUPTION.request()
-        completed.append(result := real(*arguments, **named))
+        completed.append(result := real(*arguments, **kwargs))
         return result
 
     checked, completed, real = small_order(), [], getattr(owner, name)

@@ -24,7 +24,7 @@ def test_an_order_can_name_every_optimizer_and_gives_it_all_its_settings() -> No
 
 @pytest.mark.slow  # torch.optim imports the compiler
 @pytest.mark.parametrize("name", ["adamw", "adam", "sgd"])
-def test_it_follows_torch(name: str) -> None:
+def test_updates_match_torch_optim(name: str) -> None:
     torch.manual_seed(3)
     start, rate, decay = torch.randn(500), 0.01, 0.1
     theirs = torch.nn.Parameter(start.clone())
@@ -42,7 +42,7 @@ def test_it_follows_torch(name: str) -> None:
 @pytest.mark.parametrize(
     ("schedule", "middle", "last"), [("constant", 0.01, 0.01), ("linear", 0.005, 0.0003125), ("cosine", 0.005, 2.4e-5)]
 )
-def test_rates_rise_and_fall(schedule: str, middle: float, last: float) -> None:
+def test_the_learning_rate_warms_up_and_follows_its_schedule(schedule: str, middle: float, last: float) -> None:
     ours = recipe(schedule=schedule, warmup=8)
     rates = [ours.at(step).rate for step in range(40)]
     assert rates[:3] == [0.00125, 0.0025, 0.00375]

@@ -1,4 +1,4 @@
-"""What it costs a worker to open states, and that it opens no other ones than it has claimed."""
+"""Tests the cost of revealing states, and that a worker reveals only those that it has claimed."""
 
 import pytest
 

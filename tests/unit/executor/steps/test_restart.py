@@ -45,7 +45,7 @@ def train(file, *, units=None, killed_at=None, room=1 << 24):
 
 
 @pytest.mark.parametrize(("room", "first"), [(1 << 24, 15), (40_000, 8)])
-def test_a_restarted_training_goes_on_and_claims_the_same(kept, room, first):
+def test_a_restarted_training_resumes_and_gives_the_same_claim(kept, room, first):
     _, events, whole = finished(small_order())
     with kept.open(JOB) as file:
         train(file, killed_at=15, room=room)
@@ -104,7 +104,7 @@ def test_other_hardware_starts_over_and_an_ended_job_leaves_nothing(kept):
 
 
 def test_a_stage_begins_with_the_state_that_the_one_before_ended_with():
-    """A receipt chains stages by that."""
+    """Receipts rely on this to chain their stages."""
     trainer, _, _ = finished(small_order())
     last = result_of(trainer.show(10, STATE))
     following, _, outcome = finished(small_order(b"".join(last.parts.values()), first_step=10))

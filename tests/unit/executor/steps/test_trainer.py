@@ -1,4 +1,4 @@
-"""A training whose every state can be made again, wherever it began and however little room there is."""
+"""The trainer can reproduce every state, from any starting checkpoint and with any memory limit."""
 
 from __future__ import annotations
 
@@ -38,21 +38,21 @@ from support.training.training_orders import (
 
 
 @pytest.mark.parametrize("room", [1, 20_000, 1 << 20])
-def test_every_state_is_made_again_and_proven(room: int) -> None:
+def test_every_state_is_reproduced_with_a_valid_proof(room: int) -> None:
     trainer, events, outcome = finished(small_order(), room)
     assert (outcome.step, outcome.units, outcome.reason) == (24, 24, "")
     leaves = [leaf for event in events if isinstance(event, Leaves) for leaf in event.hashes]
     assert len(leaves) == outcome.units + 1
     assert len(b"".join(event.losses for event in events if isinstance(event, Leaves))) == 4 * 24
     for leaf in (len(leaves) - 1, len(leaves) // 2, 0, 1):
-        shown = result_of(trainer.show(leaf, list(Part)))
-        shown.check(outcome.root, len(leaves), leaf)
+        revealed_state = result_of(trainer.show(leaf, list(Part)))
+        revealed_state.check(outcome.root, len(leaves), leaf)
     for step in (-1, 25):
         with pytest.raises(RemoteError, match="no checkpoint"):
             result_of(trainer.show(step, []))
 
 
-def test_a_training_goes_on_elsewhere_to_the_same_end() -> None:
+def test_training_resumed_from_a_checkpoint_gives_the_same_result() -> None:
     whole = small_order()
     trainer, _, outcome = finished(whole)
     saved = b"".join(result_of(trainer.show(10, STATE)).parts.values())
@@ -63,7 +63,7 @@ def test_a_training_goes_on_elsewhere_to_the_same_end() -> None:
         Computation(dataclasses.replace(whole, first_state=saved[:-4]), CPU)
 
 
-def test_what_is_told_and_delivered() -> None:
+def test_reported_metrics_match_the_delivered_weights() -> None:
     checked = small_order(optimizer="sgd", learning_rate=0.02)
     _, events, outcome = finished(checked)
     epochs = [event for event in events if isinstance(event, EpochDone)]
@@ -77,7 +77,7 @@ def test_what_is_told_and_delivered() -> None:
     assert round(1e6 * right) == outcome.metrics_micro[1]
 
 
-def test_a_label_that_does_not_exist_ends_it_there() -> None:
+def test_an_invalid_label_ends_training_at_its_step() -> None:
     checked = small_order()
     clean = finished(checked)[2]
     labels = TRAIN["y"].copy()
@@ -91,8 +91,8 @@ def test_a_label_that_does_not_exist_ends_it_there() -> None:
 
 @pytest.mark.parametrize("optimizer", ["sgd", "adamw"])
 @pytest.mark.parametrize("room", [1, 1 << 20])
-def test_numbers_that_are_not_finite_end_it(room: int, optimizer: str) -> None:
-    """With the state before them, though a worker without room for it has changed it by then."""
+def test_non_finite_values_end_training(room: int, optimizer: str) -> None:
+    """The last finite state is delivered, even if a worker short of memory has already updated it in place."""
     trainer, _, outcome = finished(small_order(optimizer=optimizer, learning_rate=10, weight_decay=1), room)
     assert outcome.fault
     assert "not finite" in outcome.reason
@@ -100,12 +100,12 @@ def test_numbers_that_are_not_finite_end_it(room: int, optimizer: str) -> None:
     result_of(trainer.show(outcome.step, [Part.WEIGHTS])).check(outcome.root, outcome.units + 1, outcome.units)
 
 
-def test_an_evaluation_that_fails_costs_no_work() -> None:
+def test_a_failing_evaluation_loses_no_steps() -> None:
     _, _, outcome = finished(check_order(*order_without_figures()))
     assert (outcome.units, outcome.reason, outcome.metrics_micro) == (24, "", ())
 
 
-def test_a_look_at_held_out_examples_ends_soon_after_it_was_told_to_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stop_request_cuts_the_final_evaluation_short(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trainer, "FINAL_EVALUATION_TIMEOUT_S", 0)
     training = Trainer(Computation(small_order(), CPU), bytes_max=1 << 24)
     work = training.train()
@@ -115,7 +115,7 @@ def test_a_look_at_held_out_examples_ends_soon_after_it_was_told_to_stop(monkeyp
     assert (outcome.units, outcome.metrics_micro) == (8, ())
 
 
-def test_it_stops_when_told_to() -> None:
+def test_training_stops_on_request() -> None:
     trainer = Trainer(Computation(small_order(), CPU), bytes_max=1 << 20)
     work = trainer.train()
     for event in work:
@@ -142,7 +142,7 @@ class Chance(nn.Module):
         return self.head(x * torch.bernoulli(torch.full_like(x, 0.9)))  # type: ignore[no-any-return]
 
 
-def test_torchs_own_random_numbers_decide_nothing() -> None:
+def test_torchs_global_rng_does_not_affect_the_result() -> None:
     x = np.random.Generator(np.random.Philox(key=1)).integers(0, 12, (64, 16))
     data = Columns({"x": x, "y": x[:, 0] % 3}, as_tuple=True)
     found: list[Any] = []
@@ -153,8 +153,8 @@ def test_torchs_own_random_numbers_decide_nothing() -> None:
     assert found[0] == found[1]
 
 
-def test_each_step_has_masks_of_its_own() -> None:
-    """All examples are one, so two steps from one state differ by their dropout alone."""
+def test_each_step_has_its_own_dropout_masks() -> None:
+    """All examples are identical, so two steps from one state differ only by their dropout."""
     checked = small_order()
     same = {name: np.repeat(column[:1], 64, axis=0) for name, column in TRAIN.items()}
     compute = Computation(dataclasses.replace(checked, train=dataclasses.replace(checked.train, columns=same)), CPU)
@@ -163,7 +163,7 @@ def test_each_step_has_masks_of_its_own() -> None:
     assert losses[0] != pytest.approx(losses[1], rel=1e-4)
 
 
-def test_what_was_split_is_joined_without_a_copy() -> None:
+def test_split_views_are_joined_without_a_copy() -> None:
     layout = Layout({"w.a": torch.zeros(2, 3), "w.b": torch.zeros(4)}, CPU)
     flat = torch.arange(10.0)
     pieces = layout.split(Part.WEIGHTS, flat)
@@ -175,7 +175,7 @@ def test_what_was_split_is_joined_without_a_copy() -> None:
         assert joined.data_ptr() != flat.data_ptr()
 
 
-def test_finite_is_what_holds_neither_nan_nor_infinity() -> None:
+def test_is_finite_detects_nan_and_infinity() -> None:
     large = torch.full((9,), 3e38)
     assert is_finite(large)
     assert is_finite(torch.zeros(0))
@@ -218,7 +218,7 @@ def test_the_end_of_an_epoch_does_not_wait_for_its_checkpoint(monkeypatch):
 
 @pytest.mark.parametrize("clip", [0.01, 1_000])
 def test_clipping_on_the_device_gives_the_bits_of_a_factor_from_the_host(clip: float) -> None:
-    """As release 156f1690 computed it: a job may be replayed after an upgrade."""
+    """Release 156f1690 computed the factor on the host, and its jobs may be replayed after an upgrade."""
     plain, clipped = (Computation(small_order(accumulation=2, **changes), CPU) for changes in ({}, {"clip": clip}))
     for step in range(4):
         expected = {name: one for name, one in plain.gradient(plain.first, step).items() if name[0] == "g"}
@@ -232,10 +232,10 @@ def test_the_state_exists_once_while_it_trains() -> None:
     first = weakref.ref(compute.first["w.0.weight"])
     places, update = set(), compute.update
 
-    def watched(state: Any, *arguments: Any, **named: Any) -> Any:
+    def watched(state: Any, *arguments: Any, **kwargs: Any) -> Any:
         assert first() is None
         places.add(tuple(state[f"{part}.0.weight"].data_ptr() for part in "wmv"))
-        return update(state, *arguments, **named)
+        return update(state, *arguments, **kwargs)
 
     compute.update = watched
     assert result_of(Trainer(compute, bytes_max=1 << 24).train()).units == 24

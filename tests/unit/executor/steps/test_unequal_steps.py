@@ -58,7 +58,7 @@ def test_the_trial_accepts_an_early_outlier_without_computing_it(prepared, monke
     assert costs[1] > 40 * costs.mean()
     steps = []
     gradient = Computation.gradient
-    monkeypatch.setattr(Computation, "gradient", lambda *given: steps.append(given[2]) or gradient(*given))
+    monkeypatch.setattr(Computation, "gradient", lambda *args: steps.append(args[2]) or gradient(*args))
     attempt = result_of(trial.try_training(Computation(checked, CPU), CPU, math.inf, 1))
     assert attempt.unit_ms and not attempt.objection
     assert steps and 1 not in steps

@@ -1,4 +1,4 @@
-"""Whatever a model would like to say, its answer keeps to the form; and whoever judges it sees one that does not."""
+"""Constrained decoding always follows the schema, and verification detects a response that does not."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ INVARIANTS: list[dict[str, int]] = [
 
 
 class Babbler:
-    """An engine that prefers any byte to any other, by what stands before."""
+    """An engine with pseudo-random byte logits that depend on the preceding tokens."""
 
     context, vocabulary, tolerance, repeats = 4_096, VOCABULARY, FLOAT32, True
     encode, spell = staticmethod(encode_prompt), staticmethod(spell)
@@ -68,90 +68,90 @@ def last(steps: Generator[Any, None, T]) -> T:
             return stop.value  # type: ignore[no-any-return]
 
 
-def author(**fields: Any) -> TextGenerator:
+def make_generator(**fields: Any) -> TextGenerator:
     task = {"prompts": ("Hello",), "form": json.dumps(SCHEMA), "num_predict": 200}
     return TextGenerator(Babbler(), InferTask(**task | fields))
 
 
 @pytest.mark.parametrize("law", INVARIANTS)
-def test_an_answer_is_a_document_and_stands_before_a_judge(law: dict[str, int]) -> None:
+def test_a_response_follows_its_schema_and_passes_verification(law: dict[str, int]) -> None:
     for prompt in ("Hello", "Good day", "Who?"):
-        (said,) = last(generate(author(prompts=(prompt,), **law)))
-        assert said.stop_reason == "end"
-        found = json.loads(said.text)
+        (response,) = last(generate(make_generator(prompts=(prompt,), **law)))
+        assert response.stop_reason == "end"
+        found = json.loads(response.text)
         assert set(found) == {"ok", "why", "n"} and found["why"] in ("rain", "snow")
-        assert last(check(author(prompts=(prompt,), **law), said)).ok
+        assert last(check(make_generator(prompts=(prompt,), **law), response)).ok
 
 
 def test_a_forbidden_token_is_found() -> None:
-    (said,) = last(generate(author()))
-    free = last(generate(author(form="", num_predict=len(said.tokens))))[0]
-    assert not last(check(author(num_predict=len(free.tokens)), free)).ok
-    lie = (*said.tokens[:3], said.tokens[3] ^ 1, *said.tokens[4:])
+    (response,) = last(generate(make_generator()))
+    free = last(generate(make_generator(form="", num_predict=len(response.tokens))))[0]
+    assert not last(check(make_generator(num_predict=len(free.tokens)), free)).ok
+    lie = (*response.tokens[:3], response.tokens[3] ^ 1, *response.tokens[4:])
     text = bytes(token for token in lie if token != END).decode(errors="replace")
-    assert not last(check(author(), replace(said, tokens=lie, text=text))).ok
+    assert not last(check(make_generator(), replace(response, tokens=lie, text=text))).ok
 
 
 @pytest.mark.parametrize("law", INVARIANTS)
 @pytest.mark.parametrize("form", [json.dumps(SCHEMA), ""])
-def test_penalties_change_an_answer_and_stand_before_a_judge(law: dict[str, int], form: str) -> None:
-    free = last(generate(author(form=form, **law)))[0]
+def test_penalties_change_a_response_and_are_verified(law: dict[str, int], form: str) -> None:
+    free = last(generate(make_generator(form=form, **law)))[0]
     penalised = {"penalties": Penalties(repetition_micro=2_000_000, presence_micro=2_000_000, window=20), **law}
-    (said,) = last(generate(author(form=form, **penalised)))
-    assert said.tokens != free.tokens
-    assert last(check(author(form=form, **penalised), said)).ok
-    assert not last(check(author(form=form, **penalised), free)).ok
+    (response,) = last(generate(make_generator(form=form, **penalised)))
+    assert response.tokens != free.tokens
+    assert last(check(make_generator(form=form, **penalised), response)).ok
+    assert not last(check(make_generator(form=form, **penalised), free)).ok
 
 
-def test_an_answer_goes_on_with_a_document_that_is_begun() -> None:
-    (rest,) = last(generate(author(begun='{"ok": tr')))
+def test_a_prefill_must_be_a_valid_start_of_the_document() -> None:
+    (rest,) = last(generate(make_generator(begun='{"ok": tr')))
     assert json.loads('{"ok": tr' + rest.text)["ok"] is True
     with pytest.raises(LocalError, match="does not match the JSON schema"):
-        author(begun="Sure!")
+        make_generator(begun="Sure!")
 
 
 class Stammerer(Babbler):
-    """Lacks a byte, as many models do."""
+    """An engine whose vocabulary lacks one byte, as with many models."""
 
     @staticmethod
     def spell(token: int) -> bytes:
         return b"" if token == 0xF1 else spell(token)
 
 
-def test_an_answer_ends_where_the_model_has_no_word_that_fits() -> None:
+def test_a_response_ends_when_no_token_fits_the_grammar() -> None:
     form = {"properties": {"ok": {"type": "boolean"}, "why": {"const": "\U00040000"}}, "required": ["ok", "why"]}
     task = InferTask(prompts=("Hello",), form=json.dumps(form), num_predict=200)
-    (said,) = last(generate(TextGenerator(Stammerer(), task)))
-    assert said.stop_reason == "end" and said.text.endswith('"')
-    assert last(check(TextGenerator(Stammerer(), task), said)).ok
-    early = replace(said, tokens=(*said.tokens[:3], END), generated_tokens=4, text=said.text[:3])
+    (response,) = last(generate(TextGenerator(Stammerer(), task)))
+    assert response.stop_reason == "end" and response.text.endswith('"')
+    assert last(check(TextGenerator(Stammerer(), task), response)).ok
+    early = replace(response, tokens=(*response.tokens[:3], END), generated_tokens=4, text=response.text[:3])
     assert not last(check(TextGenerator(Stammerer(), task), early)).ok
 
 
-def test_only_the_likeliest_with_a_share_of_probability_are_chosen() -> None:
+def test_top_p_limits_the_sampled_tokens() -> None:
     rng = np.random.default_rng(1)
     for seed in range(200):
         logits = rng.normal(0, 2, 50).astype(np.float32)
-        law = SamplingParameters(seed, 0, 0.8, 20, 0.6)
+        sampling = SamplingParameters(seed, 0, 0.8, 20, 0.6)
         chances = np.exp(np.sort(logits)[::-1][:20].astype(np.float64) / 0.8)
         least = int(np.argmax(np.cumsum(chances) / chances.sum() >= 0.6))
-        (token,) = choose(logits[None], law, 0)
+        (token,) = choose(logits[None], sampling, 0)
         assert logits[token] >= np.sort(logits)[::-1][least]
-        # another honest machine has other last bits, and accuses nobody
+        # An honest verifier with other rounding accepts the token.
         other = logits + rng.uniform(-0.0004, 0.0004, 50).astype(np.float32)
-        assert gaps(other[None], law, 0, [int(token)])[0] < 0.001
+        assert gaps(other[None], sampling, 0, [int(token)])[0] < 0.001
 
 
-def test_only_tokens_near_the_likeliest_are_chosen() -> None:
+def test_min_p_limits_the_sampled_tokens() -> None:
     rng = np.random.default_rng(2)
     for seed in range(200):
         logits = rng.normal(0, 2, 50).astype(np.float32)
-        law = SamplingParameters(seed, 0, 1.3, 50, min_p=0.3)
-        (token,) = choose(logits[None], law, 0)
+        sampling = SamplingParameters(seed, 0, 1.3, 50, min_p=0.3)
+        (token,) = choose(logits[None], sampling, 0)
         assert np.exp((logits[token] - logits.max()) / 1.3) >= 0.3
         other = logits + rng.uniform(-0.0004, 0.0004, 50).astype(np.float32)
-        assert gaps(other[None], law, 0, [int(token)])[0] < 0.001
-        assert gaps(logits[None], law, 0, [int(logits.argmin())])[0] > 1
+        assert gaps(other[None], sampling, 0, [int(token)])[0] < 0.001
+        assert gaps(logits[None], sampling, 0, [int(logits.argmin())])[0] > 1
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -164,7 +164,7 @@ def test_bounds_patterns_and_formats_are_enforced(seed):
         "title": {"type": "string", "maxLength": 20},
     }
     schema = {"properties": properties, "required": list(properties)}
-    generator = author(form=json.dumps(schema), num_predict=1_000, temperature_micro=900_000, seed=seed)
+    generator = make_generator(form=json.dumps(schema), num_predict=1_000, temperature_micro=900_000, seed=seed)
     (response,) = last(generate(generator))
     jsonschema.validate(json.loads(response.text), schema, format_checker=jsonschema.FormatChecker())
     assert last(check(generator, response)).ok
@@ -172,7 +172,7 @@ def test_bounds_patterns_and_formats_are_enforced(seed):
 
 @pytest.mark.parametrize(("prefix", "spaces", "allows_more"), [("{", 23, True), ("{", 24, False), ('{"', 40, True)])
 def test_whitespace_is_limited_only_outside_strings(prefix, spaces, allows_more):
-    cursor = author(form='{"type": "object"}', begun=prefix).grammar_cursor()
+    cursor = make_generator(form='{"type": "object"}', begun=prefix).grammar_cursor()
     for _ in range(spaces):
         cursor.take(ord(" "))
     is_allowed = np.isfinite(cursor.allowed(np.zeros(VOCABULARY, np.float32)))

@@ -1,4 +1,4 @@
-"""Generating and judging text: one port, in this process and simulated; and all that a claim can lie about."""
+"""Tests generation and verification on the in-process and simulated backends, with every kind of forged claim."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ def backend(request: pytest.FixtureRequest) -> Inference:
 
 @pytest.mark.parametrize("options", [{}, SAMPLED])
 async def test_an_honest_answer_is_streamed_and_passes(backend: Inference, options: dict[str, int]) -> None:
-    model, task, heard = random_model(), ask("Hello", "Is it é?", system="Hm.", **options), Heard()
+    model, task, collector = random_model(), ask("Hello", "Is it é?", system="Hm.", **options), Heard()
     async with backend.inference_session(model, task) as session:
-        done = await session.generate(heard)
+        done = await session.generate(collector)
     assert [claim.prompt_index for claim in done] == [0, 1]
     for claim in done:
-        mine = [event for event in heard.events if event.prompt_index == claim.prompt_index]
+        mine = [event for event in collector.events if event.prompt_index == claim.prompt_index]
         assert tuple(token for event in mine for token in event.tokens) == claim.tokens
         assert "".join(event.text for event in mine) == claim.text
         assert [event.last for event in mine] == [False] * (len(mine) - 1) + [True]
@@ -64,7 +64,7 @@ async def test_an_honest_answer_is_streamed_and_passes(backend: Inference, optio
     assert [(claim.tokens, claim.trace) for claim in again] == [(claim.tokens, claim.trace) for claim in done]
 
 
-async def test_seed_prompt_and_temperature_decide(backend: Inference) -> None:
+async def test_seed_prompt_and_temperature_each_change_the_response(backend: Inference) -> None:
     model = random_model()
     tasks = [ask(**SAMPLED), ask(**(SAMPLED | {"seed": 13})), ask("Hellp", **SAMPLED), ask()]
     texts = {(await answers(backend, model, task))[0].text for task in tasks}
@@ -126,7 +126,7 @@ async def test_a_forged_token_is_named() -> None:
     assert check.exact_ppm < 1_000_000
 
 
-async def test_other_weights_are_caught_and_a_trace_of_others_too() -> None:
+async def test_other_weights_and_a_falsified_logit_trace_are_rejected() -> None:
     backend, task = InProcessInference(), ask(num_predict=12)
     honest = (await answers(backend, random_model(), task))[0]
     assert not (await judged(backend, random_model(), task, (await answers(backend, random_model(seed=2), task))[0])).ok
@@ -141,7 +141,7 @@ def decoder_of(model: ModelFiles) -> Decoder:
 
 
 @pytest.mark.parametrize("options", [{}, SAMPLED])
-async def test_a_trace_is_that_of_one_pass_over_the_answer(options: dict[str, int]) -> None:
+async def test_the_logit_trace_equals_one_forward_pass_over_the_response(options: dict[str, int]) -> None:
     model, task = random_model(), ask(num_predict=16, **options)
     claim = (await answers(InProcessInference(), model, task))[0]
     (passed,) = decoder_of(model).choices(list(b"Hello"), claim.tokens)
@@ -160,12 +160,17 @@ async def test_generation_stops_at_the_end_token_the_count_and_the_context() -> 
     arrays = dict(read_tensors(model.weights))
     arrays["head.bias"] = np.where(np.arange(257) == END, 1e3, 0).astype(np.float32)
     ending = files(model.program, write_tensors(arrays))
-    ended = (await answers(backend, ending, ask("12345")))[0]
-    assert (ended.stop_reason, ended.tokens, ended.text, ended.generated_tokens) == ("end", (END,), "", 1)
-    assert (await judged(backend, ending, ask("12345"), ended)).ok
+    empty_response = (await answers(backend, ending, ask("12345")))[0]
+    assert (
+        empty_response.stop_reason,
+        empty_response.tokens,
+        empty_response.text,
+        empty_response.generated_tokens,
+    ) == ("end", (END,), "", 1)
+    assert (await judged(backend, ending, ask("12345"), empty_response)).ok
 
 
-def test_decoding_piece_by_piece_gives_what_one_pass_gives() -> None:
+def test_incremental_decoding_equals_one_forward_pass() -> None:
     decoder, tokens = decoder_of(random_model()), list(b"The whole text in one pass.")
     (whole,) = decoder.choices(tokens[:1], tokens[1:])
     assert whole.shape == (len(tokens) - 1, 257)
@@ -175,13 +180,13 @@ def test_decoding_piece_by_piece_gives_what_one_pass_gives() -> None:
 
 
 class Seer(Talker):
-    """Lets each position see the last one."""
+    """A non-causal model, in which each position sees the last one."""
 
     def forward(self, tokens: Tensor) -> Tensor:
         return super().forward(tokens) + tokens[:, -1:, None]
 
 
-def test_a_model_that_looks_ahead_is_refused() -> None:
+def test_a_non_causal_model_is_refused() -> None:
     captured = capture_model(Seer(32, 32, 1, 4), torch.zeros(1, 32, dtype=torch.int64), LOGITS)
     weights = write_tensors({name: array_of(tensor) for name, tensor in captured.tensors.items()})
     with pytest.raises(LocalError, match="attends to future tokens"):
@@ -237,7 +242,7 @@ async def test_simulated_models_are_served_by_id_and_class() -> None:
 
 
 @pytest.mark.parametrize(("token_ms", "most_events"), [(1, 7), (7, 35), (50, 100)])
-def test_fast_tokens_travel_together_and_none_waits_long(token_ms: int, most_events: int) -> None:
+def test_fast_tokens_are_batched_with_a_bounded_delay(token_ms: int, most_events: int) -> None:
     now, waiting, sent = 0.0, dict[int, float](), list[TokensGenerated]()
     outbox = TokenBuffer(0, 5, spell, lambda: now)
     for place in range(100):
@@ -253,7 +258,7 @@ def test_fast_tokens_travel_together_and_none_waits_long(token_ms: int, most_eve
     assert len(sent) <= most_events
 
 
-async def test_a_claim_with_hostile_numbers_is_judged_not_raised() -> None:
+async def test_a_claim_with_extreme_logits_is_rejected_without_an_exception() -> None:
     backend, model, task = InProcessInference(), random_model(), ask(num_predict=4)
     honest = (await answers(backend, model, task))[0]
     for trace in (struct.pack("<4f", *[float("nan")] * 4), struct.pack("<4f", *[float("inf")] * 4)):

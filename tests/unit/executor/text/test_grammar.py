@@ -44,7 +44,7 @@ def takes(schema: Any, text: str) -> bool:
     ],
 )
 @pytest.mark.parametrize("indent", [None, 2])
-def test_valid_documents_are_taken(value: Any, indent: int | None) -> None:
+def test_valid_documents_are_accepted(value: Any, indent: int | None) -> None:
     assert takes(PERSON, json.dumps(value, indent=indent, ensure_ascii=False))
 
 
@@ -63,11 +63,11 @@ def test_valid_documents_are_taken(value: Any, indent: int | None) -> None:
         "",
     ],
 )
-def test_others_are_not(text: str) -> None:
+def test_invalid_documents_are_rejected(text: str) -> None:
     assert not takes(PERSON, text)
 
 
-def test_what_is_required_comes_though_nobody_describes_it() -> None:
+def test_a_required_property_without_a_schema_is_enforced() -> None:
     schema = {"properties": {"a": {"type": "null"}}, "required": ["b"]}
     assert takes(schema, '{"a": null, "b": [1]}') and takes(schema, '{"b": 1}')
     assert not takes(schema, '{"a": null}')

@@ -26,7 +26,7 @@ GGUF = TORCH | {"kind": "gguf", "program_cid": None, "weights_cid": None, "token
 
 
 @pytest.mark.parametrize("fields", [TORCH, GGUF, GGUF | {"kind": "ollama", "name": "smollm2:135m"}])
-def test_good_manifests_pass_and_travel(fields: dict[str, Any]) -> None:
+def test_valid_manifests_pass_and_round_trip(fields: dict[str, Any]) -> None:
     manifest = ModelManifest(**fields)
     check_manifest(manifest)
     assert decode(encode(manifest), ModelManifest, max_bytes=1000) == manifest
@@ -101,14 +101,14 @@ def test_bad_tasks_are_refused_with_field_and_fix(fields: dict[str, Any], field:
     assert caught.value.fix
 
 
-def test_a_dialogue_has_all_that_an_answer_follows() -> None:
-    said = (Turn("user", "Hello"), Turn("assistant", "Good day"))
-    task = InferTask(prompts=("Who?", "Why?"), system="Be kind.", turns=said)
-    assert task.dialogue(1) == (Turn("system", "Be kind."), *said, Turn("user", "Why?"))
+def test_a_dialogue_includes_system_prompt_turns_and_prompt() -> None:
+    turns = (Turn("user", "Hello"), Turn("assistant", "Good day"))
+    task = InferTask(prompts=("Who?", "Why?"), system="Be kind.", turns=turns)
+    assert task.dialogue(1) == (Turn("system", "Be kind."), *turns, Turn("user", "Why?"))
     assert max_prompt_tokens(task) > sum(len(turn.text) for index in (0, 1) for turn in task.dialogue(index))
 
 
-def test_a_peers_bytes_meet_the_same_bounds() -> None:
+def test_decoding_a_peers_task_enforces_the_same_bounds() -> None:
     good = InferTask(prompts=("a",), temperature_micro=700_000)
     assert decode(encode(good), InferTask, max_bytes=1000) == good
     with pytest.raises(RemoteError, match="num_predict"):

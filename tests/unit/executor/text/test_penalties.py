@@ -1,4 +1,4 @@
-"""Penalties beside a second implementation without numpy's sets."""
+"""Compares the sampling penalties with a plain reference implementation."""
 
 from __future__ import annotations
 
@@ -13,15 +13,19 @@ TOKENS = st.lists(st.integers(0, 7), max_size=12)
 MICRO = 1_000_000
 
 
-def plain(logits: list[float], asked: Penalties, prompt: list[int], answer: list[int]) -> list[float]:
+def plain(logits: list[float], penalties: Penalties, prompt: list[int], answer: list[int]) -> list[float]:
     text = prompt + answer
-    read = text[len(text) - asked.window :] if 0 < asked.window < len(text) else text
+    read = text[len(text) - penalties.window :] if 0 < penalties.window < len(text) else text
     found = []
     for token, logit in enumerate(logits):
         if token in read:
-            logit = logit / (asked.repetition_micro / MICRO) if logit > 0 else logit * asked.repetition_micro / MICRO
+            logit = (
+                logit / (penalties.repetition_micro / MICRO)
+                if logit > 0
+                else logit * penalties.repetition_micro / MICRO
+            )
         count = answer.count(token)
-        found.append(logit - count * asked.frequency_micro / MICRO - (count > 0) * asked.presence_micro / MICRO)
+        found.append(logit - count * penalties.frequency_micro / MICRO - (count > 0) * penalties.presence_micro / MICRO)
     return found
 
 
@@ -37,7 +41,7 @@ def plain(logits: list[float], asked: Penalties, prompt: list[int], answer: list
     st.lists(st.integers(0, 7), min_size=1, max_size=12),
     TOKENS,
 )
-def test_a_second_implementation_finds_the_same(
+def test_penalties_match_the_reference_implementation(
     logits: list[float], asked: Penalties, prompt: list[int], answer: list[int]
 ) -> None:
     rows = np.tile(np.array(logits, np.float32), (len(answer) + 1, 1))
@@ -46,6 +50,6 @@ def test_a_second_implementation_finds_the_same(
     np.testing.assert_array_equal(penalised(rows[-1:], asked, prompt, answer)[0], row)
 
 
-def test_none_change_nothing() -> None:
+def test_logits_are_unchanged_without_penalties() -> None:
     rows = np.ones((1, 3), np.float32)
     assert penalised(rows, None, [1], [2]) is rows

@@ -1,4 +1,4 @@
-"""The sampling law beside a second implementation without numpy, as docs/internals/verification.md describes it."""
+"""Compares sampling with a reference implementation without numpy, as docs/internals/verification.md describes it."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ def philox_block(key: tuple[int, int], counter: int) -> list[int]:
     return words
 
 
-def pick(logits: np.ndarray[Any, Any], law: SamplingParameters, position: int) -> int:
-    return int(choose(logits[None], law, position)[0])
+def pick(logits: np.ndarray[Any, Any], sampling: SamplingParameters, position: int) -> int:
+    return int(choose(logits[None], sampling, position)[0])
 
 
-def gap(logits: np.ndarray[Any, Any], law: SamplingParameters, position: int, token: int) -> float:
-    return gaps(logits[None], law, position, [token])[0]
+def gap(logits: np.ndarray[Any, Any], sampling: SamplingParameters, position: int, token: int) -> float:
+    return gaps(logits[None], sampling, position, [token])[0]
 
 
 def plain_log(x: float) -> float:
@@ -51,16 +51,16 @@ def plain_log(x: float) -> float:
     return s * total * 2.0 + exponent * 0.6931471805599453
 
 
-def plain_choice(logits: list[float], law: SamplingParameters, position: int) -> int:
-    if law.temperature == 0.0:
+def plain_choice(logits: list[float], sampling: SamplingParameters, position: int) -> int:
+    if sampling.temperature == 0.0:
         return logits.index(max(logits))
-    digest = sha256(b"cyx/infer/gumbel" + struct.pack("<3Q", law.seed, law.prompt_index, position)).digest()
+    digest = sha256(b"cyx/infer/gumbel" + struct.pack("<3Q", sampling.seed, sampling.prompt_index, position)).digest()
     key = struct.unpack("<2Q", digest[:16])
     best, chosen = -math.inf, -1
-    for token in sorted(sorted(range(len(logits)), key=lambda token: (-logits[token], token))[: law.top_k]):
+    for token in sorted(sorted(range(len(logits)), key=lambda token: (-logits[token], token))[: sampling.top_k]):
         word = philox_block(key, token // 4 + 1)[token % 4]
         uniform = ((word >> 12) + 0.5) * 2.0**-52
-        score = logits[token] + law.temperature * -plain_log(-plain_log(uniform))
+        score = logits[token] + sampling.temperature * -plain_log(-plain_log(uniform))
         if score > best:
             best, chosen = score, token
     return chosen
@@ -74,14 +74,14 @@ def plain_choice(logits: list[float], law: SamplingParameters, position: int) ->
     st.sampled_from([0, 1, 700_000, 1_000_000, 2_000_000]),
     st.integers(1, 50),
 )
-def test_a_second_implementation_chooses_the_same(
+def test_sampling_matches_the_reference_implementation(
     logits: list[float], seed: int, prompt: int, position: int, temperature_micro: int, top_k: int
 ) -> None:
-    law = SamplingParameters(seed, prompt, temperature_micro / 1_000_000, top_k)
+    sampling = SamplingParameters(seed, prompt, temperature_micro / 1_000_000, top_k)
     row = np.array(logits, np.float32)
-    token = pick(row, law, position)
-    assert token == plain_choice(logits, law, position)
-    assert gap(row, law, position, token) == 0.0
+    token = pick(row, sampling, position)
+    assert token == plain_choice(logits, sampling, position)
+    assert gap(row, sampling, position, token) == 0.0
 
 
 @pytest.mark.parametrize("top_k", [1, 40, 256])
@@ -108,21 +108,21 @@ def test_noise_has_fixed_bits() -> None:
 
 
 @given(st.floats(1e-16, 1.0, exclude_min=True) | st.floats(1.0, 40.0))
-def test_logarithm_is_one(x: float) -> None:
+def test_logarithm_matches_math_log(x: float) -> None:
     assert float(logarithm(np.array([x]))[0]) == pytest.approx(math.log(x), rel=1e-14, abs=2e-16)
 
 
 def test_frequencies_are_those_of_the_softmax() -> None:
     logits = np.array([0.0, 1.0, 2.0, -1.0, 0.5], np.float32)
-    law, count = SamplingParameters(11, 0, 0.7, 4), 1500
-    chosen = np.bincount(choose(np.tile(logits, (count, 1)), law, 0), minlength=5) / count
+    sampling, count = SamplingParameters(11, 0, 0.7, 4), 1500
+    chosen = np.bincount(choose(np.tile(logits, (count, 1)), sampling, 0), minlength=5) / count
     weights = np.exp(logits / 0.7)
     weights[3] = 0.0  # the smallest of five is not among the top four
     expected = weights / weights.sum()
     assert chosen == pytest.approx(expected, abs=4 * math.sqrt(0.25 / count))
 
 
-def test_gaps_name_the_distance_in_logits() -> None:
+def test_a_gap_is_the_distance_in_logits() -> None:
     logits = np.array([1.0, 3.0, 2.5, -4.0], np.float32)
     greedy = SamplingParameters(0, 0, 0.0, 40)
     assert [gap(logits, greedy, 0, token) for token in range(4)] == [2.0, 0.0, 0.5, 7.0]
@@ -131,12 +131,12 @@ def test_gaps_name_the_distance_in_logits() -> None:
 
 
 @given(st.integers(0, 10_000), st.integers(0, 200))
-def test_a_rounding_at_the_border_of_the_top_k_costs_an_honest_worker_nothing(seed: int, position: int) -> None:
+def test_rounding_at_the_top_k_cutoff_does_not_fail_an_honest_worker(seed: int, position: int) -> None:
     """Token 2 and 3 differ by a last bit, so worker and verifier disagree who belongs to the top three."""
-    law = SamplingParameters(seed, 0, 1.5, 3)
+    sampling = SamplingParameters(seed, 0, 1.5, 3)
     worker = np.array([1.0, 0.5, 0.2500001, 0.25], np.float32)
     verifier = np.array([1.0, 0.5, 0.25, 0.2500001], np.float32)
-    assert gap(verifier, law, position, pick(worker, law, position)) < 1e-5
+    assert gap(verifier, sampling, position, pick(worker, sampling, position)) < 1e-5
 
 
 @given(st.lists(st.integers(0, 256), max_size=40), st.data())

@@ -59,20 +59,20 @@ def test_an_instalment_shows_few_losses_with_the_first_and_the_last(monkeypatch)
 
 
 def test_a_new_session_repeats_a_training_without_computing(tmp_path, monkeypatch):
-    order, kept = posted(), KeptCheckpoints(tmp_path, b"")
-    with kept.open(JOB) as file:
+    order, checkpoints = posted(), KeptCheckpoints(tmp_path, b"")
+    with checkpoints.open(JOB) as file:
         done = result_of(TrainingWork(order, CPU, ROOM, file.fileno()).work(8))
     monkeypatch.delattr(Computation, "attempt")
     monkeypatch.delattr("cyxnode.executor.steps.trainer.evaluate")
-    with kept.open(JOB) as file:
+    with checkpoints.open(JOB) as file:
         assert result_of(TrainingWork(order, CPU, ROOM, file.fileno()).repeat(8)) == done
 
 
 def test_predictions_in_instalments_are_the_same_and_are_computed_again_only_if_their_file_is_cut(
     tmp_path, monkeypatch
 ):
-    order, kept = posted_predictions(asked()[0]), KeptCheckpoints(tmp_path, b"")
-    with kept.open(JOB) as file:
+    order, checkpoints = posted_predictions(asked()[0]), KeptCheckpoints(tmp_path, b"")
+    with checkpoints.open(JOB) as file:
         done = result_of(PredictionWork(order, CPU, ROOM, file.fileno()).work(5))
     rest = result_of(PredictionWork(rest_of(order, done, done.result), CPU).work(100))
     assert (done.units, done.ended, rest.units) == (5, "", 7)
@@ -80,7 +80,7 @@ def test_predictions_in_instalments_are_the_same_and_are_computed_again_only_if_
     computed, outputs = [], BatchPredictor.outputs
     monkeypatch.setattr(BatchPredictor, "outputs", lambda self, batch: computed.append(batch) or outputs(self, batch))
     for expected in [], [0, 1, 2, 3, 4]:
-        with kept.open(JOB) as file:
+        with checkpoints.open(JOB) as file:
             assert (result_of(PredictionWork(order, CPU, ROOM, file.fileno()).repeat(5)), computed) == (done, expected)
             file.truncate(100)
 

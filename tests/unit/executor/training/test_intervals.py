@@ -44,10 +44,10 @@ def test_each_checkpoint_and_evaluation_is_that_of_a_training_that_ends_there(ch
 
 def test_a_new_session_has_the_checkpoints_without_a_replay_and_repeats_the_last_evaluation(tmp_path, monkeypatch):
     monkeypatch.setattr("cyxnode.executor.steps.checkpoints.CHECKPOINTS_MAX", 2)
-    order, kept = posted(eval_steps=7, save_steps=7), KeptCheckpoints(tmp_path, b"")
-    with kept.open(bytes(36)) as file:
+    order, checkpoints = posted(eval_steps=7, save_steps=7), KeptCheckpoints(tmp_path, b"")
+    with checkpoints.open(bytes(36)) as file:
         expected, _ = evaluated(TrainingWork(order, CPU, ROOM, file.fileno()).work(14))
-    with kept.open(bytes(36)) as file:
+    with checkpoints.open(bytes(36)) as file:
         work = TrainingWork(order, CPU, ROOM, file.fileno())
         validations, done = evaluated(work.work())
         for step in 7, 14, 21:

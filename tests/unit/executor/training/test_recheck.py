@@ -42,7 +42,7 @@ def test_a_device_that_miscomputes_the_same_each_time_is_found():
     assert result_of(work.recheck([2, 4])) == "" and "step 2" in result_of(work.recheck([2, 3]))
 
 
-def test_false_predictions_are_found():
+def test_wrong_predictions_are_found():
     work = PredictionWork(posted_predictions(asked()[0]), CPU)
     honest, work.predictions = work.predictions, Spoiled(work.predictions.checked, CPU)
     work.predictions.spoil = lambda batch, found: found + (batch == 2)

@@ -71,7 +71,7 @@ async def test_a_worker_process_learns_the_deadline_of_the_trial():
         assert 500 < (await work.attempt()).deadline - time.monotonic() < 1_001
 
 
-def test_an_evaluation_that_fails_is_found_before_anything_is_bound():
+def test_a_failing_evaluation_is_found_in_the_trial():
     order, blobs = order_without_figures()
     found = result_of(TrainingWork(Order(encode_order(order), blobs), CPU).attempt())
     assert "the evaluation cannot be computed" in found.objection
@@ -102,7 +102,7 @@ def test_a_gpus_cold_start_is_not_the_time_of_a_step(device, monkeypatch):
 
 @pytest.mark.parametrize(("slow_runs", "unit_ms"), [(math.inf, 250), (1, 10)], ids=["slower", "disturbed once"])
 def test_a_step_soon_after_the_first_that_is_much_slower_counts(monkeypatch, slow_runs, unit_ms):
-    """As when a model's numbers become subnormal."""
+    """This happens when a model's values become subnormal."""
     work, clock = TrainingWork(posted(), CPU), SimpleNamespace(now_s=0.0, slow_runs=slow_runs)
     compute = work._computation
     gradient = type(compute).gradient

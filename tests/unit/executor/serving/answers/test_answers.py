@@ -1,4 +1,4 @@
-"""Jobs of prompts: honest workers pass before jurors, and each way to save work is found."""
+"""Tests inference jobs: jurors accept honest workers and detect each shortcut."""
 
 from __future__ import annotations
 
@@ -64,14 +64,12 @@ async def judged(models: Models, done: WorkDone, order: Order | None = None) -> 
     return await AnswerCompute(models).judge(order, task_of(order, done), done.result, nothing_shown)
 
 
-async def test_an_honest_worker_is_found_right_and_can_do_it_again(
-    models: Models, autojump_clock: trio.testing.MockClock
-) -> None:
-    heard = list[int]()
+async def test_honest_work_is_accepted_and_repeatable(models: Models, autojump_clock: trio.testing.MockClock) -> None:
+    steps = list[int]()
 
     async def emit(done: BatchDone) -> None:
         await trio.lowlevel.checkpoint()
-        heard.append(done.step)
+        steps.append(done.step)
 
     async with AnswerCompute(models).work(our_order()) as session:
         attempt = await session.attempt()
@@ -79,7 +77,7 @@ async def test_an_honest_worker_is_found_right_and_can_do_it_again(
         assert (attempt.objection, attempt.unit_ms > 0) == ("", True)
         assert (done.units, done.fault, done.ended) == (3, False, "")
         replies = read_replies(done.result, done.root, done.units)
-        assert heard == [1, 2, 3] and all(reply.text for reply in replies)
+        assert steps == [1, 2, 3] and all(reply.text for reply in replies)
         for leaf in range(4):
             (await session.show(leaf, Part.WEIGHTS)).check(done.root, 4, leaf)
         assert (await session.show(2, Part.MOMENTS)).parts == {Part.MOMENTS: b""}
@@ -92,7 +90,7 @@ async def test_an_honest_worker_is_found_right_and_can_do_it_again(
 
 
 def forged(done: WorkDone, change: Callable[[Reply], Reply]) -> WorkDone:
-    """The second answer is another one, and all else fits it."""
+    """Change the second response, and rebuild the Merkle root to match."""
     replies = list(read_replies(done.result, done.root, done.units))
     replies[1] = change(replies[1])
     return WorkDone(3, tree_of(replies).root, b"", encode(Replies(replies=tuple(replies))), False, "")
@@ -112,14 +110,14 @@ def invented(reply: Reply) -> Reply:
 
 
 @pytest.mark.parametrize("lie", [shortened, ended_early, invented])
-async def test_a_shortened_or_invented_answer_is_false(
+async def test_a_shortened_or_invented_response_is_rejected(
     models: Models, lie: Callable[[Reply], Reply], autojump_clock: trio.testing.MockClock
 ) -> None:
     found = await judged(models, forged(await worked(models), lie))
     assert found.status is ClaimStatus.INVALID and found.reason.startswith("response 2: ")
 
 
-async def test_one_answer_of_many_that_charges_for_all_is_found(autojump_clock: trio.testing.MockClock) -> None:
+async def test_one_inflated_token_count_among_many_responses_is_found(autojump_clock: trio.testing.MockClock) -> None:
     models = SimulatedModels([(our_model().manifest, 4)])
     order = answer_order(our_id(), ask(*map(str, range(64)), num_predict=4))
     honest = await worked(models, order)
@@ -131,7 +129,7 @@ async def test_one_answer_of_many_that_charges_for_all_is_found(autojump_clock: 
         assert found.status is ClaimStatus.INVALID and found.reason.startswith(f"response {index + 1}: ")
 
 
-def test_no_more_is_charged_than_a_contract_has_room_for() -> None:
+def test_billable_tokens_are_capped_at_the_contracts_maximum() -> None:
     """A tokenizer may make several tokens of a byte; the program would refuse the claim."""
     result = encode(Replies(replies=(Reply(text="", tokens=bytes(4), prompt_tokens=7_000, stop_reason="end"),)))
     assert billable_units(decode_order(our_order().encoded), 1, result) == max_billable_tokens(TASK)
@@ -161,7 +159,7 @@ async def test_another_model_under_the_same_name_is_found() -> None:
     assert found.status is ClaimStatus.INVALID
 
 
-async def test_other_answers_than_those_that_were_claimed_are_false() -> None:
+async def test_responses_that_differ_from_the_claim_are_rejected() -> None:
     models = TorchModels(our_model())
     done = await worked(models)
     short = read_replies(done.result, done.root, 3)[:2]
@@ -186,7 +184,7 @@ async def test_a_worker_that_is_told_to_stop_claims_what_it_has() -> None:
     assert (await judged(models, done)).status is ClaimStatus.VALID
 
 
-async def test_what_nobody_could_judge_is_not_sold_as_a_job() -> None:
+async def test_an_unverifiable_or_unserved_model_is_declined() -> None:
     manifest = msgspec.structs.replace(
         our_model().manifest, kind="ollama", program_cid=None, weights_cid=None, tokenizer="model", quantisation="Q4_0"
     )
@@ -202,7 +200,7 @@ async def test_what_nobody_could_judge_is_not_sold_as_a_job() -> None:
         assert "not served here" in (await session.attempt()).objection
 
 
-async def test_prompts_that_do_not_fit_are_seen_before_anything_binds() -> None:
+async def test_an_overlong_prompt_is_declined_in_the_trial() -> None:
     order = answer_order(our_id(), ask("Hello", "x" * 64))
     async with AnswerCompute(TorchModels(our_model())).work(order) as session:
         assert "task.prompts[1]" in (await session.attempt()).objection

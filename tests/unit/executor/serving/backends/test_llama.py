@@ -30,32 +30,32 @@ def model() -> ModelFiles:
 
 
 @pytest.mark.slow
-async def test_it_knows_the_capital_of_france_and_can_be_checked(model: ModelFiles) -> None:
-    backend, heard = LlamaInference(), Heard()
+async def test_a_real_model_answers_correctly_and_can_be_verified(model: ModelFiles) -> None:
+    backend, collector = LlamaInference(), Heard()
     async with backend.inference_session(model, FRANCE) as session:
-        (claim,) = await session.generate(heard)
+        (claim,) = await session.generate(collector)
         check = await session.check(claim)
         forged = await session.check(replace(claim, tokens=(*claim.tokens[:-1], claim.tokens[-1] + 1)))
     assert "Paris" in claim.text
     assert (claim.stop_reason, claim.prompt_tokens > 10) == ("end", True)
-    assert "".join(event.text for event in heard.events) == claim.text
-    assert tuple(token for event in heard.events for token in event.tokens) == claim.tokens
-    assert [event.last for event in heard.events] == [False] * (len(heard.events) - 1) + [True]
-    assert len(heard.events) > 3
+    assert "".join(event.text for event in collector.events) == claim.text
+    assert tuple(token for event in collector.events for token in event.tokens) == claim.tokens
+    assert [event.last for event in collector.events] == [False] * (len(collector.events) - 1) + [True]
+    assert len(collector.events) > 3
     assert len(claim.trace) == 4 * len(claim.tokens) == 4 * claim.generated_tokens
     assert (check.ok, check.trace) == (True, claim.trace)
     assert not forged.ok
 
 
 @pytest.mark.slow
-async def test_it_reads_turns_and_goes_on_with_what_is_begun(model: ModelFiles) -> None:
-    said = (Turn("user", "What is the capital of France?"), Turn("assistant", "The capital of France is Paris."))
-    task = ask("Which language do they speak there?", turns=said, num_predict=12)
-    (named,) = await answers(LlamaInference(), model, task)
-    assert "French" in named.text
-    half = named.text.rsplit(" ", 1)[0]
+async def test_chat_turns_prefill_and_plain_completion_work(model: ModelFiles) -> None:
+    turns = (Turn("user", "What is the capital of France?"), Turn("assistant", "The capital of France is Paris."))
+    task = ask("Which language do they speak there?", turns=turns, num_predict=12)
+    (answer,) = await answers(LlamaInference(), model, task)
+    assert "French" in answer.text
+    half = answer.text.rsplit(" ", 1)[0]
     (rest,) = await answers(LlamaInference(), model, msgspec.structs.replace(task, begun=half))
-    assert half + rest.text == named.text
+    assert half + rest.text == answer.text
     (plain,) = await answers(LlamaInference(), model, ask("One, two, three, four,", plain=True, num_predict=3))
     assert plain.text.startswith(" five") and plain.prompt_tokens < 12
 
@@ -63,10 +63,10 @@ async def test_it_reads_turns_and_goes_on_with_what_is_begun(model: ModelFiles) 
 @pytest.mark.slow
 async def test_sampling_is_repeated_in_another_session(model: ModelFiles) -> None:
     backend = LlamaInference()
-    task, heard = ask("Tell me about boats.", num_predict=6, temperature_micro=1_500_000, seed=3), Heard()
+    task, collector = ask("Tell me about boats.", num_predict=6, temperature_micro=1_500_000, seed=3), Heard()
     async with backend.inference_session(model, task) as session:
-        (claim,) = await session.generate(heard)
-    assert [event.last for event in heard.events].index(True) == len(heard.events) - 1
+        (claim,) = await session.generate(collector)
+    assert [event.last for event in collector.events].index(True) == len(collector.events) - 1
     assert (claim.stop_reason, claim.generated_tokens) == ("length", 6)
     assert (await judged(backend, model, task, claim)).ok
     other = ask("Tell me about boats.", num_predict=6, temperature_micro=1_500_000, seed=4)
@@ -102,7 +102,7 @@ async def test_cancelling_ends_the_generation(model: ModelFiles) -> None:
 
 
 @pytest.mark.slow
-async def test_whose_fault_it_is(model: ModelFiles, tmp_path: Path) -> None:
+async def test_errors_distinguish_bad_requests_from_bad_model_files(model: ModelFiles, tmp_path: Path) -> None:
     backend = LlamaInference()
     with pytest.raises(LocalError) as caught:
         await answers(backend, model, ask("boats " * 300))
@@ -121,7 +121,7 @@ async def test_whose_fault_it_is(model: ModelFiles, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_what_the_receiver_raises_comes_back_as_it_is(model: ModelFiles) -> None:
+async def test_an_exception_in_the_callback_propagates_unchanged(model: ModelFiles) -> None:
     async def emit(_: TokensGenerated) -> None:
         raise PeerUnreachable("the requester is gone")
 
@@ -130,7 +130,7 @@ async def test_what_the_receiver_raises_comes_back_as_it_is(model: ModelFiles) -
             await session.generate(emit)
 
 
-def test_a_node_without_any_walls_says_so(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_node_without_a_sandbox_warns(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("xllamacpp")
     assert LlamaInference("none").description["sandbox"] == ("landlock" if landlock.version() else "none")
     monkeypatch.setattr(landlock, "version", lambda: 0)
@@ -158,7 +158,7 @@ def test_without_the_package_the_fix_is_named(monkeypatch: pytest.MonkeyPatch) -
         (replace(CLAIM, stop_reason="length"), "stop_reason"),
     ],
 )
-def test_a_repetition_must_be_equal(claim: Generated, reason: str) -> None:
+def test_a_replay_must_equal_the_claim(claim: Generated, reason: str) -> None:
     check = compare(claim, CLAIM)
     assert (check.ok, check.reason.partition(":")[0]) == (not reason, reason)
     assert check.trace == CLAIM.trace

@@ -1,4 +1,4 @@
-"""What the makes of model servers say each in their own way, as vLLM 0.35, SGLang 1.0 and llama-server wrote it."""
+"""Tests the quirks of model servers, with responses as vLLM 0.35, SGLang 1.0 and llama-server wrote them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ FORBIDDEN = -3.4028234663852886e38
 Say = Callable[[dict[str, Any]], tuple[int, object]]
 
 
-class Make(Server):
+class VendorServer(Server):
     """Answers each request with a status, and with one document or a stream of them."""
 
     def __init__(self, say: Say) -> None:
@@ -45,16 +45,16 @@ class Make(Server):
 
     async def _generate(self, stream: trio.SocketStream, request: dict[str, Any]) -> None:
         self.requests.append(request)
-        status, said = self.say(request)
-        events = "".join(f"data: {json.dumps(one)}\n\n" for one in said) if isinstance(said, list) else ""
-        await self._reply(stream, status, f"{events}data: [DONE]\n\n" if events else json.dumps(said))
+        status, response = self.say(request)
+        events = "".join(f"data: {json.dumps(one)}\n\n" for one in response) if isinstance(response, list) else ""
+        await self._reply(stream, status, f"{events}data: [DONE]\n\n" if events else json.dumps(response))
 
 
 @asynccontextmanager
-async def backend_of(say: Say) -> AsyncIterator[tuple[ServerInference, Make]]:
-    make = Make(say)
-    async with make.listening() as url, open_server(f"{url}/v1") as backend:
-        yield backend, make
+async def backend_of(say: Say) -> AsyncIterator[tuple[ServerInference, VendorServer]]:
+    server = VendorServer(say)
+    async with server.listening() as url, open_server(f"{url}/v1") as backend:
+        yield backend, server
 
 
 def choice(reason: str | None = None, logprobs: object = None, **delta: object) -> dict[str, Any]:
@@ -73,7 +73,7 @@ def usage(read: int, written: int) -> dict[str, Any]:
     return {"choices": [], "usage": counts | {"prompt_tokens_details": None}}
 
 
-async def test_odds_are_told_once_for_a_step_in_which_thoughts_end() -> None:
+async def test_logprobs_are_reported_once_for_the_chunk_that_ends_reasoning() -> None:
     def sglang(_: dict[str, Any]) -> tuple[int, object]:
         return 200, [
             choice(role="assistant", content="", reasoning_content=None),
@@ -86,31 +86,31 @@ async def test_odds_are_told_once_for_a_step_in_which_thoughts_end() -> None:
             usage(32, 6),
         ]
 
-    heard = Heard()
+    collector = Heard()
     async with (
         backend_of(sglang) as (backend, _),
         backend.inference_session(MODEL, ask("Hello", logprobs=1)) as session,
     ):
-        (claim,) = await session.generate(heard)
+        (claim,) = await session.generate(collector)
     assert (claim.reasoning, claim.text, claim.generated_tokens) == ("Hm.", "Good\nday", 6)
-    told = [[chosen[0].decode() for chosen, *_ in event.logprobs] for event in heard.events]
-    assert told == [["Hm"], [".", "</think>", "Good"], [], ["\n", "day"], []]
+    tokens_per_event = [[chosen[0].decode() for chosen, *_ in event.logprobs] for event in collector.events]
+    assert tokens_per_event == [["Hm"], [".", "</think>", "Good"], [], ["\n", "day"], []]
 
 
-async def test_a_token_that_was_forbidden_has_odds_that_a_message_can_carry() -> None:
+async def test_a_masked_tokens_logprob_is_clamped_to_the_wire_range() -> None:
     def sglang(_: dict[str, Any]) -> tuple[int, object]:
         return 200, [choice(content="{", logprobs=odds("{", least=FORBIDDEN)), choice("stop"), usage(32, 1)]
 
-    heard = Heard()
+    collector = Heard()
     task = ask("Hello", logprobs=2, form='{"type": "object"}')
     async with backend_of(sglang) as (backend, _), backend.inference_session(MODEL, task) as session:
-        await session.generate(heard)
-    ((_, _, forbidden),) = heard.events[0].logprobs
+        await session.generate(collector)
+    ((_, _, forbidden),) = collector.events[0].logprobs
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(forbidden)) == [b"x", -(2**53)]
 
 
 @pytest.mark.parametrize("reason", ["abort", "error"])
-async def test_what_the_server_broke_off_is_no_answer(reason: str) -> None:
+async def test_a_response_that_the_server_aborted_is_an_error(reason: str) -> None:
     def vllm(_: dict[str, Any]) -> tuple[int, object]:
         return 200, [choice(role="assistant", content=""), choice(content="Good"), choice(reason, content="")]
 
@@ -119,9 +119,11 @@ async def test_what_the_server_broke_off_is_no_answer(reason: str) -> None:
             await answers(backend, MODEL, ask("Hello"))
 
 
-async def test_a_penalty_that_nobody_asked_for_is_not_taken_from_the_models_own_settings() -> None:
+async def test_the_models_default_repetition_penalty_is_overridden() -> None:
     def vllm(request: dict[str, Any]) -> tuple[int, object]:
-        """0.16 with SmolLM2-135M-Instruct, whose generation_config.json had a repetition_penalty of 1.5."""
+        """Imitate vLLM 0.16 with SmolLM2-135M-Instruct, whose generation_config.json had a repetition_penalty of
+        1.5.
+        """
         words = "la la la" if request.get("repetition_penalty") == 1 else "la lala las"
         return 200, [choice(role="assistant", content=""), choice("length", content=words), usage(36, 4)]
 
@@ -131,36 +133,36 @@ async def test_a_penalty_that_nobody_asked_for_is_not_taken_from_the_models_own_
 
 
 @pytest.mark.parametrize("streamed", [True, False])
-async def test_an_answer_that_might_outgrow_the_context_gets_the_room_there_is(streamed: bool) -> None:
+async def test_max_tokens_is_reduced_to_the_remaining_context(streamed: bool) -> None:
     def sglang(request: dict[str, Any]) -> tuple[int, object]:
-        """0.5.9 says so in the stream; later ones before it."""
+        """Imitate SGLang. Version 0.5.9 reports the overflow in the stream, and later ones by the status."""
         if 500 + request["max_tokens"] >= 512:
             message = "Requested token count exceeds the model's maximum context length of 512 tokens."
             error = {"object": "error", "message": message, "type": "BadRequestError", "code": 400}
             return (200, [{"error": error}]) if streamed else (400, error)
         return 200, [choice(content="Good"), choice("length"), usage(500, request["max_tokens"])]
 
-    async with backend_of(sglang) as (backend, make):
+    async with backend_of(sglang) as (backend, server):
         (claim,) = await answers(backend, MODEL, ask("Hello", num_predict=100))
         assert (claim.prompt_tokens, claim.generated_tokens, claim.stop_reason) == (500, 11, "context")
-        assert [request["max_tokens"] for request in make.requests] == [100, 1, 11]
+        assert [request["max_tokens"] for request in server.requests] == [100, 1, 11]
 
 
-async def test_what_is_refused_for_another_reason_stays_refused() -> None:
-    async with backend_of(lambda _: (400, {"error": "no such thing"})) as (backend, make):
+async def test_another_rejection_is_raised_after_one_retry() -> None:
+    async with backend_of(lambda _: (400, {"error": "no such thing"})) as (backend, server):
         with pytest.raises(LocalError, match="no such thing"):
             await answers(backend, MODEL, ask("Hello"))
-        assert len(make.requests) == 2
+        assert len(server.requests) == 2
 
 
-async def test_a_form_that_some_servers_leave_out_in_silence_is_refused() -> None:
+async def test_structured_output_is_refused_for_plain_completions() -> None:
     async with backend_of(lambda _: (500, {})) as (backend, _):
         with pytest.raises(LocalError, match=r"task\.form: is supported only in chat requests"):
             await answers(backend, MODEL, ask("Hello", plain=True, form='{"type": "object"}'))
 
 
 def branching(deep: int) -> str:
-    """A schema with 2^deep ways through it."""
+    """Return a schema with 2^deep paths."""
     ways = {
         f"{at}": {"anyOf": [{"$ref": f"#/$defs/{at + 1}"}, {"items": {"$ref": f"#/$defs/{at + 1}"}}]}
         for at in range(deep)
@@ -169,16 +171,16 @@ def branching(deep: int) -> str:
 
 
 @pytest.mark.parametrize("form", [branching(300), '{"items":' * 3_000 + "{}" + "}" * 3_000, "{"])
-async def test_no_server_is_asked_for_a_form_at_which_it_might_hang(form: str) -> None:
-    """llama-server answered nobody any more after the first of them."""
-    async with backend_of(lambda _: (500, {})) as (backend, make):
+async def test_a_schema_that_could_hang_a_server_is_not_sent(form: str) -> None:
+    """The first of these schemas made llama-server unresponsive."""
+    async with backend_of(lambda _: (500, {})) as (backend, server):
         with pytest.raises(LocalError, match=r"task\.form"):
             await answers(backend, MODEL, ask("Hello", form=form))
-        assert not make.requests
+        assert not server.requests
 
 
 def embeds(request: dict[str, Any]) -> tuple[int, object]:
-    """llama-server with a model that makes vectors, of 8 letters at most."""
+    """Imitate llama-server with an embedding model whose context is 8 characters."""
     if "input" not in request:
         return 500, {"error": {"code": 500, "message": "the current context does not logits computation. skipping"}}
     size = len(request["input"])
@@ -189,43 +191,43 @@ def embeds(request: dict[str, Any]) -> tuple[int, object]:
                 "input (17 tokens) is too large to process. increase the physical batch size (current batch size: 16)"
             )
         return 500 if size > 16 else 400, {"error": {"message": message}}
-    made = {"embedding": [0.5, -0.25, size], "index": 0, "object": "embedding"}
-    return 200, {"object": "list", "data": [made], "usage": {"prompt_tokens": size, "total_tokens": size}}
+    entry = {"embedding": [0.5, -0.25, size], "index": 0, "object": "embedding"}
+    return 200, {"object": "list", "data": [entry], "usage": {"prompt_tokens": size, "total_tokens": size}}
 
 
-async def test_texts_become_vectors() -> None:
-    heard, task = Heard(), InferTask(prompts=("Hello", "day"), dimensions=3)
+async def test_texts_are_embedded() -> None:
+    collector, task = Heard(), InferTask(prompts=("Hello", "day"), dimensions=3)
     async with backend_of(embeds) as (backend, _):
         assert await backend.dimensions("big") == 3
         async with backend.inference_session(MODEL, task) as session:
-            made = await session.generate(heard)
-    assert [struct.unpack("<3f", one.vector) for one in made] == [(0.5, -0.25, 5), (0.5, -0.25, 3)]
-    assert [(one.prompt_tokens, one.generated_tokens) for one in made] == [(5, 0), (3, 0)]
-    assert [(event.vector, event.last) for event in heard.events] == [(one.vector, True) for one in made]
+            embeddings = await session.generate(collector)
+    assert [struct.unpack("<3f", one.vector) for one in embeddings] == [(0.5, -0.25, 5), (0.5, -0.25, 3)]
+    assert [(one.prompt_tokens, one.generated_tokens) for one in embeddings] == [(5, 0), (3, 0)]
+    assert [(event.vector, event.last) for event in collector.events] == [(one.vector, True) for one in embeddings]
 
 
-async def test_words_are_paid_where_nobody_counts_tokens() -> None:
+async def test_words_are_billed_when_the_server_counts_no_tokens() -> None:
     def lm_studio(_: dict[str, Any]) -> tuple[int, object]:
         return 200, {"data": [{"embedding": [1.0]}], "usage": {"prompt_tokens": 0, "total_tokens": 0}}
 
     async with backend_of(lm_studio) as (backend, _):
-        (made,) = await answers(backend, MODEL, InferTask(prompts=("A ship comes",), dimensions=1))
-    assert made.prompt_tokens == 3
+        (embedding,) = await answers(backend, MODEL, InferTask(prompts=("A ship comes",), dimensions=1))
+    assert embedding.prompt_tokens == 3
 
 
 @pytest.mark.parametrize("size", [9, 17])
-async def test_a_text_that_is_too_long_for_a_vector_is_refused_or_cut(size: int) -> None:
+async def test_an_overlong_embedding_input_is_refused_or_truncated(size: int) -> None:
     async with backend_of(embeds) as (backend, _):
         with pytest.raises(LocalError, match=r"task\.prompts\[0\]: the model server rejected the request"):
             await answers(backend, MODEL, InferTask(prompts=("x" * size,), dimensions=3))
-        (made,) = await answers(backend, MODEL, InferTask(prompts=("x" * size,), dimensions=3, cut=True))
-    assert 0 < made.prompt_tokens <= 8 and made.stop_reason == "context"
+        (embedding,) = await answers(backend, MODEL, InferTask(prompts=("x" * size,), dimensions=3, cut=True))
+    assert 0 < embedding.prompt_tokens <= 8 and embedding.stop_reason == "context"
 
 
-async def test_a_model_that_writes_has_no_dimensions_and_one_that_was_exchanged_is_a_fault() -> None:
-    async with backend_of(lambda request: (200, [choice("length", content="Hi")])) as (backend, make):
+async def test_a_text_model_has_no_dimensions_and_changed_dimensions_are_an_error() -> None:
+    async with backend_of(lambda request: (200, [choice("length", content="Hi")])) as (backend, server):
         assert await backend.dimensions("big") == 0
-        assert len(make.requests) == 1
+        assert len(server.requests) == 1
     async with backend_of(embeds) as (backend, _):
         with pytest.raises(ExecutionFailed, match="now returns embeddings of 3 dimensions"):
             await answers(backend, MODEL, InferTask(prompts=("Hello",), dimensions=4))
@@ -251,8 +253,12 @@ def reads(request: dict[str, Any]) -> tuple[int, object]:
             }
 
         answer = request["prompt"][2:]
-        told = [None, place(1, 1), *(place(wanted, own) for wanted, own in zip([2, 3, 4, 1, 0], answer, strict=False))]
-        return 200, {"choices": [{"text": "x", "prompt_logprobs": told}]}
+        prompt_logprobs = [
+            None,
+            place(1, 1),
+            *(place(wanted, own) for wanted, own in zip([2, 3, 4, 1, 0], answer, strict=False)),
+        ]
+        return 200, {"choices": [{"text": "x", "prompt_logprobs": prompt_logprobs}]}
     return 200, [
         choice(role="assistant", content="") | {"prompt_token_ids": [0, 1]},
         *({"choices": [{"delta": {"content": WORDS[token]}, "token_ids": [token]}]} for token in (2, 3, 4)),
@@ -261,7 +267,7 @@ def reads(request: dict[str, Any]) -> tuple[int, object]:
     ]
 
 
-async def test_a_server_that_tells_its_tokens_scores_what_another_has_written() -> None:
+async def test_a_server_that_reports_token_ids_can_score_a_response() -> None:
     async with backend_of(reads) as (backend, _):
         framing = await template_suffix(backend, "big")
         model = ModelFiles(msgspec.structs.replace(MODEL.manifest, digest=digest_of("big", framing)))
@@ -284,7 +290,7 @@ async def test_a_server_that_tells_its_tokens_scores_what_another_has_written() 
                 await session.check(answer)
 
 
-async def test_of_a_server_that_tells_no_tokens_nothing_is_known_but_a_name() -> None:
+async def test_a_server_without_token_ids_cannot_verify() -> None:
     async with backend_of(lambda _: (404, {"detail": "Not Found"})) as (backend, _):
         assert await template_suffix(backend, "big") == ()
         async with backend.inference_session(MODEL, ask("Hello")) as session:
@@ -292,18 +298,18 @@ async def test_of_a_server_that_tells_no_tokens_nothing_is_known_but_a_name() ->
                 await session.check(Generated(0, "Hi", (1,), 2, 1, "end", 0, b""))
 
 
-async def test_a_prompt_waits_for_a_server_that_has_no_room_for_it_yet() -> None:
+async def test_a_request_to_a_busy_server_is_retried() -> None:
     def say(_: dict[str, Any]) -> tuple[int, object]:
-        if len(make.requests) == 1:
+        if len(server.requests) == 1:
             return 429, {"error": "too many requests"}
         return 200, [choice(content="Good"), choice("stop")]
 
-    async with backend_of(say) as (backend, make):
+    async with backend_of(say) as (backend, server):
         (answer,) = await answers(backend, MODEL, ask("Hello"))
-    assert (answer.text, len(make.requests)) == ("Good", 2)
+    assert (answer.text, len(server.requests)) == ("Good", 2)
 
 
-async def test_a_server_that_is_busy_is_not_taken_for_one_that_tells_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_probing_a_busy_server_raises_a_transient_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cyxnode.executor.serving.backends.http_client.MODEL_SERVER_BUSY_S", 0.0)
     async with backend_of(lambda _: (503, {"detail": "loading"})) as (backend, _):
         with pytest.raises(TransientError, match="busy"):

@@ -40,39 +40,39 @@ async def refusal(
 
 
 async def test_an_answer_is_streamed_and_counted() -> None:
-    server, heard = Server(), Heard()
+    server, collector = Server(), Heard()
     task = ask("Hello", "Again", system="Be brief.", temperature_micro=700_000, top_k=5, seed=3, num_predict=20)
     async with backend_of(server) as backend:
         assert backend.description["ollama"] == "0.99"
         async with backend.inference_session(MODEL, task) as session:
-            first, second = await session.generate(heard)
+            first, second = await session.generate(collector)
             check = await session.check(first)
             forged = await session.check(replace(first, text="Good night."))
             counted = await session.check(replace(first, generated_tokens=300))
             absent = await session.check(replace(first, prompt_index=2))
-    assert [event.text for event in heard.events] == ["Good", " day", ".", ""] * 2
-    assert [event.last for event in heard.events] == [False, False, False, True] * 2
-    assert [event.position for event in heard.events] == [0, 1, 2, 3] * 2
+    assert [event.text for event in collector.events] == ["Good", " day", ".", ""] * 2
+    assert [event.last for event in collector.events] == [False, False, False, True] * 2
+    assert [event.position for event in collector.events] == [0, 1, 2, 3] * 2
     assert (first.text, first.prompt_tokens, first.generated_tokens, first.stop_reason) == ("Good day.", 9, 3, "end")
     assert (first.tokens, first.trace, second.prompt_index) == ((), b"", 1)
     assert [check.ok, forged.ok, counted.ok, absent.ok] == [True, False, False, False]
     assert forged.reason.startswith("text[5]")
     sent, other = server.requests[:2]
     assert (sent["model"], sent["prompt"], sent["system"], sent["stream"]) == ("tiny", "Hello", "Be brief.", True)
-    wanted = {"temperature": 0.7, "top_k": 5, "num_predict": 20, "num_ctx": 128}
-    assert sent["options"] | wanted == sent["options"]
+    expected = {"temperature": 0.7, "top_k": 5, "num_predict": 20, "num_ctx": 128}
+    assert sent["options"] | expected == sent["options"]
     assert sent["options"]["seed"] != other["options"]["seed"]
     assert server.requests[2] == sent
 
 
-async def test_a_dialogue_goes_on_where_it_was_begun() -> None:
+async def test_turns_prefill_schema_and_raw_mode_are_passed_on() -> None:
     async def script(_: dict[str, Any], send: Send) -> None:
         await send(part("") | {"message": {"role": "assistant", "content": "is."}})
         await send(END | {"message": {"role": "assistant", "content": ""}})
 
-    server, said = Server(script), (Turn("user", "Hello"), Turn("assistant", "Hi!"))
+    server, turns = Server(script), (Turn("user", "Hello"), Turn("assistant", "Hi!"))
     async with backend_of(server) as backend:
-        task = ask("Who?", system="Be brief.", turns=said, begun="He", form='{"type": "string"}')
+        task = ask("Who?", system="Be brief.", turns=turns, begun="He", form='{"type": "string"}')
         (claim,) = await answers(backend, MODEL, task)
         await answers(backend, MODEL, ask("One, two,", plain=True))
     assert claim.text == "is."
@@ -83,7 +83,7 @@ async def test_a_dialogue_goes_on_where_it_was_begun() -> None:
     assert server.requests[-1]["raw"]
 
 
-async def test_missing_counts_are_the_pieces() -> None:
+async def test_missing_token_counts_fall_back_to_the_chunk_count() -> None:
     async def script(_: dict[str, Any], send: Send) -> None:
         await send(part("a"))
         await send(part("\ud800b"))
@@ -94,7 +94,7 @@ async def test_missing_counts_are_the_pieces() -> None:
     assert (claim.text, claim.generated_tokens, claim.prompt_tokens, claim.stop_reason) == ("a\ufffdb", 2, 0, "length")
 
 
-async def test_a_server_that_is_down_is_a_passing_error() -> None:
+async def test_a_server_that_is_down_raises_a_transient_error() -> None:
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     port = listener.socket.getsockname()[1]
     await listener.aclose()
@@ -103,7 +103,7 @@ async def test_a_server_that_is_down_is_a_passing_error() -> None:
             pass
 
 
-async def test_a_server_that_goes_down_later_is_one_too() -> None:
+async def test_a_server_that_goes_down_later_raises_a_transient_error() -> None:
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     stopped = trio.Event()
 
@@ -143,7 +143,7 @@ async def test_a_refused_prompt_is_the_requesters_fault() -> None:
     assert "model.kind" in str(await refusal(Server(), LocalError, model=gguf))
 
 
-async def test_silence_is_a_passing_error() -> None:
+async def test_a_silent_server_raises_a_transient_error() -> None:
     async def before(_: dict[str, Any], send: Send) -> None:
         await trio.sleep_forever()
 
@@ -209,7 +209,7 @@ async def test_cancelling_closes_the_connection() -> None:
             await server.broken_off.wait()
 
 
-async def test_what_the_receiver_raises_comes_back_as_it_is() -> None:
+async def test_an_exception_in_the_callback_propagates_unchanged() -> None:
     async def emit(_: TokensGenerated) -> None:
         raise PeerUnreachable("the requester is gone")
 
@@ -218,7 +218,7 @@ async def test_what_the_receiver_raises_comes_back_as_it_is() -> None:
             await session.generate(emit)
 
 
-async def test_a_begun_document_is_refused() -> None:
+async def test_a_prefill_with_structured_output_is_refused() -> None:
     async with backend_of(Server()) as backend:
         with pytest.raises(LocalError, match=r"task\.begun"):
             await answers(backend, MODEL, ask("Hello", begun='{"a": ', form='{"type": "object"}'))

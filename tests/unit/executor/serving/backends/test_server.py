@@ -39,7 +39,7 @@ async def backend_of(script: Script, *, status: int = 200, silence_max_s: float 
         yield backend
 
 
-async def test_reasoning_is_separate_and_pieces_are_counted_where_nobody_does() -> None:
+async def test_reasoning_is_separate_and_chunks_are_counted_without_usage() -> None:
     async def script(_: dict[str, Any], send: Send) -> None:
         await send(b": a comment\n\n" + told(delta={"role": "assistant", "content": None}))
         for delta in ({"reasoning_content": "Hm"}, {"reasoning": "."}, {"content": "Good"}, {"content": " day"}):
@@ -48,26 +48,26 @@ async def test_reasoning_is_separate_and_pieces_are_counted_where_nobody_does() 
             await send(line[9:])
         await send(END)
 
-    heard = Heard()
+    collector = Heard()
     async with backend_of(script) as backend, backend.inference_session(MODEL, ask("Hello")) as session:
-        (claim,) = await session.generate(heard)
-    assert claim.reasoning == "Hm." == "".join(event.reasoning for event in heard.events)
-    assert claim.text == "Good day" == "".join(event.text for event in heard.events)
+        (claim,) = await session.generate(collector)
+    assert claim.reasoning == "Hm." == "".join(event.reasoning for event in collector.events)
+    assert claim.text == "Good day" == "".join(event.text for event in collector.events)
     assert (claim.generated_tokens, claim.prompt_tokens, claim.stop_reason) == (4, 0, "end")
-    assert [event.last for event in heard.events] == [False] * 4 + [True]
+    assert [event.last for event in collector.events] == [False] * 4 + [True]
 
 
-async def test_a_salt_keeps_what_the_server_remembers_apart() -> None:
-    asked = list[str | None]()
+async def test_the_cache_salt_is_sent_only_when_it_is_set() -> None:
+    salts = list[str | None]()
 
     async def script(request: dict[str, Any], send: Send) -> None:
-        asked.append(request.get("cache_salt"))
+        salts.append(request.get("cache_salt"))
         await send(told(delta={"content": "Good"}) + END)
 
     async with backend_of(script) as backend:
         for salt in ("mine", ""):
             await answers(backend, MODEL, ask("Hello", salt=salt))
-    assert asked == ["mine", None], "an empty salt is refused"
+    assert salts == ["mine", None], "an empty salt is refused"
 
 
 async def breaks_off(_: dict[str, Any], send: Send) -> None:
@@ -104,7 +104,7 @@ async def is_silent(_: dict[str, Any], __: Send) -> None:
         (fails, 500, ExecutionFailed, "failed .500"),
     ],
 )
-async def test_whose_fault_it_is(
+async def test_each_server_failure_raises_the_right_error_type(
     script: Script, status: int, kind: type[CyxError], text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cyxnode.executor.serving.backends.http_client.MODEL_SERVER_BUSY_S", 0.0)
@@ -113,13 +113,13 @@ async def test_whose_fault_it_is(
             await answers(backend, MODEL, ask("Hello"))
 
 
-async def test_probabilities_that_nobody_tells_are_refused() -> None:
+async def test_logprobs_are_refused_if_the_server_returns_none() -> None:
     async with backend_of(breaks_off) as backend:
         with pytest.raises(LocalError, match="not supported by this model's server"):
             await answers(backend, MODEL, ask("Hello", logprobs=1))
 
 
-async def test_a_server_that_is_down_is_a_passing_error() -> None:
+async def test_a_server_that_is_down_raises_a_transient_error() -> None:
     async with backend_of(fails) as backend:
         pass
     with pytest.raises(TransientError, match="no model server answers"):

@@ -1,4 +1,4 @@
-"""Whether an answer could be a model's own, by how likely its tokens are: with models that are rows of numbers."""
+"""Tests the log-likelihood check of a response, with tables of log-probabilities as models."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TokenLogprobs = NDArray[np.float64]
 
 
 def model(rng: np.random.Generator, places: int) -> TokenLogprobs:
-    """Logarithms of probabilities: at some places one word is nearly sure, at others many are possible."""
+    """Return log-probabilities that are sharply peaked at some positions and flat at others."""
     sharp = rng.uniform(1, 8, (places, 1))
     logits = sharp * rng.gumbel(size=(places, VOCABULARY)) / 2
     return np.asarray(logits - np.log(np.exp(logits).sum(1, keepdims=True)))
@@ -25,12 +25,12 @@ def drawn(rng: np.random.Generator, odds: TokenLogprobs, temperature: float) -> 
 
 
 def judged(odds: TokenLogprobs, tokens: NDArray[np.int64], temperature: float) -> float:
-    told = -np.sort(-odds, 1)[:, :TOLD]
-    return excess(told, np.take_along_axis(odds, tokens[:, None], 1)[:, 0], temperature, VOCABULARY)
+    top_logprobs = -np.sort(-odds, 1)[:, :TOLD]
+    return excess(top_logprobs, np.take_along_axis(odds, tokens[:, None], 1)[:, 0], temperature, VOCABULARY)
 
 
 @pytest.mark.parametrize("temperature", [0.0, 0.3, 0.7, 1.0, 1.5])
-def test_what_the_model_draws_passes_and_what_another_draws_does_not(temperature: float) -> None:
+def test_the_models_own_samples_pass_and_another_models_fail(temperature: float) -> None:
     rng = np.random.default_rng(7)
     for _ in range(15):
         odds = model(rng, 200)
@@ -39,7 +39,7 @@ def test_what_the_model_draws_passes_and_what_another_draws_does_not(temperature
         assert judged(odds, drawn(rng, model(rng, 200), temperature), temperature) > 1
 
 
-def test_a_few_words_that_somebody_puts_in_are_found_in_a_long_answer() -> None:
+def test_a_few_injected_tokens_are_found_in_a_long_response() -> None:
     rng = np.random.default_rng(8)
     for _ in range(5):
         odds = model(rng, 1000)
@@ -55,7 +55,7 @@ def test_one_token_can_be_judged() -> None:
     assert judged(odds, odds.argmin(1), 0) > 1
 
 
-def test_what_cannot_be_is_false_and_has_a_measure() -> None:
+def test_an_impossible_token_fails_with_a_finite_score() -> None:
     """vLLM writes -9999 for a probability of 0."""
     for temperature in (0, 1, 2):
         assert 1 < excess(np.array([[0.0, -9999.0]]), np.array([-9999.0]), temperature, 40) < 1_000

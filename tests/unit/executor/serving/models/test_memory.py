@@ -1,4 +1,4 @@
-"""Loaded models in virtual time: what stays, what goes when room is needed, what is loaded anew."""
+"""Tests loading, evicting and reloading models, in virtual time."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from support.serving.model_registries import CountingSource, names, register_mod
 MIB = 1024**2
 
 
-def test_the_least_recently_used_goes_and_no_more_than_is_needed() -> None:
-    held = [
+def test_eviction_is_lru_and_frees_only_what_is_needed() -> None:
+    models = [
         LoadedModel(0, 40, 0, 3.0),
         LoadedModel(1, 40, 0, 1.0),
         LoadedModel(2, 10, 0, 2.0),
         LoadedModel(3, 0, 0, 0.0),
     ]
-    assert choose_evictions(10, 100, held) == ()
-    assert choose_evictions(11, 100, held) == (1,)
-    assert choose_evictions(50, 100, held) == (1,)
-    assert choose_evictions(55, 100, held) == (1, 2)
-    assert choose_evictions(100, 100, held) == (1, 2, 0)
+    assert choose_evictions(10, 100, models) == ()
+    assert choose_evictions(11, 100, models) == (1,)
+    assert choose_evictions(50, 100, models) == (1,)
+    assert choose_evictions(55, 100, models) == (1, 2)
+    assert choose_evictions(100, 100, models) == (1, 2, 0)
     busy = [LoadedModel(0, 40, 1, 0.0), LoadedModel(1, 40, 0, 1.0)]
     assert choose_evictions(60, 100, busy) == (1,)
     assert choose_evictions(61, 100, busy) is None
@@ -38,7 +38,7 @@ def test_the_least_recently_used_goes_and_no_more_than_is_needed() -> None:
         check_fits_budget(MIB + 1, MIB)
 
 
-async def test_models_stay_warm_and_make_room_for_others(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_models_stay_loaded_until_another_needs_their_memory(tmp_path: Path, autojump_clock: MockClock) -> None:
     source, ids = CountingSource(a=5, b=5, c=6), register_models(tmp_path, "abc")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         for name in "abab":
@@ -92,7 +92,7 @@ async def test_idle_models_are_unloaded(tmp_path: Path, autojump_clock: MockCloc
         assert (source.loaded, warm(registry)) == (["a"], ["a"])
 
 
-async def test_loading_in_the_background(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_model_is_loaded_once_in_the_background(tmp_path: Path, autojump_clock: MockClock) -> None:
     source, ids = CountingSource(a=5), register_models(tmp_path, "a")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         registry.prepare(ids["a"])
@@ -107,7 +107,7 @@ async def test_loading_in_the_background(tmp_path: Path, autojump_clock: MockClo
         assert (source.loads, source.prepared) == (["a"], ["a", "a"])
 
 
-async def test_what_does_not_load_is_left_alone_for_a_while(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_failed_load_is_retried_after_a_delay(tmp_path: Path, autojump_clock: MockClock) -> None:
     source, ids = CountingSource(a=5), register_models(tmp_path, "a")
     source.broken["a"] = ExecutionFailed("llama.cpp cannot load it")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:

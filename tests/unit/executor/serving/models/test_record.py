@@ -1,4 +1,4 @@
-"""Records of a registry on the disk: what is none, and how a model is found."""
+"""Tests the registry's records on disk: invalid ones, and looking up a model."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def written(folder: Path, **changes: Any) -> Path:
         ({"server": "file:///etc/passwd"}, "server"),
     ],
 )
-def test_a_record_that_is_none_is_told_and_hides_no_other(tmp_path: Path, changes: dict[str, Any], text: str) -> None:
+def test_an_invalid_record_is_reported_and_hides_no_other(tmp_path: Path, changes: dict[str, Any], text: str) -> None:
     path = written(tmp_path, **changes)
     register_models(tmp_path, "b")
     registered, faults = read_registry([tmp_path])
@@ -65,7 +65,7 @@ def test_a_record_that_is_none_is_told_and_hides_no_other(tmp_path: Path, change
     assert "\n" not in faults[0].reason
 
 
-def test_files_that_are_no_records(tmp_path: Path) -> None:
+def test_unreadable_record_files_are_reported(tmp_path: Path) -> None:
     (tmp_path / "text.json").write_bytes(b"\xff\xfe{")
     (tmp_path / "large.json").write_bytes(b" " * (MODEL_RECORD_MAX_BYTES + 1))
     (tmp_path / "folder.json").mkdir()
@@ -98,5 +98,5 @@ def test_a_model_is_found_by_name_and_by_id(tmp_path: Path) -> None:
     ("named", "speed", "at_once", "price"),
     [(7, 20 * MICRO, 1, 7), (0, 20 * MICRO, 1, MICRO), (0, 20 * MICRO, 8, MICRO // 8), (0, 0, 1, 4 * MICRO)],
 )
-def test_a_price_that_is_not_named_follows_the_speed(named: int, speed: int, at_once: int, price: int) -> None:
+def test_the_default_price_follows_the_throughput(named: int, speed: int, at_once: int, price: int) -> None:
     assert gguf_record("a", price=named, at_once=at_once).price_at(speed) == price

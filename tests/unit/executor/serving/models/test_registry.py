@@ -17,7 +17,7 @@ from support.models.inference_models import Heard, ask
 from support.serving.model_registries import BACKEND, CountingSource, gguf_record, names, register_models, used
 
 
-async def test_offers_say_what_the_record_says(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_offers_match_their_records(tmp_path: Path, autojump_clock: MockClock) -> None:
     source, ids = CountingSource(b=5, a=5), register_models(tmp_path, "ba")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         first, second = registry.offers()
@@ -61,7 +61,7 @@ async def test_a_slow_response_does_not_move_the_price(tmp_path, autojump_clock)
         assert registry.offers()[0].price == price
 
 
-async def test_what_is_gone_has_no_offer_until_it_is_back(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_an_unavailable_model_is_not_offered_until_it_returns(tmp_path: Path, autojump_clock: MockClock) -> None:
     source, ids = CountingSource(a=5, b=5), register_models(tmp_path, "ab")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         source.down["a"] = TransientError("no model server answers at http://x (fix: ollama serve)")
@@ -91,9 +91,7 @@ async def test_a_server_that_fails_in_a_session_has_no_offer(tmp_path: Path, aut
         assert names(registry) == ["a"]
 
 
-async def test_a_prompt_that_a_server_is_slow_to_answer_ends_no_others(
-    tmp_path: Path, autojump_clock: MockClock
-) -> None:
+async def test_one_slow_request_does_not_end_other_sessions(tmp_path: Path, autojump_clock: MockClock) -> None:
     ids = register_models(tmp_path, "a")
     async with open_registry([tmp_path], {"gguf": CountingSource(a=5)}, budget=10) as registry:
 
@@ -136,7 +134,7 @@ async def test_a_model_that_fails_again_and_again_has_no_offer_for_a_while(
         await used(registry, ids["a"])
 
 
-async def test_prompts_that_break_a_model_take_it_from_nobody(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_prompts_that_crash_a_model_do_not_withdraw_its_offer(tmp_path: Path, autojump_clock: MockClock) -> None:
     source, ids = CountingSource(a=5), register_models(tmp_path, "a")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
 
@@ -169,7 +167,7 @@ async def test_the_folder_may_change_while_the_node_runs(tmp_path: Path, autojum
             await used(registry, ids["a"])
 
 
-async def test_no_more_than_can_be_announced(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_the_number_of_offers_is_limited(tmp_path: Path, autojump_clock: MockClock) -> None:
     many = "abcdefghij"
     register_models(tmp_path, many)
     async with open_registry([tmp_path], {"gguf": CountingSource(**dict.fromkeys(many, 1))}, budget=10) as registry:
@@ -186,7 +184,9 @@ async def test_an_earlier_folder_decides_about_the_price(tmp_path: Path, autojum
         assert [(offer.name, offer.price) for offer in registry.offers()] == [("a", 1), ("b", 2_000)]
 
 
-async def test_a_session_names_what_is_not_here(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_unknown_models_bad_tasks_and_missing_backends_are_reported(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
     source, ids = CountingSource(a=5), register_models(tmp_path, "a")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         with pytest.raises(ExecutionFailed, match="this node does not serve the model 0000000000000000"):

@@ -69,9 +69,11 @@ async def test_a_stalled_reader_holds_nobody_up_and_a_cancelled_one_frees_its_se
         for _ in range(3):
             async with trio.open_nursery() as nursery, model.session(task) as session:
                 await nursery.start(stall)
-                heard = Heard()
-                for index, response in enumerate(await session.generate(heard)):
-                    assert response.text == "".join(chunk.text for chunk in heard.events if chunk.prompt_index == index)
+                collector = Heard()
+                for index, response in enumerate(await session.generate(collector)):
+                    assert response.text == "".join(
+                        chunk.text for chunk in collector.events if chunk.prompt_index == index
+                    )
                     assert (await session.check(response)).ok
                 nursery.cancel_scope.cancel()
 
