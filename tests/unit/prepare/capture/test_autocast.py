@@ -125,7 +125,7 @@ def test_frozen_bf16_weights_stay_bf16_and_are_never_converted():
     module[0].requires_grad_(False).bfloat16()
     captured = capture(module, plain, BATCH, precision="bf16")
     program = read_program(captured.document)
-    frozen = {slot for slot, held in enumerate(program.document.tensors) if held.dtype == "bfloat16"}
+    frozen = {slot for slot, tensor_spec in enumerate(program.document.tensors) if tensor_spec.dtype == "bfloat16"}
     readers = [node.operation for node in program.training.graph.nodes if frozen & set(operands(node))]
     assert (len(frozen), readers) == (2, ["linear.default"])
     assert gradients(captured)["1.weight"].any()
@@ -157,8 +157,8 @@ def test_a_cast_that_did_nothing_in_the_trace_cuts_no_gradient_and_loses_no_writ
         return {"loss": functional.cross_entropy(logits, batch["y"]), "largest": largest}
 
     exact, mixed = (gradients(capture(two_layers(), step, BATCH, precision=one)) for one in ("float32", "bf16"))
-    for name, wanted in exact.items():
-        assert (mixed[name] - wanted).norm() < 0.05 * wanted.norm()
+    for name, expected in exact.items():
+        assert (mixed[name] - expected).norm() < 0.05 * expected.norm()
 
 
 def test_predictions_come_out_in_float32():
@@ -172,7 +172,7 @@ def test_an_unknown_precision_is_refused():
 
 
 def test_the_policy_has_every_operation_that_cuda_casts():
-    """Those with a kernel for CUDA's autocast. The rest of them only promote, or are refused by it."""
+    """The test covers the operators with a CUDA autocast kernel, except those that only promote or are refused."""
     promoted = {"addcdiv", "addcmul", "atan2", "bilinear", "cross", "dot", "grid_sampler", "index_put", "scatter_add"}
     promoted |= {"tensordot", "vdot", "binary_cross_entropy"}
     names = [name for name in operations() if name != "getitem"]
@@ -207,10 +207,10 @@ def test_types_are_those_of_cudas_autocast(function):
         torch.set_autocast_enabled("cuda", True)
         torch.set_autocast_dtype("cuda", torch.bfloat16)
         try:
-            wanted = function(x).dtype
+            expected = function(x).dtype
         finally:
             torch.set_autocast_enabled("cuda", False)
             torch.set_autocast_dtype("cuda", usual)
     captured = capture_use(two_layers(), BATCH, lambda module, batch: function(module[0](batch["x"])), "out", "bf16")
     last = [node for node in read_model(captured.document)[1].graph.nodes if node.operation != "_to_copy.default"][-1]
-    assert getattr(torch, last.result.dtype) == wanted
+    assert getattr(torch, last.result.dtype) == expected

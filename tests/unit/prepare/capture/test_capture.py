@@ -1,4 +1,4 @@
-"""What a user wrote, and what nodes make of it, are one and the same training."""
+"""A captured graph trains exactly like the user's module."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CPU = torch.device("cpu")
 
 
 class Pictures(nn.Module):
-    """A bias before a norm, a norm that counts, and chance."""
+    """Has a bias before a batch norm, a batch counter, and dropout."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -35,7 +35,7 @@ class Pictures(nn.Module):
 
 
 class Words(nn.Module):
-    """A small language model whose first and last weights are one."""
+    """A small language model with tied embeddings."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -51,7 +51,7 @@ class Words(nn.Module):
 
 
 class Memory(nn.Module):
-    """Buffers that are replaced instead of written, and one that no file keeps."""
+    """Has buffers that are reassigned instead of updated in place, and a non-persistent one."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -68,7 +68,7 @@ class Memory(nn.Module):
 
 
 class Recurrent(nn.Module):
-    """Stacked layers with chance in between."""
+    """Stacked recurrent layers with dropout between them."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -80,7 +80,7 @@ class Recurrent(nn.Module):
 
 
 class Careful(nn.Module):
-    """Asks whether its numbers are finite, fills fresh memory, and draws from a distribution that checks itself."""
+    """Checks that its values are finite, fills uninitialised memory, and samples from a validating distribution."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -115,20 +115,20 @@ def _taught(x: Tensor) -> Tensor:
 
 def _distilled(module: nn.Module, batch: dict[str, Tensor]) -> dict[str, Tensor]:
     output = module(batch["x"])
-    wanted = _taught(batch["x"])
-    right = output.argmax(-1) == wanted.argmax(-1)
-    return {"loss": functional.cross_entropy(output, wanted), "accuracy": right.float().mean()}
+    target = _taught(batch["x"])
+    right = output.argmax(-1) == target.argmax(-1)
+    return {"loss": functional.cross_entropy(output, target), "accuracy": right.float().mean()}
 
 
 def _penalised(module: nn.Module, batch: dict[str, Tensor]) -> Tensor:
-    """A gradient inside of the loss, as for equations of physics."""
+    """Compute a gradient penalty, which needs a second derivative."""
     x = batch["x"].clone().requires_grad_()
     (slope,) = torch.autograd.grad(module(x).tanh().sum(), x, create_graph=True)
     return (slope.norm(dim=1) - 1).square().mean()
 
 
 def _attacked(module: nn.Module, batch: dict[str, Tensor]) -> Tensor:
-    """A gradient that is a number like others, and through which none goes."""
+    """Compute an adversarial loss, whose input gradient is not differentiated further."""
     x = batch["x"].clone().requires_grad_()
     (slope,) = torch.autograd.grad(module(x).square().mean(), x)
     return module(x.detach() + 0.1 * slope.sign()).square().mean()
@@ -146,12 +146,12 @@ def _adapted(module: nn.Module, batch: dict[str, Tensor]) -> Tensor:
 
 
 def _smooth(module: nn.Module, batch: dict[str, Tensor]) -> Tensor:
-    """Punishes a steep function, example by example."""
+    """Penalise the Jacobian of each example."""
     return vmap(jacrev(module))(batch["x"]).square().mean() + module(batch["x"]).square().mean()
 
 
 def _cast(module: nn.Module, batch: dict[str, Tensor]) -> Tensor:
-    """Asks for half precision where nothing is computed."""
+    """Enable autocast, and disable it again around the computation."""
     with torch.autocast("cpu", torch.bfloat16), torch.autocast("cpu", enabled=False):
         output = module(batch["x"])
     return functional.cross_entropy(output, batch["y"])
@@ -159,8 +159,8 @@ def _cast(module: nn.Module, batch: dict[str, Tensor]) -> Tensor:
 
 def _watched(module: nn.Module, batch: dict[str, Tensor]) -> Tensor:
     with torch.inference_mode():
-        wanted = module(batch["x"]).argmax(-1)
-    return functional.cross_entropy(module(batch["x"]), wanted.clone())
+        target = module(batch["x"]).argmax(-1)
+    return functional.cross_entropy(module(batch["x"]), target.clone())
 
 
 CASES: dict[str, Callable[[], tuple[nn.Module, Callable[..., Any], Any]]] = {
@@ -211,7 +211,7 @@ def _trained(captured: CapturedTraining, batch: Any, steps: int = 3) -> dict[str
 
 
 def _train(module: nn.Module, loss: Callable[..., Any], batch: Any, steps: int = 3) -> None:
-    """The same in ordinary PyTorch."""
+    """Take the same steps in plain PyTorch."""
     optimizer = torch.optim.SGD(module.parameters(), 0.1)
     for _ in range(steps):
         optimizer.zero_grad()
@@ -221,7 +221,7 @@ def _train(module: nn.Module, loss: Callable[..., Any], batch: Any, steps: int =
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_a_program_trains_as_the_module_does(name: str) -> None:
+def test_a_captured_graph_trains_like_its_module(name: str) -> None:
     torch.manual_seed(1)
     module, loss, batch = CASES[name]()
     before = {key: value.clone() for key, value in module.state_dict().items()}
@@ -248,19 +248,21 @@ def _document(name: str) -> ProgramDocument:
     return decode_document(capture(*CASES[name]()).document)
 
 
-def test_what_moves_is_told_from_what_stays() -> None:
-    kinds = {held.name: held.kind for held in _document("pictures").tensors}
+def test_tensors_are_classified_as_trained_written_or_fixed() -> None:
+    kinds = {tensor_spec.name: tensor_spec.kind for tensor_spec in _document("pictures").tensors}
     assert kinds["layers.0.weight"] == "trained"
     assert kinds["layers.1.running_mean"] == kinds["layers.1.num_batches_tracked"] == "written"
-    memory = {held.name: held.kind for held in _document("memory").tensors}
+    memory = {tensor_spec.name: tensor_spec.kind for tensor_spec in _document("memory").tensors}
     assert (memory["average"], memory["twos"]) == ("written", "fixed")
-    frozen = {held.name: held.kind for held in _document("frozen").tensors}
+    frozen = {tensor_spec.name: tensor_spec.kind for tensor_spec in _document("frozen").tensors}
     assert (frozen["0.weight"], frozen["2.weight"]) == ("fixed", "trained")
-    assert {held.name: held.kind for held in _document("weighted").tensors}["loss:weight"] == "fixed"
+    assert {tensor_spec.name: tensor_spec.kind for tensor_spec in _document("weighted").tensors}[
+        "loss:weight"
+    ] == "fixed"
     assert _document("words").aliases == {"head.weight": "embed.weight"}
 
 
-def test_numbers_without_effect_are_named() -> None:
+def test_parameters_with_zero_gradient_are_identified() -> None:
     assert [(still.name, still.first, still.end) for still in _document("pictures").still] == [("layers.0.bias", 0, 4)]
     # the keys' third of an attention's bias
     assert [(still.name, still.first, still.end) for still in _document("words").still] == [

@@ -104,68 +104,68 @@ def test_a_counter_is_refused_if_a_plain_loop_depends_on_it(place, rule, at):
     assert place in ("attribute", "global", "class") or count(module) == 1
 
 
-def hidden_state(kept, module, x):
+def hidden_state(state, module, x):
     global HIDDEN
     HIDDEN = module(x).mean(0) + 0 * HIDDEN.detach()
     return HIDDEN
 
 
-def first_batch(kept, module, x):
-    kept.mean = x.mean() if kept.mean is None else kept.mean
-    return module(x - kept.mean)
+def first_batch(state, module, x):
+    state.mean = x.mean() if state.mean is None else state.mean
+    return module(x - state.mean)
 
 
-def noise_drawn_once(kept, module, x):
-    kept.mean = torch.randn(3) if kept.mean is None else kept.mean
-    return module(x + kept.mean)
+def noise_drawn_once(state, module, x):
+    state.mean = torch.randn(3) if state.mean is None else state.mean
+    return module(x + state.mean)
 
 
-def late_gradient(kept, module, x):
-    kept.array += 1
-    return module(x) + (module(x) if kept.array[0] > 500 else module(x).detach())
+def late_gradient(state, module, x):
+    state.array += 1
+    return module(x) + (module(x) if state.array[0] > 500 else module(x).detach())
 
 
-def long_history(kept, module, x):
-    kept.history.append("step")
-    return module(x) * (2 if len(kept.history) > 500 else 1)
+def long_history(state, module, x):
+    state.history.append("step")
+    return module(x) * (2 if len(state.history) > 500 else 1)
 
 
-def iterator(kept, module, x):
-    return module(x) * (2 if next(kept.count) > 500 else 1)
+def iterator(state, module, x):
+    return module(x) * (2 if next(state.count) > 500 else 1)
 
 
-def tensor_in_place(kept, module, x):
-    return module(x) * kept.tensor.add_(1e-6)
+def tensor_in_place(state, module, x):
+    return module(x) * state.tensor.add_(1e-6)
 
 
-def cached_constant(kept, module, x):
-    kept.mean = torch.ones(3, 3).tril() if kept.mean is None else kept.mean.to(x.device)
-    return module(x) @ kept.mean
+def cached_constant(state, module, x):
+    state.mean = torch.ones(3, 3).tril() if state.mean is None else state.mean.to(x.device)
+    return module(x) @ state.mean
 
 
-def logged(kept, module, x):
-    kept.mean = module(x)
-    kept.history.append(kept.mean.detach())
-    return torch.vmap(torch.sin)(kept.mean) + torch.rand(3)
+def logged(state, module, x):
+    state.mean = module(x)
+    state.history.append(state.mean.detach())
+    return torch.vmap(torch.sin)(state.mean) + torch.rand(3)
 
 
 def loss_with(step):
-    kept = SimpleNamespace(mean=None, array=np.zeros(1), history=[], count=itertools.count(), tensor=torch.ones(()))
-    return kept, lambda module, batch: step(kept, module, batch["x"]).square().mean()
+    state = SimpleNamespace(mean=None, array=np.zeros(1), history=[], count=itertools.count(), tensor=torch.ones(()))
+    return state, lambda module, batch: step(state, module, batch["x"]).square().mean()
 
 
 @pytest.mark.parametrize(
     "step", [hidden_state, first_batch, noise_drawn_once, late_gradient, long_history, iterator, tensor_in_place]
 )
 def test_other_state_that_results_depend_on_is_refused(step):
-    kept, loss = loss_with(step)
+    state, loss = loss_with(step)
     with pytest.raises(LocalError, match=r"(HIDDEN|kept\.\w+).*: changes from step to step.*register_buffer"):
         capture(nn.Linear(3, 3), loss, BATCH)
-    assert (kept.mean, kept.history, kept.array[0], kept.tensor, HIDDEN.grad_fn) == (None, [], 0, 1, None)
+    assert (state.mean, state.history, state.array[0], state.tensor, HIDDEN.grad_fn) == (None, [], 0, 1, None)
 
 
 @pytest.mark.parametrize("step", [cached_constant, logged])
 def test_caches_and_logs_are_allowed(step):
-    kept, loss = loss_with(step)
+    state, loss = loss_with(step)
     capture(nn.Sequential(nn.utils.spectral_norm(nn.Linear(3, 3)), nn.BatchNorm1d(3)), loss, BATCH)
-    assert (kept.mean, kept.history) == (None, [])
+    assert (state.mean, state.history) == (None, [])

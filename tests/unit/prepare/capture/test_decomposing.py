@@ -36,10 +36,10 @@ def leaf(*shape):
     return torch.randn(shape, requires_grad=True)
 
 
-def assert_same(name, *args, results=1, **named):
+def assert_same(name, *args, results=1, **kwargs):
     packet, _, overload = name.partition(".")
-    found = RULES[name](*args, *named.values())
-    expected = getattr(getattr(torch.ops.aten, packet), overload)(*args, **named)
+    found = RULES[name](*args, *kwargs.values())
+    expected = getattr(getattr(torch.ops.aten, packet), overload)(*args, **kwargs)
     found, expected = (one[:results] if isinstance(one, tuple) else (one,) for one in (found, expected))
     close = partial(torch.testing.assert_close, rtol=1e-4, atol=5e-5, equal_nan=True, msg=lambda m: f"{args[1:]}: {m}")
     close(found, expected)
@@ -181,9 +181,11 @@ def loss_and_gradients(captured, batch, device):
     document = read_program(captured.document).document
     tensors = {name: value.clone().to(device) for name, value in captured.tensors.items()}
     leaves = {name: tensors[name].requires_grad_() for name in document.names("trained")}
-    placed = {name: value.to(device) for name, value in batch.items()}
-    loss = GraphRunner(document, document.training, device).run(tensors, placed, None)["loss"]
-    GraphRunner(document, document.evaluation, device).run({n: v.detach() for n, v in tensors.items()}, placed, None)
+    device_batch = {name: value.to(device) for name, value in batch.items()}
+    loss = GraphRunner(document, document.training, device).run(tensors, device_batch, None)["loss"]
+    GraphRunner(document, document.evaluation, device).run(
+        {n: v.detach() for n, v in tensors.items()}, device_batch, None
+    )
     gradients = torch.autograd.grad(loss, list(leaves.values()))
     return loss.detach().cpu(), {name: value.cpu() for name, value in zip(leaves, gradients, strict=True)}
 
@@ -217,8 +219,10 @@ def test_only_what_needs_it_is_decomposed_and_labels_are_still_checked():
     training, evaluation = (
         {node.operation for node in one.graph.nodes} for one in (program.training, program.evaluation)
     )
-    kept = {"upsample_bicubic2d.vec", "adaptive_avg_pool2d.default", "cross_entropy_loss.default"}
-    assert training & set(RULES) == kept and evaluation & set(RULES) == kept | {"upsample_bilinear2d.vec"}
+    kept_operators = {"upsample_bicubic2d.vec", "adaptive_avg_pool2d.default", "cross_entropy_loss.default"}
+    assert training & set(RULES) == kept_operators and evaluation & set(RULES) == kept_operators | {
+        "upsample_bilinear2d.vec"
+    }
     assert [one.limit for one in input_ranges(program.document, program.training.graph)["y"]] == [4]
 
 

@@ -1,4 +1,4 @@
-"""Whole numbers that a graph makes of fractions are made on the buyer's machine, since the last bit may decide them."""
+"""Integers derived from floats are constant-folded on the buyer's machine, because rounding can change them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from cyxnode.prepare.capture.capture import capture
 
 
 class Distances(nn.Module):
-    """As T5 counts them: by the logarithm, cut to a whole number."""
+    """Computes relative position buckets as T5 does, by truncating a logarithm."""
 
     def __init__(self, *, write: bool) -> None:
         super().__init__()
@@ -31,7 +31,7 @@ class Distances(nn.Module):
 
 
 @pytest.mark.parametrize("write", [False, True])
-def test_whole_numbers_made_of_fractions_are_computed_beforehand(write: bool) -> None:
+def test_integers_derived_from_floats_are_constant_folded(write: bool) -> None:
     x, y = torch.randn(5, 16), torch.randint(0, 3, (5,))
     captured = capture(Distances(write=write), functional.cross_entropy, (x, y))
     document = decode_document(captured.document)
@@ -39,5 +39,5 @@ def test_whole_numbers_made_of_fractions_are_computed_beforehand(write: bool) ->
         left = {node.operation for node in graph.nodes} & {"log.default", "arange.default"}
         assert bool(left) is write, "what is written to later must be made anew in each step"
     if not write:
-        (name,) = (held.name for held in document.tensors if held.dtype == "int64")
+        (name,) = (tensor_spec.name for tensor_spec in document.tensors if tensor_spec.dtype == "int64")
         assert captured.tensors[name].tolist()[1:8] == [2, 3, 4, 4, 5, 5, 6]

@@ -1,4 +1,4 @@
-"""What cannot become a program is refused with the user's own line, and with what to write instead."""
+"""Code that cannot be captured is refused with its source line and a fix."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PAIR = BATCH["x"], BATCH["y"]
 
 
 def at(text: str) -> str:
-    """The place in this file at which `text` stands first."""
+    """Return file:line for the first occurrence of `text` in this file."""
     lines = Path(__file__).read_text().splitlines()
     number = next(number for number, line in enumerate(lines, start=1) if text in line)
     return f"{os.path.relpath(__file__)}:{number}"
@@ -181,7 +181,7 @@ def test_a_step_is_refused_with_its_line(loss: Callable[..., Any]) -> None:
         ),
     ],
 )
-def test_a_loss_is_refused_for_what_it_gives(loss: Callable[..., Any], text: str) -> None:
+def test_an_invalid_loss_value_is_refused(loss: Callable[..., Any], text: str) -> None:
     module = nn.Linear(6, 3)
     nn.init.ones_(module.weight)
     nn.init.ones_(module.bias)
@@ -191,7 +191,7 @@ def test_a_loss_is_refused_for_what_it_gives(loss: Callable[..., Any], text: str
 
 
 class Remembers(nn.Module):
-    """State that no file of weights would hold."""
+    """Keeps state outside its state dict."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -251,10 +251,10 @@ def test_a_module_or_batch_is_refused(module: nn.Module, batch: Any, text: str) 
     assert str(caught.value) == text
 
 
-def test_a_refused_module_is_as_it_was() -> None:
+def test_a_refused_module_is_left_unchanged() -> None:
     module = Remembers().eval()
-    kept = module.last
+    original_state = module.last
     with pytest.raises(LocalError):
         capture(module, cross_entropy, PAIR)
-    assert module.last is kept and not module.training
+    assert module.last is original_state and not module.training
     assert all(parameter.grad is None for parameter in module.parameters())

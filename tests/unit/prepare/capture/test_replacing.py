@@ -1,4 +1,4 @@
-"""Functions in other words give what PyTorch's own give, and the same gradient."""
+"""Traceable replacements of PyTorch functions give the same values and gradients."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ FRAMES, LABELS = torch.tensor([12, 9, 12, 10, 11]), torch.tensor([4, 3, 2, 1, 0]
 
 
 @pytest.mark.parametrize("reduction", ["mean", "sum", "none"])
-def test_ctc_is_the_sum_over_all_alignments(reduction: str) -> None:
+def test_ctc_loss_and_its_gradient_match_pytorch(reduction: str) -> None:
     torch.manual_seed(3)
     logits = torch.randn(12, 5, 7, requires_grad=True)
     targets = torch.tensor([[1, 1, 2, 6], [3, 3, 3, 0], [5, 4, 0, 0], [2, 0, 0, 0], [0, 0, 0, 0]])
-    found, wanted = (
+    found, expected = (
         function(logits.log_softmax(-1), targets, FRAMES, LABELS, reduction=reduction)
         for function in (ctc_loss, functional.ctc_loss)
     )
-    torch.testing.assert_close(found, wanted)
-    gradients = [torch.autograd.grad(one.sum(), logits, retain_graph=True)[0] for one in (found, wanted)]
+    torch.testing.assert_close(found, expected)
+    gradients = [torch.autograd.grad(one.sum(), logits, retain_graph=True)[0] for one in (found, expected)]
     torch.testing.assert_close(*gradients, rtol=1e-4, atol=1e-5)
 
 
-def test_labels_that_do_not_fit_cost_infinitely_much_or_nothing() -> None:
+def test_an_impossible_ctc_alignment_gives_infinity_or_zero() -> None:
     logits, targets = torch.zeros(2, 1, 4).log_softmax(-1), torch.tensor([[1, 1, 1]])
     lengths = torch.tensor([2]), torch.tensor([3])
     assert ctc_loss(logits, targets, *lengths) == torch.inf
@@ -44,20 +44,20 @@ def test_a_step_with_ctc_is_captured() -> None:
 
 
 @pytest.mark.parametrize("spread", [(4, 3), (4, 1), (4,), ()], ids=str)
-def test_a_gaussian_loss_is_the_same_without_its_question(spread: tuple[int, ...]) -> None:
+def test_gaussian_nll_loss_matches_pytorch(spread: tuple[int, ...]) -> None:
     output, target, var = torch.randn(4, 3), torch.randn(4, 3), torch.rand(spread).requires_grad_()
     var.data.view(-1)[0] = 1e-9
-    given = var if spread else 0.5
-    found, wanted = (
-        function(output, target, given, full=True) for function in (gaussian_nll_loss, functional.gaussian_nll_loss)
+    variance = var if spread else 0.5
+    found, expected = (
+        function(output, target, variance, full=True) for function in (gaussian_nll_loss, functional.gaussian_nll_loss)
     )
-    torch.testing.assert_close(found, wanted)
+    torch.testing.assert_close(found, expected)
     if spread:
-        torch.testing.assert_close(*(torch.autograd.grad(one, var)[0] for one in (found, wanted)))
+        torch.testing.assert_close(*(torch.autograd.grad(one, var)[0] for one in (found, expected)))
 
 
 class Student(nn.Module):
-    """Its teacher follows it."""
+    """A student that updates its teacher's weights in each step."""
 
     def __init__(self, *, by_data: bool) -> None:
         super().__init__()
@@ -72,12 +72,12 @@ class Student(nn.Module):
                     old.data = 0.9 * old.data + 0.1 * mine.data
                 else:
                     old.mul_(0.9).add_(mine, alpha=0.1)
-            wanted = self.teacher(x)
-        return functional.mse_loss(self.own(x), wanted)
+            target = self.teacher(x)
+        return functional.mse_loss(self.own(x), target)
 
 
 @pytest.mark.parametrize("by_data", [False, True])
-def test_a_teacher_follows_its_student_and_stays_as_it_was(by_data: bool) -> None:
+def test_a_teacher_update_is_captured_without_changing_the_module(by_data: bool) -> None:
     module = Student(by_data=by_data)
     before = {name: value.clone() for name, value in module.state_dict().items()}
     found = capture(module, lambda module, batch: module(batch["x"]), {"x": torch.randn(5, 6)})

@@ -1,4 +1,4 @@
-"""What tracing does to the rest of the process: nothing."""
+"""Tracing does not affect the rest of the process."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from cyxnode.prepare.capture.tracing import quietly_exporting
 
 
-def test_others_are_heard_while_a_step_is_traced(capsys: pytest.CaptureFixture[str]) -> None:
+def test_other_threads_can_write_to_stderr_during_tracing(capsys: pytest.CaptureFixture[str]) -> None:
     with quietly_exporting():
         print("PyTorch's own", file=sys.stderr)
         other = Thread(target=click.echo, args=("a node is ready",), kwargs={"err": True})

@@ -23,7 +23,7 @@ def test_a_read_only_container_is_left_alone(kind, items) -> None:
     assert module.config == items
 
 
-def test_what_lies_deeper_is_restored() -> None:
+def test_nested_state_is_restored() -> None:
     module = nn.Linear(4, 2)
     module.cache, module.recent = {"seen": [1], "sums": (torch.zeros(2),)}, deque([1], maxlen=2)
     module.state, module.ordered = SimpleNamespace(calls=0), OrderedDict(a=1, b=2)

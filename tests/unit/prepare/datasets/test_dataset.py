@@ -1,4 +1,4 @@
-"""Datasets on disk: what goes in comes out, and damage is found."""
+"""Stored datasets round-trip, and damage is detected."""
 
 from __future__ import annotations
 
@@ -38,13 +38,15 @@ COLUMNS = Columns(
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
     """A dataset that came in three pieces."""
-    train, held = split(COLUMNS)
-    assert held is not None
-    write_dataset(tmp_path / "owls", [train.take(slice(3)), train.take(slice(3, None)), replace(held, held_out=5)])
+    train, validation = split(COLUMNS)
+    assert validation is not None
+    write_dataset(
+        tmp_path / "owls", [train.take(slice(3)), train.take(slice(3, None)), replace(validation, held_out=5)]
+    )
     return tmp_path / "owls"
 
 
-def test_what_goes_in_comes_out(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stored_dataset_round_trips(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     dataset = Dataset(folder)
     monkeypatch.setattr("cyxnode.prepare.datasets.dataset.PIECE_MAX_BYTES", 4 * dataset.manifest.size // 23)
     manifest = dataset.manifest
@@ -61,7 +63,7 @@ def test_what_goes_in_comes_out(folder: Path, monkeypatch: pytest.MonkeyPatch) -
     assert [path.name for path in folder.parent.iterdir()] == ["owls"]
 
 
-def test_statistics_pass_over_what_is_missing(tmp_path: Path) -> None:
+def test_statistics_skip_missing_values(tmp_path: Path) -> None:
     numbers = np.array([1e9, np.nan, 1e9 + 64, np.inf], np.float32)
     bits = np.full(4, 0x3FC0, "<u2").view([("bfloat16", "<u2")])
     columns = Columns({"a": numbers, "b": np.full(4, np.nan), "c": bits, "d": np.full(4, 1j, np.complex64)})
@@ -73,7 +75,7 @@ def test_statistics_pass_over_what_is_missing(tmp_path: Path) -> None:
     assert (c.mean, c.deviation, d.mean) == (1.5, 0, None)
 
 
-def test_what_cannot_be_written_leaves_nothing(folder: Path) -> None:
+def test_a_failed_write_leaves_no_files(folder: Path) -> None:
     before = sorted(folder.parent.rglob("*"))
     with pytest.raises(LocalError, match="cannot be written"):
         write_dataset(folder, [COLUMNS])
@@ -108,7 +110,7 @@ def test_damage_is_found_and_named(folder: Path, damage: Callable[[Path], Any], 
         Dataset(folder).verify()
 
 
-def test_folders_that_do_not_exist(folder: Path) -> None:
+def test_a_missing_folder_is_refused(folder: Path) -> None:
     with pytest.raises(LocalError, match="is not a dataset"):
         Dataset(folder / "nothing")
 
@@ -130,7 +132,7 @@ LIES: dict[str, tuple[Callable[[Any], Any], str]] = {
 
 
 @pytest.mark.parametrize(("change", "message"), LIES.values(), ids=LIES)
-def test_a_manifest_agrees_with_itself(folder: Path, change: Callable[[Any], Any], message: str) -> None:
+def test_an_inconsistent_manifest_is_refused(folder: Path, change: Callable[[Any], Any], message: str) -> None:
     manifest = Dataset(folder).manifest
     assert decode_manifest(encode_manifest(manifest)) == manifest
     with pytest.raises(LocalError, match=message):
@@ -138,7 +140,7 @@ def test_a_manifest_agrees_with_itself(folder: Path, change: Callable[[Any], Any
 
 
 @given(st.binary(max_size=60), st.integers(0, 2_000))
-def test_damaged_manifests_raise_nothing_else(
+def test_damaged_manifests_raise_only_local_errors(
     tmp_path_factory: pytest.TempPathFactory, noise: bytes, place: int
 ) -> None:
     folder = tmp_path_factory.getbasetemp() / "manifests"

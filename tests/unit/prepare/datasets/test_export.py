@@ -1,4 +1,4 @@
-"""Datasets as files of other programs: what is written reads back as what it was."""
+"""Datasets exported to other formats read back unchanged."""
 
 from __future__ import annotations
 
@@ -26,21 +26,21 @@ COLUMNS = Columns(
 
 @pytest.fixture
 def dataset(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Dataset:
-    """That is read in four pieces."""
+    """Return a dataset that is read in four pieces."""
     monkeypatch.setattr("cyxnode.prepare.datasets.dataset.PIECE_MAX_BYTES", 3 * 36)
     write_dataset(tmp_path / "held", [COLUMNS])
     return Dataset(tmp_path / "held")
 
 
 @pytest.mark.parametrize("ending", [".npz", ".parquet"])
-def test_what_is_written_reads_back(dataset: Dataset, tmp_path: Path, ending: str) -> None:
+def test_an_export_round_trips(dataset: Dataset, tmp_path: Path, ending: str) -> None:
     export(dataset, tmp_path / f"out{ending}")
     assert load(tmp_path / f"out{ending}") == COLUMNS
     assert load(tmp_path / "held") == load(dataset) == COLUMNS
 
 
-def test_a_number_without_a_class_has_no_name(tmp_path: Path) -> None:
-    """So hubs mark what is not told."""
+def test_an_index_without_a_class_is_exported_as_empty(tmp_path: Path) -> None:
+    """Hub datasets mark unlabelled examples in this way."""
     write_dataset(tmp_path / "held", [Columns({"y": np.array([1, -1, 5])}, classes={"y": ("bee", "cow")})])
     export(Dataset(tmp_path / "held"), tmp_path / "out.csv")
     assert (tmp_path / "out.csv").read_text().split("\n") == ["y", "cow", '""', '""', ""]
@@ -51,7 +51,7 @@ def test_safetensors_hold_what_nodes_get(dataset: Dataset, tmp_path: Path) -> No
     assert np.array_equal(read((tmp_path / "out.safetensors").read_bytes())["x"], COLUMNS["x"])
 
 
-def test_parts_are_told_apart(tmp_path: Path) -> None:
+def test_an_npz_export_keeps_the_validation_split(tmp_path: Path) -> None:
     columns = Columns({"x": np.arange(8).reshape(4, 2), "y": np.arange(4)}, held_out=1)
     write_dataset(tmp_path / "held", [columns])
     export(Dataset(tmp_path / "held"), tmp_path / "out.npz")
@@ -60,7 +60,7 @@ def test_parts_are_told_apart(tmp_path: Path) -> None:
     assert load(tmp_path / "out.npz").held_out == 1
 
 
-def test_a_disk_that_refuses_leaves_nothing(dataset: Dataset, tmp_path: Path) -> None:
+def test_a_failed_export_leaves_no_file(dataset: Dataset, tmp_path: Path) -> None:
     with pytest.raises(LocalError, match="cannot be written: No such file"):
         export(dataset, tmp_path / "nowhere" / "out.npz")
     with pytest.raises(LocalError, match="which CSV cannot store"):

@@ -1,4 +1,4 @@
-"""What is told of a column does not depend on how it was cut."""
+"""A column's statistics do not depend on how it is split into pieces."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NUMBERS = st.lists(st.floats(-1e6, 1e6, width=32), max_size=20)
 
 
 @given(st.lists(NUMBERS, min_size=1, max_size=5))
-def test_pieces_count_as_one(pieces: list[list[float]]) -> None:
+def test_statistics_over_pieces_equal_those_of_the_whole(pieces: list[list[float]]) -> None:
     tally = RunningMoments()
     for piece in pieces:
         tally.add(np.array([*piece, np.nan], np.float32))

@@ -1,4 +1,4 @@
-"""Datasets under names, and a name as a source."""
+"""Tests the dataset store, whose names can be used as data sources."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from cyxnode.protocol.errors import LocalError
 COLUMNS = Columns({"x": np.arange(4)})
 
 
-def test_a_kept_name_is_a_source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stored_name_resolves_as_a_source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     shelf.keep(tmp_path, "owls", [COLUMNS])
     assert load(shelf.source_of(tmp_path, "owls")) == COLUMNS
@@ -39,7 +39,7 @@ def test_names_follow_from_sources(source: str, name: str) -> None:
     assert shelf.name_for(source) == name
 
 
-def test_a_shelf_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_stored_datasets_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shelf, "DATASETS_STORED_MAX", 1)
     shelf.keep(tmp_path, "one", [COLUMNS])
     with pytest.raises(LocalError, match="the dataset store is full: it has 1 datasets"):

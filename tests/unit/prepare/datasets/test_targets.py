@@ -1,4 +1,4 @@
-"""What is to be learnt from what, and whether a loss and a model's output can learn it."""
+"""Tests selecting input and target columns, and fitting the targets to the loss and the model's output."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ HOMES = Columns(
 )
 
 
-def test_numbers_stand_side_by_side_and_arrays_alone() -> None:
+def test_scalar_columns_are_stacked_and_an_array_column_is_used_alone() -> None:
     columns = pair(HOMES, "town", ["rooms", "area"])
     assert columns["x"].tolist() == [[2, 50.5], [3, 70], [1, 33]]
     assert (columns["y"].tolist(), columns.classes) == ([1, 0, 1], {"y": ("Bonn", "Ulm")})
@@ -45,7 +45,7 @@ PAIRS: dict[str, tuple[str, list[str] | None, str]] = {
 
 
 @pytest.mark.parametrize(("target", "inputs", "message"), PAIRS.values(), ids=PAIRS)
-def test_columns_that_cannot_be_learnt_from(target: str, inputs: list[str] | None, message: str) -> None:
+def test_unusable_columns_are_refused(target: str, inputs: list[str] | None, message: str) -> None:
     with pytest.raises(LocalError) as caught:
         pair(HOMES, target, inputs)
     assert str(caught.value).startswith("homes.csv: ")
@@ -63,7 +63,7 @@ def fitted(y: Any, output: tuple[int, ...], aim: Any, **more: Any) -> Any:
     return fit_targets(Columns({"x": np.zeros(len(y)), "y": y}, **more), output, aim)["y"]
 
 
-def test_harmless_differences_are_made_good() -> None:
+def test_target_dtype_and_shape_are_adapted_where_harmless() -> None:
     assert fitted([1, 2], (1,), "numbers").dtype == np.float32
     assert fitted([1, 2], (1,), "numbers").tolist() == [[1], [2]]
     assert fitted([[1.5], [2]], (), "numbers").tolist() == [1.5, 2]
@@ -83,11 +83,11 @@ FITS: dict[str, tuple[Any, tuple[int, ...], str, str]] = {
 
 
 @pytest.mark.parametrize(("y", "output", "aim", "message"), FITS.values(), ids=FITS)
-def test_what_would_learn_something_else(y: Any, output: tuple[int, ...], aim: str, message: str) -> None:
+def test_targets_that_do_not_fit_the_loss_are_refused(y: Any, output: tuple[int, ...], aim: str, message: str) -> None:
     with pytest.raises(LocalError, match=message):
         fitted(y, output, aim)
 
 
-def test_names_are_no_numbers() -> None:
+def test_class_names_are_refused_as_regression_targets() -> None:
     with pytest.raises(LocalError, match=r"targets are classes \(cat, dog"):
         fitted([0, 1], (1,), "numbers", classes={"y": ("cat", "dog")})

@@ -140,8 +140,8 @@ def test_a_quantized_file_runs(base, tmp_path, kind, error):
 
 def test_a_template_that_counts_gets_no_modelfile(adapter, tmp_path):
     (adapter / "chat_template.jinja").write_text("{% for m in messages %}{{ loop.index }}. {{ m.content }}{% endfor %}")
-    ended = in_process(tmp_path, "export", str(adapter), "--format", "gguf", "--output", str(tmp_path / "a.gguf"))
-    assert ended.returncode == 0 and "no Modelfile is written" in ended.stderr and "ollama" not in ended.stdout
+    result = in_process(tmp_path, "export", str(adapter), "--format", "gguf", "--output", str(tmp_path / "a.gguf"))
+    assert result.returncode == 0 and "no Modelfile is written" in result.stderr and "ollama" not in result.stdout
     assert [one.name for one in tmp_path.glob("a.*")] == ["a.gguf"]
 
 
@@ -152,9 +152,9 @@ def test_an_empty_template_is_refused(adapter, tmp_path):
 
 
 def test_an_adapter_is_added_to_the_registry(adapter, tmp_path):
-    ended = in_process(tmp_path / "home", "models", "add", "mine", "--from", str(adapter), "--skip-test")
-    assert "% of the adapter's update" in ended.stderr
-    assert ended.returncode == 0 and "cyxnode chat --model mine" in ended.stdout, ended.stderr
+    result = in_process(tmp_path / "home", "models", "add", "mine", "--from", str(adapter), "--skip-test")
+    assert "% of the adapter's update" in result.stderr
+    assert result.returncode == 0 and "cyxnode chat --model mine" in result.stdout, result.stderr
     assert [one.suffix for one in (tmp_path / "home" / "gguf").iterdir()] == [".gguf"]
 
 
@@ -162,9 +162,9 @@ def test_an_architecture_is_refused_before_its_weights_are_needed(base, adapter,
     transformers.GPT2Config().save_pretrained(tmp_path / "gpt2")
     transformers.AutoTokenizer.from_pretrained(base).save_pretrained(tmp_path / "gpt2")
     words = ("--base", str(tmp_path / "gpt2"), "--format", "gguf", "--output", str(tmp_path / "a.gguf"))
-    ended = in_process(tmp_path, "export", str(adapter), *words)
-    assert_one_line(ended, "format", 2)
-    assert "architecture 'gpt2'" in ended.stderr and "--format merged" in ended.stderr
+    result = in_process(tmp_path, "export", str(adapter), *words)
+    assert_one_line(result, "format", 2)
+    assert "architecture 'gpt2'" in result.stderr and "--format merged" in result.stderr
 
 
 @pytest.mark.parametrize(

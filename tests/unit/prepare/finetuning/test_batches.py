@@ -69,9 +69,9 @@ def long_tailed(count, median, longest):
 @given(st.lists(st.integers(2, 300), min_size=1, max_size=40), st.sampled_from([SMOLLM2, RECURRENT]))
 def test_an_epoch_and_the_validation_have_every_token_once(lengths, config):
     job = job_of(lengths, config, validation=conversations(lengths), epochs=2)
-    wanted = dict(enumerate(lengths, 1))
+    expected = dict(enumerate(lengths, 1))
     assert tokens_of(batches_of(job)) == tokens_of(batches_of(job, 1)) == tokens_of(batches_of(job, part="held_out"))
-    assert tokens_of(batches_of(job)) == wanted
+    assert tokens_of(batches_of(job)) == expected
     # else a juror's half batch would be the whole one
     assert config is RECURRENT or all(batch[0, -1] for batch in batches_of(job))
 

@@ -61,7 +61,7 @@ def as_users_load_it(family, folder, dtype):
 
 
 def loss_of(model) -> float:
-    """Over all labelled tokens, with each conversation by itself."""
+    """Return the loss over all labelled tokens, computing each conversation separately."""
     tokenizer, total, count = transformers.AutoTokenizer.from_pretrained("me/model"), 0.0, 0
     for chat in CHATS:
         columns = load_named([chat], tokenizer=tokenizer, length=128, pad_to_length=False)
@@ -114,9 +114,9 @@ def test_experts_that_have_to_be_uploaded_keep_their_numbers_and_their_size(hub,
     hub.gated["me/model"] = "granted"
     monkeypatch.setenv("HF_TOKEN", "granted")
     prepared, checked, _ = ordered(hub, "qwen3-moe", "float32")
-    wish = with_weights_uploaded(request_of(prepared.order, prepared.blobs))
-    assert len(wish.blobs[wish.order.fixed]) < prepared.order.hub_bytes
-    both = (Computation(one, CPU) for one in (checked, check_order(wish.order, wish.blobs)))
+    job_request = with_weights_uploaded(request_of(prepared.order, prepared.blobs))
+    assert len(job_request.blobs[job_request.order.fixed]) < prepared.order.hub_bytes
+    both = (Computation(one, CPU) for one in (checked, check_order(job_request.order, job_request.blobs)))
     torch.testing.assert_close(*(one.gradient(one.first, 0) for one in both), rtol=0, atol=0)
 
 

@@ -172,7 +172,7 @@ def test_a_job_is_checked_before_its_weights_are_downloaded_for_an_upload(
 
 
 @pytest.mark.filterwarnings("ignore:me/tiny. not loaded")  # The test uses one of the two stored layers.
-def test_that_check_refuses_nothing_that_works_with_the_weights(hub, folder, monkeypatch):
+def test_the_early_check_refuses_no_job_that_works_with_the_weights(hub, folder, monkeypatch):
     from cyxnode.prepare.finetuning.lora import lora_job
 
     configure(folder, num_hidden_layers=1)
@@ -241,17 +241,17 @@ def test_a_missing_extra_is_named(tmp_path, monkeypatch):
     for name in ("lora", "base_model"):
         monkeypatch.delitem(sys.modules, f"cyxnode.prepare.finetuning.{name}", raising=False)
     monkeypatch.delitem(sys.modules, "cyxnode.client.training.finetuning", raising=False)
-    ended = in_process(tmp_path, "finetune", "me/tiny", __file__, "--dry-run")
-    assert ended.stderr == f"error: finetune: needs peft (fix: {extra_command('finetune')})\n"
+    result = in_process(tmp_path, "finetune", "me/tiny", __file__, "--dry-run")
+    assert result.stderr == f"error: finetune: needs peft (fix: {extra_command('finetune')})\n"
 
 
-def test_a_dry_run_tells_what_is_left_out(folder, tmp_path):
+def test_a_dry_run_reports_omitted_data(folder, tmp_path):
     data = tmp_path / "chats.jsonl"
     data.write_bytes(conversations(4) + b"\n" + json.dumps({"prompt": "x" * 50, "completion": "y"}).encode())
     options = "--max-length 20 --epochs 2 --batch-size 2 --dropout 0.1 --target-modules q_proj,v_proj --dry-run --json"
     with pytest.warns(UserWarning, match=r"1 of 5 conversations \(line 5\): left out"):
-        ended = in_process(tmp_path, "finetune", str(folder), str(data), *options.split())
-    assert json.loads(ended.stdout)["steps"] == 4
+        result = in_process(tmp_path, "finetune", str(folder), str(data), *options.split())
+    assert json.loads(result.stdout)["steps"] == 4
 
 
 @pytest.mark.parametrize(("options", "steps"), [([], 3), (["--batch-size", "4"], 2)])
@@ -259,8 +259,8 @@ def test_a_dry_run_tells_what_is_left_out(folder, tmp_path):
 def test_only_a_given_batch_size_counts_conversations(folder, tmp_path, options, steps):
     data = tmp_path / "chats.jsonl"
     data.write_bytes(conversations(10))
-    ended = in_process(tmp_path, "finetune", str(folder), str(data), "--epochs", "1", "--dry-run", "--json", *options)
-    assert json.loads(ended.stdout)["steps"] == steps
+    result = in_process(tmp_path, "finetune", str(folder), str(data), "--epochs", "1", "--dry-run", "--json", *options)
+    assert json.loads(result.stdout)["steps"] == steps
 
 
 @pytest.mark.parametrize(
@@ -294,8 +294,8 @@ def test_a_missing_network_is_named_before_the_model_is_captured(folder, tmp_pat
         port = closed.getsockname()[1]
         peer = f"/ip4/127.0.0.1/tcp/{port}/p2p/12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA"
         network = "--rpc", f"http://127.0.0.1:{port}", "--bootstrap", peer
-        ended = in_process(tmp_path, "finetune", str(folder), str(data), *network)
-    assert ended.returncode == 4 and f"{port} did not answer: Connection refused (fix: " in ended.stderr
+        result = in_process(tmp_path, "finetune", str(folder), str(data), *network)
+    assert result.returncode == 4 and f"{port} did not answer: Connection refused (fix: " in result.stderr
 
 
 @pytest.mark.parametrize("on_hub", [True, False])
@@ -313,8 +313,8 @@ def test_an_end_token_that_the_base_model_never_learnt_is_named(hub, folder, on_
 def test_a_dry_run_shows_one_example_with_the_trained_part_marked(folder, tmp_path):
     turns = [{"role": role, "content": text} for role, text in zip(("user", "assistant") * 2, "aéc\x1b", strict=True)]
     (data := tmp_path / "chats.jsonl").write_text("\n".join([json.dumps({"messages": turns})] * 4))
-    ended = in_process(tmp_path, "finetune", str(folder), str(data), "--epochs", "1", "--dry-run")
-    assert "\n<|user|>a<|end|><|assistant|>[[é<|end|>]]<|user|>c<|end|><|assistant|>[[·<|end|>]]\n" in ended.stdout
+    result = in_process(tmp_path, "finetune", str(folder), str(data), "--epochs", "1", "--dry-run")
+    assert "\n<|user|>a<|end|><|assistant|>[[é<|end|>]]<|user|>c<|end|><|assistant|>[[·<|end|>]]\n" in result.stdout
 
 
 @pytest.mark.parametrize(("given", "name"), [({}, "tiny"), ({"run_name": "mine"}, "mine")])

@@ -57,9 +57,9 @@ def own_loss(model, lengths=LENGTHS):
 
 def assert_equals_own(model, job):
     fuse_layers(fused := copy.deepcopy(model))
-    found, wanted = job.loss(fused, tensors_of(job.data.train.batch(0), slice(None)))["loss"], own_loss(model)
-    torch.testing.assert_close(found, wanted, rtol=1e-5, atol=0)
-    torch.testing.assert_close(gradient_of(fused, found), gradient_of(model, wanted), rtol=1e-3, atol=2e-5)
+    found, expected = job.loss(fused, tensors_of(job.data.train.batch(0), slice(None)))["loss"], own_loss(model)
+    torch.testing.assert_close(found, expected, rtol=1e-5, atol=0)
+    torch.testing.assert_close(gradient_of(fused, found), gradient_of(model, expected), rtol=1e-3, atol=2e-5)
 
 
 @pytest.mark.parametrize("kind", sorted(PACKED))
@@ -101,8 +101,8 @@ def test_a_decoder_that_does_not_shift_its_labels_learns_the_next_token():
     sizes = {"d_model": 16, "decoder_layers": 1, "decoder_attention_heads": 2, "decoder_ffn_dim": 16, "dropout": 0.0}
     model = tiny_adapted(transformers.BartConfig(vocab_size=96, **sizes))
     batch = tensors_of(conversations(), slice(None))
-    wanted = model(input_ids=batch["input_ids"][:, :-1], labels=batch["labels"][:, 1:].contiguous()).loss
-    torch.testing.assert_close(job_of(model).loss(model, batch)["loss"], wanted)
+    expected = model(input_ids=batch["input_ids"][:, :-1], labels=batch["labels"][:, 1:].contiguous()).loss
+    torch.testing.assert_close(job_of(model).loss(model, batch)["loss"], expected)
 
 
 @pytest.mark.filterwarnings("ignore:conversations are not packed")
@@ -114,8 +114,8 @@ def test_a_loss_of_another_form_stays_the_models_own_and_says_so(kind):
     with pytest.warns(UserWarning, match="holds all logits"):
         job = job_of(model)
     batch = tensors_of(job.data.train.batch(0), slice(None))
-    wanted = own_loss(model) if kind == "llama" else model(**batch).loss
-    torch.testing.assert_close(job.loss(model, batch)["loss"], wanted)
+    expected = own_loss(model) if kind == "llama" else model(**batch).loss
+    torch.testing.assert_close(job.loss(model, batch)["loss"], expected)
 
 
 @pytest.mark.parametrize("kind", ["llama", "phi", "gemma3_text"])
@@ -182,11 +182,11 @@ def test_a_juror_accepts_a_step_whose_attention_has_dropout(precision):
 def test_a_node_computes_the_models_own_gradient(kind, precision, tolerance):
     model = tiny_adapted(tiny_config(kind, initializer_range=0.05), ["q_proj", "c_attn", "lm_head"])
     compute = computation_of(job_of(model, recipe=Recipe(precision=precision)))
-    wanted = gradient_of(model, own_loss(model))
+    expected = gradient_of(model, own_loss(model))
     for variant, limit in ((compute, tolerance), (compute.variant("float32"), 1e-4)):
         found = variant.gradient(compute.first, 0)
-        apart = torch.cat([(found[f"g.{name}"] - one).flatten() for name, one in wanted.items()])
-        assert apart.norm() < limit * torch.cat([one.flatten() for one in wanted.values()]).norm()
+        apart = torch.cat([(found[f"g.{name}"] - one).flatten() for name, one in expected.items()])
+        assert apart.norm() < limit * torch.cat([one.flatten() for one in expected.values()]).norm()
 
 
 @pytest.mark.filterwarnings("ignore:conversations are not packed")
@@ -196,11 +196,11 @@ def test_the_validation_loss_is_the_mean_over_all_its_tokens(kind):
     job = job_of(model, validation=conversations(lengths))
     assert job.data.held_out.batches_per_epoch > 1
     compute = computation_of(job)
-    with pytest.raises(StopIteration) as ended:
+    with pytest.raises(StopIteration) as stop:
         evaluation = evaluate(compute, compute.first)
         while True:
             next(evaluation)
-    assert ended.value.value[0] / 1e6 == pytest.approx(own_loss(model, lengths).item(), rel=1e-5)
+    assert stop.value.value[0] / 1e6 == pytest.approx(own_loss(model, lengths).item(), rel=1e-5)
 
 
 def test_a_label_beyond_the_vocabulary_is_refused_before_any_node_sees_it():

@@ -58,7 +58,7 @@ def configure(path, **changes):
 
 
 def save_adapter(base, folder, **settings):
-    """As another program makes one."""
+    """Save an adapter as an external tool would."""
     torch.manual_seed(1)
     settings = {"r": 2, "lora_alpha": 3, "target_modules": ["q_proj", "down_proj"], **settings}
     config = peft.LoraConfig(task_type="CAUSAL_LM", init_lora_weights=False, **settings)
@@ -91,7 +91,7 @@ def trl_loss(trainer):
 
 
 def sequences(records, tokenizer, length=None):
-    """The tokens and the labels of each."""
+    """Return the tokens and labels of each sequence."""
     columns = load_named(records, tokenizer=tokenizer, length=length, record_format=ObjectiveChoice(FinetuneSpec()))
     ids, labels = (columns[name].reshape(-1, columns[name].shape[-1]).tolist() for name in ("input_ids", "labels"))
     return [
@@ -109,7 +109,7 @@ def gradient_of(model, loss):
 
 
 def move(*models):
-    """All alike, away from their reference."""
+    """Give the trained weights of all models the same random values, away from their reference."""
     for model in models:
         generator = torch.Generator().manual_seed(0)
         for parameter in trained(model).values():
@@ -134,12 +134,12 @@ def test_the_tokens_of_pairs_are_those_of_trl(folder, tmp_path, records):
     tokenizer = deepcopy(tokenizer_with(None)) if records is STANDARD else tokenizer_of("qwen2_5")
     tokenizer.pad_token = tokenizer.eos_token
     model = peft.get_peft_model(AutoModelForCausalLM.from_pretrained(folder), peft.LoraConfig())
-    wanted = [
+    expected = [
         (one["prompt_ids"] + one[side], [-100] * len(one["prompt_ids"]) + one[side])
         for one in trl_trainer("DPO", model, records, tokenizer, tmp_path).train_dataset
         for side in ("chosen_ids", "rejected_ids")
     ]
-    assert sequences(records, tokenizer) == wanted
+    assert sequences(records, tokenizer) == expected
 
 
 @pytest.mark.filterwarnings("ignore:.*(not used. '(score_chosen|input.parallel_tool_calls)'$|'Prompt' is read as)")
@@ -206,13 +206,19 @@ def test_loss_gradient_and_rewards_are_those_of_trl(folder, adapter, tmp_path, c
         model = peft.get_peft_model(base, peft.LoraConfig(r=8, lora_alpha=16, target_modules="all-linear"))
     trainer = trl_trainer("DPO", model, PAIRS, AutoTokenizer.from_pretrained(folder), tmp_path, beta=0.3)
     move(job.model, model)
-    compute, wanted = Computation(checked_order(job), CPU), trl_loss(trainer)
+    compute, expected = Computation(checked_order(job), CPU), trl_loss(trainer)
     attempt = compute.attempt(compute.first, 0)
     found = {name: attempt.tensors[f"g.{name}"] for name in trained(model)}
-    torch.testing.assert_close(found, gradient_of(model, wanted), rtol=1e-3, atol=1e-5)
-    metrics, told = dict(zip(compute.metrics, map(float, attempt.metrics), strict=True)), trainer._metrics["train"]
-    rewards = {"reward_accuracy": told["rewards/accuracies"][0], "reward_margin": told["rewards/margins"][0]}
-    assert metrics == pytest.approx({"loss": wanted.item(), **rewards}, abs=1e-5)
+    torch.testing.assert_close(found, gradient_of(model, expected), rtol=1e-3, atol=1e-5)
+    metrics, reported_metrics = (
+        dict(zip(compute.metrics, map(float, attempt.metrics), strict=True)),
+        trainer._metrics["train"],
+    )
+    rewards = {
+        "reward_accuracy": reported_metrics["rewards/accuracies"][0],
+        "reward_margin": reported_metrics["rewards/margins"][0],
+    }
+    assert metrics == pytest.approx({"loss": expected.item(), **rewards}, abs=1e-5)
 
 
 @pytest.mark.filterwarnings("ignore:.*(are not packed|fan_in_fan_out|tie_word_embeddings|holds all logits)")
@@ -242,9 +248,9 @@ def test_the_loss_of_other_models_is_the_formula_without_dropout(folder, tmp_pat
     with torch.no_grad(), model.disable_adapter():
         reference = torch.stack([log_probability(*one) for one in sides])
     rewards = 0.1 * (torch.stack([log_probability(*one) for one in sides]) - reference)
-    wanted = -torch.nn.functional.logsigmoid(rewards[::2] - rewards[1::2]).mean()
-    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=0)
-    torch.testing.assert_close(gradient_of(model, found), gradient_of(model, wanted), rtol=1e-3, atol=1e-4)
+    expected = -torch.nn.functional.logsigmoid(rewards[::2] - rewards[1::2]).mean()
+    torch.testing.assert_close(found, expected, rtol=1e-4, atol=0)
+    torch.testing.assert_close(gradient_of(model, found), gradient_of(model, expected), rtol=1e-3, atol=1e-4)
 
 
 def test_a_batch_of_pairs_that_are_learnt_is_no_dead_step(folder):
@@ -352,12 +358,12 @@ def test_a_text_has_its_special_tokens_once_and_every_token_of_a_long_one_is_lea
 
 def test_a_dry_run_shows_the_objective_and_both_answers(folder, adapter, tmp_path):
     (data := tmp_path / "pairs.jsonl").write_text(json.dumps(PAIRS[0]))
-    ended = in_process(
+    result = in_process(
         tmp_path, "finetune", str(folder), str(data), "--adapter", str(adapter), "--beta", "1", "--dry-run"
     )
     prompt = "<|user|>Say 1.<|end|><|assistant|>"
-    assert ended.stdout.startswith("objective: direct preference optimization (DPO)\n")
-    assert f"chosen:\n{prompt}[[ one<|end|>]]\n\nrejected:\n{prompt}[[ an other<|end|>]]\n" in ended.stdout
+    assert result.stdout.startswith("objective: direct preference optimization (DPO)\n")
+    assert f"chosen:\n{prompt}[[ one<|end|>]]\n\nrejected:\n{prompt}[[ an other<|end|>]]\n" in result.stdout
 
 
 def test_the_learning_rate_follows_the_objective_unless_it_is_given(folder):

@@ -112,8 +112,8 @@ def test_sizes_are_refused_before_anything_is_allocated():
 def test_a_request_becomes_an_order(tmp_path):
     settings = {"target": "y", "lr": "0.01", "num_train_epochs": 3, "batch_size": "8", "betas": [0.8, 0.9]}
     path = job_file(tmp_path, hyperparameters=settings, payment_amount=9, required_device="GPU", job_type="TRAINING")
-    wish = prepare_request(path)
-    assert (wish.units, wish.terms.max_cost, wish.terms.device) == (12, 9_000_000, "cuda")
+    job_request = prepare_request(path)
+    assert (job_request.units, job_request.terms.max_cost, job_request.terms.device) == (12, 9_000_000, "cuda")
     assert read_job(path)[0].recipe.learning_rate == 0.01
 
 

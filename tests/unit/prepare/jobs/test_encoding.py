@@ -1,4 +1,4 @@
-"""What is decided from the training data is reused for validation and prediction, and told before money moves."""
+"""The encoding derived from the training data is reused for validation and prediction, and reported before payment."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ SAVED = {
 }
 
 
-def data_of(data, **named):
-    return training_data(job_of(nn.Identity(), data, **named))
+def data_of(data, **kwargs):
+    return training_data(job_of(nn.Identity(), data, **kwargs))
 
 
 @settings(max_examples=30)
@@ -57,7 +57,7 @@ def data_of(data, **named):
     order=st.permutations(list(TREES)),
     forms=st.tuples(*[st.sampled_from(sorted(SAVED))] * 2),
 )
-def test_a_row_is_encoded_alike_wherever_it_stands(tmp_path_factory, rows, order, forms) -> None:
+def test_a_row_is_encoded_alike_in_every_split(tmp_path_factory, rows, order, forms) -> None:
     folder = tmp_path_factory.getbasetemp()
     other = SAVED[forms[1]](TREES.iloc[rows][order].assign(remark="new"), folder / "other")
     found = data_of(SAVED[forms[0]](TREES, folder / "train"), target="kind", validation=other)
@@ -135,7 +135,7 @@ def test_a_setting_that_does_not_apply_is_refused(setting) -> None:
     [((3,), 1, False), ((784,), 255, False), ((20, 4), 1, False), ((20, 4), 255, False), ((8, 8), 12, False),
      ((3, 8, 8), 1, False), ((28, 28), 255, True), ((3, 4, 4), 9, True), ((4, 4, 3), 255, True)],
 )  # fmt: skip
-def test_which_bytes_are_pictures(shape, most: int, expected: bool) -> None:
+def test_byte_arrays_are_recognised_as_images_by_shape_and_range(shape, most: int, expected: bool) -> None:
     assert are_pixels(np.full((2, *shape), most, np.uint8)) is expected
 
 
@@ -145,7 +145,7 @@ def test_bytes_of_a_table_reach_the_model_unscaled() -> None:
     torch.testing.assert_close(node_result(as_bytes), node_result(as_floats))
 
 
-def test_a_dark_picture_is_scaled_as_in_training_and_scaled_twice_never() -> None:
+def test_a_dark_image_is_scaled_as_in_training_and_only_once() -> None:
     pictures, y = np.full((10, 8, 8), 200, np.uint8), np.arange(10) % 2
     train = data_of((pictures, y)).train
     model = nn.Sequential(nn.Flatten(), nn.Linear(64, 2))
@@ -154,13 +154,13 @@ def test_a_dark_picture_is_scaled_as_in_training_and_scaled_twice_never() -> Non
         data_of((pictures, y), validation=(pictures / 255, y))
 
 
-def test_routine_changes_are_told_when_the_order_is_made(tmp_path: Path, capsys) -> None:
+def test_routine_conversions_are_reported_when_the_order_is_made(tmp_path: Path, capsys) -> None:
     model = nn.Sequential(nn.Flatten(), nn.Linear(16, 2))
     ready = prepared(model, draw(tmp_path, "L", cat=(9, 5), dog=(6, 6)), size=4, batch_size=3, validation=0)
     training_request(ready, JobTerms())
-    told = capsys.readouterr().err
+    output = capsys.readouterr().err
     for words in ("cat=0, dog=1", "4 x 4 pixels", "drops 1 random examples of 4", "divided by 255"):
-        assert words in told
+        assert words in output
 
 
 class Tagger(nn.Module):

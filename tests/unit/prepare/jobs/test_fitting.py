@@ -1,4 +1,4 @@
-"""What a data scientist writes is understood as it was meant, or refused with what to write instead."""
+"""Common ways to write a loss and its data are accepted, or refused with a fix."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def step_of(outputs: int, data: Any, loss: Any = None, metrics: Any = None, mode
     model = model or nn.Sequential(nn.Linear(4, outputs))
     found = build_step(model, loss, metrics, load(data), None)
     batch = tensors_of(found.train, slice(None))
-    said = found.step(model, batch)
-    return float((said if isinstance(said, Tensor) else said["loss"]).detach()), said, batch
+    step_output = found.step(model, batch)
+    return float((step_output if isinstance(step_output, Tensor) else step_output["loss"]).detach()), step_output, batch
 
 
 def squared(output: Tensor, target: Tensor) -> Tensor:
@@ -51,23 +51,23 @@ def unpacked(module: nn.Module, batch: Any) -> Tensor:
 
 
 @pytest.mark.parametrize("own", [squared, squeezed, step_loss, unpacked])
-def test_a_loss_of_ones_own_compares_like_with_like(own: Callable[..., Tensor]) -> None:
+def test_a_custom_loss_gets_targets_in_the_outputs_shape(own: Callable[..., Tensor]) -> None:
     assert step_of(1, (X, NUMBERS), own)[0] == pytest.approx(step_of(1, (X, NUMBERS), "mse")[0])
 
 
 @pytest.mark.parametrize("own", [squared, squeezed])
-def test_whole_numbers_are_numbers_for_a_single_output(own: Callable[..., Tensor]) -> None:
+def test_integer_targets_are_regression_values_for_a_single_output(own: Callable[..., Tensor]) -> None:
     whole = X, (10 * NUMBERS).astype(int)
     assert step_of(1, whole, own)[0] == pytest.approx(step_of(1, whole, "mse")[0])
 
 
-def test_a_loss_of_ones_own_may_tell_classes() -> None:
+def test_a_custom_classification_loss_gets_class_indices() -> None:
     def focal(output: Tensor, target: Tensor) -> Tensor:
         each = functional.cross_entropy(output, target, reduction="none")
         return ((1 - torch.exp(-each)) ** 2 * each).mean()
 
-    loss, said, batch = step_of(3, (X, CLASSES), focal)
-    assert loss > 0 and "accuracy" in said and batch["y"].dtype == torch.int64
+    loss, step_output, batch = step_of(3, (X, CLASSES), focal)
+    assert loss > 0 and "accuracy" in step_output and batch["y"].dtype == torch.int64
 
 
 def test_an_output_of_transformers_is_its_logits() -> None:
@@ -76,14 +76,14 @@ def test_an_output_of_transformers_is_its_logits() -> None:
             return SimpleNamespace(logits=super().forward(x), hidden_states=None)
 
     torch.manual_seed(0)
-    loss, said, _ = step_of(3, (X, CLASSES), model=Wrapped(4, 3))
-    assert loss == pytest.approx(step_of(3, (X, CLASSES))[0]) and "accuracy" in said
+    loss, step_output, _ = step_of(3, (X, CLASSES), model=Wrapped(4, 3))
+    assert loss == pytest.approx(step_of(3, (X, CLASSES))[0]) and "accuracy" in step_output
 
 
 @pytest.mark.parametrize("loss", [nn.BCEWithLogitsLoss(), functional.binary_cross_entropy_with_logits])
-def test_yes_or_no_has_an_accuracy(loss: Any) -> None:
-    _, said, batch = step_of(1, (X, YES), loss)
-    assert 0 <= said["accuracy"] <= 1 and batch["y"].shape == (40, 1)
+def test_binary_classification_reports_accuracy(loss: Any) -> None:
+    _, step_output, batch = step_of(1, (X, YES), loss)
+    assert 0 <= step_output["accuracy"] <= 1 and batch["y"].shape == (40, 1)
     assert "accuracy" in step_of(1, (X, YES), loss, "accuracy")[1]
 
 
@@ -138,6 +138,8 @@ PICTURES = np.zeros((40, 8, 8, 3), np.uint8)
         *("classes last", "mistake in a loss"),
     ],
 )
-def test_what_cannot_be_meant_is_refused_with_its_cure(model: nn.Module, data: Any, loss: Any, message: str) -> None:
+def test_a_mismatch_of_model_loss_and_data_is_refused_with_a_fix(
+    model: nn.Module, data: Any, loss: Any, message: str
+) -> None:
     with pytest.raises(LocalError, match=message):
         step_of(0, data, loss, model=model)

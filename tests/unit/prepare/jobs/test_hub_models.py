@@ -44,7 +44,7 @@ def plain() -> nn.Module:
 
 @pytest.fixture
 def hub(tmp_path, monkeypatch):
-    """With `me/plain`, whose weights are stored in bfloat16."""
+    """Serve a hub with `me/plain`, whose weights are stored in bfloat16."""
     (tmp_path / "me/plain").mkdir(parents=True)
     torch.manual_seed(0)
     module = plain()
@@ -95,12 +95,12 @@ def test_shapes_train_like_the_loaded_model_and_the_buyer_is_told(hub, tmp_path)
 
 
 def test_the_order_names_the_file_and_survives_packing(hub, tmp_path) -> None:
-    wish = prepare_request(job_of(shapes()))
-    (file,) = wish.order.hub_files
+    job_request = prepare_request(job_of(shapes()))
+    (file,) = job_request.order.hub_files
     assert (file.revision, file.size) == (COMMIT, (hub.folder / "me/plain/model.safetensors").stat().st_size)
-    assert wish.order.fixed is None and wish.hub_bytes == file.size <= wish.size.judged_bytes
-    write_packed(wish, tmp_path / "order")
-    assert read_packed(tmp_path / "order").order == wish.order
+    assert job_request.order.fixed is None and job_request.hub_bytes == file.size <= job_request.size.judged_bytes
+    write_packed(job_request, tmp_path / "order")
+    assert read_packed(tmp_path / "order").order == job_request.order
 
 
 @pytest.mark.filterwarnings("ignore:me/plain. not loaded")  # The job builds only a part of the stored model.
@@ -113,9 +113,9 @@ def test_a_job_file_may_name_a_hub_and_a_dry_run_says_that_no_step_was_tried(hub
         "data, validation = (torch.randn(8, 8), torch.arange(8) % 2), 0",
     )
     (tmp_path / "job.py").write_text("\n".join(lines))
-    ended = in_process(tmp_path, "submit", "train", str(tmp_path / "job.py"), "--dry-run")
-    assert ended.returncode == 0, ended.stderr
-    assert "no step was tried here: nodes fetch" in ended.stdout and "it works" not in ended.stdout
+    result = in_process(tmp_path, "submit", "train", str(tmp_path / "job.py"), "--dry-run")
+    assert result.returncode == 0, result.stderr
+    assert "no step was tried here: nodes fetch" in result.stdout and "it works" not in result.stdout
 
 
 @pytest.mark.parametrize(
@@ -128,10 +128,10 @@ def test_weights_in_load_are_not_downloaded_for_a_model_that_does_not_fit(hub, r
 
 
 def test_predictions_use_the_hubs_weights(hub) -> None:
-    wish = prepare_request(
+    job_request = prepare_request(
         cyxnode.PredictJob(model=cyxnode.from_hub("me/plain", plain, dtype=torch.float32), data=DATA[0])
     )
-    checked = check_predictions(wish.order, with_files(hub, wish.order, wish.blobs))
+    checked = check_predictions(job_request.order, with_files(hub, job_request.order, job_request.blobs))
     assert torch.allclose(BatchPredictor(checked, CPU).outputs(0), loaded(hub).eval()(DATA[0]), atol=1e-6)
 
 
@@ -175,7 +175,7 @@ def test_a_node_computes_on_the_file_itself(hub) -> None:
     start = np.frombuffer(blobs[file.cid], np.uint8).ctypes.data
     assert weight.dtype == torch.bfloat16 and start < weight.data_ptr() < start + file.size
     first, second = file.tensors
-    for tensors, parts, said in (
+    for tensors, parts, message in (
         ((replace(first, offset=file.size - 2), second), UNSET, "lies beyond its end"),
         ((first, first), UNSET, "is named twice"),
         ((first, first, second), (0, 2, 0), "lacks a part"),
@@ -183,7 +183,7 @@ def test_a_node_computes_on_the_file_itself(hub) -> None:
         ((first, replace(first, dtype="float16"), second), (0, 1, 0), "cannot be made of these 2 parts"),
         ((first,), UNSET, "does not match the captured graph"),
     ):
-        with pytest.raises(LocalError, match=said):
+        with pytest.raises(LocalError, match=message):
             check_order(replace(prepared.order, hub=(replace(file, tensors=tensors, parts=parts),)), blobs)
 
 
@@ -258,32 +258,37 @@ def test_a_gated_model_needs_the_buyers_own_access(hub, tmp_path, monkeypatch) -
     with pytest.raises(LocalError, match="your account has no access"):
         shapes()
     monkeypatch.setenv("HF_TOKEN", "granted")
-    wish = prepare_request(job_of(shapes()))
-    (file,), data = wish.order.gated_files, (hub.folder / "me/plain/model.safetensors").read_bytes()
-    assert wish.access_key == access_key(data[at : at + count] for at, count in file.samples(wish.order.secret))
-    write_packed(wish, tmp_path / "order")
-    assert read_packed(tmp_path / "order").access_key == wish.access_key
+    job_request = prepare_request(job_of(shapes()))
+    (file,), data = job_request.order.gated_files, (hub.folder / "me/plain/model.safetensors").read_bytes()
+    assert job_request.access_key == access_key(
+        data[at : at + count] for at, count in file.samples(job_request.order.secret)
+    )
+    write_packed(job_request, tmp_path / "order")
+    assert read_packed(tmp_path / "order").access_key == job_request.access_key
 
 
 def test_a_gated_model_is_uploaded_in_its_stored_type_and_trains_alike(hub, monkeypatch) -> None:
     hub.gated["me/plain"] = "granted"
     monkeypatch.setenv("HF_TOKEN", "granted")
-    wish = prepare_request(job_of(shapes()))
-    assert needs_upload(wish, ("GATED", "MEMORY"))
-    assert not needs_upload(wish, ("PRICE",))
-    uploaded = with_weights_uploaded(wish)
+    job_request = prepare_request(job_of(shapes()))
+    assert needs_upload(job_request, ("GATED", "MEMORY"))
+    assert not needs_upload(job_request, ("PRICE",))
+    uploaded = with_weights_uploaded(job_request)
     assert not uploaded.order.hub_files and not uploaded.access_key
     weights = finished(check_order(uploaded.order, uploaded.blobs))[2].weights
-    assert weights == finished(check_order(wish.order, with_files(hub, wish.order, wish.blobs)))[2].weights
+    assert (
+        weights
+        == finished(check_order(job_request.order, with_files(hub, job_request.order, job_request.blobs)))[2].weights
+    )
 
 
 def test_a_gated_model_that_is_too_large_to_upload_is_not_downloaded(hub, monkeypatch) -> None:
     hub.gated["me/plain"] = "granted"
     monkeypatch.setenv("HF_TOKEN", "granted")
-    wish, before = prepare_request(job_of(shapes())), hub.sent_bytes
+    job_request, before = prepare_request(job_of(shapes())), hub.sent_bytes
     monkeypatch.setattr("cyxnode.prepare.jobs.hub_weights.STORED_MAX_BYTES", 1_000)
     with pytest.raises(LocalError, match="weights to upload"):
-        with_weights_uploaded(wish)
+        with_weights_uploaded(job_request)
     assert hub.sent_bytes == before
 
 

@@ -1,4 +1,4 @@
-"""From a user's data to a job: what is made good without a word, and what is asked in the words of the data."""
+"""Tests how a user's data become a job: silent conversions, and errors that refer to the data's rows and columns."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_targets_suit_loss_and_output(outputs: int, data: Any, loss: str, target
 
 
 @pytest.mark.slow
-def test_pictures_travel_as_bytes(tmp_path: Path) -> None:
+def test_images_are_uploaded_as_bytes(tmp_path: Path) -> None:
     for name in ("bee", "owl"):
         (tmp_path / name).mkdir()
         for shade in range(10):
@@ -72,7 +72,7 @@ def test_a_table_needs_a_target(tmp_path: Path, loss: Any) -> None:
 
 
 @pytest.mark.slow
-def test_data_may_be_a_name_that_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_data_may_be_the_name_of_a_stored_dataset(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CYXNODE_HOME", str(tmp_path))
     keep(tmp_path, "flowers", pieces((X, Y)))
     assert prepared(layers(4, 3), "flowers")[0]["x"].shape == (32, 4)

@@ -1,4 +1,4 @@
-"""A name that nobody would read is refused with the one that was meant."""
+"""An unknown setting in a job file is refused with the name that was probably meant."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ JOB = "from torch import nn\nmodel, data = nn.Linear(4, 1), None\n"
         ("device = 'cpu'", "rename it to required_device"),
     ],
 )
-def test_a_setting_under_another_name(tmp_path: Path, line: str, meant: str) -> None:
+def test_a_misnamed_setting_is_refused(tmp_path: Path, line: str, meant: str) -> None:
     job = tmp_path / "job.py"
     job.write_text(JOB + line)
     with pytest.raises(LocalError, match=f"{line.split()[0]}: has no effect in a job file .fix: .*{meant}"):
@@ -52,7 +52,7 @@ def test_a_device_can_be_required(tmp_path: Path) -> None:
         read_job(job)
 
 
-def test_a_name_of_ones_own_beside_the_right_one(tmp_path: Path) -> None:
+def test_a_helper_variable_is_allowed_beside_the_real_setting(tmp_path: Path) -> None:
     job = tmp_path / "job.py"
     job.write_text(JOB + "lr = 0.1\nlearning_rate = lr / 2")
     assert read_job(job)[0].recipe.learning_rate == 0.05

@@ -46,18 +46,21 @@ def publish(hub, kind="LlamaForCausalLM", settings=SMALL, stored=torch.float32, 
 
 
 def tensors_of(model):
-    named = (*model.named_parameters(remove_duplicate=False), *model.named_buffers(remove_duplicate=False))
-    return {name: read_values(one.source).to(one.dtype) if isinstance(one, Placeholder) else one for name, one in named}
+    named_tensors = (*model.named_parameters(remove_duplicate=False), *model.named_buffers(remove_duplicate=False))
+    return {
+        name: read_values(one.source).to(one.dtype) if isinstance(one, Placeholder) else one
+        for name, one in named_tensors
+    }
 
 
 def assert_alike(kind="AutoModelForCausalLM", **arguments):
     architecture = getattr(transformers, kind)
     found = cyxnode.from_hub("me/model", architecture, **arguments)
     arguments.pop("load", None)
-    wanted = architecture.from_pretrained("me/model", **arguments)
-    assert type(found) is type(wanted)
-    torch.testing.assert_close(tensors_of(found), tensors_of(wanted), rtol=0, atol=0)
-    return found, wanted
+    reference = architecture.from_pretrained("me/model", **arguments)
+    assert type(found) is type(reference)
+    torch.testing.assert_close(tensors_of(found), tensors_of(reference), rtol=0, atol=0)
+    return found, reference
 
 
 @pytest.mark.parametrize(
@@ -77,9 +80,9 @@ def assert_alike(kind="AutoModelForCausalLM", **arguments):
 )
 def test_a_checkpoint_is_read_as_by_from_pretrained(hub, saved, arguments):
     publish(hub, **saved)
-    found, wanted = assert_alike(**arguments)
+    found, reference = assert_alike(**arguments)
     if "load" in arguments:
-        assert len(list(found.parameters())) == len(list(wanted.parameters()))
+        assert len(list(found.parameters())) == len(list(reference.parameters()))
 
 
 def test_the_weights_are_those_of_the_file_that_from_pretrained_takes(hub):

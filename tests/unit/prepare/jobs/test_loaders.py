@@ -86,9 +86,9 @@ SAMPLERS = {
 }
 
 
-def drawn(data, **named) -> list[list[list]]:
+def drawn(data, **kwargs) -> list[list[list]]:
     """The batches of a job's plan, without capturing a model."""
-    found = training_data(job_of(nn.Identity(), data, **named))
+    found = training_data(job_of(nn.Identity(), data, **kwargs))
     entries = found.plan.entries.reshape(-1, found.plan.entries.shape[2])
     return [[part.tolist() for part in found.plan.batch(found.train, entry).values()] for entry in entries]
 
@@ -242,7 +242,7 @@ def test_a_given_batch_size_replaces_the_loaders() -> None:
     assert [len(x) for x, _ in drawn(DataLoader(Numbered(70), 4), validation=0, batch_size=32)] == [32, 32, 6]
 
 
-def test_what_cannot_make_a_step_is_told() -> None:
+def test_batches_that_cannot_make_a_step_are_reported() -> None:
     found = training_data(job_of(small(), DataLoader(Numbered(13), 2), validation=0, accumulation=4))
     assert found.plan.batches_per_epoch == 4
     assert "only one example" in found.notes[0] and "a step of 4" in found.notes[1]
@@ -262,7 +262,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("collate", "advice"), REFUSED.values(), ids=REFUSED)
-def test_batches_that_cannot_travel(collate, advice: str) -> None:
+def test_unsupported_collated_batches_are_refused(collate, advice: str) -> None:
     with pytest.raises(LocalError, match=advice):
         drawn(DataLoader(SENTENCES, 8, collate_fn=collate), validation=0)
 

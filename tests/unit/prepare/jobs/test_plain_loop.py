@@ -211,7 +211,7 @@ def test_a_scheduler_of_transformers_steps_with_the_optimizer():
     assert_same(trained(checked), model)
 
 
-def test_a_training_that_goes_on_elsewhere_keeps_its_schedule():
+def test_a_resumed_training_keeps_its_schedule():
     _, prepared = captured_once()
     recipe = Recipe(optimizer="sgd", momentum=0.9, dampening=0.5, max_steps=11, scheduler=SCHEDULERS[7])
     order, blobs = order_of(prepared.captured, prepared.train, None, recipe)
@@ -341,7 +341,7 @@ class Tagger(nn.Module):
 
 
 def padded(ignored):
-    """From no label at all to six."""
+    """Return examples that have from zero to six labels."""
     return TAGS.masked_fill(torch.arange(6) >= (torch.arange(24) % 7)[:, None], ignored)
 
 

@@ -26,12 +26,12 @@ batch_size = 8
 
 
 class Submitted(Exception):
-    """Carries the wish out of a client that goes no further."""
+    """Raised by a stub client to hand the job request to the test."""
 
 
 class Market:
-    def submit(self, wish, wait=True):
-        raise Submitted(wish)
+    def submit(self, job_request, wait=True):
+        raise Submitted(job_request)
 
 
 def job_file(folder, more=""):

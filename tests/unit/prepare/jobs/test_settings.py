@@ -57,7 +57,7 @@ def read(tmp_path):
         ("DEVICE = 'cpu'; model.to(DEVICE); _note = 1", {"device": ""}),
     ],
 )
-def test_a_job_file(read, source, expected):
+def test_a_job_files_settings_are_read(read, source, expected):
     job, terms = read(source)
     for name, value in expected.items():
         (holder,) = (one for one in (job, job.recipe, terms) if hasattr(one, name))
@@ -93,7 +93,7 @@ def test_objects_under_short_names(read):
         ("args = type('TrainingArguments', (), {'__module__': 'transformers.a'})()", "args: is a TrainingArguments"),
     ],
 )
-def test_what_a_job_file_may_not_say(read, source, said):
+def test_invalid_settings_in_a_job_file_are_refused(read, source, said):
     with pytest.raises(LocalError, match=said):
         read(source)
 

@@ -69,20 +69,20 @@ class Unsaved(nn.Linear):
 @pytest.mark.parametrize("kind", [FrozenNorm, Unsaved])
 def test_a_new_model_computes_with_the_result_as_after_a_plain_loop(kind):
     model = kind()
-    wanted = plain_loop(copy.deepcopy(model)).eval()(X)
+    expected = plain_loop(copy.deepcopy(model)).eval()(X)
     run = run_of(prepared(model))
     assert all(one.requires_grad for one in model.parameters()) and all(one.training for one in model.modules())
-    torch.testing.assert_close(run.load_into(kind()).eval()(X), wanted)
-    torch.testing.assert_close(run.predict(X), wanted)
+    torch.testing.assert_close(run.load_into(kind()).eval()(X), expected)
+    torch.testing.assert_close(run.predict(X), expected)
     assert getattr(model, "steps", 0) == 0
 
 
 def test_trying_a_loss_changes_nothing():
-    model, seen = nn.Sequential(nn.Linear(4, 1), nn.BatchNorm1d(1)), []
+    model, calls = nn.Sequential(nn.Linear(4, 1), nn.BatchNorm1d(1)), []
     before = copy.deepcopy(model.state_dict())
-    prepared(model, (X, Y.float()), loss=lambda output, target: seen.append(1) or (output - target).abs().mean())
+    prepared(model, (X, Y.float()), loss=lambda output, target: calls.append(1) or (output - target).abs().mean())
     torch.testing.assert_close(model.state_dict(), before, rtol=0, atol=0)
-    assert not seen
+    assert not calls
 
 
 @pytest.mark.filterwarnings("ignore:.*torch.jit.script_method")
@@ -91,12 +91,12 @@ def test_torch_compile_changes_nothing():
         raise AssertionError("nothing is compiled")
 
     model = nn.Sequential(nn.Linear(4, 2))
-    wanted = plain_loop(copy.deepcopy(model))(X)
+    expected = plain_loop(copy.deepcopy(model))(X)
     model[0].compile(backend=backend)
     compiled = torch.compile(model, backend=backend)
     loss = torch.compile(lambda output, target: functional.cross_entropy(output, target), backend=backend)
     run_of(prepared(compiled, loss=loss)).load_into(compiled)
-    torch.testing.assert_close(model[0].forward(X), wanted)
+    torch.testing.assert_close(model[0].forward(X), expected)
 
 
 @pytest.mark.parametrize("part", [nn.Dropout(0.5), nn.Dropout(0.0), nn.BatchNorm1d(2), nn.Tanh()], ids=repr)
@@ -126,8 +126,8 @@ class Lit(LightningModule):
 def test_what_lightning_would_call_is_named_and_the_advice_works(recwarn):
     model = Lit(4, 2)
     prepared(model)
-    named = "training_step", "configure_optimizers", "on_train_epoch_end", "global_step"
-    assert all(name in str(one.message) for name, one in zip(named, recwarn, strict=True))
+    hook_names = "training_step", "configure_optimizers", "on_train_epoch_end", "global_step"
+    assert all(name in str(one.message) for name, one in zip(hook_names, recwarn, strict=True))
     recwarn.clear()
     advised = {"loss": lambda module, batch: module.training_step(batch, 0), "optimizer": model.configure_optimizers()}
     weights = load(weights_of(prepared(model, **advised)))
@@ -168,8 +168,8 @@ def trained_file(folder, features):
     ],
 )
 def test_a_job_file_rebuilds_its_random_frozen_tensors(tmp_path, features):
-    wanted = trained_file(tmp_path, features)(X)
-    assert torch.equal(read_trained_job(tmp_path / "job.py", tmp_path / "weights")[0].model(X), wanted)
+    expected = trained_file(tmp_path, features)(X)
+    assert torch.equal(read_trained_job(tmp_path / "job.py", tmp_path / "weights")[0].model(X), expected)
 
 
 def test_frozen_tensors_that_cannot_be_rebuilt_are_refused(tmp_path):

@@ -86,13 +86,13 @@ BOMBS = {
 
 
 @pytest.mark.slow
-def test_each_gets_one_line(tmp_path: Path) -> None:
+def test_each_bomb_is_refused_in_one_line(tmp_path: Path) -> None:
     for name, (write, _) in BOMBS.items():
         write(tmp_path / name)
     done = subprocess.run(
         [sys.executable, "-c", READER, *BOMBS], cwd=tmp_path, capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr
-    said = dict(map(json.loads, done.stdout.splitlines()))
+    errors = dict(map(json.loads, done.stdout.splitlines()))
     for name, (_, expected) in BOMBS.items():
-        assert expected in said[name] and "\n" not in said[name] and len(said[name]) < 300
+        assert expected in errors[name] and "\n" not in errors[name] and len(errors[name]) < 300

@@ -1,4 +1,4 @@
-"""Conversations: which tokens are learnt, how they are filled up, and lines that are none."""
+"""Tests the chat reader: loss masks, padding and invalid lines."""
 
 from __future__ import annotations
 
@@ -54,17 +54,17 @@ def test_only_answers_are_learnt(tmp_path: Path) -> None:
 
 def test_conversations_that_lose_an_answer_to_the_length_are_named(tmp_path: Path) -> None:
     path = write(tmp_path / "chats.jsonl", ["Hi", "Y"], ["Hi", "Yes"], ["Hello", "Yo"], ["?", "Y", "?", "No"])
-    with pytest.warns(DataWarning) as heard:
+    with pytest.warns(DataWarning) as caught_warnings:
         columns = load(path, tokenizer=Letters(), length=7)
     assert [spelled(row) for row in columns["labels"].tolist()] == ["_____Y.", "_____Ye", "____Y._"]
-    cut, skipped = (str(one.message) for one in heard)
+    cut, skipped = (str(one.message) for one in caught_warnings)
     assert "2 of 4 conversations (line 3, line 7): cut after 7 tokens" in cut
     assert "1 of 4 conversations (line 5): left out" in skipped
     with pytest.raises(LocalError, match=r"no answer begins within the first 3 tokens \(line 1, .*above 4"):
         load(path, tokenizer=Letters(), length=3)
 
 
-def test_many_come_in_pieces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_chats_are_read_in_pieces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = write(tmp_path / "chats.jsonl", *[["Hi", "Yo"]] * 5)
     monkeypatch.setattr(chats, "PIECE_MAX_BYTES", 2 * 16 * 8)
     assert [part.rows for part in pieces(path, ReadOptions(tokenizer=Letters()))] == [2, 2, 1]
@@ -92,7 +92,7 @@ def test_refusals_name_the_line(tmp_path: Path, line: str, message: str) -> None
     assert (caught.value.field, bool(caught.value.fix)) == (str(path), True)
 
 
-def test_tokenizers_that_do_not_serve(tmp_path: Path) -> None:
+def test_a_missing_or_unsuitable_tokenizer_is_refused(tmp_path: Path) -> None:
     path = write(tmp_path / "chats.jsonl", ["Hi", "Yo", "2?", "No"])
     with pytest.raises(LocalError, match="needs the model's tokenizer"):
         load(path)

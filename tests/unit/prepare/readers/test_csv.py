@@ -1,4 +1,4 @@
-"""CSV files: what their cells become, the forms that programs give them, and refusals in the words of the file."""
+"""Tests the CSV reader: type inference, dialects, and errors that name the column and line."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def read(path: Path, text: str, encoding: str = "utf-8") -> Columns:
     return load(path)
 
 
-def test_cells_say_the_type(path: Path) -> None:
+def test_column_types_are_inferred_from_the_cells(path: Path) -> None:
     columns = read(path, TABLE)
     assert {name: str(array.dtype) for name, array in columns.items()} == {
         "area": "float32",
@@ -77,7 +77,7 @@ FORMS = {
 
 
 @pytest.mark.parametrize(("text", "encoding"), FORMS.values(), ids=FORMS)
-def test_one_table_in_many_forms(path: Path, text: str, encoding: str) -> None:
+def test_dialects_and_encodings_give_the_same_table(path: Path, text: str, encoding: str) -> None:
     assert read(path, text, encoding) == read(path, TABLE)
 
 
@@ -116,12 +116,12 @@ def test_missing_numbers_are_found_when_they_are_used(path: Path) -> None:
     assert load(path, target="price", inputs=["town"])["x"].shape == (4, 1)
 
 
-def test_one_name_written_in_two_ways_is_one_class(path: Path) -> None:
+def test_class_names_are_unicode_normalised(path: Path) -> None:
     text = TABLE.replace("Ulm", "Köln", 1).replace("Ulm", "Ko\u0308ln")
     assert read(path, text).classes == {"town": ("Bonn", "Köln", "Trier")}
 
 
-def test_whole_numbers_may_be_too_long_for_64_bits(path: Path) -> None:
+def test_integers_beyond_64_bits_become_floats(path: Path) -> None:
     assert read(path, "a,b\n12345678901234567890,-3\n1,+4\n")["a"].dtype == np.float32
     assert load(path)["b"].tolist() == [-3, 4]
 
@@ -151,12 +151,12 @@ def test_large_files_come_in_pieces_that_agree(path: Path, monkeypatch: pytest.M
     assert load(path) == whole
 
 
-def test_a_number_beyond_all_is_found_by_its_line(path: Path) -> None:
+def test_an_overflowing_number_is_reported_with_its_line(path: Path) -> None:
     with pytest.raises(LocalError, match="'b' has a number that is infinite or too large for float32 in line 3"):
         blob(read(path, "a,b\n1,1.5\n1,1e300\n"))
 
 
-def test_a_line_may_be_too_long_to_be_a_header(path: Path) -> None:
+def test_an_oversized_header_is_refused(path: Path) -> None:
     with pytest.raises(LocalError, match="line 1 cannot be read: field larger"):
         read(path, "a" * 200_000 + "\n1\n")
     with pytest.raises(LocalError, match="has 100000 columns"):

@@ -103,8 +103,8 @@ def test_a_tensor_dataset_keeps_types_and_bits() -> None:
 
 
 def test_rows_of_one_place_are_split_together() -> None:
-    train, held = split(Columns({"x": np.arange(30)}, places=np.arange(30) // 3))
-    assert held.rows == 6 and not set(train.places) & set(held.places)
+    train, validation = split(Columns({"x": np.arange(30)}, places=np.arange(30) // 3))
+    assert validation.rows == 6 and not set(train.places) & set(validation.places)
 
 
 def image_folder(root: Path) -> tuple[list[str], list[tuple[Path, int]]]:
@@ -236,13 +236,13 @@ CSV_FILES = {
 @pytest.mark.parametrize(("text", "name", "values", "doubtful"), CSV_FILES.values(), ids=CSV_FILES)
 def test_headers_and_numbers_of_a_csv_file(tmp_path: Path, text: str, name: str, values, doubtful: bool) -> None:
     (tmp_path / "t.csv").write_text(text, encoding="utf-8")
-    with warnings.catch_warnings(record=True, action="always") as heard:
+    with warnings.catch_warnings(record=True, action="always") as caught_warnings:
         assert load(tmp_path / "t.csv")[name].tolist() == pytest.approx(values)
-    assert ["line 1 is read as" in str(one.message) for one in heard] == [True] * doubtful
+    assert ["line 1 is read as" in str(one.message) for one in caught_warnings] == [True] * doubtful
 
 
 @pytest.mark.parametrize("text", ["price;area\n1.200;54,5\n12.500;81,5\n", "price;rooms\n1.200;2\n950;3\n"])
-def test_a_point_that_may_group_thousands_is_a_question(tmp_path: Path, text: str) -> None:
+def test_an_ambiguous_thousands_separator_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / "t.csv").write_text(text)
     with pytest.raises(LocalError, match=r"'1\.200' in line 2: is its point the decimal point\? .*1\.2000 .* 1200"):
         load(tmp_path / "t.csv")

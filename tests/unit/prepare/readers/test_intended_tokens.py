@@ -111,8 +111,8 @@ def test_a_label_that_numbers_the_answers_is_no_verdict(classes):
 @pytest.mark.parametrize(("row", "note"), [(",High.", "empty prompt"), ("Tide?,NA", "missing value")])
 def test_a_missing_cell_is_reported_with_its_line(tmp_path, row, note):
     (path := tmp_path / "chats.csv").write_text(f"prompt,completion\nTide?,Low.\n{row}\n")
-    (said,) = next(chat_pieces(path, tokenizer_of("smollm2"))).notes
-    assert "(line 3)" in said and note in said
+    (first_note,) = next(chat_pieces(path, tokenizer_of("smollm2"))).notes
+    assert "(line 3)" in first_note and note in first_note
 
 
 def test_a_repeated_header_is_no_conversation(tmp_path):

@@ -1,4 +1,4 @@
-"""What becomes of arrays, datasets and loaders, whatever their layout."""
+"""Tests loading arrays, datasets and data loaders of any layout."""
 
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ SOURCES: dict[str, tuple[Any, dict[str, str]]] = {
 
 
 @pytest.mark.parametrize(("source", "expected"), SOURCES.values(), ids=SOURCES)
-def test_what_a_source_becomes(source: Any, expected: dict[str, str]) -> None:
+def test_each_source_gives_the_expected_columns(source: Any, expected: dict[str, str]) -> None:
     columns = load(source)
     assert types(columns) == expected
     assert blob(columns)
 
 
-def test_values_stay_what_they_were() -> None:
+def test_loading_preserves_values() -> None:
     columns = load(DataLoader(Squares(), batch_size=64))
     assert columns == load(Squares())
     assert columns["y"].tolist() == [at * at for at in range(600)]
@@ -69,12 +69,12 @@ def test_values_stay_what_they_were() -> None:
     assert torch.from_numpy(bits.view(np.int16)).view(torch.bfloat16).tolist() == [1.5, -2]
 
 
-def test_what_is_masked_is_missing() -> None:
+def test_masked_values_count_as_missing() -> None:
     with pytest.raises(LocalError, match="'x' has a missing value in row 2"):
         blob(load(np.ma.array(X, mask=X == 4)))
 
 
-def test_texts_become_classes_whatever_piece_they_come_in() -> None:
+def test_class_indices_are_consistent_across_pieces() -> None:
     examples = [(float(at), "owl" if at % 300 else "bee") for at in range(601)]
     columns = load(examples)
     assert columns.classes == {"y": ("bee", "owl")}

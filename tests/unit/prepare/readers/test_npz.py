@@ -1,4 +1,4 @@
-"""numpy's files: the layouts that are around, and files that are damaged or made to do harm."""
+"""Tests the NumPy reader with common layouts, and with damaged or hostile files."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ LAYOUTS: dict[str, tuple[str, tuple[Any, ...]]] = {
 
 @pytest.mark.parametrize(("names", "arrays"), LAYOUTS.values(), ids=LAYOUTS)
 @pytest.mark.parametrize("save", [np.savez, np.savez_compressed])
-def test_layouts_that_are_around(tmp_path: Path, save: Any, names: str, arrays: tuple[Any, ...]) -> None:
+def test_common_layouts_are_recognised(tmp_path: Path, save: Any, names: str, arrays: tuple[Any, ...]) -> None:
     save(tmp_path / "data.npz", **dict(zip(names.split(), arrays, strict=True)))
     with pytest.warns(DataWarning, match="test set is left out") if len(arrays) == 6 else nullcontext():
         columns = load(tmp_path / "data.npz")
@@ -48,7 +48,7 @@ def test_layouts_that_are_around(tmp_path: Path, save: Any, names: str, arrays: 
     assert split(columns, 0.3)[0].rows == 7
 
 
-def test_other_names_stay(tmp_path: Path) -> None:
+def test_other_array_names_are_kept(tmp_path: Path) -> None:
     np.savez(tmp_path / "data.npz", input_ids=X.astype(int), attention_mask=X > 2, labels=Y)
     assert list(load(tmp_path / "data.npz")) == ["input_ids", "attention_mask", "y"]
 
@@ -96,10 +96,12 @@ def write(path: Path, kind: str) -> None:
         case "no letters":
             np.savez(path, x=np.frombuffer(b"\xff" * 8, "<U1"))
         case "one huge example":
-            said = io.BytesIO()
-            np.lib.format.write_array_header_1_0(said, {"descr": "<f4", "fortran_order": False, "shape": (1, 1 << 40)})
+            buffer = io.BytesIO()
+            np.lib.format.write_array_header_1_0(
+                buffer, {"descr": "<f4", "fortran_order": False, "shape": (1, 1 << 40)}
+            )
             with zipfile.ZipFile(path, "w") as archive:
-                archive.writestr("x.npy", said.getvalue())
+                archive.writestr("x.npy", buffer.getvalue())
         case "too short":
             np.savez(path.with_suffix(".whole.npz"), x=X)
             with zipfile.ZipFile(path.with_suffix(".whole.npz")) as whole, zipfile.ZipFile(path, "w") as archive:
@@ -126,7 +128,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("kind", "message"), REFUSED.items())
-def test_hostile_archives_are_one_line(tmp_path: Path, kind: str, message: str) -> None:
+def test_hostile_archives_are_refused_in_one_line(tmp_path: Path, kind: str, message: str) -> None:
     write(tmp_path / "data.npz", kind)
     with pytest.raises(LocalError, match=message) as caught:
         load(tmp_path / "data.npz")
@@ -145,7 +147,9 @@ def test_a_bomb_is_not_unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 @given(st.integers(0, 700), st.binary(min_size=1, max_size=30))
-def test_damage_raises_nothing_else(tmp_path_factory: pytest.TempPathFactory, at: int, noise: bytes) -> None:
+def test_a_damaged_archive_raises_only_local_errors(
+    tmp_path_factory: pytest.TempPathFactory, at: int, noise: bytes
+) -> None:
     path = tmp_path_factory.getbasetemp() / "damaged.npz"
     np.savez(path, x=X[:2], y=Y[:2])
     data = path.read_bytes()

@@ -19,15 +19,15 @@ def test_windows_cover_the_text_and_targets_are_one_token_later() -> None:
     columns = load(TEXT)
     text = np.array([*TEXT.read_bytes(), END])
     windows = np.lib.stride_tricks.sliding_window_view(text, WINDOW + 1)
-    seen: set[int] = set()
+    covered_positions: set[int] = set()
     for x, y in zip(columns["x"], columns["y"], strict=True):
         (starts,) = np.nonzero((windows == [*x, y[-1]]).all(axis=1))
         assert np.array_equal(y[:-1], x[1:])
-        seen.update(range(starts[0], starts[0] + WINDOW + 1))
-    assert seen == set(range(len(text)))
+        covered_positions.update(range(starts[0], starts[0] + WINDOW + 1))
+    assert covered_positions == set(range(len(text)))
 
 
-def test_the_window_is_a_choice_and_a_mark_is_no_text(tmp_path: Path) -> None:
+def test_the_window_is_configurable_and_a_bom_is_stripped(tmp_path: Path) -> None:
     path = tmp_path / "short.txt"
     path.write_text("Größe zählt nicht.")
     columns = load(path, window=8)
@@ -40,7 +40,7 @@ def test_the_window_is_a_choice_and_a_mark_is_no_text(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"too short", b"", b"\xfc\0\x01" * 30, None])
-def test_what_is_no_text_is_refused(tmp_path: Path, content: bytes | None) -> None:
+def test_a_missing_or_invalid_text_file_is_refused(tmp_path: Path, content: bytes | None) -> None:
     path = tmp_path / "bad.txt"
     if content is not None:
         path.write_bytes(content)
