@@ -1,4 +1,4 @@
-"""What stands between the dialects and the switchboard."""
+"""Tests the gateway context, which connects the API dialects to the router."""
 
 from __future__ import annotations
 
@@ -14,27 +14,25 @@ from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from support.gateway.gateway_world import opened
 
 
-class Board:
-    """Remembers the salts of what it is asked."""
+class RecordingRouter:
+    """A router that records the cache salt of each request."""
 
     def __init__(self) -> None:
         self.salts = list[str]()
 
-    async def answer(self, asked: InferenceRequest, spoken: ResponseStream, market) -> CompletedResponse:
+    async def answer(self, asked: InferenceRequest, response_stream: ResponseStream, market) -> CompletedResponse:
         self.salts.append(asked.task.salt)
         return CompletedResponse("", 1, 1, "end", "", MicroCyx(0), JobId(b""), NodeId(b""))
 
 
 @pytest.mark.slow
-async def test_no_key_can_find_out_by_the_clock_what_others_have_asked(
-    tmp_path: Path, autojump_clock: MockClock
-) -> None:
+async def test_each_key_has_its_own_stable_prefix_cache_salt(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with opened(tmp_path) as here:
-        office = replace(here.office, router=(board := Board()))  # type: ignore[arg-type]
-        office.keys.add("laptop")
-        for key in office.keys.all() * 2:
-            await office.answer(key, InferenceRequest("sim", InferTask(prompts=("Hello",))), ResponseStream((), print))
-    laptop, phone, *again = board.salts
+        context = replace(here.office, router=(router := RecordingRouter()))  # type: ignore[arg-type]
+        context.keys.add("laptop")
+        for key in context.keys.all() * 2:
+            await context.answer(key, InferenceRequest("sim", InferTask(prompts=("Hello",))), ResponseStream((), print))
+    laptop, phone, *again = router.salts
     assert again == [laptop, phone] and laptop != phone
 
 

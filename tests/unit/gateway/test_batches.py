@@ -114,13 +114,13 @@ async def test_a_batch_is_cancelled(tmp_path: Path, autojump_clock: MockClock) -
         assert 0 < len(await answers(client, batch.output_file_id)) == batch.request_counts.completed < 200
 
 
-async def test_a_batch_goes_on_in_the_next_life_of_the_gateway(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_batch_resumes_after_a_gateway_restart(tmp_path: Path, autojump_clock: MockClock) -> None:
     files = Files(tmp_path / "keys" / "own")
     file = files.add("in.jsonl", "batch", BytesIO(requests(*[chat(f"Well {number}") for number in range(3)])))
-    cabinet = RecordStore(files.folder / "batches", Stored, "batch_id")
-    batch = cabinet.add(new_batch(files, file, "/v1/chat/completions", None))
+    store = RecordStore(files.folder / "batches", Stored, "batch_id")
+    batch = store.add(new_batch(files, file, "/v1/chat/completions", None))
     done = {"custom_id": "r1", "response": {"body": "as before"}}
-    (cabinet.folder / f"{batch.id}.answers").write_text(f'{json.dumps(done)}\n{{"custom_id": "r2", "resp')
+    (store.folder / f"{batch.id}.answers").write_text(f'{json.dumps(done)}\n{{"custom_id": "r2", "resp')
     async with opened(tmp_path) as here, client_of(here, here.office.keys.add("own", sees_all=True)) as client:
         ready = await ended(client, await client.batches.retrieve(batch.id))
         found = await answers(client, ready.output_file_id)
@@ -158,7 +158,7 @@ async def test_a_second_gateway_buys_an_unfinished_batch_only_if_it_resumes(tmp_
         (requests({"input": "a"}, url="/v1/embeddings"), "line 1: has the url /v1/embeddings"),
     ],
 )
-async def test_what_is_no_batch_is_refused(
+async def test_an_invalid_batch_file_is_refused(
     content: bytes, reason: str, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     from openai import APIStatusError, BadRequestError
@@ -172,14 +172,14 @@ async def test_what_is_no_batch_is_refused(
 
 
 class Slow(BytesIO):
-    """Comes while others do."""
+    """An upload that is slow enough to overlap with others."""
 
     def read(self, size: int | None = -1, /) -> bytes:
         time.sleep(0.02)
         return super().read(size)
 
 
-def test_files_that_come_at_once_share_the_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_uploads_share_the_storage_quota(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cyxnode.gateway.files.files.FILES_MAX_BYTES", 100)
     own = Files(tmp_path)
 
@@ -197,7 +197,7 @@ def test_files_that_come_at_once_share_the_room(tmp_path: Path, monkeypatch: pyt
         new_batch(own, next(one for one in own.records.all() if one.purpose == "batch"), "/v1/chat/completions", None)
 
 
-async def test_no_key_has_a_folder_of_this_machine_tuned(
+async def test_a_key_cannot_fine_tune_a_local_folder(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from openai import BadRequestError
@@ -207,5 +207,5 @@ async def test_no_key_has_a_folder_of_this_machine_tuned(
     async with opened(tmp_path / "home") as here, client_of(here) as client:
         file = await client.files.create(file=("in.jsonl", b"{}"), purpose="fine-tune")
         with pytest.raises(BadRequestError, match="is a local path"):
-            asked = {"model": "private/model", "training_file": file.id}
-            await client.post("/fine_tuning/jobs", cast_to=object, body=asked)
+            body = {"model": "private/model", "training_file": file.id}
+            await client.post("/fine_tuning/jobs", cast_to=object, body=body)

@@ -38,10 +38,10 @@ async def test_a_cold_model_may_take_minutes_to_load(load_s: int, tmp_path: Path
     register_models(tmp_path, ["cold"])
     async with open_registry([tmp_path], {"gguf": SlowDisk(load_s)}, budget=10) as registry, AsyncExitStack() as stack:
         here, _ = await stack.enter_async_context(board(serve=lambda _: registry))
-        begun = trio.current_time()
-        said = await say(here, "Hello", tokens=3, to="cold")
-        assert said.generated_tokens == 3
-        assert load_s <= trio.current_time() - begun < load_s + 30
+        start_time = trio.current_time()
+        response = await say(here, "Hello", tokens=3, to="cold")
+        assert response.generated_tokens == 3
+        assert load_s <= trio.current_time() - start_time < load_s + 30
 
 
 async def test_latest_may_be_added_or_left_out_unless_both_are_served(autojump_clock: MockClock) -> None:
@@ -49,5 +49,5 @@ async def test_latest_may_be_added_or_left_out_unless_both_are_served(autojump_c
     models = {name: replace(MODEL, name=name, digest=name.encode().ljust(32)) for name in names}
     aliases = {"tagged": "tagged:latest", "tagged:fastest": "tagged:latest", "plain:latest": "plain"}
     async with board(models=tuple(models.values())) as (here, _):
-        for asked, name in ({name: name for name in names} | aliases).items():
-            assert (await here.market.find(asked)).model == model_id(models[name]), asked
+        for requested_name, name in ({name: name for name in names} | aliases).items():
+            assert (await here.market.find(requested_name)).model == model_id(models[name]), requested_name

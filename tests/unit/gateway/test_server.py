@@ -1,4 +1,4 @@
-"""The gateway's port."""
+"""Tests the gateway's HTTP server."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ async def _answer(_: Request) -> PlainTextResponse:
     return PlainTextResponse("well")
 
 
-async def test_who_hangs_up_after_an_answer_leaves_nothing_behind(nursery: trio.Nursery) -> None:
+async def test_a_disconnect_after_a_response_leaks_no_task(nursery: trio.Nursery) -> None:
     url = await nursery.start(serve_app, Starlette(routes=[Route("/", _answer)]), "127.0.0.1", 0)
     tasks = trio.lowlevel.current_statistics().tasks_living
-    client, heard = await trio.open_tcp_stream("127.0.0.1", int(url.rpartition(":")[2])), b""
+    client, response = await trio.open_tcp_stream("127.0.0.1", int(url.rpartition(":")[2])), b""
     await client.send_all(b"GET / HTTP/1.1\r\nhost: here\r\n\r\n")
-    while not heard.endswith(b"well"):
-        heard += await client.receive_some()
+    while not response.endswith(b"well"):
+        response += await client.receive_some()
     await trio.sleep(0.02)  # the server waits for another request
     await client.aclose()
     with trio.fail_after(HANG_S):
@@ -37,7 +37,7 @@ async def test_who_hangs_up_after_an_answer_leaves_nothing_behind(nursery: trio.
 
 
 class _Listening:
-    """An application that stops all that it does when it hears that the client has left."""
+    """An application that cancels its work when the client disconnects."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def leave() -> None:
@@ -51,7 +51,7 @@ class _Listening:
             await send({"type": "http.response.body", "body": b"well"})
 
 
-async def test_a_connection_is_closed_with_its_answer_where_the_client_wants_that(nursery: trio.Nursery) -> None:
+async def test_connection_close_still_delivers_the_whole_response(nursery: trio.Nursery) -> None:
     url = await nursery.start(serve_app, Starlette(routes=[Mount("/", _Listening())]), "127.0.0.1", 0)
     async with await trio.open_tcp_stream("127.0.0.1", int(url.rpartition(":")[2])) as client:
         await client.send_all(b"GET / HTTP/1.1\r\nhost: here\r\nconnection: close\r\n\r\n")
@@ -60,7 +60,7 @@ async def test_a_connection_is_closed_with_its_answer_where_the_client_wants_tha
     nursery.cancel_scope.cancel()
 
 
-async def test_who_takes_no_answer_keeps_nobody_from_stopping(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_does_not_read_cannot_block_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cyxnode.gateway.server.SEND_TIMEOUT_S", 0.1)
 
     async def much(_: Request) -> PlainTextResponse:

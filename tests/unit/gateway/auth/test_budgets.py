@@ -1,4 +1,4 @@
-"""What keys may spend, in all and in a day, and what the whole gateway may."""
+"""Tests the total and daily budgets of API keys, and the gateway's own budget."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def opened(keys: Keys, name: str = "laptop", budget: int = 0, per_day: int = 0) 
 
 
 async def why_not(budgets: Budgets, key: Key, most: int = 1) -> str:
-    """Why it may buy nothing; '' when it may."""
+    """Return the status and message with which a reservation is refused, or '' if it succeeds."""
     try:
         async with budgets.reserve(key, most):
             return ""
@@ -69,7 +69,7 @@ async def test_the_gateway_has_a_budget_for_all_keys_together(tmp_path: Path) ->
     assert (budgets.spent(laptop).total, budgets.spent(budgets.gateway_account).total) == (CYX, 3 * CYX)
 
 
-async def test_answers_at_the_same_time_spend_no_more_than_one_after_the_other(
+async def test_concurrent_requests_spend_no_more_than_sequential_ones(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     keys, refused = Keys(tmp_path), list[Refused]()
@@ -90,7 +90,7 @@ async def test_answers_at_the_same_time_spend_no_more_than_one_after_the_other(
     assert [error.status for error in refused] == [402] * 4
 
 
-async def test_what_a_job_may_cost_is_owed_until_it_has_ended(tmp_path: Path) -> None:
+async def test_a_jobs_maximum_cost_is_reserved_until_it_ends(tmp_path: Path) -> None:
     keys = Keys(tmp_path)
     budgets, key = Budgets(keys, MicroCyx(200)), opened(keys, budget=100)
     budgets.owe(key, "job", 100)

@@ -17,7 +17,7 @@ pytestmark = [
 ]
 CLOCK: Any = {"name": "clock", "input_schema": {"type": "object"}}
 SAID = [{"role": "user", "content": [{"type": "text", "text": "Well"}]}]
-LAW = {"temperature": 0}  # the client has no word for it, and the API does
+LAW = {"temperature": 0}  # The API has this parameter, but the client does not.
 ASKED: dict[str, Any] = {"extra_body": LAW, "model": "sim", "messages": SAID, "max_tokens": 30, "system": "Be kind."}
 
 
@@ -36,11 +36,11 @@ async def test_a_message_is_answered_whole_and_streamed(tmp_path: Path, autojump
         stop = text.split()[0]
         cut = await client.messages.create(**ASKED, stop_sequences=[stop])
         assert cut.stop_reason in ("stop_sequence", "end_turn", "max_tokens")
-        begun = [*SAID, {"role": "assistant", "content": "It was"}]
-        assert (await client.messages.create(**ASKED | {"messages": begun})).usage.input_tokens > 0
+        prefilled_messages = [*SAID, {"role": "assistant", "content": "It was"}]
+        assert (await client.messages.create(**ASKED | {"messages": prefilled_messages})).usage.input_tokens > 0
 
 
-async def test_what_is_wrong_is_said_at_once(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_invalid_requests_raise_the_clients_errors(tmp_path: Path, autojump_clock: MockClock) -> None:
     from anthropic import AsyncAnthropic, BadRequestError, NotFoundError
 
     async with opened(tmp_path) as here, AsyncAnthropic(base_url=here.url, api_key=here.key) as client:

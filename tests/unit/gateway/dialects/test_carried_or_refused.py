@@ -122,8 +122,8 @@ async def test_a_call_that_was_cut_off_is_shown_as_it_is(form: str) -> None:
     if form == "responses":
         task = await task_for(openai.respond, input=[HELLO, {"type": "function_call"} | call, HELLO])
     else:
-        said = {"role": "assistant", form: call if form == "function_call" else [{"function": call}]}
-        task = await task_for(openai.chat, messages=[HELLO, said, HELLO])
+        assistant_message = {"role": "assistant", form: call if form == "function_call" else [{"function": call}]}
+        task = await task_for(openai.chat, messages=[HELLO, assistant_message, HELLO])
     assert task.turns[1].text == '<tool_call>\n{"name":"clock","arguments":{"zone": }\n</tool_call>'
 
 
@@ -146,7 +146,7 @@ def test_an_overflow_has_the_words_that_clients_match(path: str) -> None:
         b"This model's maximum context length is 256 tokens. However, your request has 300 input tokens.",
         b"the request exceeds the available context size, try increasing it",
     )
-    for reason in (*(str(server_error(400, said, 0)) for said in servers), refused_by_engine()):
+    for reason in (*(str(server_error(400, error_text, 0)) for error_text in servers), refused_by_engine()):
         response = error_response(path, prompt_refusal(reason))
         body = bytes(response.body).decode()
         assert response.status_code == 400

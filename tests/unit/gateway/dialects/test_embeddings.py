@@ -1,4 +1,4 @@
-"""Texts become vectors for the official clients of OpenAI and Ollama, in front of simulated nodes."""
+"""Tests embeddings with the official OpenAI and Ollama clients, on simulated nodes."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ async def here(tmp_path: Path) -> AsyncIterator[Gateway]:
         yield gateway
 
 
-async def test_openais_client(here: Gateway, autojump_clock: MockClock) -> None:
+async def test_the_openai_client_gets_embeddings_and_errors(here: Gateway, autojump_clock: MockClock) -> None:
     from openai import AsyncOpenAI, BadRequestError
 
     async with AsyncOpenAI(base_url=f"{here.url}/v1", api_key=here.key, max_retries=0) as client:
         create = client.embeddings.create
         texts = [f"text {number % 70}" for number in range(140)]  # more than one message carries
-        made = await create(model="vectors", input=texts, dimensions=DIMENSIONS)
-        assert [one.index for one in made.data] == list(range(140))
-        assert made.data[3].embedding == made.data[73].embedding != made.data[4].embedding
-        assert made.usage.prompt_tokens == made.usage.total_tokens == sum(map(len, texts))
+        result = await create(model="vectors", input=texts, dimensions=DIMENSIONS)
+        assert [one.index for one in result.data] == list(range(140))
+        assert result.data[3].embedding == result.data[73].embedding != result.data[4].embedding
+        assert result.usage.prompt_tokens == result.usage.total_tokens == sum(map(len, texts))
         plain = await create(model="vectors", input=texts[3], encoding_format="float")
-        assert plain.data[0].embedding == made.data[3].embedding and len(plain.data[0].embedding) == DIMENSIONS
+        assert plain.data[0].embedding == result.data[3].embedding and len(plain.data[0].embedding) == DIMENSIONS
         response = await client.embeddings.with_raw_response.create(model="vectors", input=[[1, 2], [3]], user="me")
         assert len(response.parse().data) == 2 and response.headers["x-cyxnode-ignored"] == "user"
         wrong = {
@@ -54,13 +54,13 @@ async def test_openais_client(here: Gateway, autojump_clock: MockClock) -> None:
             await client.chat.completions.create(model="vectors", messages=[{"role": "user", "content": "Hello"}])
 
 
-async def test_ollamas_client(here: Gateway, autojump_clock: MockClock) -> None:
+async def test_the_ollama_client_gets_embeddings_and_errors(here: Gateway, autojump_clock: MockClock) -> None:
     from ollama import AsyncClient, ResponseError
 
     client = AsyncClient(host=here.url, headers={"authorization": f"Bearer {here.key}"})
-    made = await client.embed("vectors", ["a", "b", "a"])
-    assert made.embeddings[0] == made.embeddings[2] != made.embeddings[1] and made.prompt_eval_count == 3
-    assert (await client.embeddings("vectors", "a")).embedding == made.embeddings[0]
+    result = await client.embed("vectors", ["a", "b", "a"])
+    assert result.embeddings[0] == result.embeddings[2] != result.embeddings[1] and result.prompt_eval_count == 3
+    assert (await client.embeddings("vectors", "a")).embedding == result.embeddings[0]
     assert (await client.embed("vectors", LONG)).prompt_eval_count == 64
     for call in (client.embed("vectors", LONG, truncate=False), client.embeddings("vectors", LONG)):
         with pytest.raises(ResponseError, match="has 99 tokens"):

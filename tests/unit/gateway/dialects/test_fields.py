@@ -16,12 +16,12 @@ from cyxnode.gateway.routes.body import Body
 from cyxnode.protocol.errors import LocalError
 
 
-class Wish(msgspec.Struct):
+class RequestBody(msgspec.Struct):
     model: str
     count: int = 1
 
 
-async def read(*parts: bytes, pause_s: float = 0) -> Wish:
+async def read(*parts: bytes, pause_s: float = 0) -> RequestBody:
     waiting = list(parts)
 
     async def receive() -> Any:
@@ -29,12 +29,12 @@ async def read(*parts: bytes, pause_s: float = 0) -> Wish:
         return {"type": "http.request", "body": waiting.pop(0), "more_body": bool(waiting)}
 
     request = Request({"type": "http", "method": "POST", "headers": []}, receive)
-    return await Body(Wish, {"n": (1,)}, {"user"}).read(request)
+    return await Body(RequestBody, {"n": (1,)}, {"user"}).read(request)
 
 
-async def test_what_is_known_is_read() -> None:
-    assert await read(b'{"model": "a", "n": 1,', b' "user": "x", "count": null}') == Wish("a")
-    assert await read(b'{"model": "a", "n": 1.0, "count": 2e1}') == Wish("a", 20)
+async def test_known_fields_are_parsed() -> None:
+    assert await read(b'{"model": "a", "n": 1,', b' "user": "x", "count": null}') == RequestBody("a")
+    assert await read(b'{"model": "a", "n": 1.0, "count": 2e1}') == RequestBody("a", 20)
 
 
 @pytest.mark.parametrize(
@@ -53,13 +53,13 @@ async def test_what_is_known_is_read() -> None:
         (b"\xff", "body"),
     ],
 )
-async def test_what_is_not_carried_through_is_refused_by_name(body: bytes, field: str) -> None:
+async def test_an_unsupported_field_is_refused_by_name(body: bytes, field: str) -> None:
     with pytest.raises(LocalError) as caught:
         await read(body)
     assert caught.value.field == field
 
 
-async def test_bodies_end(autojump_clock: MockClock) -> None:
+async def test_a_body_is_limited_in_size_and_time(autojump_clock: MockClock) -> None:
     with pytest.raises(Refused, match="has more than") as caught:
         await read(*[bytes(GATEWAY_BODY_MAX_BYTES // 4)] * 9)
     assert caught.value.status == 413

@@ -1,4 +1,4 @@
-"""How likely tokens were, for the official clients of OpenAI and Ollama, in front of simulated nodes."""
+"""Tests logprobs with the official OpenAI and Ollama clients, on simulated nodes."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ def odds(text: bytes) -> TokenLogprobs:
     return ((text, -1),)
 
 
-def test_a_token_stands_beside_the_text_in_which_it_ends() -> None:
-    told = [odds(b"na"), odds(b"\xc3"), odds(b"\xaf"), odds(b"")]
-    margin = LogprobAligner(told)
-    assert margin.advance("n") == [] and margin.advance("a") == told[:1] and margin.advance("ï") == told[1:3]
-    told += [odds(b"ve"), odds(b" or not")]
-    assert margin.advance("ve") == told[4:5], "what a stop word cuts off is not told"
+def test_a_logprob_is_sent_with_the_text_that_completes_its_token() -> None:
+    logprobs = [odds(b"na"), odds(b"\xc3"), odds(b"\xaf"), odds(b"")]
+    margin = LogprobAligner(logprobs)
+    assert margin.advance("n") == [] and margin.advance("a") == logprobs[:1] and margin.advance("ï") == logprobs[1:3]
+    logprobs += [odds(b"ve"), odds(b" or not")]
+    assert margin.advance("ve") == logprobs[4:5], "what a stop word cuts off is not told"
 
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:deprecated:DeprecationWarning")
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # as in test_openai.py
-async def test_official_clients_hear_how_likely_tokens_were(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_official_clients_receive_logprobs(tmp_path: Path, autojump_clock: MockClock) -> None:
     from ollama import AsyncClient
     from openai import AsyncOpenAI, BadRequestError
 
@@ -68,8 +68,8 @@ async def test_official_clients_hear_how_likely_tokens_were(tmp_path: Path, auto
         assert "".join(one.token for one in text.logprobs) == new.output_text
 
         other = AsyncClient(host=here.url, headers={"authorization": f"Bearer {here.key}"})
-        said = await other.chat("sim", SAID, logprobs=True, top_logprobs=1)
-        assert "".join(one.token for one in said.logprobs or ()) == said.message.content
+        response = await other.chat("sim", SAID, logprobs=True, top_logprobs=1)
+        assert "".join(one.token for one in response.logprobs or ()) == response.message.content
         parts = [part async for part in await other.generate("sim", "Well", logprobs=True, stream=True)]
         assert all("".join(one.token for one in part.logprobs or ()) == part.response for part in parts)
         await other.close()

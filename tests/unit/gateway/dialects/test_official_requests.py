@@ -69,7 +69,7 @@ def request_type(name: str) -> Any:
 
 
 async def outcome(endpoint: Any, body: dict[str, Any]) -> str | LocalError:
-    """All that the model reads, or the refusal."""
+    """Return everything that the model reads, or the refusal."""
     worker = Worker("Well.")
     try:
         await ask(endpoint, worker, {"model": "sim"} | body)
@@ -318,9 +318,9 @@ async def test_bodies_and_batches_are_read_as_windows_saves_them(tmp_path: Path,
 @pytest.mark.parametrize("order", ["asc", "desc"])
 def test_paging_goes_on_after_a_record_that_was_deleted(order: str) -> None:
     left = [File(id=f"file-{at}", filename="", purpose="batch", bytes=0, created_at=9 - at // 3) for at in range(7)]
-    expected, seen, after = [one.id for one in left][:: 1 if order == "desc" else -1], list[str](), ""
-    while len(seen) < len(expected):
+    expected, listed_ids, after = [one.id for one in left][:: 1 if order == "desc" else -1], list[str](), ""
+    while len(listed_ids) < len(expected):
         page = [file.id for file in paginate(left, PageQuery(limit=2, order=order, after=after)).data]
-        seen, after = seen + page, page[-1]
+        listed_ids, after = listed_ids + page, page[-1]
         left = [one for one in left if one.id != after]
-    assert seen == expected
+    assert listed_ids == expected

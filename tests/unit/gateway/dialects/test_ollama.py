@@ -14,15 +14,15 @@ PROMPT = "Tell me more"
 LAW = {"temperature": 0, "seed": 1, "num_predict": 20}
 
 
-async def test_answers_come_line_by_line(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_chat_and_generate_work_whole_and_streamed(tmp_path: Path, autojump_clock: MockClock) -> None:
     from ollama import AsyncClient
 
     async with opened(tmp_path) as here:
         client = AsyncClient(host=here.url, headers={"authorization": f"Bearer {here.key}"})
-        said = [{"role": "user", "content": PROMPT}]
-        whole = await client.chat("sim", said, options=LAW)
+        messages = [{"role": "user", "content": PROMPT}]
+        whole = await client.chat("sim", messages, options=LAW)
         assert whole.message.content and whole.done and whole.eval_count
-        parts = [part async for part in await client.chat("sim", said, options=LAW, stream=True)]
+        parts = [part async for part in await client.chat("sim", messages, options=LAW, stream=True)]
         assert "".join(part.message.content or "" for part in parts) == whole.message.content
         assert [part.done for part in parts].index(True) == len(parts) - 1 > 1
         once = await client.generate("sim:latest", PROMPT, options=LAW)
@@ -31,7 +31,7 @@ async def test_answers_come_line_by_line(tmp_path: Path, autojump_clock: MockClo
         await client.close()
 
 
-async def test_what_there_is_and_what_is_wrong(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_models_are_listed_and_invalid_requests_are_refused(tmp_path: Path, autojump_clock: MockClock) -> None:
     from ollama import AsyncClient, ResponseError
 
     async with opened(tmp_path) as here:

@@ -52,23 +52,25 @@ async def test_a_chat_is_answered_whole_and_streamed(tmp_path: Path, autojump_cl
 
 
 @pytest.mark.filterwarnings("ignore:deprecated:DeprecationWarning")
-async def test_a_text_is_continued(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_text_completion_works_whole_streamed_and_with_a_stop_sequence(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
     async with client_of(tmp_path) as (client, _):
-        asked: dict[str, Any] = {"model": "sim", "prompt": "Hello", "max_tokens": 30, **LAW}
-        whole = (await client.completions.create(**asked)).choices[0]
-        pieces = [chunk.choices[0].text async for chunk in await client.completions.create(**asked, stream=True)]
+        request: dict[str, Any] = {"model": "sim", "prompt": "Hello", "max_tokens": 30, **LAW}
+        whole = (await client.completions.create(**request)).choices[0]
+        pieces = [chunk.choices[0].text async for chunk in await client.completions.create(**request, stream=True)]
         assert whole.text and "".join(pieces) == whole.text
         stop = whole.text.split()[2]
-        cut = (await client.completions.create(**asked, stop=[stop])).choices[0]
+        cut = (await client.completions.create(**request, stop=[stop])).choices[0]
         assert cut.finish_reason == "stop" and whole.text.startswith(f"{cut.text}{stop}")
 
 
-async def test_a_response_grows_by_its_events(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_streamed_response_events_add_up_to_the_final_text(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with client_of(tmp_path) as (client, _):
-        asked: dict[str, Any] = {"model": "sim", "input": SAID, "instructions": "Be kind.", "temperature": 0}
-        whole = await client.responses.create(**asked, max_output_tokens=16)
+        request: dict[str, Any] = {"model": "sim", "input": SAID, "instructions": "Be kind.", "temperature": 0}
+        whole = await client.responses.create(**request, max_output_tokens=16)
         assert whole.output_text and whole.usage is not None and whole.usage.output_tokens <= 16
-        events = [event async for event in await client.responses.create(**asked, max_output_tokens=16, stream=True)]
+        events = [event async for event in await client.responses.create(**request, max_output_tokens=16, stream=True)]
         assert [event.sequence_number for event in events] == list(range(len(events)))
         deltas = [event.delta for event in events if event.type == "response.output_text.delta"]
         last = events[-1]
@@ -76,7 +78,7 @@ async def test_a_response_grows_by_its_events(tmp_path: Path, autojump_clock: Mo
         assert "".join(deltas) == last.response.output_text != ""
 
 
-async def test_what_is_wrong_is_said_at_once(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_invalid_requests_raise_the_clients_errors(tmp_path: Path, autojump_clock: MockClock) -> None:
     from openai import AuthenticationError, BadRequestError, NotFoundError
 
     async with client_of(tmp_path) as (client, _):
@@ -96,13 +98,13 @@ async def test_what_is_wrong_is_said_at_once(tmp_path: Path, autojump_clock: Moc
         assert (await client.models.retrieve("sim")).id == "sim"
 
 
-async def test_who_leaves_ends_the_answer(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_client_disconnect_stops_generation_and_billing(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with client_of(tmp_path) as (client, here):
-        asked = ASKED | {"messages": [{"role": "user", "content": LONG}], "max_tokens": 40}
-        whole = await client.chat.completions.create(**asked)
+        request = ASKED | {"messages": [{"role": "user", "content": LONG}], "max_tokens": 40}
+        whole = await client.chat.completions.create(**request)
         (key,) = here.office.keys.all()
         before = here.office.budgets.spent(key).total
-        async with await client.chat.completions.create(**asked, stream=True) as stream:
+        async with await client.chat.completions.create(**request, stream=True) as stream:
             async for chunk in stream:
                 if chunk.choices[0].delta.content:
                     break

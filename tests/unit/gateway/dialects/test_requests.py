@@ -1,4 +1,4 @@
-"""What people's programs send by default: carried through, or refused by the name that it has for them."""
+"""Fields that common clients send are passed on, or refused under the name that the client uses."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CHAT: dict[str, Any] = {"model": "sim", "messages": [HELLO]}
 TWO = f"{CALL}</tool_call>\n{CALL.replace('Paris', 'Oslo')}</tool_call>"
 
 
-def said(worker: Worker) -> list[tuple[str, str]]:
+def dialogue_of(worker: Worker) -> list[tuple[str, str]]:
     """The dialogue that a model reads."""
     assert worker.asked is not None
     return [(turn.role, turn.text) for turn in worker.asked.task.dialogue(0)]
@@ -30,8 +30,8 @@ async def test_several_answers_have_seeds_of_their_own() -> None:
     whole = msgspec.json.decode(await ask(openai.chat, worker, CHAT | {"n": 3, "seed": 7}))
     assert [choice["index"] for choice in whole["choices"]] == [0, 1, 2] and whole["usage"]["completion_tokens"] == 6
     assert sorted(worker.seeds) == [7, 8, 9]
-    asked = CHAT | {"n": 2, "stream": True, "stream_options": {"include_usage": True}}
-    lines = (await ask(openai.chat, worker, asked)).decode().split("\n\n")
+    request = CHAT | {"n": 2, "stream": True, "stream_options": {"include_usage": True}}
+    lines = (await ask(openai.chat, worker, request)).decode().split("\n\n")
     events = [msgspec.json.decode(line.removeprefix("data: ")) for line in lines if line.startswith("data: {")]
     texts = {0: "", 1: ""}
     for choice in itertools.chain.from_iterable(event["choices"] for event in events):
@@ -40,7 +40,7 @@ async def test_several_answers_have_seeds_of_their_own() -> None:
     assert [event["usage"]["total_tokens"] for event in events if "usage" in event] == [6]
 
 
-async def test_several_texts_are_continued() -> None:
+async def test_a_completion_accepts_a_bounded_list_of_prompts() -> None:
     body = {"model": "sim", "prompt": ["a", "b"], "n": 2, "echo": True}
     whole = msgspec.json.decode(await ask(openai.complete, Worker("!"), body))
     assert [choice["text"] for choice in whole["choices"]] == ["a!", "a!", "b!", "b!"]
@@ -49,23 +49,23 @@ async def test_several_texts_are_continued() -> None:
 
 
 @pytest.mark.parametrize("endpoint", [openai.chat, ollama.chat])
-async def test_dialogues_end_as_they_please(endpoint: Any) -> None:
+async def test_a_dialogue_may_end_with_any_role_but_needs_a_prompt(endpoint: Any) -> None:
     worker = Worker("Well.")
     system = {"role": "system", "content": "Be kind."}
     await ask(endpoint, worker, CHAT | {"messages": [system]})
-    assert said(worker) == [("user", "Be kind.")]
+    assert dialogue_of(worker) == [("user", "Be kind.")]
     await ask(endpoint, worker, CHAT | {"messages": [system, HELLO, HELLO, {"role": "assistant", "content": "We"}]})
-    assert said(worker) == [("system", "Be kind."), ("user", "Hello\n\nHello")]
+    assert dialogue_of(worker) == [("system", "Be kind."), ("user", "Hello\n\nHello")]
     assert worker.asked is not None and worker.asked.task.begun == "We"
     reply = {"role": "assistant", "content": "Hi."}
     await ask(endpoint, worker, CHAT | {"messages": [system, HELLO, system, reply, HELLO, system]})
     both = ("user", "Hello\n\nBe kind.")
-    assert said(worker) == [("system", "Be kind."), both, ("assistant", "Hi."), both]
+    assert dialogue_of(worker) == [("system", "Be kind."), both, ("assistant", "Hi."), both]
     with pytest.raises(LocalError, match="messages"):
         await ask(endpoint, worker, CHAT | {"messages": [{"role": "assistant", "content": "We"}]})
 
 
-async def test_two_tools_are_called_at_once() -> None:
+async def test_parallel_tool_calls_work_and_can_be_disabled() -> None:
     worker = Worker(f"{TWO} and then I wondered")
     for extra, count in (({}, 2), ({"parallel_tool_calls": False}, 1)):
         whole = msgspec.json.decode(await ask(openai.chat, worker, FOR_OPENAI | extra))
@@ -75,11 +75,11 @@ async def test_two_tools_are_called_at_once() -> None:
     assert b'"index":1,"id":"call' in streamed and b"wondered" not in streamed
     whole = msgspec.json.decode(await ask(anthropic.message, worker, FOR_ANTHROPIC))
     assert [block["input"]["city"] for block in whole["content"]] == ["Paris", "Oslo"]
-    asked = FOR_ANTHROPIC | {"tool_choice": {"type": "auto", "disable_parallel_tool_use": True}}
-    assert len(msgspec.json.decode(await ask(anthropic.message, worker, asked))["content"]) == 1
+    request = FOR_ANTHROPIC | {"tool_choice": {"type": "auto", "disable_parallel_tool_use": True}}
+    assert len(msgspec.json.decode(await ask(anthropic.message, worker, request))["content"]) == 1
 
 
-async def test_an_answer_is_a_document_or_a_call() -> None:
+async def test_structured_output_can_be_combined_with_tools() -> None:
     place = {"$defs": {"name": {"type": "string"}}, "type": "object", "properties": {"at": {"$ref": "#/$defs/name"}}}
     form = {"type": "json_schema", "json_schema": {"name": "place", "schema": place}}
     body = FOR_OPENAI | {"response_format": form}
@@ -106,7 +106,7 @@ async def test_anthropics_blocks_are_read() -> None:
         ],
     }
     await ask(anthropic.message, worker, body)
-    (_, system), _, (_, called), (_, last) = said(worker)
+    (_, system), _, (_, called), (_, last) = dialogue_of(worker)
     assert system.startswith("Be kind.") and "hm" not in called and "weather" in called
     assert "error: no" in last and "A paper." in last
 
@@ -130,7 +130,7 @@ async def test_anthropics_blocks_are_read() -> None:
         (ollama.chat, {"format": {"not": {}}}, "format.not"),
     ],
 )
-async def test_a_refusal_has_the_askers_own_word(endpoint: Any, extra: dict[str, Any], field: str) -> None:
+async def test_a_refusal_uses_the_clients_field_name(endpoint: Any, extra: dict[str, Any], field: str) -> None:
     with pytest.raises(LocalError) as caught:
         await ask(
             endpoint, Worker("Well."), CHAT | ({"max_tokens": 9} if endpoint is anthropic.message else {}) | extra
@@ -146,7 +146,7 @@ async def test_a_refusal_has_the_askers_own_word(endpoint: Any, extra: dict[str,
         (ollama.chat, {"options": {"top_k": 0, "num_ctx": 3900, "num_predict": -2, "repeat_penalty": 1.0}}),
     ],
 )
-async def test_defaults_of_programs_are_taken(endpoint: Any, extra: dict[str, Any]) -> None:
+async def test_default_fields_of_common_clients_are_accepted(endpoint: Any, extra: dict[str, Any]) -> None:
     assert b"Well." in await ask(endpoint, Worker("Well."), CHAT | {"stream": False} | extra)
 
 
@@ -166,7 +166,7 @@ async def test_penalties_have_several_names(endpoint: Any, extra: dict[str, Any]
     assert worker.asked.task.penalties == Penalties(frequency_micro=500_000, repetition_micro=1_100_000, window=window)
 
 
-async def test_what_coding_tools_send_with_each_request_is_no_hindrance() -> None:
+async def test_the_extra_fields_of_coding_tools_are_accepted() -> None:
     worker = Worker("Well.")
     function = {"type": "function", "name": "run", "description": "Runs it.", "strict": False, "parameters": None}
     hosted = [{"type": "web_search", "external_web_access": False}, {"type": "namespace", "name": "goals", "tools": []}]
@@ -193,7 +193,7 @@ async def test_what_coding_tools_send_with_each_request_is_no_hindrance() -> Non
         "store": False,
     }
     await ask(openai.respond, worker, body)
-    system, *dialogue = said(worker)
+    system, *dialogue = dialogue_of(worker)
     assert dialogue == [("user", "Hello"), ("assistant", "Hi."), ("user", "Go on")]
     assert system[1].startswith("Be kind.") and '"run"' in system[1] and "web_search" not in system[1]
     with pytest.raises(LocalError, match="tools"):

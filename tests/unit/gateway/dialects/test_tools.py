@@ -1,4 +1,4 @@
-"""Tools in every dialect: told to the model, called by it, and never shown as text."""
+"""In every API, tools reach the model, and its calls are returned as calls and not as text."""
 
 from __future__ import annotations
 
@@ -26,23 +26,23 @@ async def test_openai_gets_a_call() -> None:
     assert called[0]["function"] == call["function"]
 
 
-async def test_a_response_has_a_call() -> None:
-    asked = {"model": "sim", "input": "Rain?", "tools": [{"type": "function", "strict": True, **FUNCTION}]}
-    whole = msgspec.json.decode(await ask(openai.respond, Worker(CALL), asked))
+async def test_the_responses_api_gets_a_call() -> None:
+    request = {"model": "sim", "input": "Rain?", "tools": [{"type": "function", "strict": True, **FUNCTION}]}
+    whole = msgspec.json.decode(await ask(openai.respond, Worker(CALL), request))
     (item,) = whole["output"]
     assert (item["type"], item["name"], item["arguments"]) == ("function_call", "weather", '{"city":"Paris"}')
-    streamed = await ask(openai.respond, Worker(f"Well. {CALL}"), asked | {"stream": True})
+    streamed = await ask(openai.respond, Worker(f"Well. {CALL}"), request | {"stream": True})
     events = [msgspec.json.decode(line[6:]) for line in streamed.splitlines() if line.startswith(b"data: {")]
     assert [event["sequence_number"] for event in events] == list(range(len(events)))
     done = [event["item"]["type"] for event in events if event["type"] == "response.output_item.done"]
     assert done == ["message", "function_call"] == [item["type"] for item in events[-1]["response"]["output"]]
     worker = Worker("It rains.")
-    said = [
+    messages = [
         {"role": "user", "content": "Rain?"},
         item,
         {"type": "function_call_output", "call_id": "a", "output": "rain"},
     ]
-    await ask(openai.respond, worker, asked | {"input": said})
+    await ask(openai.respond, worker, request | {"input": messages})
     assert worker.asked is not None and "Paris" in worker.asked.task.turns[-1].text
 
 
@@ -71,7 +71,7 @@ async def test_ollama_gets_a_call() -> None:
     ids=["begun", "no call", "unknown", "deep"],
 )
 @pytest.mark.parametrize("stream", [True, False])
-async def test_what_is_no_call_is_text(text: str, stream: bool) -> None:
+async def test_output_that_is_not_a_valid_call_stays_text(text: str, stream: bool) -> None:
     got = await ask(openai.chat, Worker(text), FOR_OPENAI | {"stream": stream})
     assert b'"stop"' in got and b"tool_calls" not in got
     if not stream:
@@ -79,7 +79,7 @@ async def test_what_is_no_call_is_text(text: str, stream: bool) -> None:
         assert content == text
 
 
-async def test_a_call_that_is_demanded_has_a_form() -> None:
+async def test_a_required_tool_call_is_enforced_by_a_schema() -> None:
     worker = Worker('{"name": "weather", "arguments": {"city": "Paris"}}')
     one = {"type": "function", "function": {"name": "weather"}}
     for choice in ("required", one):
@@ -93,23 +93,23 @@ async def test_a_call_that_is_demanded_has_a_form() -> None:
         await ask(openai.chat, worker, FOR_OPENAI | {"tool_choice": {"function": {"name": "rockets"}}})
 
 
-async def test_earlier_calls_and_what_they_brought_are_read() -> None:
+async def test_earlier_calls_and_their_results_reach_the_model() -> None:
     worker = Worker("It rains.")
     call = {"id": "a", "type": "function", "function": {"name": "weather", "arguments": '{"city": "Paris"}'}}
-    said = [
+    messages = [
         *FOR_OPENAI["messages"],
         {"role": "assistant", "content": None, "tool_calls": [call]},
         {"role": "tool", "tool_call_id": "a", "content": "rain"},
     ]
-    await ask(openai.chat, worker, FOR_OPENAI | {"messages": said})
+    await ask(openai.chat, worker, FOR_OPENAI | {"messages": messages})
     assert worker.asked is not None
     first, use = worker.asked.task, {"type": "tool_use", "id": "a", "name": "weather", "input": {"city": "Paris"}}
-    said = [
+    messages = [
         *FOR_ANTHROPIC["messages"],  # type: ignore[misc]
         {"role": "assistant", "content": [use]},
         {"role": "user", "content": [{"type": "tool_result", "tool_use_id": "a", "content": "rain"}]},
     ]
-    await ask(anthropic.message, worker, FOR_ANTHROPIC | {"messages": said})
+    await ask(anthropic.message, worker, FOR_ANTHROPIC | {"messages": messages})
     assert worker.asked.task.turns == first.turns and worker.asked.task.prompts == first.prompts
     assert '"city":"Paris"' in first.turns[-1].text and "rain" in first.prompts[0]
 

@@ -1,4 +1,4 @@
-"""Jobs over HTTP: ordered, followed, answered by a worker and found right by jurors, and charged to their key."""
+"""Tests jobs over HTTP: submission, events, verification, and billing to their key."""
 
 from __future__ import annotations
 
@@ -23,25 +23,25 @@ async def test_a_job_is_followed_to_its_receipt(tmp_path: Path, autojump_clock: 
         headers = {"x-api-key": here.key}
         async with httpx.AsyncClient(base_url=here.url, headers=headers, timeout=3_600) as client:
             order = {"type": "inference", "model": "sim", "prompt": ["Well", "So"], "max_tokens": 20}
-            placed = (await client.post("/v1/jobs", json=order)).json()
-            assert placed["status"] == "pending" and placed["submitted_at"]
-            job = f"/v1/jobs/{placed['job_id']}"
-            news = (await client.get(f"{job}/events")).text
-            assert "event: stage" in news and news.rstrip().endswith("event: end\ndata: {}")
+            submission = (await client.post("/v1/jobs", json=order)).json()
+            assert submission["status"] == "pending" and submission["submitted_at"]
+            job = f"/v1/jobs/{submission['job_id']}"
+            event_stream = (await client.get(f"{job}/events")).text
+            assert "event: stage" in event_stream and event_stream.rstrip().endswith("event: end\ndata: {}")
             done = (await client.get(job)).json()
-            assert done["status"] == "completed" and done["completed_at"] and done["receipt_id"] == placed["job_id"]
+            assert done["status"] == "completed" and done["completed_at"] and done["receipt_id"] == submission["job_id"]
             assert len(done["result"]) == 2 and all(answer["text"] for answer in done["result"])
             assert done["tokens_generated"] == sum(answer["tokens_generated"] for answer in done["result"]) > 0
             assert done["compute_time_ms"] > 0 and "gpu_utilization" not in done
             assert verify_receipt((await client.get(f"{job}/receipt")).json())
             (listed,) = (await client.get("/v1/jobs")).json()["data"]
-            assert listed["job_id"] == placed["job_id"]
+            assert listed["job_id"] == submission["job_id"]
             await trio.sleep(1)
             (key,) = here.office.keys.all()
             assert here.office.budgets.spent(key).total == done["cost_micro_cyx"] > 0
 
 
-async def test_what_is_wrong_is_said_at_once(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_invalid_requests_get_the_right_status(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with opened(tmp_path) as here, httpx.AsyncClient(base_url=here.url, timeout=3_600) as client:
         client.headers["x-api-key"] = here.key
         assert (await client.get("/v1/jobs/unknown")).status_code == 404
@@ -66,11 +66,11 @@ async def test_a_key_sees_its_own_jobs_alone(tmp_path: Path, autojump_clock: Moc
         order = {"model": "sim", "prompt": "Well", "max_tokens": 9}
         job = (await client.post("/v1/jobs", json=order, headers={"x-api-key": mine})).json()["job_id"]
         await client.get(f"/v1/jobs/{job}/events", headers={"x-api-key": mine})
-        for key, seen in ((mine, [job]), (other, []), (owner, [job])):
+        for key, visible_jobs in ((mine, [job]), (other, []), (owner, [job])):
             client.headers["x-api-key"] = key
-            assert [one["job_id"] for one in (await client.get("/v1/jobs")).json()["data"]] == seen
+            assert [one["job_id"] for one in (await client.get("/v1/jobs")).json()["data"]] == visible_jobs
             for path in ("", "/events", "/result", "/receipt"):
-                assert (await client.get(f"/v1/jobs/{job}{path}")).status_code == (200 if seen else 404)
+                assert (await client.get(f"/v1/jobs/{job}{path}")).status_code == (200 if visible_jobs else 404)
         assert (await client.delete(f"/v1/jobs/{job}", headers={"x-api-key": other})).status_code == 404
 
 
@@ -83,20 +83,20 @@ async def test_a_budget_covers_all_that_a_job_may_cost(tmp_path: Path, autojump_
         order = {"model": "sim", "prompt": "Well", "max_tokens": 9, "budget": 3}
         refused = await client.post("/v1/jobs", json=order | {"budget": 50})
         assert refused.status_code == 402 and refused.json()["error"]["param"] == "budget"
-        placed = await client.post("/v1/jobs", json=order)
+        submission = await client.post("/v1/jobs", json=order)
         assert (await client.post("/v1/jobs", json=order)).status_code == 402
-        await client.get(f"/v1/jobs/{placed.json()['job_id']}/events")
+        await client.get(f"/v1/jobs/{submission.json()['job_id']}/events")
         await trio.sleep(1)
         assert 0 < here.office.budgets.spent(key).total < 1_000_000 and not here.office.budgets.owed(key)
         tight = await client.post("/v1/jobs", json=order | {"max_cost": 0.1})
         assert tight.status_code == 400 and tight.json()["error"]["param"] == "max_cost"
-        listed = (await client.get(f"/v1/jobs/{placed.json()['job_id']}")).json()
+        listed = (await client.get(f"/v1/jobs/{submission.json()['job_id']}")).json()
         assert listed["cost_micro_cyx"] == listed["money"]["cost_micro_cyx"] == here.office.budgets.spent(key).total
         assert listed["max_cost_micro_cyx"] == 3_000_000, "no later contract can exceed the key's budget"
         assert (await client.post("/v1/jobs", json=order)).status_code == 202
 
 
-async def test_jobs_that_no_node_can_do_keep_nobody_from_answers(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_failing_jobs_do_not_block_completions(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with opened(tmp_path) as here, here.client() as client:
 
         async def status(prompt: str) -> str:
@@ -113,23 +113,23 @@ async def test_jobs_that_no_node_can_do_keep_nobody_from_answers(tmp_path: Path,
         assert (await client.post("/v1/completions", json=ASKED)).status_code == 200
 
 
-async def test_a_look_at_an_open_conversation_does_not_end_it(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_reading_an_open_conversations_events_does_not_end_it(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with opened(tmp_path) as here, here.client(here.office.keys.add("owner", sees_all=True)) as client:
         job = "/v1/jobs/" + (await client.post("/v1/completions", json=ASKED)).headers["x-cyxnode-job"]
-        news = (await client.get(f"{job}/events")).text
+        event_stream = (await client.get(f"{job}/events")).text
         assert (await client.get(job)).json()["status"] == "running"
-        assert '"name":"started"' in news
+        assert '"name":"started"' in event_stream
         assert "each response" in (await client.get(f"{job}/receipt")).text
         assert (await client.delete(job)).status_code == 400
 
 
-async def test_a_job_keeps_its_id_when_another_worker_goes_on(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_job_keeps_its_id_after_a_failover(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with opened(tmp_path) as here, here.client() as client:
         order = ASKED | {"prompt": 60 * ["Hello there"], "max_tokens": 40}
         first = (await client.post("/v1/jobs", json=order)).json()["job_id"]
-        (run,), heard = here.world.service.runs, 0
+        (run,), cursor = here.world.service.runs, 0
         while run.recorder.job_log.bound is None:
-            heard, _ = await here.office.session.events(first, heard)
+            cursor, _ = await here.office.session.events(first, cursor)
         here.world.kill(NodeId(run.recorder.job_log.bound.worker))
         await here.office.session.result(first)
         done = (await client.get(f"/v1/jobs/{first}")).json()
@@ -138,7 +138,7 @@ async def test_a_job_keeps_its_id_when_another_worker_goes_on(tmp_path: Path, au
         assert verify_receipt((await client.get(f"/v1/jobs/{done['receipt_id']}/receipt")).json())
 
 
-async def test_what_is_asked_again_is_kept_for_a_while(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_repeated_reads_are_cached_for_a_while(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with opened(tmp_path) as here, here.client(here.office.keys.add("owner", sees_all=True)) as client:
         job = "/v1/jobs/" + (await client.post("/v1/jobs", json=ASKED)).json()["job_id"]
         await client.get(f"{job}/events")
@@ -147,9 +147,9 @@ async def test_what_is_asked_again_is_kept_for_a_while(tmp_path: Path, autojump_
             await trio.sleep(after_s)
             assert (await client.get(job)).json()["metrics"]["share"] == 1
             await client.get("/v1/network")
-            told = dict(line.split()[:2] for line in (await client.get("/metrics")).text.splitlines())
+            metrics = dict(line.split()[:2] for line in (await client.get("/metrics")).text.splitlines())
             names = "node", "job", "session", "metrics"
-            return [int(told[f"cyxnode_gateway_{name}_cache_misses_total"]) for name in names]
+            return [int(metrics[f"cyxnode_gateway_{name}_cache_misses_total"]) for name in names]
 
         assert await misses(0) == await misses(20) == [1, 2, 1, 0]
         assert await misses(20) == [2, 2, 1, 0]
@@ -160,17 +160,17 @@ async def test_what_is_asked_again_is_kept_for_a_while(tmp_path: Path, autojump_
         assert (await client.get(job)).status_code == 401
 
 
-async def test_all_that_is_served_is_described(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_the_openapi_document_describes_every_route(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with opened(tmp_path) as here, httpx.AsyncClient(base_url=here.url, timeout=3_600) as client:
-        told = (await client.get("/openapi.json")).json()
-        assert {"get", "post"} == told["paths"]["/v1/batches"].keys()
-        for path, operations in told["paths"].items():
+        document = (await client.get("/openapi.json")).json()
+        assert {"get", "post"} == document["paths"]["/v1/batches"].keys()
+        for path, operations in document["paths"].items():
             for method, operation in operations.items():
                 assert operation["summary"], path
                 for body in operation.get("requestBody", {}).get("content", {}).values():
                     for schema in body["schema"].get("anyOf", [body["schema"]]):
                         name = schema.get("$ref", "").rpartition("/")[2]
-                        assert name in told["components"]["schemas"] or schema["properties"], (method, path)
+                        assert name in document["components"]["schemas"] or schema["properties"], (method, path)
 
 
 POLICY = "content-security-policy"

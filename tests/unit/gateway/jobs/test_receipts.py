@@ -37,7 +37,9 @@ async def receipts(client: httpx.AsyncClient, reply: httpx.Response) -> list[dic
     return found
 
 
-async def test_it_says_what_came_and_what_the_chain_then_pays(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_receipt_matches_the_response_and_the_payment_on_chain(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
     async with opened(tmp_path) as here, here.client() as client:
         await client.post("/v1/completions", json=ASKED)
         reply = await client.post("/v1/completions", json=ASKED)
@@ -48,11 +50,11 @@ async def test_it_says_what_came_and_what_the_chain_then_pays(tmp_path: Path, au
         await trio.sleep(CONNECTION_IDLE_S + 60)
         assert await receipts(client, reply) == [receipt]
         assert sum([await here.world.gain(node) for node in here.world.nodes.values()]) == receipt["paid"]["worker"]
-        kept = b"".join(value for _, value in here.world.service.party.journal.items(b""))
-        assert text not in kept and b"Hello there" not in kept
+        journal_bytes = b"".join(value for _, value in here.world.service.party.journal.items(b""))
+        assert text not in journal_bytes and b"Hello there" not in journal_bytes
 
 
-async def test_streams_vectors_and_batches_have_them(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_streams_embeddings_and_batches_have_receipts(tmp_path: Path, autojump_clock: MockClock) -> None:
     bodies: dict[str, dict[str, Any]] = {
         "/v1/chat/completions": SAID | {"n": 2},
         "/v1/responses": {"model": "sim", "input": "Well", "stream": True},
@@ -73,12 +75,12 @@ async def test_streams_vectors_and_batches_have_them(tmp_path: Path, autojump_cl
         assert verify_receipt((await client.get(f"/v1/answers/{answer['request_id']}/receipt")).json())
 
 
-async def test_a_gateway_cannot_make_one_up(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_gateway_cannot_forge_a_receipt(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with opened(tmp_path) as here, here.client() as client:
         (other,), (real,) = [await receipts(client, await client.post("/v1/completions", json=ASKED)) for _ in "ab"]
         wire = here.world.service.party.wire
     own = wire.seal(open_as(bytes.fromhex(real["evidence"]["answered"]), wire.genesis, Answered).message)
-    for part, name, value, named in (
+    for part, name, value, field in (
         ("result", "sha256", 64 * "0", "result"),
         ("result", "cost_micro_cyx", 10**9, "result"),
         ("evidence", "answered", other["evidence"]["answered"], "evidence.acceptance"),
@@ -87,16 +89,16 @@ async def test_a_gateway_cannot_make_one_up(tmp_path: Path, autojump_clock: Mock
     ):
         with pytest.raises(LocalError) as refused:
             verify_receipt(sign_receipt(real | {part: real[part] | {name: value}}, wire.key))
-        assert refused.value.field == f"receipt.{named}"
+        assert refused.value.field == f"receipt.{field}"
 
 
-async def test_the_last_ones_are_kept_for_who_asked(
+async def test_recent_receipts_are_kept_for_their_key_and_the_owner(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cyxnode.gateway.jobs.receipts.RECEIPTS_MAX", 2)
     async with opened(tmp_path) as here, here.client() as client:
-        named = [paths(await client.post("/v1/completions", json=ASKED))[0] for _ in range(4)]
-        assert [(await client.get(path)).status_code for path in named] == [404, 404, 200, 200]
+        receipt_paths = [paths(await client.post("/v1/completions", json=ASKED))[0] for _ in range(4)]
+        assert [(await client.get(path)).status_code for path in receipt_paths] == [404, 404, 200, 200]
         for name, status in (("other", 404), ("owner", 200)):
             client.headers["x-api-key"] = here.office.keys.add(name, sees_all=name == "owner")
-            assert (await client.get(named[-1])).status_code == status
+            assert (await client.get(receipt_paths[-1])).status_code == status

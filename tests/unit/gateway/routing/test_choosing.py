@@ -1,4 +1,4 @@
-"""Who answers: the cheapest node, the fastest, or one that is named."""
+"""Tests routing to the cheapest node, the fastest, or a named one."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from support.serving.simulated_models import SimulatedModels
 pytestmark = pytest.mark.slow
 
 
-def shelf(name: str) -> Models:
+def models_of(name: str) -> Models:
     """Node 3 is the fastest; node 1 says that it is."""
     models = serving(seconds_per_token={"node1": 0.2, "node3": 0.02}.get(name, 0.05))
     if name == "node1":
@@ -48,7 +48,7 @@ async def test_the_cheapest_answers_again_when_its_contract_is_renewed(autojump_
         assert (await say(here, "c")).worker == cheapest
 
 
-async def test_a_node_that_is_named_answers_and_nobody_else(autojump_clock: MockClock) -> None:
+async def test_a_request_for_a_named_node_goes_only_to_it(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
         for peer in world.peers.values():
             assert (await say(here, "a", to=f"sim:{base58(peer.node_id)}")).worker == peer.node_id
@@ -57,27 +57,27 @@ async def test_a_node_that_is_named_answers_and_nobody_else(autojump_clock: Mock
         assert "sim" in refused.value.fix
 
 
-async def test_a_node_that_keeps_a_place_for_us_need_not_sell_another_one(autojump_clock: MockClock) -> None:
+async def test_a_named_nodes_open_contract_is_reused(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
-        first, begun = await say(here, "a"), trio.current_time()
+        first, start_time = await say(here, "a"), trio.current_time()
         second = await say(here, "a", to=f"sim:{base58(first.worker)}")
-        assert second.job == first.job and trio.current_time() < begun + 3
+        assert second.job == first.job and trio.current_time() < start_time + 3
 
 
-async def test_a_single_node_answers_however_it_is_chosen(autojump_clock: MockClock) -> None:
+async def test_a_single_node_serves_all_routing_policies_with_one_contract(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
         for name in ("node1", "node2", "node3", "node4"):
             world.kill(world.peers[name].node_id)
         await trio.sleep(600)  # until they are forgotten
-        said = [await say(here, "a", to=to) for to in ("sim", "sim:fastest", "sim", "sim:cheapest")]
-        assert len({one.job for one in said}) == 1
+        responses = [await say(here, "a", to=to) for to in ("sim", "sim:fastest", "sim", "sim:cheapest")]
+        assert len({one.job for one in responses}) == 1
 
 
-async def test_nobody_takes_over_the_name_of_a_model(autojump_clock: MockClock) -> None:
-    def shelf(name: str) -> Models:
+async def test_a_pinned_model_name_cannot_be_hijacked(autojump_clock: MockClock) -> None:
+    def models_of(name: str) -> Models:
         return serving(MODEL, OTHER) if name == "node1" else serving(*({"node2": [OTHER]}.get(name) or [MODEL]))
 
-    async with board(serve=shelf) as (here, world):
+    async with board(serve=models_of) as (here, world):
         with pytest.raises(LocalError, match="the name of 2 models"):
             await here.market.find("sim")
         world.service.party.journal.put(PINNED_MODEL + b"sim", model_id(MODEL))
@@ -86,7 +86,7 @@ async def test_nobody_takes_over_the_name_of_a_model(autojump_clock: MockClock) 
         assert (await here.market.find(f"sim:{base58(world.peers['node2'].node_id)}")).model == model_id(OTHER)
 
 
-async def test_a_name_means_what_it_meant_when_it_was_first_asked(autojump_clock: MockClock) -> None:
+async def test_a_model_name_is_pinned_at_its_first_use(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
         await say(here, "a")
         assert world.service.party.journal.get(PINNED_MODEL + b"sim") == model_id(MODEL)
@@ -94,7 +94,7 @@ async def test_a_name_means_what_it_meant_when_it_was_first_asked(autojump_clock
         assert len(list(world.service.party.journal.items(PINNED_MODEL))) == 1, "an id can be spelt in millions of ways"
 
 
-async def test_unknown_names_do_not_have_nodes_asked_again_and_again(
+async def test_searches_for_unknown_models_are_rate_limited(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     surveys = list[float]()
@@ -117,7 +117,7 @@ async def test_unknown_names_do_not_have_nodes_asked_again_and_again(
             await trio.sleep(MODEL_SEARCH_INTERVAL_S)
 
 
-async def test_a_gateway_buys_from_none_but_those_that_it_is_told(autojump_clock: MockClock) -> None:
+async def test_a_gateway_buys_only_from_its_allowed_nodes(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
         only = frozenset(world.peers[name].node_id for name in ("node1", "node4"))
         here.market = replace(here.market, only=only)
@@ -134,11 +134,11 @@ async def test_a_gateway_buys_from_none_but_those_that_it_is_told(autojump_clock
         assert workers == only
 
 
-async def test_the_fastest_answers_once_it_is_known_who_that_is(autojump_clock: MockClock) -> None:
-    async with board(serve=shelf) as (here, world):
+async def test_fastest_routing_follows_the_measured_throughput(autojump_clock: MockClock) -> None:
+    async with board(serve=models_of) as (here, world):
         ids = {name: peer.node_id for name, peer in world.peers.items()}
-        said = [await say(here, LONG, tokens=40, to="sim:fastest") for _ in range(4)]
-        assert [one.worker for one in said] == [ids["node1"], *3 * [ids["node3"]]]
+        responses = [await say(here, LONG, tokens=40, to="sim:fastest") for _ in range(4)]
+        assert [one.worker for one in responses] == [ids["node1"], *3 * [ids["node3"]]]
         assert here.market.latencies.of(
             (await here.market.find("sim")).model, ids["node3"]
         ).tokens_per_s == pytest.approx(50, rel=0.1)
@@ -146,7 +146,7 @@ async def test_the_fastest_answers_once_it_is_known_who_that_is(autojump_clock: 
         assert (await say(here, LONG, tokens=40, to="sim:fastest")).worker not in (ids["node1"], ids["node3"])
 
 
-async def test_the_middle_of_the_last_answers_counts(autojump_clock: MockClock) -> None:
+async def test_latency_is_the_median_of_recent_responses(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
         served, latencies = await here.market.find("sim"), LatencyHistory()
         first, second, *_ = served.nodes
@@ -161,7 +161,7 @@ async def test_the_middle_of_the_last_answers_counts(autojump_clock: MockClock) 
         assert len(latencies._samples) == LATENCY_ENTRIES_MAX
 
 
-def test_short_answers_do_not_tell_how_fast_a_node_writes() -> None:
+def test_a_short_response_gives_no_throughput_measurement() -> None:
     assert (
         measure_latency(1, 2, 5, 31) == (1, 10)
         and measure_latency(1, 2, 5, 3) == (1, None)

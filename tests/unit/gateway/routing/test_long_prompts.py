@@ -39,17 +39,17 @@ class SlowPrefill(SimulatedModels):
 
 async def test_the_buyer_waits_for_the_prefill(autojump_clock):
     async with board(serve=lambda _: SlowPrefill(250, [])) as (router, _):
-        begun = trio.current_time()
+        start_time = trio.current_time()
         assert (await say(router, "long", tokens=3)).generated_tokens == 3
-        assert trio.current_time() - begun < 280
+        assert trio.current_time() - start_time < 280
 
 
 async def test_a_prompt_that_takes_too_long_is_refused_once_and_blames_nobody(autojump_clock):
     async with board(serve=lambda _: SlowPrefill(1_000, [])) as (router, _):
-        worker, begun = (await say(router, "short", tokens=3)).worker, trio.current_time()
+        worker, start_time = (await say(router, "short", tokens=3)).worker, trio.current_time()
         with pytest.raises(LocalError, match="shorten the prompt"):
             await say(router, "long", tokens=3)
-        assert trio.current_time() - begun < 300
+        assert trio.current_time() - start_time < 300
         assert (await say(router, "short", tokens=3)).worker == worker
 
 

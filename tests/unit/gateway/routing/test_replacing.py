@@ -1,4 +1,4 @@
-"""Workers that fail, stand still or lie: who is replaced, who is blamed, and for how long."""
+"""Tests failover from workers that fail, stall or cheat, and how long they are then avoided."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from support.market.conversation_world import Pretending
 pytestmark = pytest.mark.slow
 
 
-async def test_another_worker_stands_by(autojump_clock: MockClock) -> None:
+async def test_a_standby_worker_gets_a_contract(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
         first = await say(here, "a")
         await trio.sleep(5)
@@ -37,7 +37,7 @@ async def test_another_worker_stands_by(autojump_clock: MockClock) -> None:
         assert len(workers) == 2 == len(set(workers)) and first.worker in workers
 
 
-async def test_a_worker_whose_place_went_to_others_is_not_blamed(autojump_clock: MockClock) -> None:
+async def test_a_worker_whose_idle_slot_was_taken_is_not_blamed(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
         await say(here, "a")
         await trio.sleep(2 * IDLE_RESERVATION_S)
@@ -50,15 +50,17 @@ async def test_a_worker_whose_place_went_to_others_is_not_blamed(autojump_clock:
         assert not world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())
 
 
-async def test_when_all_have_failed_they_are_asked_again(autojump_clock: MockClock) -> None:
-    """They may stand in front of one server, which was started anew."""
+async def test_avoided_workers_are_used_when_no_other_is_left(autojump_clock: MockClock) -> None:
+    """All workers may share one model server that has since restarted."""
     async with board() as (here, world):
         for node in world.nodes.values():
             world.service.avoid(node.party.me)
         assert (await say(here, "a")).text
 
 
-async def test_who_fails_is_asked_again_soon(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failed_worker_is_avoided_only_for_the_cooldown(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_: object) -> None:
         raise ExecutionFailed("the model server broke off")
 
@@ -76,17 +78,17 @@ async def test_who_fails_is_asked_again_soon(autojump_clock: MockClock, monkeypa
         assert not ignored.nodes(clock.monotonic_ms())
 
 
-async def test_who_stands_still_in_mid_answer_is_left_for_longer(
+async def test_a_worker_that_stalls_mid_response_is_avoided_for_longer(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     still, ask = list[NodeId](), Conversation.ask
 
     async def stand_still(
-        talk: Conversation, task: InferTask, hear: TextCallback, weigh: LogprobsCallback, **callbacks: Any
+        conversation: Conversation, task: InferTask, hear: TextCallback, weigh: LogprobsCallback, **callbacks: Any
     ) -> MeteredResponse:
         if still:
-            return await ask(talk, task, hear, weigh, **callbacks)
-        still.append(talk.contract.worker)
+            return await ask(conversation, task, hear, weigh, **callbacks)
+        still.append(conversation.contract.worker)
         hear("Good")
         return await trio.sleep_forever()
 
@@ -107,36 +109,36 @@ async def test_old_contracts_that_have_ended_do_not_count_as_failures(autojump_c
         assert len(others) == 4
         for node in world.nodes.values():
             assert node.party.me == last or node.bidder.take(JobId(b"of somebody else"), "train", b"")
-        spoken = ResponseStream((), print)
-        spoken.take("Good")  # by a worker that was replaced
-        said = await here.answer(InferenceRequest("sim", InferTask(prompts=("a",), num_predict=9)), spoken)
-        assert said.worker == last
+        response_stream = ResponseStream((), print)
+        response_stream.take("Good")  # by a worker that was replaced
+        response = await here.answer(InferenceRequest("sim", InferTask(prompts=("a",), num_predict=9)), response_stream)
+        assert response.worker == last
         assert not world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())
 
 
 async def test_a_worker_that_dies_in_mid_answer_is_replaced(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
-        first, heard = await say(here, "a"), list[str]()
+        first, pieces = await say(here, "a"), list[str]()
 
         async def kill() -> None:
             await trio.sleep(0.5)  # ten words
-            assert 2 < len(heard) < 40
+            assert 2 < len(pieces) < 40
             world.kill(first.worker)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(kill)
-            said = await say(here, LONG, heard, tokens=40)
-        assert said.worker != first.worker
-        assert said.text == "".join(heard)
-        assert said.prompt_tokens > len(LONG) + 9, "the next one reads what came"
+            response = await say(here, LONG, pieces, tokens=40)
+        assert response.worker != first.worker
+        assert response.text == "".join(pieces)
+        assert response.prompt_tokens > len(LONG) + 9, "the next one reads what came"
 
 
-async def test_an_answer_that_goes_on_elsewhere_is_no_longer_than_was_asked(
+async def test_a_response_keeps_its_token_limit_across_a_failover(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(growing, "PIECE_INTERVAL_S", 0.5)  # ten words travel together
     async with board() as (here, world):
-        first, heard = await say(here, "a"), list[str]()
+        first, pieces = await say(here, "a"), list[str]()
 
         async def kill() -> None:
             await trio.sleep(1.3)
@@ -144,12 +146,12 @@ async def test_an_answer_that_goes_on_elsewhere_is_no_longer_than_was_asked(
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(kill)
-            said = await say(here, LONG, heard, tokens=40)
-        assert said.worker != first.worker
-        assert len(said.text.split()) <= 40
+            response = await say(here, LONG, pieces, tokens=40)
+        assert response.worker != first.worker
+        assert len(response.text.split()) <= 40
 
 
-async def test_when_nobody_can_be_had_asking_again_may_help(autojump_clock: MockClock) -> None:
+async def test_a_full_network_gives_status_503(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
         for node in world.nodes.values():
             assert node.bidder.take(JobId(b"of somebody else"), "train", b"")
@@ -159,10 +161,10 @@ async def test_when_nobody_can_be_had_asking_again_may_help(autojump_clock: Mock
 
 
 @pytest.mark.parametrize("lies", ["answers", "scores"])
-async def test_a_worker_that_serves_another_model_is_left(
+async def test_a_worker_that_serves_another_model_is_dropped(
     lies: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whether it gives false answers, or calls those of others false."""
+    """The cheat is dropped whether it writes false responses or rejects those of others."""
     monkeypatch.setattr(router_module, "SPOT_CHECK_ONE_IN", 1)
     async with board() as (here, world):
         await say(here, "a")
@@ -177,14 +179,14 @@ async def test_a_worker_that_serves_another_model_is_left(
         assert honest in workers(here) and cheat not in workers(here)
 
 
-async def test_a_worker_that_cannot_judge_an_answer_goes_on_writing(
+async def test_a_worker_that_cannot_score_a_response_keeps_serving(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(router_module, "SPOT_CHECK_ONE_IN", 1)
-    asked = list[Conversation]()
+    scoring_calls = list[Conversation]()
 
-    async def refuse(talk: Conversation, *_: object) -> str:
-        asked.append(talk)
+    async def refuse(conversation: Conversation, *_: object) -> str:
+        scoring_calls.append(conversation)
         raise LocalError("leaves no answer that a server can judge", field="task.form")
 
     monkeypatch.setattr(Conversation, "judge", refuse)
@@ -194,4 +196,4 @@ async def test_a_worker_that_cannot_judge_an_answer_goes_on_writing(
         before = workers(here)
         await say(here, "b")
         await trio.sleep(1)
-        assert asked and workers(here) == before
+        assert scoring_calls and workers(here) == before

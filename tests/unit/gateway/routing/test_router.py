@@ -1,4 +1,4 @@
-"""Prompts reach workers over open contracts: kept, renewed, and shared out."""
+"""Tests how the router reuses and renews open contracts, and balances prompts across them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from support.market.conversation_world import MODEL
 pytestmark = pytest.mark.slow
 
 
-async def test_one_contract_serves_prompt_after_prompt_until_nobody_asks(autojump_clock: MockClock) -> None:
+async def test_one_contract_is_reused_until_it_is_idle(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
         first, second = await say(here, "a"), await say(here, "b")
         assert first.job == second.job and first.cost > 0
@@ -43,55 +43,59 @@ async def test_one_contract_serves_prompt_after_prompt_until_nobody_asks(autojum
 
 async def test_an_answer_costs_what_the_market_shows(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
-        said, served = await say(here, LONG), await here.market.find("sim", vectors=False)
-        assert said.cost == pytest.approx(served.cost(said.prompt_tokens + 4 * said.generated_tokens), abs=1)
+        response, served = await say(here, LONG), await here.market.find("sim", vectors=False)
+        assert response.cost == pytest.approx(
+            served.cost(response.prompt_tokens + 4 * response.generated_tokens), abs=1
+        )
 
 
-async def test_an_answer_that_is_broken_off_is_charged_as_far_as_it_came(autojump_clock: MockClock) -> None:
+async def test_a_cancelled_response_is_charged_for_its_generated_part(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
-        charged, heard = list[int](), list[str]()
+        charged, pieces = list[int](), list[str]()
         await say(here, "a")
-        spoken = ResponseStream((), heard.append, charge=charged.append)
+        response_stream = ResponseStream((), pieces.append, charge=charged.append)
         with trio.move_on_after(1):
-            await here.answer(InferenceRequest("sim", InferTask(prompts=(LONG,), num_predict=40, seed=1)), spoken)
-        assert heard and not charged
+            await here.answer(
+                InferenceRequest("sim", InferTask(prompts=(LONG,), num_predict=40, seed=1)), response_stream
+            )
+        assert pieces and not charged
         await trio.sleep(10)
         assert sum(charged) > 0
 
 
-async def test_what_nobody_could_judge_is_sold_in_conversations_alone(autojump_clock: MockClock) -> None:
+async def test_an_unverifiable_model_is_sold_only_without_a_jury(autojump_clock: MockClock) -> None:
     served = replace(MODEL, kind="server", name="big")
     async with board(models=[served]) as (here, world):
-        said = await here.answer(
+        response = await here.answer(
             InferenceRequest("big", InferTask(prompts=("a",), num_predict=9)), ResponseStream((), print)
         )
-        assert said.text and said.cost > 0
+        assert response.text and response.cost > 0
         assert not (await world.service.party.ledger.roll(model_pool(model_id(served)))).places
         with pytest.raises(LocalError, match="jurors cannot verify it"):
             await here.market.find("big", vectors=False, judged=True)
 
 
-async def test_money_for_one_contract_answers_prompts_at_once_one_after_another(autojump_clock: MockClock) -> None:
-    said, speakers = list[CompletedResponse](), list[str]()
+async def test_concurrent_prompts_queue_when_funds_cover_one_contract(autojump_clock: MockClock) -> None:
+    responses, speakers = list[CompletedResponse](), list[str]()
 
     async def one(prompt: str) -> None:
-        asked = InferenceRequest("sim", InferTask(prompts=(prompt,), num_predict=20, seed=1))
-        said.append(await here.answer(asked, ResponseStream((), lambda text: speakers.append(prompt))))
+        request = InferenceRequest("sim", InferTask(prompts=(prompt,), num_predict=20, seed=1))
+        responses.append(await here.answer(request, ResponseStream((), lambda text: speakers.append(prompt))))
 
     async with board(budget=BALANCE * 2 // 3) as (here, _), trio.open_nursery() as nursery:
         for prompt in "abcd":
             nursery.start_soon(one, prompt)
-    assert len(said) == 4 and all(answer.text and answer.cost > 0 for answer in said)
-    assert len({answer.job for answer in said}) == 1
+    assert len(responses) == 4 and all(answer.text and answer.cost > 0 for answer in responses)
+    assert len({answer.job for answer in responses}) == 1
     assert sorted(prompt for prompt, _ in groupby(speakers)) == list("abcd"), "no two answers overlap"
 
 
-async def test_who_has_too_little_money_hears_it_at_once(autojump_clock: MockClock) -> None:
+async def test_insufficient_funds_give_status_402_immediately(autojump_clock: MockClock) -> None:
     async with board(budget=2 * BALANCE) as (here, _):
-        begun = trio.current_time()
+        start_time = trio.current_time()
         with pytest.raises(Refused, match="the escrow balance and the wallet hold") as refused:
             await say(here, "a")
-        assert refused.value.status == 402 and trio.current_time() < begun + 5
+        assert refused.value.status == 402 and trio.current_time() < start_time + 5
 
 
 @pytest.mark.parametrize(
@@ -103,16 +107,16 @@ async def test_nobody_waits_for_nodes_that_are_busy_for_long(autojump_clock: Moc
     async with board() as (here, world):
         for minutes, node in enumerate(world.nodes.values(), 29):
             node.bidder.sharing_obstacle = lambda pool, minutes=minutes: hint.format(minutes)
-        begun = trio.current_time()
+        start_time = trio.current_time()
         with pytest.raises(NodesBusy, match=r"serve sim is busy until about \d\d:\d\d.*: another job is") as busy:
             await say(here, "a")
-        assert trio.current_time() < begun + 5 and busy.value.wait_s == 29 * 60
+        assert trio.current_time() < start_time + 5 and busy.value.wait_s == 29 * 60
         free_at = trio.current_time() + 20
         node.bidder.sharing_obstacle = lambda pool: "a job is starting" if trio.current_time() < free_at else ""
         assert (await say(here, "a")).worker == node.party.me, "a node that is busy only briefly is waited for"
 
 
-async def test_a_dialogue_goes_on_with_whoever_has_read_it(autojump_clock: MockClock) -> None:
+async def test_a_dialogue_stays_on_the_worker_that_has_cached_it(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
         began = dict[str, CompletedResponse]()
 
@@ -132,20 +136,20 @@ async def test_a_dialogue_goes_on_with_whoever_has_read_it(autojump_clock: MockC
             ].worker
 
 
-async def test_prompts_at_once_go_to_several_workers(autojump_clock: MockClock) -> None:
+async def test_concurrent_prompts_go_to_several_workers(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
-        said = list[CompletedResponse]()
+        responses = list[CompletedResponse]()
 
         async def one(prompt: str) -> None:
-            said.append(await say(here, prompt))
+            responses.append(await say(here, prompt))
 
         async with trio.open_nursery() as nursery:
             for prompt in "abcdefgh":  # there are five nodes
                 nursery.start_soon(one, prompt)
-        assert len(said) == 8 and 2 <= len({one.worker for one in said}) <= 5
+        assert len(responses) == 8 and 2 <= len({one.worker for one in responses}) <= 5
 
 
-async def test_who_waits_for_money_keeps_nobody_waiting_for_a_worker(autojump_clock: MockClock) -> None:
+async def test_a_request_waiting_for_its_budget_holds_no_worker(autojump_clock: MockClock) -> None:
     @asynccontextmanager
     async def wait(most: int) -> AsyncIterator[None]:
         await trio.sleep(60)
@@ -153,20 +157,20 @@ async def test_who_waits_for_money_keeps_nobody_waiting_for_a_worker(autojump_cl
 
     async with board() as (here, _), trio.open_nursery() as nursery:
         for _ in range(8):
-            asked = InferenceRequest("sim", InferTask(prompts=("a",), num_predict=5))
-            nursery.start_soon(here.answer, asked, ResponseStream((), print, reserve=wait))
+            request = InferenceRequest("sim", InferTask(prompts=("a",), num_predict=5))
+            nursery.start_soon(here.answer, request, ResponseStream((), print, reserve=wait))
         await trio.sleep(5)
         with trio.fail_after(5):
             await say(here, "b")
 
 
-async def test_a_model_server_answers_several_prompts_side_by_side(autojump_clock: MockClock) -> None:
-    served, said, jobs = replace(MODEL, kind="server", name="big"), list[CompletedResponse](), set[int]()
+async def test_a_model_server_serves_prompts_up_to_its_max_concurrency(autojump_clock: MockClock) -> None:
+    served, responses, jobs = replace(MODEL, kind="server", name="big"), list[CompletedResponse](), set[int]()
     async with board(models=[served]) as (here, world):
 
         async def one() -> None:
             task = InferTask(prompts=(LONG,), num_predict=40, seed=1)
-            said.append(await here.answer(InferenceRequest("big", task), ResponseStream((), lambda text: count())))
+            responses.append(await here.answer(InferenceRequest("big", task), ResponseStream((), lambda text: count())))
 
         def count() -> None:
             jobs.update(len(node.bidder.active_leases) for node in world.nodes.values())
@@ -174,23 +178,23 @@ async def test_a_model_server_answers_several_prompts_side_by_side(autojump_cloc
         async with trio.open_nursery() as nursery:
             for _ in range(40):
                 nursery.start_soon(one)
-        assert len(said) == 40 and max(jobs) == 4, "as many as a node says that it takes, and no more"
-        assert len({one.job for one in said}) > 5, "more contracts than there are nodes"
+        assert len(responses) == 40 and max(jobs) == 4, "as many as a node says that it takes, and no more"
+        assert len({one.job for one in responses}) > 5, "more contracts than there are nodes"
 
 
-async def test_a_sale_that_failed_says_nothing_about_the_time_after_another_line() -> None:
+async def test_a_purchase_failure_is_cleared_when_a_contract_ends() -> None:
     """Prompts that wait for the only worker would all be refused when its contract is used up."""
-    lines, talk = ConnectionPool(), cast(Conversation, None)
-    with lines.add(talk):
+    lines, conversation = ConnectionPool(), cast(Conversation, None)
+    with lines.add(conversation):
         lines.record_failure(TransientError("all others are busy"))
         assert lines.failure is not None and lines.capacity == 1
     assert lines.failure is None and lines.capacity == CONNECTIONS_MAX
 
 
-async def test_after_a_while_more_lines_are_bought_again(autojump_clock: MockClock) -> None:
-    """Others may have room by then, and no line ends while there is much to do."""
-    lines, talk = ConnectionPool(), cast(Conversation, None)
-    with lines.add(talk):
+async def test_capacity_is_restored_after_the_sold_out_period(autojump_clock: MockClock) -> None:
+    """Other nodes may have capacity by then, and no contract ends under steady load."""
+    lines, conversation = ConnectionPool(), cast(Conversation, None)
+    with lines.add(conversation):
         lines.record_failure(TransientError("all others are busy"))
         await trio.sleep(SOLD_OUT_S)
         assert lines.capacity == CONNECTIONS_MAX
@@ -206,7 +210,7 @@ async def test_an_answer_ends_before_a_stop_word(autojump_clock: MockClock) -> N
         assert cut.generated_tokens < whole.generated_tokens and cut.cost < whole.cost
 
 
-async def test_what_cannot_be_asked_is_said_at_once(autojump_clock: MockClock) -> None:
+async def test_invalid_requests_are_refused_without_breaking_the_router(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
         with pytest.raises(Refused, match=r"no node serves 'other'.*sim"):
             await here.answer(InferenceRequest("other", InferTask(prompts=("a",))), ResponseStream((), print))

@@ -48,8 +48,8 @@ async def test_a_finished_job_is_shown_as_it_was_stored(tmp_path, monkeypatch, a
     async with runs_world(tmp_path, monkeypatch) as world:
         store_older(world, json=job, events=event, checkpoints=[checkpoint])
         async with world.gateway() as http:
-            (shown,) = (await http.get("/fine_tuning/jobs")).json()["data"]
-            assert {name: shown[name] for name in job} == job
+            (listed_job,) = (await http.get("/fine_tuning/jobs")).json()["data"]
+            assert {name: listed_job[name] for name in job} == job
             assert (await http.get(f"/fine_tuning/jobs/{JOB_ID}/events")).json()["data"] == [event]
             assert (await http.get(f"/fine_tuning/jobs/{JOB_ID}/checkpoints")).json()["data"] == [checkpoint]
             await http.delete(f"/runs/{JOB_ID}")
