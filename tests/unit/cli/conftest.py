@@ -28,9 +28,9 @@ def command(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
 
     def run(*arguments: str) -> Ended:
         monkeypatch.setattr(sys, "argv", ["cyxnode", *arguments])
-        with pytest.raises(SystemExit) as ended:
+        with pytest.raises(SystemExit) as exit_info:
             main()
         captured = capsys.readouterr()
-        return Ended(int(ended.value.code or 0), captured.out, captured.err)
+        return Ended(int(exit_info.value.code or 0), captured.out, captured.err)
 
     return run

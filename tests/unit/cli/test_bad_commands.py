@@ -16,33 +16,33 @@ EXAMPLE = str(Path(__file__).parents[3] / "examples" / "digits.py")
 
 
 @pytest.mark.parametrize("rate", ["abc", "-1", "1.0000001", "1e400", ""])
-def test_a_rate_that_is_no_amount(command: Command, rate: str) -> None:
+def test_an_invalid_rate_is_refused(command: Command, rate: str) -> None:
     refused(command("run", *SOMEBODY, f"--rate={rate}"), "rate", "at most six decimals")
 
 
-def test_a_stake_that_is_no_amount(command: Command) -> None:
+def test_an_invalid_stake_is_refused(command: Command) -> None:
     refused(command("run", *SOMEBODY, "--stake", "many"), "stake")
 
 
-def test_no_bootstrap_node_is_known(command: Command, home: Path) -> None:
+def test_run_is_refused_without_a_bootstrap_address(command: Command, home: Path) -> None:
     refused(command("run"), "bootstrap", "cyxnode network join")
     (home / "bootstrap.addresses").write_text("\n")
     refused(command("run"), "bootstrap", str(home / "bootstrap.addresses"))
 
 
 @pytest.mark.parametrize("address", ["x", "127.0.0.1:4001", "/ip4/127.0.0.1/tcp/4001", "/ip4/127.0.0.1/udp/1/p2p/12D3"])
-def test_an_address_that_is_none(command: Command, home: Path, address: str) -> None:
+def test_an_invalid_bootstrap_address_is_refused(command: Command, home: Path, address: str) -> None:
     refused(command("run", "--bootstrap", address), "bootstrap", "/tcp/4001/p2p/")
     (home / "bootstrap.addresses").write_text(address)
     refused(command("run"), "bootstrap", "/tcp/4001/p2p/")
 
 
 @pytest.mark.parametrize("name", ["a/b", "..", ".hidden", ""])
-def test_a_name_that_is_no_folder(command: Command, name: str) -> None:
+def test_an_identity_name_must_be_a_valid_folder_name(command: Command, name: str) -> None:
     refused(command("run", *SOMEBODY, "--name", name), "name")
 
 
-def test_a_key_that_others_may_read(command: Command, home: Path) -> None:
+def test_a_world_readable_key_is_refused(command: Command, home: Path) -> None:
     key = home / "key.json"
     assert command("keygen", "--key", str(key)).code == 0
     key.chmod(0o644)
@@ -50,7 +50,7 @@ def test_a_key_that_others_may_read(command: Command, home: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "hello", "[1, 2, 3]", '{"a": 1}', json.dumps([300] * 64), json.dumps([7] * 64)])
-def test_a_file_that_is_no_key(command: Command, home: Path, text: str) -> None:
+def test_an_invalid_key_file_is_refused(command: Command, home: Path, text: str) -> None:
     key = home / "key.json"
     key.write_text(text)
     key.chmod(0o600)
@@ -66,18 +66,18 @@ def test_a_named_key_is_never_made_or_replaced(command: Command, home: Path) -> 
     assert (home / "key.json").read_bytes() == before
 
 
-def test_a_key_that_cannot_be_written(command: Command, home: Path) -> None:
+def test_an_unwritable_key_path_is_refused(command: Command, home: Path) -> None:
     (home / "file").write_text("")
     refused(command("keygen", "--key", str(home / "file" / "key.json")), "key", "writable")
 
 
-def test_a_home_that_cannot_be_written(command: Command, home: Path) -> None:
+def test_an_unwritable_home_is_refused(command: Command, home: Path) -> None:
     (home / "file").write_text("")
     refused(command("run", *SOMEBODY, "--home", str(home / "file" / "home")), "home", "writable")
 
 
 @pytest.mark.parametrize("port", ["-1", "65536", "x"])
-def test_a_port_that_is_none(command: Command, port: str) -> None:
+def test_an_invalid_port_is_refused(command: Command, port: str) -> None:
     refused(command("chain", "run", "--in-memory", "--port", port), "port")
 
 
@@ -85,15 +85,15 @@ def test_a_port_that_is_none(command: Command, port: str) -> None:
     "arguments",
     [("nosuch",), ("run", "--nosuch"), ("submit", "train"), ("demo", "--nodes", "1"), ("receipt", "verify")],
 )
-def test_a_command_line_that_click_refuses(command: Command, arguments: tuple[str, ...]) -> None:
-    ended = command(*arguments)
-    (line,) = ended.err.strip().splitlines()
+def test_a_usage_error_is_one_line_that_points_to_help(command: Command, arguments: tuple[str, ...]) -> None:
+    result = command(*arguments)
+    (line,) = result.err.strip().splitlines()
     assert line.startswith("error: ") and "--help` for " not in line and line.endswith("--help`)")
-    assert ended.code == 2
+    assert result.code == 2
 
 
 @pytest.mark.parametrize("text", ["run = [", "run = " + "[" * 10_000])
-def test_a_config_file_that_is_not_toml(command: Command, home: Path, text: str) -> None:
+def test_a_config_file_that_is_not_toml_is_refused(command: Command, home: Path, text: str) -> None:
     (home / "config.toml").write_text(text)
     refused(command("run"), "config", "config.toml")
 
@@ -104,12 +104,12 @@ def test_a_config_file_gives_defaults(command: Command, home: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[]", "null", "not json", '{"version": 2}'])
-def test_a_file_that_is_no_receipt(command: Command, home: Path, text: str) -> None:
+def test_an_invalid_receipt_file_is_refused(command: Command, home: Path, text: str) -> None:
     (home / "receipt.json").write_text(text)
     for verb in ("verify", "show"):
-        ended = command("receipt", verb, str(home / "receipt.json"))
-        assert ended.err.startswith("error: ") and len(ended.err.splitlines()) == 1
-        assert ended.code != 0 and ended.out == ""
+        result = command("receipt", verb, str(home / "receipt.json"))
+        assert result.err.startswith("error: ") and len(result.err.splitlines()) == 1
+        assert result.code != 0 and result.out == ""
     refused(command("receipt", "verify", str(home / "none.json")), "receipt", "No such file")
 
 
@@ -141,7 +141,7 @@ def test_pages_of_history_are_bounded(command: Command, limit: str) -> None:
     refused(command("wallet", "history", "--limit", limit), "limit")
 
 
-def test_a_look_at_another_address_makes_no_key(command: Command, home: Path) -> None:
+def test_reading_the_balance_of_another_address_creates_no_key(command: Command, home: Path) -> None:
     refused(command("wallet", "balance", SOMEONE, *CHAIN_DOWN), "rpc", "did not answer", code=4)
     assert list(home.iterdir()) == []
 
@@ -160,7 +160,7 @@ def test_a_look_at_another_address_makes_no_key(command: Command, home: Path) ->
         ("job", "watch", "11111111111111111111111111111112", *SOMEBODY),
     ],
 )
-def test_a_chain_that_is_down(command: Command, arguments: tuple[str, ...]) -> None:
+def test_an_unreachable_chain_exits_with_code_4(command: Command, arguments: tuple[str, ...]) -> None:
     refused(command(*arguments, *CHAIN_DOWN), "rpc", "http://127.0.0.1:1 did not answer", code=4)
 
 
@@ -177,11 +177,11 @@ def test_a_chain_that_is_down(command: Command, arguments: tuple[str, ...]) -> N
         (("chain", "airdrop", "--cyx", "-3"), "cyx"),
     ],
 )
-def test_addresses_and_amounts_that_are_none(command: Command, arguments: tuple[str, ...], field: str) -> None:
+def test_invalid_addresses_and_amounts_are_refused(command: Command, arguments: tuple[str, ...], field: str) -> None:
     refused(command(*arguments), field)
 
 
-def test_a_wrong_key_is_told_before_the_job_is_read(command: Command, tmp_path: Path) -> None:
+def test_a_bad_key_is_reported_before_the_job_file_is_read(command: Command, tmp_path: Path) -> None:
     (tmp_path / "job.py").write_text("1 / 0")
     (tmp_path / "key.json").write_text("[]")
     order, key = str(tmp_path / "job.py"), ("--key", str(tmp_path / "key.json"))
@@ -189,23 +189,23 @@ def test_a_wrong_key_is_told_before_the_job_is_read(command: Command, tmp_path: 
     refused(command("submit", "train", order, *key, "--dry-run"), f"{order}:1")
 
 
-def test_simulated_work_on_a_real_chain(command: Command) -> None:
+def test_simulated_work_is_refused_on_a_real_chain(command: Command) -> None:
     pretended = command("run", *SOMEBODY, *CHAIN_DOWN, "--program", "1" * 32, "--simulated", "0.1")
     refused(pretended, "simulated", "local chain")
 
 
-def test_a_deny_list_that_is_none(command: Command, tmp_path: Path) -> None:
+def test_an_invalid_or_missing_deny_list_is_refused(command: Command, tmp_path: Path) -> None:
     (tmp_path / "deny").write_text("somebody\n")
     refused(command("run", *SOMEBODY, *CHAIN_DOWN, "--deny-list", str(tmp_path / "deny")), "deny-list", "line 1")
     refused(command("bootstrap", "run", *CHAIN_DOWN, "--deny-list", str(tmp_path / "none")), "deny-list")
 
 
 @pytest.mark.parametrize(("fee", "text"), [("-1", "not an amount in SOL"), ("1e9", "not an amount"), ("2", "2 SOL")])
-def test_a_priority_fee_that_is_none_or_beyond_reason(command: Command, fee: str, text: str) -> None:
+def test_an_invalid_or_excessive_priority_fee_is_refused(command: Command, fee: str, text: str) -> None:
     refused(command("chain", "info", f"--priority-fee-max={fee}"), "priority-fee-max", text)
 
 
-def test_a_name_that_is_nearly_a_command(command: Command) -> None:
+def test_a_mistyped_command_gets_a_suggestion(command: Command) -> None:
     assert "Did you mean 'models'?" in command("model", "show").err
 
 
@@ -217,12 +217,12 @@ def test_a_name_that_is_nearly_a_command(command: Command) -> None:
         ('log_level = "info"\n', "unknown key 'log_level' in config.toml (fix: use one of "),
     ],
 )
-def test_a_setting_that_nobody_would_read(command: Command, home: Path, config: str, text: str) -> None:
+def test_an_unknown_config_setting_is_refused(command: Command, home: Path, config: str, text: str) -> None:
     (home / "config.toml").write_text(config)
     refused(command("run"), "config", text)
 
 
-def test_settings_of_inner_commands_are_read(command: Command, home: Path) -> None:
+def test_settings_of_subcommands_are_read(command: Command, home: Path) -> None:
     (home / "config.toml").write_text('bootstrap = ["/x"]\n[submit.train]\nbudget = "3"\n')
     refused(command("submit", "train", "missing.py"), "job", "missing.py does not exist")
     (home / "config.toml").write_text('[submit.train]\nbudgt = "3"\n')

@@ -27,9 +27,9 @@ def _no_variables(home, monkeypatch):
 @pytest.fixture
 def shown(command):
     def show(*words):
-        ended = command("config", "show", "--json", *words)
-        assert ended.code == 0, ended.err
-        return {key: (one["value"], one["source"]) for key, one in json.loads(ended.out).items()}
+        result = command("config", "show", "--json", *words)
+        assert result.code == 0, result.err
+        return {key: (one["value"], one["source"]) for key, one in json.loads(result.out).items()}
 
     return show
 
@@ -49,13 +49,13 @@ class ParsedError(Exception):
 
 def test_top_level_keys_reach_every_command_that_has_the_option(command, home, monkeypatch):
     (home / "config.toml").write_text(f'bootstrap = ["{BOOTSTRAP}"]\nrpc = "{RPC}"\n')
-    wanted, reached = {"bootstrap": (BOOTSTRAP,), "rpc": RPC}, set()
+    expected, reached = {"bootstrap": (BOOTSTRAP,), "rpc": RPC}, set()
 
     def stop(**params):
         raise ParsedError(params)
 
     for path, leaf in leaves():
-        names = wanted.keys() & {one.name for one in leaf.params}
+        names = expected.keys() & {one.name for one in leaf.params}
         if not names or path in OWN_RPC:
             continue
         monkeypatch.setattr(leaf, "callback", stop)
@@ -63,7 +63,7 @@ def test_top_level_keys_reach_every_command_that_has_the_option(command, home, m
             monkeypatch.setattr(one, "required", False)
         with pytest.raises(ParsedError) as parsed:
             command(*path)
-        assert {name: parsed.value.args[0][name] for name in names} == {name: wanted[name] for name in names}, path
+        assert {name: parsed.value.args[0][name] for name in names} == {name: expected[name] for name in names}, path
         reached |= {" ".join(path)} if "bootstrap" in names else set()
         if isinstance(leaf, click.Group):
             monkeypatch.setattr(leaf, "callback", lambda **_: None)
@@ -166,6 +166,6 @@ def test_the_chain_policy_reaches_the_python_api(home):
     assert (policy.commitment, policy.priority_fee_max_lamports, policy.rate_limit.calls) == ("finalized", 10_000, 500)
 
 
-def test_the_networks_least_jury_is_not_a_term_of_a_job(shown, home):
+def test_the_networks_minimum_jury_is_not_a_term_of_a_job(shown, home):
     (home / "network.toml").write_text("min_jurors = 4\n")
     assert shown("finetune")["min_jurors"][1] == shown("submit", "train")["min_jurors"][1] == "default"

@@ -7,7 +7,7 @@ from pathlib import Path
 from cyxnode.cli.demo.demo import _clean_home
 
 
-def test_results_stay_also_those_of_others(tmp_path: Path) -> None:
+def test_cleanup_keeps_only_the_results_of_every_identity(tmp_path: Path) -> None:
     for name in ("results/a", "alice/results/b", "alice/journal/c", "alice/key.json", "node1/blobs/d", "chain.log"):
         path = tmp_path / "home" / name
         path.parent.mkdir(parents=True, exist_ok=True)

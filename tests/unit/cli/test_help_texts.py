@@ -69,8 +69,8 @@ def test_a_renamed_flag_keeps_its_former_name(line, former, current, value):
         return command.make_context(words[1], [*words[2:], *filter(None, more)]).params
 
     assert parsed(former, value) == parsed(current, value) != parsed()
-    shown = {flag for one in options_of(command) for flag in one.opts}
-    assert current in shown and former not in shown
+    visible_flags = {flag for one in options_of(command) for flag in one.opts}
+    assert current in visible_flags and former not in visible_flags
 
 
 @pytest.mark.parametrize(("flag", "field"), [("--fault-rate", "fault_rate"), ("--haste", "haste")])

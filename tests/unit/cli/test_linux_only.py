@@ -18,6 +18,6 @@ def test_it_says_that_it_needs_linux(command, tmp_path, monkeypatch):
         monkeypatch.setattr(group, "commands", dict(group.commands))
     monkeypatch.setattr(main, "is_linux", lambda: False)
     (tmp_path / "config.toml").write_text('[up]\nrate = "1"\n')
-    ended = in_process(tmp_path, *words, "--any-option")
-    assert_one_line(ended, "platform", 2)
-    assert f"`cyxnode {command}` needs Linux" in ended.stderr
+    result = in_process(tmp_path, *words, "--any-option")
+    assert_one_line(result, "platform", 2)
+    assert f"`cyxnode {command}` needs Linux" in result.stderr

@@ -1,4 +1,4 @@
-"""What strangers say, in the log of a node."""
+"""Untrusted text is sanitised in a node's log."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def _same_logs_afterwards() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("form", ["console", "json"])
-def test_a_peer_cannot_write_to_the_terminal(form: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_control_characters_from_a_peer_are_not_logged(form: str, capsys: pytest.CaptureFixture[str]) -> None:
     configure_logs("info", form)
     log = structlog.get_logger()
     log.info("peer exchange failed", cause=HOSTILE)
@@ -28,6 +28,6 @@ def test_a_peer_cannot_write_to_the_terminal(form: str, capsys: pytest.CaptureFi
         raise ValueError(HOSTILE)
     except ValueError:
         log.exception("effect raised")
-    said = capsys.readouterr().err
-    assert said.count("owned") == 2 and "Traceback" in said
-    assert not {"\x1b", "\x07"} & {*said}
+    log_text = capsys.readouterr().err
+    assert log_text.count("owned") == 2 and "Traceback" in log_text
+    assert not {"\x1b", "\x07"} & {*log_text}

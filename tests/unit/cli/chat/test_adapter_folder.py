@@ -30,8 +30,8 @@ REFUSED_SETTINGS = {
 
 @pytest.mark.parametrize("cause", REFUSED_SETTINGS)
 def test_an_unsupported_adapter_is_refused_without_a_network(command, tmp_path, cause):
-    ended = command("chat", "--model", str(save_adapter(tmp_path / "a", **REFUSED_SETTINGS[cause])))
-    assert ended.code == 2 and cause in ended.err and "(fix: " in ended.err
+    result = command("chat", "--model", str(save_adapter(tmp_path / "a", **REFUSED_SETTINGS[cause])))
+    assert result.code == 2 and cause in result.err and "(fix: " in result.err
 
 
 @pytest.mark.parametrize(
@@ -49,8 +49,8 @@ def test_other_files_are_named_for_what_they_are(command, tmp_path, removed, add
     folder = save_adapter(tmp_path / "a")
     (folder / removed).unlink()
     (folder / added).write_text("something else")
-    ended = command("chat", "--model", str(folder))
-    assert ended.code == 2 and cause in ended.err
+    result = command("chat", "--model", str(folder))
+    assert result.code == 2 and cause in result.err
 
 
 def test_the_settings_of_the_training_go_with_the_adapter(tmp_path):

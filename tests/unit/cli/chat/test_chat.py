@@ -1,4 +1,4 @@
-"""What a conversation says before each prompt, how prompts are read, and what is ordered for a budget."""
+"""Tests how `cyxnode chat` reads prompts, applies a budget and selects its worker."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def pipe() -> Iterator[tuple[InputLines, int]]:
     os.close(reading)
 
 
-async def test_each_line_that_says_something_is_a_prompt(pipe: tuple[InputLines, int]) -> None:
+async def test_each_non_blank_line_is_a_prompt(pipe: tuple[InputLines, int]) -> None:
     lines, writing = pipe
     os.write(writing, "\n  \nHello\r\nWie geht’s?\nthe end".encode())
     os.close(writing)
@@ -48,14 +48,14 @@ async def test_each_line_that_says_something_is_a_prompt(pipe: tuple[InputLines,
 
 
 @pytest.mark.parametrize("line", [b"\xff\n", b"x" * (PROMPT_MAX_BYTES + 1)], ids=["not UTF-8", "too long"])
-async def test_a_line_that_is_no_prompt_is_refused(line: bytes) -> None:
+async def test_an_invalid_input_line_is_refused(line: bytes) -> None:
     lines = InputLines(-1, _buffer=line)
     with pytest.raises(LocalError, match="prompt"):
         await lines.next()
 
 
 def served(*prices: int) -> ModelProviders:
-    """By nodes that ask this for 1,000 tokens."""
+    """Return providers with these prices per 1,000 tokens."""
     offers = [msgspec.structs.replace(OFFER, price=price) for price in prices]
     return ModelProviders("tiny", bytes(32), {NodeId(bytes([number])): offer for number, offer in enumerate(offers)})
 
@@ -77,14 +77,14 @@ def test_a_budget_limits_the_whole_conversation() -> None:
 @pytest.mark.parametrize(
     ("option", "field"), [("--model=?", "model"), ("--temperature=9", "temperature"), ("--budget=0", "budget")]
 )
-def test_bad_options_are_refused_before_anybody_is_asked(command: Command, option: str, field: str) -> None:
-    ended = command("chat", "--model", "tiny", option)
-    assert ended.code == 2 and ended.err.startswith(f"error: {field}: ")
+def test_bad_options_are_refused_before_joining_the_network(command: Command, option: str, field: str) -> None:
+    result = command("chat", "--model", "tiny", option)
+    assert result.code == 2 and result.err.startswith(f"error: {field}: ")
 
 
 @dataclass
 class Hesitant:
-    """Somebody who asks, thinks for `pause_s`, and asks again; `then` happens meanwhile."""
+    """A user who pauses for `pause_s` between two prompts. `then` is called during the pause."""
 
     then: Callable[[], object]
     pause_s: float = 2 * IDLE_RESERVATION_S
@@ -99,7 +99,7 @@ class Hesitant:
 
 
 @pytest.mark.slow
-async def test_a_chat_goes_on_with_another_worker_when_its_place_was_taken(
+async def test_a_chat_fails_over_when_its_idle_slot_was_taken(
     autojump_clock: MockClock,
 ) -> None:
     async with talkers() as here:
@@ -110,25 +110,27 @@ async def test_a_chat_goes_on_with_another_worker_when_its_place_was_taken(
             )
             assert worker.bidder.take(JobId(b"of somebody else"), "train", b"")
 
-        law = {"node": frozenset(), "system": "", "temperature": "0", "top_k": 40, "num_predict": 20, "seed": 0}
-        options = ChatOptions(model="sim", profile=None, bootstrap=None, budget=None, faucet=False, **law)  # type: ignore[arg-type]
+        sampling = {"node": frozenset(), "system": "", "temperature": "0", "top_k": 40, "num_predict": 20, "seed": 0}
+        options = ChatOptions(model="sim", profile=None, bootstrap=None, budget=None, faucet=False, **sampling)  # type: ignore[arg-type]
         chat = _Chat(options, MicroCyx(0), Hesitant(somebody_pays))  # type: ignore[arg-type]
         served = await find_model(here.service, "sim", nodes=5)
         history = ChatHistory()
         while not await chat._chat_with_worker(ChatConnector(here.service, served), history):
             pass
-        first, second = (talk.contract.worker for talk in chat.conversations)
+        first, second = (conversation.contract.worker for conversation in chat.conversations)
         assert (
-            first != second and [talk.usage.number for talk in chat.conversations] == [1, 1] and len(history.turns) == 4
+            first != second
+            and [conversation.usage.number for conversation in chat.conversations] == [1, 1]
+            and len(history.turns) == 4
         )
 
 
 @pytest.mark.slow
-async def test_a_chat_is_with_the_node_that_was_named(autojump_clock: MockClock) -> None:
+async def test_a_chat_uses_the_named_node(autojump_clock: MockClock) -> None:
     async with talkers() as here:
         only = frozenset({here.peers["node3"].node_id})
         served = await find_model(here.service, "sim", only=only)
-        async with here.service.converse(conversation_request(served, MicroCyx(0))) as talk:
-            assert {talk.contract.worker} == only == served.nodes.keys()
+        async with here.service.converse(conversation_request(served, MicroCyx(0))) as conversation:
+            assert {conversation.contract.worker} == only == served.nodes.keys()
         with pytest.raises(LocalError, match=r"node: .* is offline, or unknown"):
             await find_model(here.service, "sim", only=frozenset({here.buyer.node_id}))

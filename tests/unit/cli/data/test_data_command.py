@@ -20,42 +20,44 @@ def homes(tmp_path: Path) -> Path:
     return path
 
 
-def test_from_adding_to_removing(command: Command, home: Path, homes: Path) -> None:
+def test_a_dataset_is_added_listed_shown_and_removed(command: Command, home: Path, homes: Path) -> None:
     assert "cyxnode data add" in command("data", "ls").out
     assert command("data", "add", str(homes)).out.startswith("added My-homes\n3 examples, ")
     homes.unlink()
     (listed,) = map(json.loads, command("data", "ls", "--json").out.splitlines())
     assert (listed["name"], listed["examples"], listed["from"]) == ("My-homes", 3, str(homes))
-    shown = command("data", "show", "My-homes", "--verify", "--rows", "2").out.splitlines()
-    assert [line.split() for line in shown[1:4]] == [
+    output = command("data", "show", "My-homes", "--verify", "--rows", "2").out.splitlines()
+    assert [line.split() for line in output[1:4]] == [
         ["column", "type", "min", "max", "mean", "std", "missing", "classes"],
         ["area", "float32", "50.5", "81.25", "67.25", "12.7"],
         ["rooms", "float32", "2", "4", "3", "1", "1"],
     ]
-    assert shown[4].split() == ["town", "int64", "Bonn,", "Ulm"]
-    assert [line.split() for line in shown[6:]] == [["area", "rooms", "town"], ["50.5", "2", "Ulm"], ["70", "Bonn"]]
+    assert output[4].split() == ["town", "int64", "Bonn,", "Ulm"]
+    assert [line.split() for line in output[6:]] == [["area", "rooms", "town"], ["50.5", "2", "Ulm"], ["70", "Bonn"]]
     facts = json.loads(command("data", "show", "My-homes", "--json").out)
     assert facts["columns"][0]["statistics"]["most"] == 81.25
     assert command("data", "rm", "My-homes").out == "removed My-homes\n"
     assert list((home / "datasets").iterdir()) == []
 
 
-def test_what_is_taken_along_can_be_added_again(command: Command, homes: Path, tmp_path: Path) -> None:
+def test_an_exported_dataset_can_be_added_again(command: Command, homes: Path, tmp_path: Path) -> None:
     command("data", "add", str(homes), "--name", "homes", "--columns", "town, area")
-    seen = command("data", "show", "homes").out.splitlines()[1:]
+    original_lines = command("data", "show", "homes").out.splitlines()[1:]
     for ending in (".csv", ".parquet", ".npz"):
         assert json.loads(command("data", "get", "homes", str(tmp_path / f"copy{ending}"), "--json").out)["bytes"]
         assert command("data", "add", str(tmp_path / f"copy{ending}"), "--name", f"from{ending}").code == 0
-        assert command("data", "show", f"from{ending}").out.splitlines()[1:] == seen
+        assert command("data", "show", f"from{ending}").out.splitlines()[1:] == original_lines
 
 
-def test_a_text_and_its_windows(command: Command, tmp_path: Path) -> None:
+def test_a_text_is_cut_into_windows_of_the_given_size(command: Command, tmp_path: Path) -> None:
     (tmp_path / "poem.txt").write_text("Rain on the river. " * 9)
     added = json.loads(command("data", "add", str(tmp_path / "poem.txt"), "--window", "16", "--json").out)
     assert [column["shape"] for column in added["columns"]] == [[16], [16]]
 
 
-def test_refusals(command: Command, home: Path, homes: Path, tmp_path: Path) -> None:
+def test_bad_names_sources_and_export_formats_are_refused(
+    command: Command, home: Path, homes: Path, tmp_path: Path
+) -> None:
     command("data", "add", str(homes), "--name", "homes")
     refused(command("data", "add", str(homes), "--name", "homes"), "name", "cyxnode data rm homes")
     refused(command("data", "add", str(homes), "--name", "../x"), "name", "is not a valid name")

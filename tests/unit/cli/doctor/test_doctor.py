@@ -15,22 +15,22 @@ from cyxnode.node.process import NodeProcess
 def test_the_address_that_up_saved_replaces_only_the_default(command, home, monkeypatch, typed, examined):
     (home / "node").mkdir(parents=True)
     (home / "node" / "up.toml").write_text('[chosen]\nlisten = "127.0.0.1:4555"\n')
-    seen = []
-    monkeypatch.setattr(Examination, "checks", lambda self: seen.append(self.listen) or ())
+    addresses = []
+    monkeypatch.setattr(Examination, "checks", lambda self: addresses.append(self.listen) or ())
     command("doctor", *typed)
-    assert seen == [examined]
+    assert addresses == [examined]
 
 
 def test_the_port_of_the_running_node_is_no_warning(tmp_path):
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port, node = taken.getsockname()[1], NodeProcess(tmp_path / "node")
+    with socket.create_server(("127.0.0.1", 0)) as occupied_socket:
+        port, node = occupied_socket.getsockname()[1], NodeProcess(tmp_path / "node")
         profile = Profile(home=tmp_path, name="node", key=None, rpc=f"http://127.0.0.1:{port}", program=None)
 
-        def said():
+        def doctor_output():
             checks = Examination(profile, SeedSources(), f"127.0.0.1:{port}").checks()
             return trio.run(next(one for one in checks if one.name == "port").run)[0].text
 
-        assert "cannot be bound" in said()
+        assert "cannot be bound" in doctor_output()
         with node.claimed():
             node.enter("ready", {"addresses": [f"/ip4/127.0.0.1/tcp/{port}/p2p/peer"]})
-            assert said() == f"the running node listens on port {port}"
+            assert doctor_output() == f"the running node listens on port {port}"

@@ -79,6 +79,6 @@ def test_a_command_that_lacks_a_required_package_names_the_installer(tmp_path, m
     with pytest.raises(ModuleNotFoundError):
         in_process(tmp_path)
     monkeypatch.setattr(hints, "requirements", lambda package: ["trio>=0.30", "Absent_One>=1"])
-    ended = in_process(tmp_path)
-    assert ended.returncode == 2
-    assert f"not installed: absent-one (fix: {sys.executable} -m cyxnode.install)" in ended.stderr
+    result = in_process(tmp_path)
+    assert result.returncode == 2
+    assert f"not installed: absent-one (fix: {sys.executable} -m cyxnode.install)" in result.stderr

@@ -1,4 +1,4 @@
-"""`cyxnode gateway` refuses at once what cannot be, and `gateway keys` says what there is."""
+"""`cyxnode gateway` refuses invalid options immediately, and `gateway keys` manages API keys."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from support.harness.command_line import Command, refused
 
 
-def test_keys_are_made_listed_and_taken_back(command: Command, tmp_path: Path) -> None:
+def test_keys_are_added_listed_and_removed(command: Command, tmp_path: Path) -> None:
     home = ("--home", str(tmp_path))
     key = command("gateway", "keys", "add", "laptop", "--budget", "5", "--per-minute", "60", *home).out.strip()
     assert key.startswith("cyx-") and len(key) > 40
@@ -31,5 +31,5 @@ def test_keys_are_made_listed_and_taken_back(command: Command, tmp_path: Path) -
         (("--budget", "0"), "budget"),
     ],
 )
-def test_what_cannot_be_is_refused(command: Command, options: tuple[str, ...], field: str) -> None:
+def test_invalid_options_are_refused(command: Command, options: tuple[str, ...], field: str) -> None:
     refused(command("gateway", *options), field)

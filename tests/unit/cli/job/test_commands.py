@@ -47,11 +47,11 @@ def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
 
     def run(*arguments: str) -> Ended:
         monkeypatch.setattr(sys, "argv", ["cyxnode", "job", *arguments])
-        with pytest.raises(SystemExit) as ended:
+        with pytest.raises(SystemExit) as exit_info:
             main()
         captured = capsys.readouterr()
         assert "Traceback" not in captured.err
-        return Ended(int(ended.value.code or 0), captured.out, captured.err)
+        return Ended(int(exit_info.value.code or 0), captured.out, captured.err)
 
     return run
 
@@ -72,13 +72,13 @@ def submit_is_up(tmp_path: Path) -> Iterator[None]:
         yield
 
 
-def refused(ended: Ended, field: str, text: str) -> None:
-    (line,) = ended.err.strip().splitlines()
+def refused(result: Ended, field: str, text: str) -> None:
+    (line,) = result.err.strip().splitlines()
     assert line.startswith(f"error: {field}: ") and "(fix: " in line and text in line, line
-    assert ended.code == 2 and ended.out == ""
+    assert result.code == 2 and result.out == ""
 
 
-def test_who_never_placed_a_job_is_told_so_and_nothing_is_made(job: Command, tmp_path: Path) -> None:
+def test_a_buyer_without_jobs_gets_a_message_and_no_files_are_created(job: Command, tmp_path: Path) -> None:
     assert job("list").out == "requester has submitted no job yet\n"
     assert job("list", "--json").out == ""
     refused(job("status", NAME), "job_id", "job list")
@@ -106,7 +106,7 @@ def test_all_jobs_are_listed_newest_first(job: Command, journal: SqliteJournal) 
 
 @pytest.mark.parametrize("command", ["status", "explain", "trace"])
 @pytest.mark.parametrize("state", STATES)
-def test_every_state_is_told_while_submit_is_up(
+def test_every_state_is_shown_while_submit_is_running(
     job: Command, journal: SqliteJournal, submit_is_up: None, command: str, state: str
 ) -> None:
     write(journal, STATES[state])
@@ -120,20 +120,22 @@ def test_every_state_is_told_while_submit_is_up(
         assert facts["waits_for"] or facts["advice"]
 
 
-def test_a_job_is_named_by_its_beginning_and_ambiguity_is_refused(job: Command, journal: SqliteJournal) -> None:
+def test_a_job_is_found_by_its_prefix_and_ambiguity_is_refused(job: Command, journal: SqliteJournal) -> None:
     write(journal, SETTLED)
     assert job("status", NAME[:5], "--json").json["job_id"] == NAME
     other = (JOB[:-1] + bytes([JOB[-1] ^ 1]), JOB[:-1] + bytes([JOB[-1] ^ 2]))
     for number, one in enumerate(other):
         journal.put(BY_ID + one, (7 + number).to_bytes(8, "big"))
-    ended = job("status", NAME[:5])
-    refused(ended, "job_id", "matches 3 jobs")
-    assert all(base58(one) in ended.err for one in (JOB, *other))
+    result = job("status", NAME[:5])
+    refused(result, "job_id", "matches 3 jobs")
+    assert all(base58(one) in result.err for one in (JOB, *other))
     refused(job("explain", "0"), "job_id", "no job of this buyer")
     refused(job("explain", ""), "job_id", "no job of this buyer")
 
 
-def test_the_six_lines_stand_in_the_status(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
+def test_status_shows_the_result_and_receipt_of_a_settled_job(
+    job: Command, journal: SqliteJournal, tmp_path: Path
+) -> None:
     number = write(journal, SETTLED)
     results = tmp_path / "requester" / "results"
     results.mkdir()
@@ -147,7 +149,7 @@ def test_the_six_lines_stand_in_the_status(job: Command, journal: SqliteJournal,
     assert job("status", NAME, "--json").json["receipt"].endswith(".receipt.json")
 
 
-def test_a_running_job_says_what_it_has_cost_at_most(job: Command, journal: SqliteJournal, submit_is_up: None) -> None:
+def test_a_running_job_shows_its_maximum_cost(job: Command, journal: SqliteJournal, submit_is_up: None) -> None:
     write(journal, STATES["running"])
     out = job("status", NAME).out
     assert "at most 5.000000 CYX" in out and base58(WORKER) in out
@@ -161,16 +163,16 @@ def test_declines_are_counted_with_hints(job: Command, journal: SqliteJournal, s
     assert "2 nodes too expensive: from 0.03 CYX here" in job("explain", NAME).out
 
 
-def test_a_job_that_submit_left_asks_the_chain_and_lives_without_it(job: Command, journal: SqliteJournal) -> None:
+def test_a_detached_job_is_explained_while_the_chain_is_down(job: Command, journal: SqliteJournal) -> None:
     write(journal, STATES["running"])
     assert "status        unknown, " in job("status", NAME).out
-    ended = job("explain", NAME, *CHAIN_DOWN)
-    assert ended.code == 0 and "it is detached" in ended.out
-    assert "could not be reached" in ended.out and "job result" in ended.out
+    command_result = job("explain", NAME, *CHAIN_DOWN)
+    assert command_result.code == 0 and "it is detached" in command_result.out
+    assert "could not be reached" in command_result.out and "job result" in command_result.out
     refused(job("explain", NAME, "--rpc", "nonsense"), "rpc", "URL")
 
 
-def test_a_trace_adds_up(job: Command, journal: SqliteJournal) -> None:
+def test_the_phases_of_a_trace_sum_to_the_total_time(job: Command, journal: SqliteJournal) -> None:
     write(journal, SETTLED)
     facts = job("trace", NAME, "--json").json
     assert list(facts["parts_ms"]) == ["purse", "sale", "work", "judging", "payment"]
@@ -180,31 +182,35 @@ def test_a_trace_adds_up(job: Command, journal: SqliteJournal) -> None:
     assert job("trace", NAME).out.count("█") > len(facts["transitions"])
 
 
-def test_where_there_is_no_award_there_is_nothing_to_recompute(job: Command, journal: SqliteJournal) -> None:
+def test_an_unsold_job_cannot_be_audited(job: Command, journal: SqliteJournal) -> None:
     write(journal, STATES["unsold"])
     refused(job("audit", NAME), "job_id", f"cyxnode job explain {NAME}")
 
 
-def test_words_of_strangers_cannot_move_the_cursor(job: Command, journal: SqliteJournal, submit_is_up: None) -> None:
+def test_control_characters_from_peers_are_not_printed(
+    job: Command, journal: SqliteJournal, submit_is_up: None
+) -> None:
     nasty = "\x1b[2J[red]\x07"
     facts = (*QUEUED, Declined(node=b"9" * 32, reason="BUSY", hint=nasty), Reached("failed", nasty))
     write(journal, facts)
     for command in ("list", "status", "explain", "trace"):
-        ended = job(command, *((NAME,) if command != "list" else ()))
-        assert "\x1b" not in ended.out and "\x07" not in ended.out
-        assert "red" in ended.out
+        result = job(command, *((NAME,) if command != "list" else ()))
+        assert "\x1b" not in result.out and "\x07" not in result.out
+        assert "red" in result.out
 
 
 @pytest.mark.parametrize("command", ["list", "status", "explain", "trace", "audit"])
-def test_damaged_records_are_told_and_cost_no_other(job: Command, journal: SqliteJournal, command: str) -> None:
+def test_damaged_records_are_reported_without_hiding_the_rest(
+    job: Command, journal: SqliteJournal, command: str
+) -> None:
     number = write(journal, SETTLED)
     for place in (1, 5, 12):
         journal.put(RECORDS + number.to_bytes(8, "big") + place.to_bytes(4, "big"), b"\xff nonsense")
-    ended = job(command, *((NAME,) if command != "list" else ()))
+    result = job(command, *((NAME,) if command != "list" else ()))
     if command == "audit":
-        assert (ended.code == 2 and "(fix: " in ended.err) or "error: " in ended.err
+        assert (result.code == 2 and "(fix: " in result.err) or "error: " in result.err
     else:
-        assert ended.code == 0 and ("3 records" in ended.out + ended.err or command == "list")
+        assert result.code == 0 and ("3 records" in result.out + result.err or command == "list")
 
 
 def test_a_damaged_journal_is_named(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
@@ -232,17 +238,17 @@ def test_a_program_that_follows_other_jobs_is_not_the_submit_of_a_job(
     assert "it is detached" in job("explain", NAME, *CHAIN_DOWN).out
 
 
-def test_a_result_that_is_here_is_named(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
+def test_job_result_prints_the_paths_of_a_saved_result(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
     write(journal, SETTLED)
     folder = tmp_path / "requester" / "results"
     folder.mkdir()
     (folder / f"{NAME}.safetensors").write_bytes((2).to_bytes(8, "little") + b"{}")
     (folder / f"{NAME}.receipt.json").write_text("{}")
-    ended = job("result", NAME[:8], "--json")
-    said = ended.json
-    assert said.pop("money")["cost_micro_cyx"] == said.pop("cost_micro_cyx") == 1_428_000
-    assert said.pop("verification") == job("status", NAME, "--json").json["verification"]
-    assert ended.code == 0 and said == {
+    command_result = job("result", NAME[:8], "--json")
+    report = command_result.json
+    assert report.pop("money")["cost_micro_cyx"] == report.pop("cost_micro_cyx") == 1_428_000
+    assert report.pop("verification") == job("status", NAME, "--json").json["verification"]
+    assert command_result.code == 0 and report == {
         "job_state": "ended",
         "outcome": "completed",
         "fix": "",
@@ -263,8 +269,8 @@ def test_a_result_that_is_here_is_named(job: Command, journal: SqliteJournal, tm
 
 
 def test_results_are_looked_for_where_submit_put_them(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
-    placed = msgspec.structs.replace(PLACED, results=str(tmp_path / "elsewhere"))
-    write(journal, tuple(placed if one is PLACED else one for one in SETTLED))
+    placement = msgspec.structs.replace(PLACED, results=str(tmp_path / "elsewhere"))
+    write(journal, tuple(placement if one is PLACED else one for one in SETTLED))
     (tmp_path / "elsewhere").mkdir()
     for suffix in ("answers.json", "receipt.json"):
         (tmp_path / "elsewhere" / f"{NAME}.{suffix}").write_text("{}")
@@ -280,12 +286,12 @@ def test_results_are_looked_for_where_submit_put_them(job: Command, journal: Sql
         ("draft", "before it was announced"),
     ],
 )
-def test_where_there_can_be_no_result_the_reason_is_told(
+def test_job_result_explains_why_there_is_no_result(
     job: Command, journal: SqliteJournal, state: str, text: str
 ) -> None:
     write(journal, STATES[state])
-    ended = job("result", "draft-1")
-    assert ended.code == 7 and text in ended.out and "not available" in ended.out
+    command_result = job("result", "draft-1")
+    assert command_result.code == 7 and text in command_result.out and "not available" in command_result.out
     assert job("result", "draft-1", "--json").json["weights"] == ""
 
 
@@ -293,17 +299,17 @@ def test_a_result_is_not_fetched_while_its_submit_is_at_work(
     job: Command, journal: SqliteJournal, submit_is_up: None
 ) -> None:
     write(journal, STATES["running"])
-    ended = job("result", NAME)
-    assert ended.code == 7 and "`submit` is still running" in ended.out
+    command_result = job("result", NAME)
+    assert command_result.code == 7 and "`submit` is still running" in command_result.out
 
 
-def test_a_result_cannot_be_fetched_from_nobody(job: Command, journal: SqliteJournal) -> None:
+def test_fetching_a_result_needs_a_bootstrap_address(job: Command, journal: SqliteJournal) -> None:
     write(journal, STATES["running"])
     journal.close()
     refused(job("result", NAME, *CHAIN_DOWN), "bootstrap", "cyxnode up --local")
 
 
-def test_every_account_of_an_unverified_job_says_so(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
+def test_every_view_of_an_unverified_job_says_so(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
     paid = Reached("carried", "the claim was paid unverified: 64 of 64 units")  # as job logs have stored it
     write(journal, (*STATES["running"], paid, *SETTLED[-2:]))
     (folder := tmp_path / "requester" / "results").mkdir()

@@ -1,4 +1,4 @@
-"""`cyxnode receipt show` with files of strangers: their words stay words, and what is no receipt is one line."""
+"""`cyxnode receipt show` sanitises untrusted text, and refuses a malformed receipt in one line."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ def show(home: Path, text: str) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("field", ["status", "worker", "verified_by", "paid"])
-def test_a_strangers_words_do_not_move_the_cursor(tmp_path: Path, field: str) -> None:
-    said = {"verified_by": ["\x1b[2J"], "paid": {"\x1b[2J": "\x1b[2J"}}.get(field, "\x1b[2J")
-    code, out = show(tmp_path, json.dumps(FORGED | {field: said}))
+def test_control_characters_in_a_receipt_are_not_printed(tmp_path: Path, field: str) -> None:
+    hostile_value = {"verified_by": ["\x1b[2J"], "paid": {"\x1b[2J": "\x1b[2J"}}.get(field, "\x1b[2J")
+    code, out = show(tmp_path, json.dumps(FORGED | {field: hostile_value}))
     assert code == 0 and "·[2J" in out and "\x1b" not in out
 
 
 @pytest.mark.parametrize("change", [{"paid": [1]}, {"verified_by": 7}, {"price_micro_cyx": "much"}])
-def test_what_is_no_receipt_is_one_line(tmp_path: Path, change: dict[str, Any]) -> None:
+def test_a_malformed_receipt_gives_a_one_line_error(tmp_path: Path, change: dict[str, Any]) -> None:
     code, out = show(tmp_path, json.dumps(FORGED | change))
     assert code == 2 and out.startswith("error: receipt: is malformed")
 
@@ -71,12 +71,14 @@ def test_show_lists_instalments_and_says_what_is_not_verified(tmp_path):
 
 def test_audit_recomputes_the_auction_of_a_receipt(tmp_path):
     (path := tmp_path / "receipt.json").write_text(json.dumps(written := receipt()))
-    told = json.loads(in_process(tmp_path, "job", "audit", str(path), "--json").stdout)
-    assert (told["winner"], told["fault"]) == (written["worker"], "")
-    assert told["ranking"][0]["price_micro_cyx"] == 1_000_000 < told["price_micro_cyx"] == written["price_micro_cyx"]
+    report = json.loads(in_process(tmp_path, "job", "audit", str(path), "--json").stdout)
+    assert (report["winner"], report["fault"]) == (written["worker"], "")
+    assert (
+        report["ranking"][0]["price_micro_cyx"] == 1_000_000 < report["price_micro_cyx"] == written["price_micro_cyx"]
+    )
 
 
-def test_a_field_has_one_meaning(tmp_path: Path) -> None:
-    """Some programs read the first of two, others the last, and the signature covers one."""
+def test_a_duplicate_key_is_refused(tmp_path: Path) -> None:
+    """JSON parsers differ in which duplicate they keep, and the signature covers only one."""
     code, out = show(tmp_path, json.dumps(FORGED).replace("{", '{"status": "PAID", ', 1))
     assert code == 2 and "duplicate key 'status'" in out

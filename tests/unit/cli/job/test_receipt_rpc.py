@@ -55,9 +55,9 @@ def verify(job, receipt, folder):
         listeners, port = await open_rpc_listeners("127.0.0.1", 0)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(serve_rpc, RpcMethods(job.cluster).call, listeners)
-            ended = await trio.to_thread.run_sync(command, "--rpc", f"http://127.0.0.1:{port}")
+            result = await trio.to_thread.run_sync(command, "--rpc", f"http://127.0.0.1:{port}")
             nursery.cancel_scope.cancel()
-        return ended
+        return result
 
     return trio.run(with_chain)
 
@@ -79,7 +79,7 @@ def other_treasury(job, found, claims):
 
 
 def other_award(job, found, claims):
-    """For the same worker and price."""
+    """Forge another award with the same worker and price."""
     genesis, terms = found.network.genesis, replace(job.terms, last_slot=job.terms.last_slot + 1)
     signature = job.key.sign(award_message(genesis, found.network.program, job.key.node_id, found.award.worker, terms))
     award = open_as(found.evidence.award, genesis, Award).message
@@ -87,9 +87,9 @@ def other_award(job, found, claims):
 
 
 def test_the_chain_confirms_all_instalments(job, tmp_path):
-    ended = verify(job, job.receipt, tmp_path)
-    assert (ended.returncode, len(job.receipt["instalments"])) == (0, 3), ended.stderr
-    assert json.loads(ended.stdout)["checked"][-2:] == [
+    result = verify(job, job.receipt, tmp_path)
+    assert (result.returncode, len(job.receipt["instalments"])) == (0, 3), result.stderr
+    assert json.loads(result.stdout)["checked"][-2:] == [
         f"chain: contract {job.receipt['job']} was started and finished",
         f"chain: these {len(job.receipt['verified_by'])} jurors were selected and paid",
     ]
@@ -115,5 +115,5 @@ def test_the_chain_contradicts_a_forgery_that_holds_offline(job, forge, field, t
 
 def test_no_jurors_are_named_for_a_job_without_a_jury(tmp_path):
     job = bought(wish(100).with_terms(min_jury=0))
-    ended = verify(job, job.receipt, tmp_path)
-    assert json.loads(ended.stdout)["checked"][-1] == f"chain: contract {job.receipt['job']} was started and finished"
+    result = verify(job, job.receipt, tmp_path)
+    assert json.loads(result.stdout)["checked"][-1] == f"chain: contract {job.receipt['job']} was started and finished"

@@ -21,8 +21,8 @@ CLOSED = replace(CLAIMED, claim=None, closed=True)
 
 
 @dataclass
-class Shown:
-    """A ledger that shows these, one at each look."""
+class ScriptedLedger:
+    """A ledger that returns the next of `contracts` at each poll."""
 
     contracts: Iterator[Contract | None]
 
@@ -30,30 +30,30 @@ class Shown:
         return next(self.contracts)
 
 
-async def seen(*contracts: Contract | None) -> list[Contract | None]:
-    ledger = cast(Ledger, Shown(iter(contracts)))
+async def watched_changes(*contracts: Contract | None) -> list[Contract | None]:
+    ledger = cast(Ledger, ScriptedLedger(iter(contracts)))
     return [one async for one in follow_contract(ledger, JOB)]
 
 
-async def test_each_change_is_told_once_until_the_contract_has_ended(autojump_clock: object) -> None:
-    assert await seen(CONTRACT, CONTRACT, CLAIMED, CLAIMED, None) == [CONTRACT, CLAIMED, None]
-    assert await seen(CLAIMED, CLOSED) == [CLAIMED, CLOSED]
+async def test_each_change_is_reported_once_until_the_contract_has_ended(autojump_clock: object) -> None:
+    assert await watched_changes(CONTRACT, CONTRACT, CLAIMED, CLAIMED, None) == [CONTRACT, CLAIMED, None]
+    assert await watched_changes(CLAIMED, CLOSED) == [CLAIMED, CLOSED]
 
 
-async def test_a_job_that_was_never_there_is_refused(autojump_clock: object) -> None:
+async def test_an_unknown_job_is_refused(autojump_clock: object) -> None:
     with pytest.raises(LocalError) as refused:
-        await seen(None)
+        await watched_changes(None)
     assert refused.value.field == "job_id" and refused.value.fix
 
 
-def test_a_contract_in_words_and_for_programs() -> None:
-    said = contract_text(replace(CLAIMED, notice_slot=9_200))
-    assert said.startswith("claimed  32 of 64 units paid, 0.600000 of 1.200000 CYX  an instalment of 16 awaits")
-    assert "has given notice" in said
+def test_a_contract_is_rendered_as_text_and_as_json() -> None:
+    text = contract_text(replace(CLAIMED, notice_slot=9_200))
+    assert text.startswith("claimed  32 of 64 units paid, 0.600000 of 1.200000 CYX  an instalment of 16 awaits")
+    assert "has given notice" in text
     assert [(one["state"], one["units"]) for one in map(contract_json, (CLAIMED, CLOSED))] == [
         ("claimed", 48),
         ("ended", 32),
     ]
-    told = contract_json(CONTRACT)
-    assert (told["state"], told["worker"], told["units_total"]) == ("working", base58(WORKER), 64)
+    fields = contract_json(CONTRACT)
+    assert (fields["state"], fields["worker"], fields["units_total"]) == ("working", base58(WORKER), 64)
     assert contract_text(None) and contract_json(None) == {"state": "ended"}

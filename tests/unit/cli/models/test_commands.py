@@ -34,7 +34,7 @@ PRICES = ("--price", "0.002")
 
 @pytest.fixture
 def torch_files(tmp_path: Path) -> tuple[str, str]:
-    """A real job, and no trained weights."""
+    """Return the paths of a real job file and of an empty weights file."""
     (tmp_path / "w.safetensors").write_bytes(write_tensors({}))
     return str(EXAMPLES / "tiny_lm.py"), str(tmp_path / "w.safetensors")
 
@@ -42,7 +42,7 @@ def torch_files(tmp_path: Path) -> tuple[str, str]:
 # the registry
 
 
-def test_from_adding_to_removing(command: Command, home: Path, torch_files: tuple[str, str]) -> None:
+def test_a_model_is_added_listed_and_removed(command: Command, home: Path, torch_files: tuple[str, str]) -> None:
     assert "cyxnode models add" in command("models", "list").out
     added = command("models", "add", "tiny-lm", "--torch", *torch_files, *PRICES, "--no-try", "--json")
     facts = json.loads(added.out)
@@ -90,14 +90,14 @@ def test_an_identity_has_its_own_prices(command: Command, home: Path, torch_file
         (("x", *PRICES, "--from", "a", "--name", "../x"), "name", "folder"),
     ],
 )
-def test_what_cannot_be_added_is_named(
+def test_invalid_add_options_are_refused_by_field(
     command: Command, home: Path, arguments: tuple[str, ...], field: str, text: str
 ) -> None:
     refused(command("models", "add", *arguments), field, text)
     assert not (home / "models").exists()
 
 
-def test_a_model_of_pictures_and_an_odd_name_are_refused(
+def test_an_image_model_and_an_invalid_name_are_refused(
     command: Command, tmp_path: Path, torch_files: tuple[str, str]
 ) -> None:
     (tmp_path / "none.safetensors").write_bytes(write_tensors({}))
@@ -106,7 +106,7 @@ def test_a_model_of_pictures_and_an_odd_name_are_refused(
     refused(command("models", "add", "no name", *PRICES, "--torch", *torch_files, "--no-try"), "model.name", "letters")
 
 
-def test_a_name_is_given_once(command: Command, torch_files: tuple[str, str]) -> None:
+def test_a_duplicate_name_is_refused(command: Command, torch_files: tuple[str, str]) -> None:
     arguments = ("models", "add", "tiny-lm", "--torch", *torch_files, *PRICES, "--no-try")
     assert command(*arguments).code == 0
     refused(command(*arguments), "model", "cyxnode models price")
@@ -133,10 +133,10 @@ def test_broken_records_and_missing_files_are_shown(command: Command, home: Path
     assert len(read_registry([home / "models"])[1]) == 1
 
 
-def test_a_node_needs_a_memory_that_can_be(command: Command) -> None:
-    ended = command("run", "--models-memory", "0")
-    assert "models_memory" in ended.err
-    assert ended.code == 2
+def test_a_models_memory_of_zero_is_refused(command: Command) -> None:
+    result = command("run", "--models-memory", "0")
+    assert "models_memory" in result.err
+    assert result.code == 2
 
 
 # the market
@@ -174,7 +174,7 @@ def capability(*models: ModelOffer) -> Capability:
     )
 
 
-def test_offers_of_one_model_and_class_are_one_row() -> None:
+def test_offers_of_one_model_and_hardware_fingerprint_share_a_row() -> None:
     nodes = [
         capability(offer(warm=True, tokens_per_s_micro=9_000_000), offer("other", 2)),
         capability(offer("renamed", price=700), offer("renamed", price=700)),
@@ -191,7 +191,7 @@ def test_offers_of_one_model_and_class_are_one_row() -> None:
     assert "4 nodes were found" in text[-1]
 
 
-def test_nodes_are_listed_with_what_they_ask() -> None:
+def test_nodes_are_listed_with_their_rates() -> None:
     found = [(NodeId(bytes([at]) * 32), capability(*[offer()] * at)) for at in (1, 2)]
     heading, first, second = node_lines(found)
     assert heading.split()[:2] == ["node", "CYX/s"] and len(heading.split()) == 9
@@ -200,7 +200,7 @@ def test_nodes_are_listed_with_what_they_ask() -> None:
     assert node_lines([]) == [NO_NODES_HINT]
 
 
-def test_an_empty_market_is_told_in_words() -> None:
+def test_an_empty_market_is_explained() -> None:
     assert model_lines([]) == [
         "no node was found: try again, or use a longer --wait, or give --bootstrap a running node's address"
     ]
@@ -208,7 +208,7 @@ def test_an_empty_market_is_told_in_words() -> None:
 
 
 @dataclass
-class Heard:
+class FakePresence:
     """What `wait_for_nodes` needs of a PresenceService."""
 
     nodes: dict[NodeId, Capability] = field(default_factory=dict)
@@ -231,7 +231,7 @@ class Heard:
 async def test_waiting_for_presence_is_bounded(
     after_s: tuple[float, ...], until_s: float, autojump_clock: MockClock
 ) -> None:
-    presence, started = Heard(), trio.current_time()
+    presence, started = FakePresence(), trio.current_time()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(presence.appear, *after_s)
         await wait_for_nodes(cast(PresenceService, presence), 8.0)

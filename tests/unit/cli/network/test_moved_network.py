@@ -47,7 +47,7 @@ def network():
             exchange = RecordExchange(invite.genesis, AUTHORITY.node_id, sign_record(now, invite.genesis, AUTHORITY))
 
             async def answer(peer, payload):
-                asked.append(peer)
+                requests.append(peer)
                 return await exchange.answer(peer, payload)
 
             member.serve(ADDRESSES_PROTOCOL, answer)
@@ -56,14 +56,14 @@ def network():
 
     with served(partial(serve_chain, "127.0.0.1", 0, None)) as url, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        invite, port, asked = invite_to(url), closed.getsockname()[1], []
+        invite, port, requests = invite_to(url), closed.getsockname()[1], []
         genesis = parse_id(invite.genesis, field="genesis")
         former = {
             "rpc": f"http://127.0.0.1:{port}/invite/{TOKEN}",
             "bootstrap": (f"/ip4/127.0.0.1/tcp/{port}/p2p/{peer_id_text(AUTHORITY.node_id)}",),
         }
         with served(serve_peers) as (now, member):
-            yield SimpleNamespace(invite=invite, genesis=genesis, former=former, now=now, member=member, asked=asked)
+            yield SimpleNamespace(invite=invite, genesis=genesis, former=former, now=now, member=member, asked=requests)
 
 
 @pytest.fixture
@@ -94,16 +94,16 @@ async def genesis_at(url):
 def test_a_command_asks_the_peers_of_any_identity_and_the_next_one_need_not(command, network, outdated):
     meet_member(network, outdated)
     for _ in range(2):
-        ended = command("wallet", "balance", base58(MEMBER.node_id))
-        assert ended.code == 0, ended.err
+        result = command("wallet", "balance", base58(MEMBER.node_id))
+        assert result.code == 0, result.err
         routes._moved.clear()
     assert has_followed(network, outdated) and len(network.asked) == 1
 
 
 def test_show_prints_the_new_addresses(command, network, outdated):
     meet_member(network, outdated)
-    shown = json.loads(command("network", "show", "--json").out)
-    assert shown["verified"] and tuple(shown["bootstrap"]) == network.now.bootstrap
+    report = json.loads(command("network", "show", "--json").out)
+    assert report["verified"] and tuple(report["bootstrap"]) == network.now.bootstrap
 
 
 def test_status_asks_the_members_that_it_has_listed_and_dials_the_new_bootstrap_address(
@@ -112,8 +112,8 @@ def test_status_asks_the_members_that_it_has_listed_and_dials_the_new_bootstrap_
     monkeypatch.setattr("cyxnode.client.network.survey.SURVEY_TIMEOUT_S", HANG_S)
     monkeypatch.setattr("cyxnode.status.network.CHAIN_TIMEOUT_S", HANG_S)
     now_ms = SystemClock().unix_ms()
-    seen = KnownMember(node=MEMBER.node_id, last_seen_ms=now_ms, addresses=network.member)
-    remember(outdated, network.genesis, [seen], now_ms)
+    known_member = KnownMember(node=MEMBER.node_id, last_seen_ms=now_ms, addresses=network.member)
+    remember(outdated, network.genesis, [known_member], now_ms)
     assert json.loads(command("network", "status", "--json").out)["problems"] == []
 
 
@@ -127,5 +127,5 @@ def test_the_python_api_follows_too_but_not_from_a_url_that_the_user_chose(netwo
 
 
 def test_without_any_path_the_chain_is_reported_as_unreachable(command, network, outdated):
-    ended = command("wallet", "balance", base58(MEMBER.node_id))
-    assert ended.code == 4 and "Connection refused" in ended.err and not has_followed(network, outdated)
+    result = command("wallet", "balance", base58(MEMBER.node_id))
+    assert result.code == 4 and "Connection refused" in result.err and not has_followed(network, outdated)

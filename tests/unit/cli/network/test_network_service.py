@@ -25,9 +25,9 @@ def test_the_network_is_created_here_then_handed_to_systemd_until_it_is_stopped(
     monkeypatch.setattr(systemd, "_systemctl", systemctl)
     with ExitStack() as running:
         ports = ("--rpc-port", "0", "--peer-port", "0")
-        ended = command("network", "create", "--service", "--host", "127.0.0.1", *ports, "--json")
-    assert ended.code == 0, ended.err
-    ready = json.loads(ended.out)
+        result = command("network", "create", "--service", "--host", "127.0.0.1", *ports, "--json")
+    assert result.code == 0, result.err
+    ready = json.loads(result.out)
     assert (ready["service"], ready["fingerprint"]) == (service.unit, joined_invite(home).fingerprint)
     assert verbs[-2:] == ["enable", "restart"] and service.path.exists()
     assert "stopped the network" in command("network", "stop").out

@@ -42,14 +42,14 @@ def listed(tmp_path: Path) -> SeedSources:
     return SeedSources((ONE,), path, base58(PUBLISHER.node_id))
 
 
-def test_all_that_is_named_counts_and_the_file_of_home_only_without(tmp_path: Path, listed: SeedSources) -> None:
+def test_explicit_seeds_are_merged_and_the_homes_file_is_the_fallback(tmp_path: Path, listed: SeedSources) -> None:
     (tmp_path / "bootstrap.addresses").write_text(f"{ONE}\n{NAME}\n")
     assert seeds(tmp_path, SeedSources(), resolver=txt) == (ONE, THREE)
     assert seeds(tmp_path, listed, resolver=txt) == (ONE, TWO)
     assert seeds(tmp_path, SeedSources((NAME, THREE, TWO)), resolver=txt) == (THREE, TWO)
 
 
-def test_dns_away_stops_only_who_knows_nobody(tmp_path: Path) -> None:
+def test_a_dns_failure_is_fatal_only_without_other_known_peers(tmp_path: Path) -> None:
     with pytest.raises(TransientError):
         seeds(tmp_path, SeedSources((NAME,)), tmp_path, away)
     assert seeds(tmp_path, SeedSources((NAME, ONE)), tmp_path, away) == (ONE,)
@@ -65,7 +65,7 @@ def test_a_list_needs_the_key_of_its_publisher(tmp_path: Path, listed: SeedSourc
 
 @pytest.fixture
 def told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., SeedSources]:
-    """What `cyxnode run` is told by a configuration file and a command line."""
+    """Return a function that gives the seed sources of `cyxnode run` for a config file and arguments."""
     for name in ("BOOTSTRAP", "SEEDS", "SEEDS_KEY"):
         monkeypatch.delenv(f"CYXNODE_{name}", raising=False)
 
@@ -87,7 +87,7 @@ def told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., SeedS
     return run
 
 
-def test_the_configuration_file_speaks_for_all_commands_or_for_one(told: Callable[..., SeedSources]) -> None:
+def test_seeds_are_configured_globally_or_per_command(told: Callable[..., SeedSources]) -> None:
     assert told(f'bootstrap = ["{ONE}", "{TWO}"]').bootstrap == (ONE, TWO)
     assert told(f'bootstrap = "{ONE} {TWO}"').bootstrap == (ONE, TWO)
     assert told(f'bootstrap = ["{ONE}"]\n[run]\nbootstrap = ["{TWO}"]').bootstrap == (TWO,)
@@ -105,7 +105,7 @@ def test_the_command_line_wins_over_the_environment_and_that_over_the_file(
 @pytest.mark.parametrize(
     "config", ["bootstrap = 5", "bootstrap = [1]", "seeds = []", "[run]\nbootstrap = {}", "run = 1"]
 )
-def test_a_configuration_that_is_none_is_named(told: Callable[..., SeedSources], config: str) -> None:
+def test_an_invalid_config_file_is_refused(told: Callable[..., SeedSources], config: str) -> None:
     with pytest.raises(LocalError) as refused:
         told(config)
     assert refused.value.field == "config" and refused.value.fix and "config.toml" in str(refused.value)

@@ -60,11 +60,11 @@ def is_untouched(url, home):
 
 
 def test_without_a_terminal_it_explains_the_risk_and_stakes_nothing(up, url, home):
-    ended = up("--json")
-    assert (ended.code, ended.out) == (2, "")
-    assert "will stake 300 CYX" in ended.err and "You can lose stake" in ended.err and "3 days" in ended.err
-    assert "4 juror fees and 1/3 of" in ended.err
-    assert ended.err.splitlines()[-1].startswith("error: yes: ") and is_untouched(url, home)
+    result = up("--json")
+    assert (result.code, result.out) == (2, "")
+    assert "will stake 300 CYX" in result.err and "You can lose stake" in result.err and "3 days" in result.err
+    assert "4 juror fees and 1/3 of" in result.err
+    assert result.err.splitlines()[-1].startswith("error: yes: ") and is_untouched(url, home)
 
 
 def test_switching_and_leaving_name_the_node_that_stays_on_the_old_network(command, url, home, tmp_path):
@@ -74,21 +74,21 @@ def test_switching_and_leaving_name_the_node_that_stays_on_the_old_network(comma
         other = write_invite(tmp_path / "other.invite", invite_to(other_url))
         assert "--switch" in command("network", "join", str(other)).err
         for words in ("join", str(other), "--switch"), ("leave",):
-            ended = command("network", *words)
-            assert ended.code == 0 and "stays on the network on which it started" in ended.err
-            assert "cyxnode down --name 'my gpu'" in ended.err
+            result = command("network", *words)
+            assert result.code == 0 and "stays on the network on which it started" in result.err
+            assert "cyxnode down --name 'my gpu'" in result.err
     assert "has joined no network" in command("network", "leave").out
 
 
-def test_a_no_stakes_nothing(up, url, home, monkeypatch):
+def test_declining_the_prompt_stakes_nothing(up, url, home, monkeypatch):
     monkeypatch.setattr(consent, "on_terminal", lambda: True)
     monkeypatch.setattr(click.termui, "visible_prompt_func", lambda _: "")
     assert up().code == 130 and is_untouched(url, home)
 
 
 def test_without_a_faucet_it_says_which_address_needs_how_much(up, home):
-    ended = up("--yes", "--stake", "250", faucet=False)
-    refused(ended, "stake", f"{base58(identity(home, 'node', None)[0].node_id)} needs 250 CYX and 0.02 SOL more")
+    result = up("--yes", "--stake", "250", faucet=False)
+    refused(result, "stake", f"{base58(identity(home, 'node', None)[0].node_id)} needs 250 CYX and 0.02 SOL more")
 
 
 def test_a_stake_that_could_never_bid_is_refused(up):
@@ -107,7 +107,7 @@ def test_it_needs_a_network_and_down_needs_nothing(command, home):
     assert list(home.iterdir()) == []
 
 
-def test_down_returns_what_is_free(up, command, url, home):
+def test_down_returns_the_unlocked_funds(up, command, url, home):
     async def stake_and_crash(wallet):
         await top_up(wallet.rpc, wallet.ledger, wallet.key.node_id)
         await fill_purse(wallet.ledger, "stake", "", stake=300_000_000)
@@ -115,8 +115,8 @@ def test_down_returns_what_is_free(up, command, url, home):
 
     up()
     on_chain(url, home, stake_and_crash)
-    told = command("down").out
-    assert "200 CYX can be withdrawn now" in told and "100 CYX of juror registrations unlock in 3 days" in told
+    output = command("down").out
+    assert "200 CYX can be withdrawn now" in output and "100 CYX of juror registrations unlock in 3 days" in output
     stake = json.loads(command("down", "--unstake", "--json").out)["stake"]
     assert (stake["withdrawn_micro_cyx"], stake["stake_micro_cyx"]) == (200_000_000, 100_000_000)
     assert on_chain(url, home, lambda wallet: wallet.ledger.wallet(wallet.address)).micro_cyx == 400_000_000

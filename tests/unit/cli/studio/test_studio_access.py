@@ -28,7 +28,7 @@ def test_the_key_is_private_and_lasts_until_it_is_revoked_or_lost(tmp_path):
     assert keys.authenticate(first) is keys.authenticate(second) is None
 
 
-async def test_only_a_port_that_was_not_asked_for_gives_way(tmp_path):
+async def test_only_the_default_port_falls_back_to_another(tmp_path):
     async with (await listen(tmp_path, 0))[0] as first, (await listen(tmp_path, None))[0] as second:
         port = first.socket.getsockname()[1]
         assert second.socket.getsockname()[1] != port

@@ -1,4 +1,4 @@
-"""What a job ends with on a terminal: the files, or where to read why there are none."""
+"""Tests a job's final summary: its result files, or the command that explains why there are none."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def ended(phase: JobPhase, reason: str, receipt: dict[str, object] | None) -> Re
     return Result("4gwY", phase.value, reason, 0, None, (), receipt)
 
 
-def test_files_figures_and_cost() -> None:
+def test_the_summary_lists_files_timing_and_cost() -> None:
     result = ended(JobPhase.SETTLED, "", {"completed_in_ms": 1_500, "paid": {"worker": 2_000_000, "returned": 9}})
     result = replace(result, money=Money(5_000_000, 4_900_000, 100_000, locked_micro_cyx=3_000_000, lamports=65_000))
     result = replace(result, verification=Verification("not verified", "a cause"))
@@ -45,7 +45,7 @@ def test_a_fine_tuning_ends_with_the_losses_of_its_first_and_last_claim() -> Non
     ]
 
 
-def test_of_a_job_that_nobody_took_there_is_only_the_reason() -> None:
+def test_an_unsold_job_shows_only_its_reason_and_the_explain_command() -> None:
     lines = last_lines(ended(JobPhase.UNSOLD, "nobody bid", None))
     assert lines[1].endswith("unsold: nobody bid") and lines[2].endswith(f"cyxnode job explain {lines[0][14:]}")
     assert len(lines) == 3

@@ -1,4 +1,4 @@
-"""What is asked is checked before anything is sent, and named."""
+"""Prompts and inference options are validated before anything is sent."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ class Stdin(io.TextIOWrapper):
 
 @pytest.fixture
 def ask(command: Command, home: Path, monkeypatch: pytest.MonkeyPatch) -> Command:
-    """Runs `cyxnode submit infer`, which refuses what it is asked before anything is made."""
+    """Return a function that runs `cyxnode submit infer` and asserts that it creates no file."""
 
     def run(*arguments: str, stdin: bytes = b"hello") -> Ended:
         monkeypatch.setattr(sys, "stdin", Stdin(stdin))
-        ended = command("submit", "infer", *arguments)
+        result = command("submit", "infer", *arguments)
         assert list(home.iterdir()) == []
-        return ended
+        return result
 
     return run
 
@@ -66,9 +66,9 @@ MODEL = ("--model", "tiny-lm")
     ],
 )
 def test_a_bad_value_is_named_with_its_fix(ask: Command, arguments: tuple[str, ...], field: str, text: str) -> None:
-    ended = ask(*arguments)
-    refused(ended, field, text)
-    assert len(ended.err) < 400
+    result = ask(*arguments)
+    refused(result, field, text)
+    assert len(result.err) < 400
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def test_a_bad_value_is_named_with_its_fix(ask: Command, arguments: tuple[str, .
     [(b"", "is empty"), (b"\n\n", "is empty"), (b"a\xffb", "byte 1"), (b"x" * (PROMPT_MAX_BYTES + 9), "more than")],
     ids=lambda value: repr(value[:16]),
 )
-def test_standard_input_that_is_no_prompt(ask: Command, data: bytes, text: str) -> None:
+def test_invalid_standard_input_is_refused(ask: Command, data: bytes, text: str) -> None:
     for arguments in ((), ("--prompt", "-")):
         refused(ask(*MODEL, *arguments, stdin=data), "prompt", text)
 
@@ -93,7 +93,7 @@ def test_standard_input_that_is_no_prompt(ask: Command, data: bytes, text: str) 
     ],
     ids=lambda value: repr(value[:16]),
 )
-def test_a_file_that_is_no_batch(ask: Command, tmp_path: Path, data: bytes, field: str, text: str) -> None:
+def test_an_invalid_batch_file_is_refused(ask: Command, tmp_path: Path, data: bytes, field: str, text: str) -> None:
     (tmp_path / "batch.txt").write_bytes(data)
     refused(ask(*MODEL, "--batch", str(tmp_path / "batch.txt")), field, text)
 
@@ -106,7 +106,7 @@ def test_prompts_are_read_as_they_are(tmp_path: Path, monkeypatch: pytest.Monkey
     assert read_prompts(None, tmp_path / "batch.txt") == ("one", " two")
 
 
-def test_temperatures_pass_through_no_float() -> None:
+def test_a_temperature_is_parsed_as_an_exact_decimal() -> None:
     assert [parse_temperature(text) for text in ("0", "0.7", "2", "0.000001")] == [0, 700_000, 2_000_000, 1]
     task = make_task(("a",), system="s", temperature="0.3", top_k=1, num_predict=2, seed=3)
     assert (task.temperature_micro, task.top_k, task.num_predict, task.seed, task.system) == (300_000, 1, 2, 3, "s")

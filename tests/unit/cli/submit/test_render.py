@@ -1,4 +1,4 @@
-"""What a waiting user reads."""
+"""Tests the progress display of `cyxnode submit`."""
 
 from __future__ import annotations
 

@@ -21,9 +21,9 @@ data = "digits"
 def test_a_module_is_shown_layer_by_layer(command: Command, tmp_path: Path) -> None:
     (tmp_path / "job<1>.py").write_text(JOB)
     job, picture = str(tmp_path / "job<1>.py"), tmp_path / "job.svg"
-    shown = command("submit", "train", job, "--show", "--picture", str(picture))
-    assert shown.code == 0
-    assert "linear, relu" in shown.out and "610 trainable parameters" in shown.out
+    result = command("submit", "train", job, "--show", "--picture", str(picture))
+    assert result.code == 0
+    assert "linear, relu" in result.out and "610 trainable parameters" in result.out
     drawn = ElementTree.fromstring(picture.read_text())
     texts = [text.text for text in drawn.iter("{http://www.w3.org/2000/svg}text")]
     assert texts[0] == "job<1>.py" and "32 × 8" in texts and "520 trainable" in texts

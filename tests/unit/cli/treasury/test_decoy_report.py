@@ -8,7 +8,7 @@ from cyxnode.scheduler.buyer.service import DecoyReport
 from support.market.chronicles import CONTRACT, JURORS
 
 
-def test_it_names_who_approved_and_does_not_take_silence_for_diligence():
+def test_the_report_names_approvers_and_does_not_count_silence_as_a_rejection():
     finding, *lines = report_lines(
         DecoyReport(CONTRACT, dict(zip(JURORS, ("invalid", "valid", "unavailable"), strict=True)))
     )
