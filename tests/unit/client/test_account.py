@@ -1,4 +1,4 @@
-"""Whose account is used when a program does not say."""
+"""Tests how the Python API selects its account."""
 
 from __future__ import annotations
 
@@ -20,13 +20,15 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_the_home_and_the_local_chain_without_any_word(home: Path) -> None:
+def test_the_default_is_the_home_and_the_local_chain(home: Path) -> None:
     found = find_account()
     assert found == Account(Profile(home, "requester", None, DEFAULT_RPC, None), SeedSources())
     assert found.folder == home / "requester"
 
 
-def test_words_win_over_the_environment_and_that_over_the_file(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_arguments_override_the_environment_which_overrides_the_file(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (home / "config.toml").write_text('bootstrap = ["/file"]\n[submit.train]\nrpc = "http://file"\nname = "other"\n')
     found = find_account()
     assert (found.profile.rpc, found.profile.name, found.bootstrap.bootstrap) == ("http://file", "other", ("/file",))
@@ -37,7 +39,9 @@ def test_words_win_over_the_environment_and_that_over_the_file(home: Path, monke
     assert find_account(rpc="http://word", bootstrap=["/three"]).bootstrap.bootstrap == ("/three",)
 
 
-def test_inside_a_local_network_it_is_that_unless_another_is_named(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_open_local_network_is_the_default_unless_a_home_is_given(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     own = Account(Profile(home / "local", "requester", None, "http://local", None), SeedSources(("/a",)), faucet=True)
     monkeypatch.setattr("cyxnode.client.account.local_network_accounts", [*local_network_accounts, own])
     assert find_account() == own

@@ -1,4 +1,4 @@
-"""What a model's name means on the market, and how much work its answers are said to be."""
+"""Tests how a model name is resolved on the market, and how the work of an inference job is estimated."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ TASK = InferTask(prompts=("Hello", "You"), num_predict=100)
 
 
 def nodes(*offers: Capability) -> Offers:
-    """All of them, under ids of their own."""
+    """Give each offer a distinct node id."""
     return {NodeId(bytes([number]) * 32): offer for number, offer in enumerate(offers)}
 
 
@@ -65,7 +65,7 @@ def test_a_name_of_two_models_is_refused_with_their_ids() -> None:
     assert "01" * 8 in error.value.fix and "02" * 8 in error.value.fix
 
 
-def test_a_node_that_lies_about_a_model_keeps_nobody_from_it() -> None:
+def test_one_false_offer_does_not_change_a_models_properties() -> None:
     served = model_named("tiny", nodes(node(offer(dimensions=8, kind="server")), node(offer()), node(offer())))
     assert served and served.judged and not served.dimensions
 
@@ -79,37 +79,37 @@ def test_nodes_that_deny_a_models_jury_cannot_make_a_job_unverified() -> None:
     assert inference_request(providers, task, JobTerms(no_jury=True)).kind == "converse"
 
 
-def test_what_a_model_cannot_do_is_said_with_those_that_can() -> None:
+def test_an_unsuitable_model_is_refused_with_alternatives() -> None:
     offers = nodes(node(offer("server", 1, kind="server"), offer("words", 2), offer("vectors", 3, dimensions=8)))
     server, words, vectors = (model_named(name, offers) for name in ("server", "words", "vectors"))
     assert server and words and vectors
     assert check_model_kind(server, offers) is server and check_model_kind(vectors, offers, vectors=True) is vectors
-    for served, wanted, problem, fix in (
+    for served, requirements, problem, fix in (
         (server, {"judged": True}, "jurors cannot verify it", "served: words"),
         (words, {"vectors": True}, "not an embedding model", "served: vectors"),
         (vectors, {}, "cannot generate text", "served: server, words"),
     ):
         with pytest.raises(LocalError, match=problem) as caught:
-            check_model_kind(served, offers, **wanted)
+            check_model_kind(served, offers, **requirements)
         assert caught.value.fix.endswith(fix)
 
 
-def test_who_asks_in_vain_hears_what_is_served() -> None:
+def test_the_hint_for_an_unknown_model_lists_the_served_ones() -> None:
     assert "cyxnode models add" in alternative_models(nodes(node()))
     text = alternative_models(nodes(*(node(offer(f"model{number}")) for number in range(NAMES_SHOWN_MAX + 2))))
     assert "model0, model1" in text and text.endswith("and 2 more") and "model9" not in text
 
 
-def test_the_slowest_node_decides_how_much_work_it_is() -> None:
+def test_the_work_estimate_follows_the_slowest_node() -> None:
     fast, slow = node(offer(tokens_per_s_micro=50 * MICRO)), node(offer(tokens_per_s_micro=10 * MICRO))
     unmeasured = node(offer())
     work = []
     for alive in ((fast,), (fast, slow), (fast, slow, unmeasured)):
         served = model_named("tiny", nodes(*alive))
         assert served is not None
-        wish = inference_request(served, TASK, JobTerms())
-        assert all(wish.fits(one) for one in alive) and not wish.fits(node(offer(model=2)))
-        work.append(wish.size.work_mflop)
+        job_request = inference_request(served, TASK, JobTerms())
+        assert all(job_request.fits(one) for one in alive) and not job_request.fits(node(offer(model=2)))
+        work.append(job_request.size.work_mflop)
     assert work == sorted(set(work))
     seconds = 2 * (1 + (100 + 5 / 4) / TOKENS_PER_S_ASSUMED)
     assert work[-1] == seconds * REFERENCE_MFLOP_PER_S

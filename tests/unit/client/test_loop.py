@@ -1,4 +1,4 @@
-"""The network's thread, as code of every kind sees it."""
+"""Tests calls into the background event loop from synchronous, asyncio and trio code."""
 
 from __future__ import annotations
 
@@ -29,18 +29,18 @@ async def _refusing() -> None:
     raise LocalError("is wrong", field="order")
 
 
-def test_ordinary_code_asyncio_and_trio_reach_the_same_loop() -> None:
+def test_sync_asyncio_and_trio_callers_reach_the_same_loop() -> None:
     assert call(where) == asyncio.run(call_async(where)) == trio.run(call_async, where) == "cyxnode"
 
 
-def test_ordinary_code_may_stand_inside_of_a_running_loop() -> None:
+def test_a_sync_call_works_inside_a_running_event_loop() -> None:
     async def cell() -> str:
         return call(where)  # as in a notebook
 
     assert asyncio.run(cell()) == trio.run(cell) == "cyxnode"
 
 
-def test_our_errors_come_out_of_their_groups() -> None:
+def test_our_errors_are_unwrapped_from_exception_groups() -> None:
     with pytest.raises(LocalError):
         call(refuse)
     with pytest.raises(LocalError):
@@ -48,44 +48,44 @@ def test_our_errors_come_out_of_their_groups() -> None:
 
 
 def test_an_interruption_is_raised_when_the_call_has_ended() -> None:
-    ended = []
+    completions = []
 
     async def work() -> None:
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
         try:
             await trio.sleep_forever()
         finally:
-            ended.append(True)
+            completions.append(True)
 
     with pytest.raises(KeyboardInterrupt):
         call(work)
-    assert ended == [True]
+    assert completions == [True]
 
 
-def test_what_is_shared_closes_with_its_last_user(tmp_path: object) -> None:
-    said: list[str] = []
+def test_a_shared_resource_closes_with_its_last_user(tmp_path: object) -> None:
+    events: list[str] = []
 
     @asynccontextmanager
     async def opened() -> AsyncIterator[int]:
-        said.append("opened")
+        events.append("opened")
         yield 5
-        said.append("closed")
+        events.append("closed")
 
     async def use() -> None:
         one, two = await share("key", opened), await share("key", opened)
         assert one is two and one.value == 5
         await one.close()
-        assert said == ["opened"]
+        assert events == ["opened"]
         await two.close()
-        assert said == ["opened", "closed"]
+        assert events == ["opened", "closed"]
         again = await share("key", opened)
         await again.close()
-        assert said == ["opened", "closed"] * 2
+        assert events == ["opened", "closed"] * 2
 
     call(use)
 
 
-def test_what_fails_to_open_is_raised_and_what_breaks_is_told_at_the_end() -> None:
+def test_errors_of_a_shared_resource_are_raised_on_open_or_on_close() -> None:
     @asynccontextmanager
     async def failing(*, late: bool) -> AsyncIterator[None]:
         if not late:
@@ -97,8 +97,8 @@ def test_what_fails_to_open_is_raised_and_what_breaks_is_told_at_the_end() -> No
         await keep_open(failing(late=False))
 
     async def late() -> None:
-        kept = await keep_open(failing(late=True))
-        await kept.close()
+        resource = await keep_open(failing(late=True))
+        await resource.close()
 
     with pytest.raises(LocalError, match="is not there"):
         call(early)

@@ -49,7 +49,7 @@ def test_a_key_is_never_overwritten(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o644, 0o601, 0o666])
-def test_a_key_that_others_may_touch_is_refused(tmp_path: Path, mode: int) -> None:
+def test_a_key_with_group_or_world_permissions_is_refused(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "my key.json"
     save_key(path, KEY)
     path.chmod(mode)
@@ -91,13 +91,13 @@ def test_a_broken_key_file_is_named(tmp_path: Path, text: str, why: str) -> None
 
 
 @pytest.mark.parametrize("text", ['{"a": 1}', "64", "10000000000", '"text"', "true"])
-def test_json_that_is_no_array_is_no_key(tmp_path: Path, text: str) -> None:
+def test_a_key_file_without_a_json_array_is_refused(tmp_path: Path, text: str) -> None:
     path = write(tmp_path / "key.json", text)
     with pytest.raises(LocalError):
         load_key(path)
 
 
-def test_bytes_that_are_no_text_are_no_key(tmp_path: Path) -> None:
+def test_a_binary_key_file_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "key.json"
     path.write_bytes(b"\xff\xfe\x00")
     path.chmod(0o600)
@@ -105,7 +105,7 @@ def test_bytes_that_are_no_text_are_no_key(tmp_path: Path) -> None:
         load_key(path)
 
 
-def test_a_folder_is_no_key(tmp_path: Path) -> None:
+def test_a_folder_is_refused_as_a_key_file(tmp_path: Path) -> None:
     folder = tmp_path / "key.json"
     folder.mkdir(mode=0o700)
     with pytest.raises(LocalError):

@@ -21,7 +21,7 @@ from support.network.invite_world import SAMPLE, invite_to, served, write_invite
 
 @pytest.fixture(scope="module")
 def invites():
-    """To two networks."""
+    """Provide invites to two different networks."""
     serve = partial(serve_chain, "127.0.0.1", 0, None)
     with served(serve) as first, served(serve) as second:
         yield invite_to(first), invite_to(second)

@@ -35,8 +35,8 @@ def settings(tmp_path, monkeypatch):
     """Return the settings of a fine-tuning that was started in another directory."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "chats.jsonl").write_text('{"text": "a"}\n')
-    given = FinetuneSpec(model="owner/model", data="chats.jsonl", seed=7, output="adapter")
-    run_settings = spec_settings(given, given.resolved(alpha=16, objective="sft"))
+    user_spec = FinetuneSpec(model="owner/model", data="chats.jsonl", seed=7, output="adapter")
+    run_settings = spec_settings(user_spec, user_spec.resolved(alpha=16, objective="sft"))
     monkeypatch.chdir(tmp_path.parent)
     return run_settings
 

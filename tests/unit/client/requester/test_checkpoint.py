@@ -69,12 +69,12 @@ async def test_a_training_that_keeps_crashing_continues_elsewhere_from_the_check
         assert summarise(laptop.told, running=False).checkpoint_uri == ""
 
 
-def test_claims_fill_the_loss_curve_where_no_progress_was_heard():
+def test_claims_fill_the_loss_curve_where_no_progress_was_received():
     record = JobRecorder(SystemClock(), MemoryJournal(), lambda _: None)
     record.place(Quote.of(wish()), "")
-    heard = (101, 7, 8), (104, 9, None)
-    record.emit(Worked(progress_ppm=5, epoch=0, loss_micro=9, metrics=TrainingMetrics(curve=heard)))
+    reported_points = (101, 7, 8), (104, 9, None)
+    record.emit(Worked(progress_ppm=5, epoch=0, loss_micro=9, metrics=TrainingMetrics(curve=reported_points)))
     claim = replace(CLAIM_FILE, units=7, losses=struct.pack("<4f", 2, math.nan, 1, 0.5))
     record.fill_curve(100, [claim, claim])
     claimed = (108, 2_000_000, None), (112, 1_000_000, None), (114, 500_000, None)
-    assert read_job_log(record.journal, record.job_log.number).worked[1].metrics.curve == heard + claimed
+    assert read_job_log(record.journal, record.job_log.number).worked[1].metrics.curve == reported_points + claimed

@@ -1,4 +1,4 @@
-"""Why a job is as it is: something to hold on to in every state, whatever is left of its chronicle."""
+"""A job has a useful explanation in every state, even if its event log is incomplete."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ CHAINS = {
 }
 
 
-def sound(one: Explanation) -> None:
-    """Says why, and what comes: a wait with its end and what follows, or what can be done."""
+def assert_complete(one: Explanation) -> None:
+    """Assert that an explanation gives a cause, and either a bounded wait or advice."""
     texts = [one.state, one.why, one.waits_for, one.then, *one.advice, *one.notes]
     texts += [text for cause in one.causes for text in (cause.reason, cause.said, cause.advice)]
     assert one.state and one.why
@@ -42,7 +42,7 @@ def sound(one: Explanation) -> None:
 @pytest.mark.parametrize("state", STATES)
 def test_every_state_is_explained_while_submit_is_up(state: str, now_ms: int) -> None:
     one = explain(told(STATES[state]), now_ms, running=True)
-    sound(one)
+    assert_complete(one)
     assert (one.state in {phase.value for phase in FINAL}) == (state in ENDED) == (not one.waits_for)
 
 
@@ -51,7 +51,7 @@ def test_every_state_is_explained_while_submit_is_up(state: str, now_ms: int) ->
 def test_every_state_is_explained_when_submit_is_gone(state: str, chain: str) -> None:
     read = told(STATES[state])
     one = explain(read, NOW_MS, running=False, chain=CHAINS[chain])
-    sound(one)
+    assert_complete(one)
     if state in ENDED:
         assert one == explain(read, NOW_MS, running=False)
     elif state == "lost":
@@ -61,19 +61,19 @@ def test_every_state_is_explained_when_submit_is_gone(state: str, chain: str) ->
 
 
 @given(st.sets(st.integers(0, 30)), st.sampled_from(sorted(STATES)), st.booleans(), st.sampled_from(sorted(CHAINS)))
-def test_a_chronicle_with_gaps_is_still_explained(lost: set[int], state: str, running: bool, chain: str) -> None:
-    kept = tuple(fact for place, fact in enumerate(STATES[state]) if place not in lost)
-    if not kept:
+def test_an_event_log_with_gaps_is_still_explained(lost: set[int], state: str, running: bool, chain: str) -> None:
+    remaining_records = tuple(fact for place, fact in enumerate(STATES[state]) if place not in lost)
+    if not remaining_records:
         return
-    read = told(kept)
-    read.damaged = len(STATES[state]) - len(kept)
+    read = told(remaining_records)
+    read.damaged = len(STATES[state]) - len(remaining_records)
     one = explain(read, NOW_MS, running=running, chain=CHAINS[chain])
-    sound(one)
+    assert_complete(one)
     if read.damaged:
         assert any("cannot be read" in note for note in one.notes)
 
 
-def test_a_job_that_nobody_answers_sends_its_buyer_to_the_doctor() -> None:
+def test_a_job_without_any_response_suggests_the_doctor() -> None:
     alone = (PLACED, NAMED, Reached("announced"))
     one = explain(told(alone), NOW_MS, running=True)
     assert "no node has answered" in one.why and any("cyxnode doctor" in text for text in one.advice)
@@ -85,23 +85,23 @@ def test_declines_are_counted_with_a_hint_and_what_to_do() -> None:
     assert (busy.count, busy.label) == (1, "busy") and "cyxnode network status" in busy.advice
 
 
-def test_work_is_told_with_how_far_it_is() -> None:
+def test_running_work_is_explained_with_its_progress() -> None:
     one = explain(replace(told(STATES["running"]), worked=(NOW_MS - 2_000, WORKED)), NOW_MS, running=True)
     assert "43.0 %, 2 s ago" in one.why and one.until_ms is None
 
 
-def test_paid_instalments_and_a_notice_are_told() -> None:
+def test_paid_instalments_and_a_notice_are_mentioned() -> None:
     paid = (*STATES["carried"], Reached("checkpoint", "32 of 64 units"))
     one = explain(told(paid), NOW_MS, running=True)
     assert "paid so far: 32 of 64 units" in one.why and any("job checkpoint" in text for text in one.advice)
     one = explain(told((*paid, Reached("notice", "the worker is late"))), NOW_MS, running=True)
-    sound(one)
+    assert_complete(one)
     assert "given notice: the worker is late" in one.why and "closed" in one.then
     away = explain(told(STATES["running"]), NOW_MS, running=False, chain=CHAINS["under notice"])
     assert "given notice; 32 of 64 units are paid" in away.why
 
 
-def test_the_latest_trouble_and_a_shortened_chronicle_are_noted() -> None:
+def test_the_latest_error_and_a_full_event_log_are_noted() -> None:
     read = told((*STATES["running"], TROUBLED))
     assert any("the chain is away" in note for note in explain(read, NOW_MS, running=True).notes)
     read.notes = JOB_LOG_NOTES_MAX

@@ -1,4 +1,4 @@
-"""A packed training comes back as it was, or is refused with a reason."""
+"""A packed training job is read back unchanged, or is refused with a reason."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ WISH = JobRequest.of_flat(
 
 
 @pytest.mark.parametrize("wish", [WISH, WISH.with_terms(patience=None)])
-def test_it_comes_back_and_outlives_its_file(wish: JobRequest, tmp_path: Path) -> None:
+def test_a_packed_job_round_trips_and_outlives_its_file(wish: JobRequest, tmp_path: Path) -> None:
     write_packed(wish, path := tmp_path / "order")
     found = read_packed(path)
     path.unlink()
@@ -49,7 +49,7 @@ def test_its_version_is_the_lowest_that_has_its_fields(wish: JobRequest, version
     assert path.read_bytes().startswith(b"cyx/order/%d\n" % version) and read_packed(path) == wish
 
 
-def test_what_is_cut_short_or_damaged_is_refused(tmp_path: Path) -> None:
+def test_a_truncated_or_damaged_file_is_refused(tmp_path: Path) -> None:
     write_packed(WISH, path := tmp_path / "order")
     whole = path.read_bytes()
     for number, data in enumerate([*(whole[:size] for size in range(len(whole))), whole + b"!", whole[:-1] + b"!"]):
@@ -67,7 +67,7 @@ def test_what_is_cut_short_or_damaged_is_refused(tmp_path: Path) -> None:
         WISH.with_terms(region=65 * "a"),
     ],
 )
-def test_so_is_what_no_announce_of_a_training_could_say(wish: JobRequest, tmp_path: Path) -> None:
+def test_a_file_with_values_that_cannot_be_announced_is_refused(wish: JobRequest, tmp_path: Path) -> None:
     write_packed(wish, path := tmp_path / "order")
     with pytest.raises(LocalError, match="is not a packed training"):
         read_packed(path)

@@ -1,4 +1,4 @@
-"""Where results go: found out before money moves, saved before anything is signed, and never written twice."""
+"""The results folder is checked before payment, and each result is saved once, before anything is signed."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_a_result_that_would_not_fit_is_refused_at_once(tmp_path: Path) -> None:
         check_free_space(tmp_path, 10**18)
 
 
-def test_jobs_side_by_side_each_find_their_own_result(tmp_path: Path) -> None:
+def test_concurrent_jobs_each_get_their_own_result(tmp_path: Path) -> None:
     folder, other = tmp_path / "results", bytes(1_000)
     for result in (WEIGHTS, other):
         trio.run(result_saver(folder), result)
@@ -51,23 +51,22 @@ def test_jobs_side_by_side_each_find_their_own_result(tmp_path: Path) -> None:
     assert len(list(folder.iterdir())) == 4, "two results and two receipts"
 
 
-def test_a_receipt_that_cannot_be_saved_tells_how_to_have_it_later(tmp_path: Path) -> None:
+def test_an_error_saving_the_receipt_says_how_to_get_it_later(tmp_path: Path) -> None:
     (tmp_path / "results").write_text("")
     with pytest.raises(LocalError, match="free some disk space, then download them with: cyxnode job result "):
         save_result(ended(b"a"), tmp_path / "results")
 
 
-def test_a_workers_words_do_not_move_the_cursor_of_a_program() -> None:
+def test_control_characters_from_a_worker_are_replaced() -> None:
     ended = told((*CLAIMED, Reached("completed", "done\x1b[2J")))
     assert read_result(ended, {}).reason == "done·[2J"
     assert str(Refusal("no\x1b[2J\n", peer=bytes(32))) == "no·[2J·"
 
 
 @pytest.mark.slow
-def test_what_is_paid_for_is_not_lost_for_its_letters(tmp_path: Path) -> None:
-    """On a terminal that knows none but English ones."""
-    said = Reply(text="Grüße, 漢字", tokens=bytes(4), prompt_tokens=1, stop_reason="end")
-    (tmp_path / "answers").write_bytes(encode(Replies(replies=(said,))))
+def test_non_ascii_responses_are_saved_in_an_ascii_locale(tmp_path: Path) -> None:
+    reply = Reply(text="Grüße, 漢字", tokens=bytes(4), prompt_tokens=1, stop_reason="end")
+    (tmp_path / "answers").write_bytes(encode(Replies(replies=(reply,))))
     script = (
         "from pathlib import Path; from cyxnode.client.requester.results import save_result;"
         "from cyxnode.scheduler.buyer.request import JobResult;"
@@ -76,4 +75,4 @@ def test_what_is_paid_for_is_not_lost_for_its_letters(tmp_path: Path) -> None:
     )
     environment = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
     subprocess.run([sys.executable, "-c", script], cwd=tmp_path, env=environment, check=True)
-    assert json.loads((tmp_path / "results" / "a.answers.json").read_bytes())["answers"][0]["text"] == said.text
+    assert json.loads((tmp_path / "results" / "a.answers.json").read_bytes())["answers"][0]["text"] == reply.text

@@ -41,8 +41,8 @@ def test_checkpoints_and_losses_are_those_of_a_plain_loop_and_the_best_is_the_re
     from cyxnode.prepare.finetuning.lora import lora_job
 
     base = save_tiny_model(tmp_path / "base")
-    given = {"lr": 0.05, "validation": HELD_OUT, "max_steps": 7, "save_steps": 2, "load_best_model_at_end": True}
-    job, _, config = lora_job(base, TRAIN, FinetuneSpec(rank=2), given)
+    settings = {"lr": 0.05, "validation": HELD_OUT, "max_steps": 7, "save_steps": 2, "load_best_model_at_end": True}
+    job, _, config = lora_job(base, TRAIN, FinetuneSpec(rank=2), settings)
     prepared = prepare(job)
     with pytest.raises(LocalError, match="best: does not work with nodes"):
         Team(prepared, JobTerms(nodes=2))
@@ -55,7 +55,7 @@ def test_checkpoints_and_losses_are_those_of_a_plain_loop_and_the_best_is_the_re
     assert not set_aside_damaged(files)
     adapter = export_adapter(AdapterPlan(config).encode(), "job", tmp_path, (tmp_path / "job.safetensors").read_bytes())
 
-    model, index = lora_job(base, TRAIN, FinetuneSpec(rank=2), given)[0].model, read_index(tmp_path, "job")
+    model, index = lora_job(base, TRAIN, FinetuneSpec(rank=2), settings)[0].model, read_index(tmp_path, "job")
     batch, held_out = (
         {name: torch.tensor(one) for name, one in load_named(chats, tokenizer=str(base)).items()}
         for chats in (TRAIN, HELD_OUT)
@@ -78,10 +78,10 @@ def test_checkpoints_and_losses_are_those_of_a_plain_loop_and_the_best_is_the_re
     assert index.validation_loss == pytest.approx(losses, abs=1e-5)
     assert index.best_step == min(losses, key=losses.get) != 7
     assert (adapter / WEIGHTS).read_bytes() == (adapter / f"checkpoint-{index.best_step}" / WEIGHTS).read_bytes()
-    diary, result = (
+    tracker, result = (
         ProgressTracker(lambda share, text: None, lambda row: None),
         Result("job", "settled", "", 0, b"", (), None),
     )
-    diary.conclude(replace(result, validation_loss=index.validation_loss, best_step=index.best_step), 7)
-    final = end_metrics(diary.rows, index.best_step)
+    tracker.conclude(replace(result, validation_loss=index.validation_loss, best_step=index.best_step), 7)
+    final = end_metrics(tracker.rows, index.best_step)
     assert (final["best_step"], final["final_loss"]) == (index.best_step, min(index.validation_loss.values()))

@@ -22,18 +22,18 @@ async def test_an_estimate_pays_nothing_and_foretells_price_and_time(autojump_cl
     async with open_world(PLAN) as world, plain_nursery() as nursery:
         await add_nodes(world, 4)
         await world.open_requester(buyer := world.new_peer("buyer", micro_cyx=BALANCE), print)
-        session = JobSession(buyer.service, nursery, tmp_path, (heard := []).append)
+        session = JobSession(buyer.service, nursery, tmp_path, (updates := []).append)
         await trio.sleep(6)
         before, job = await session.balance(), wish(400)
         estimate = await session.estimate(job)
         assert "no known node" in str(await session.estimate(job.with_terms(region="moon")))
-        assert (await session.balance(), await session.summaries(9), heard) == (before, (), [])
+        assert (await session.balance(), await session.summaries(9), updates) == (before, (), [])
         result = await session.result(await session.submit(job, tmp_path / "elsewhere"))
     assert estimate.cost_low_micro_cyx >= result.cost_micro_cyx >= estimate.price_low_micro_cyx > 0
     timeline = result.receipt["timeline_ms"]
     assert 0.8 < (timeline["completed"] - timeline["submitted"]) / 1_000 / estimate.duration_high_s < 1.2
     assert result.files["weights"] == str(tmp_path / "elsewhere" / f"{result.job}.safetensors")
-    assert heard[0].name == "submitted"
+    assert updates[0].name == "submitted"
 
 
 async def test_an_empty_network_is_named_as_the_cause(autojump_clock, tmp_path):

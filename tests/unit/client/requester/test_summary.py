@@ -1,4 +1,4 @@
-"""A job in a few figures, and where its time went."""
+"""Tests a job's summary and its timeline."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from support.network.sample_messages import CLAIM_FILE
 NOW_MS = AT_MS + 60_000
 
 
-def test_a_settled_job_in_a_few_figures() -> None:
+def test_a_settled_job_is_summarised_with_cost_worker_and_jurors() -> None:
     one = summarise(told(SETTLED), running=False)
     assert one.job_id == base58(JOB) and one.status == "settled" and not one.left and one.reason == ""
     assert (one.cost_micro_cyx, one.price_micro_cyx, one.worker) == (1_428_000, BOUND.price, base58(WORKER))
@@ -35,39 +35,43 @@ def test_every_state_can_be_listed(state: str, running: bool) -> None:
     assert (one.cost_micro_cyx > 0) == (state == "settled")
 
 
-def test_progress_is_told_while_there_is_more_to_come() -> None:
+def test_a_running_job_reports_its_progress() -> None:
     running = told(STATES["running"])
     running.worked = (NOW_MS, WORKED)
     assert summarise(running, running=True).progress["progress_ppm"] == 430_000
 
 
-def test_a_way_has_parts_without_gaps() -> None:
-    read = told(SETTLED)
-    way = parts(read, NOW_MS)
-    assert [one.name for one in way] == [name for name, _ in PARTS]
-    assert way[0].began_ms == AT_MS
-    assert all(one.began_ms + one.lasted_ms == later.began_ms for one, later in pairwise(way))
-    assert sum(one.lasted_ms for one in way) == read.stages["completed"] - AT_MS
+def test_the_parts_of_a_timeline_have_no_gaps() -> None:
+    job_log = told(SETTLED)
+    timeline = parts(job_log, NOW_MS)
+    assert [one.name for one in timeline] == [name for name, _ in PARTS]
+    assert timeline[0].began_ms == AT_MS
+    assert all(one.began_ms + one.lasted_ms == later.began_ms for one, later in pairwise(timeline))
+    assert sum(one.lasted_ms for one in timeline) == job_log.stages["completed"] - AT_MS
 
 
 def test_the_work_lasts_until_the_last_instalment_is_claimed() -> None:
     working = (*STATES["running"], *map(Reached, ("claimed", "carried", "checkpoint")))
     assert parts(told(working), NOW_MS)[-1].name == "work"
-    way = parts(told((*working, *map(Reached, ("claimed", "carried", "completed")))), NOW_MS)
-    assert [(one.name, one.lasted_ms) for one in way[2:]] == [("work", 4_000), ("judging", 1_000), ("payment", 1_000)]
+    timeline = parts(told((*working, *map(Reached, ("claimed", "carried", "completed")))), NOW_MS)
+    assert [(one.name, one.lasted_ms) for one in timeline[2:]] == [
+        ("work", 4_000),
+        ("judging", 1_000),
+        ("payment", 1_000),
+    ]
 
 
-def test_an_unfinished_way_lasts_until_now() -> None:
-    way = parts(told(STATES["draft"]), NOW_MS)
-    assert [(one.name, one.lasted_ms) for one in way] == [("purse", 60_000)]
+def test_an_unfinished_timeline_extends_to_now() -> None:
+    timeline = parts(told(STATES["draft"]), NOW_MS)
+    assert [(one.name, one.lasted_ms) for one in timeline] == [("purse", 60_000)]
 
 
 def test_each_transition_has_its_cause_its_record_and_how_long_the_job_stayed() -> None:
-    read = told(SETTLED)
-    steps = phase_spans(read, NOW_MS)
-    assert [one.state for one in steps] == ["draft", *(phase.value for _, _, phase, _ in read.moves)]
+    job_log = told(SETTLED)
+    steps = phase_spans(job_log, NOW_MS)
+    assert [one.state for one in steps] == ["draft", *(phase.value for _, _, phase, _ in job_log.moves)]
     assert all(one.cause and one.id.startswith("1.") for one in steps)
     assert steps[-1].lasted_ms is None
-    assert sum(one.lasted_ms or 0 for one in steps) == read.ended_at_ms - AT_MS
+    assert sum(one.lasted_ms or 0 for one in steps) == job_log.ended_at_ms - AT_MS
     unfinished = phase_spans(told(STATES["running"]), NOW_MS)
     assert unfinished[-1].state == "running" and unfinished[-1].at_ms + (unfinished[-1].lasted_ms or 0) == NOW_MS

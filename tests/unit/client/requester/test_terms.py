@@ -26,10 +26,10 @@ max_cost = "2.5 CYX"
 """
 
 
-def test_a_job_file_names_it_and_the_caller_overrides_it(tmp_path):
+def test_max_cost_comes_from_the_job_file_unless_the_caller_overrides_it(tmp_path):
     (tmp_path / "job.py").write_text(JOB)
     order = prepare_request(tmp_path / "job.py")
-    assert [prepare_request(order, max_cost=given).terms.max_cost for given in (None, 3, "0.7")] == [
+    assert [prepare_request(order, max_cost=limit).terms.max_cost for limit in (None, 3, "0.7")] == [
         2_500_000,
         3_000_000,
         700_000,
@@ -39,13 +39,13 @@ def test_a_job_file_names_it_and_the_caller_overrides_it(tmp_path):
 
 
 @pytest.mark.parametrize("given", [0, "0", -1, "", "two", True, float("nan"), "0.0000001"])
-def test_what_is_no_limit_is_not_read_as_none(given):
+def test_an_invalid_max_cost_is_not_read_as_unlimited(given):
     with pytest.raises(LocalError) as refused:
         prepare_request(wish(), max_cost=given)
     assert refused.value.field == "max_cost"
 
 
-def test_a_packed_order_keeps_it_and_has_its_old_bytes_without_it(tmp_path):
+def test_a_packed_order_keeps_max_cost_and_is_unchanged_without_it(tmp_path):
     write_packed(prepare_request(wish(), max_cost=2), tmp_path / "with")
     write_packed(wish(), tmp_path / "without")
     assert [read_packed(tmp_path / name).terms.max_cost for name in ("with", "without")] == [2_000_000, 0]
@@ -57,8 +57,8 @@ def test_instalment_and_juror_memory_reach_the_order_and_survive_packing(tmp_pat
     write_packed(prepare_request(tmp_path / "job.py"), tmp_path / "packed")
     order = read_packed(tmp_path / "packed")
     assert (order.size.memory_mb, order.size.juror_memory_mb) == (8_000, 1_024)
-    given = (None, "90s", "0.5h", "2 min", timedelta(minutes=1))
-    assert [prepare_request(order, instalment=one).terms.instalment_s for one in given] == [600, 90, 1_800, 120, 60]
+    durations = (None, "90s", "0.5h", "2 min", timedelta(minutes=1))
+    assert [prepare_request(order, instalment=one).terms.instalment_s for one in durations] == [600, 90, 1_800, 120, 60]
 
 
 @pytest.mark.parametrize("given", [10, "10", "", "31m", "0s", "0.4s", "-5m", "1d", "1m30s", True, timedelta(hours=1)])

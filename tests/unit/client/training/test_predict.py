@@ -1,4 +1,4 @@
-"""Predictions: every example in its order, as the module met others in its training, and nothing of it is changed."""
+"""Predictions keep the order of the examples, reuse the training's encoding, and leave the module unchanged."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ def run_of(module: nn.Module, learnt: Any = None, **weights: list[float]) -> Run
     return Run(module, Result("job", "settled", "", 0, blob, (), None), [], learnt)
 
 
-def test_all_examples_are_there_in_their_order() -> None:
+def test_predictions_keep_the_order_of_the_examples() -> None:
     x = torch.arange(2_000.0).reshape(1_000, 2)
     for data in (x, (x, x), {"x": x}):
         assert torch.equal(predict(Mean(), data), x.mean(1, keepdim=True))
 
 
-def test_pictures_come_as_numbers_from_0_to_1(tmp_path: Path) -> None:
+def test_images_are_scaled_to_the_range_0_to_1(tmp_path: Path) -> None:
     for shade in (0, 51, 255):
         Image.new("L", (4 + shade, 4), shade).save(tmp_path / f"{shade:03}.png")
     assert predict(Mean(), tmp_path, size=4).flatten().tolist() == pytest.approx([0, 0.2, 1])
@@ -67,7 +67,7 @@ def test_a_run_uses_its_weights_and_leaves_the_module_alone() -> None:
     assert module.weight.item() == 1 and module.training
 
 
-def test_a_table_is_read_as_it_was_learnt(tmp_path: Path) -> None:
+def test_a_table_is_encoded_as_in_training(tmp_path: Path) -> None:
     for name, text in (("old", TOWNS), ("new", "area,town\n4,Ulm\n"), ("odd", "area,town\n4,Ulm\n5,Kiel\n")):
         (tmp_path / f"{name}.csv").write_text(text)
     learnt = load_named(tmp_path / "old.csv", "price")
@@ -83,14 +83,14 @@ def test_a_table_is_read_as_it_was_learnt(tmp_path: Path) -> None:
 
 
 class Worker:
-    """A client whose jobs are done in this process; as many `batches` of them."""
+    """A client that computes its jobs in this process, and stops after `batches` batches."""
 
     def __init__(self, batches: int | None = None) -> None:
         self.batches = batches
 
-    def submit(self, wish: JobRequest, wait: bool = True) -> str:
-        work = PredictionWork(Order(encode_order(wish.order), wish.blobs), CPU)
-        self.wish, done = wish, result_of(work.repeat(self.batches or wish.units))
+    def submit(self, job_request: JobRequest, wait: bool = True) -> str:
+        work = PredictionWork(Order(encode_order(job_request.order), job_request.blobs), CPU)
+        self.wish, done = job_request, result_of(work.repeat(self.batches or job_request.units))
         self.outputs: bytes = done.result
         return "job"
 
@@ -101,7 +101,7 @@ class Worker:
         return Result(job, "settled", "out of range" if self.batches else "", 7, None, (), None, self.outputs)
 
 
-def test_with_a_budget_the_network_gives_the_same(tmp_path: Path) -> None:
+def test_remote_predictions_equal_local_ones(tmp_path: Path) -> None:
     x, worker = torch.arange(200.0).reshape(100, 2), Worker()
     bought = predict(Mean(), x, budget="1.5 CYX", client=cast(Client, worker), batch_size=8)
     assert torch.equal(bought.outputs, predict(Mean(), x)) and "100 x 1" in repr(bought)
@@ -113,14 +113,14 @@ def test_with_a_budget_the_network_gives_the_same(tmp_path: Path) -> None:
     assert prepare_request(PredictJob(model=Mean(), data=x), budget="2 CYX").units == 4
 
 
-def test_outputs_that_are_missing_are_not_passed_over() -> None:
+def test_missing_outputs_are_reported() -> None:
     with pytest.warns(UserWarning, match="for the first 64 of 100 examples: out of range"):
         bought = predict(Mean(), torch.ones(100, 2), budget=1, client=cast(Client, Worker(2)))
     assert len(bought.outputs) == 64
 
 
 @pytest.mark.slow
-def test_metrics_of_all_held_out_examples_use_the_trained_weights() -> None:
+def test_validation_metrics_use_the_trained_weights() -> None:
     x = torch.randn(100, 1, generator=torch.Generator().manual_seed(0))
     prepared = prepare(Job(model=Mean(), data=(x, 2 * x), metrics=["r2"], batch_size=8))
     assert set(prepared.captured.tensors) == {"weight"}
@@ -129,7 +129,7 @@ def test_metrics_of_all_held_out_examples_use_the_trained_weights() -> None:
 
 
 @pytest.mark.slow
-def test_perplexity_follows_from_a_loss_of_ones_own() -> None:
+def test_perplexity_is_derived_from_a_custom_loss() -> None:
     def loss(module: nn.Module, batch: dict[str, Tensor]) -> Tensor:
         return (module(batch["x"]) * 0 + 2).mean()
 
@@ -139,7 +139,7 @@ def test_perplexity_follows_from_a_loss_of_ones_own() -> None:
 
 
 @pytest.mark.slow
-def test_a_module_that_fails_costs_its_metrics_alone() -> None:
+def test_a_failing_module_only_loses_its_metrics() -> None:
     x = torch.ones(20, 1)
     prepared = prepare(Job(model=Mean(), data=(x, x), metrics=["r2"], batch_size=4))
     prepared.model.forward = lambda x: 1 / 0  # type: ignore[method-assign]

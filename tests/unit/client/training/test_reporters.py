@@ -24,26 +24,26 @@ ROW = {"step": 7, "loss": 0.5}
 
 
 def test_an_open_run_of_a_tracker_gets_the_metrics(monkeypatch: pytest.MonkeyPatch) -> None:
-    told: list[Any] = []
+    logged_metrics: list[Any] = []
 
     def log(metrics: Mapping[str, float], step: int) -> None:
-        told.append((metrics, step))
+        logged_metrics.append((metrics, step))
 
     monkeypatch.setitem(sys.modules, "mlflow", SimpleNamespace(active_run=lambda: object(), log_metrics=log))
     monkeypatch.setitem(sys.modules, "wandb", SimpleNamespace(run=SimpleNamespace(log=log)))
     with open_reporters(None) as record:
         record(ROW)
-    assert told == [({"loss": 0.5}, 7)] * 2
+    assert logged_metrics == [({"loss": 0.5}, 7)] * 2
 
 
-def test_without_an_open_run_nobody_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_is_logged_without_an_open_tracker_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "mlflow", SimpleNamespace(active_run=lambda: None))
     monkeypatch.setitem(sys.modules, "wandb", SimpleNamespace(run=None))
     with open_reporters(None) as record:
         record(ROW)
 
 
-def test_one_that_fails_is_left_out_with_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failing_reporter_is_disabled_with_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     calls = []
 
     def log(metrics: Mapping[str, float], step: int) -> None:
@@ -58,18 +58,18 @@ def test_one_that_fails_is_left_out_with_a_warning(monkeypatch: pytest.MonkeyPat
     assert calls == [7]
 
 
-def test_tensorboard_that_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_tensorboard_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "torch.utils.tensorboard", None)
     with pytest.raises(LocalError, match="pip install tensorboard"), open_reporters(None, "runs"):
         pass
 
 
 def play(record):
-    """Step 2 comes in two parts, as the end of an epoch does."""
-    diary = ProgressTracker(lambda share, text: None, record)
+    """Report a short run. Step 2 arrives in two parts, as at the end of an epoch."""
+    tracker = ProgressTracker(lambda share, text: None, record)
     for step, loss, held_out in [(1, 0.5, {}), (2, 0.25, {}), (2, 0.25, {"loss": 0.75})]:
-        diary.on_event(Measured(step / 2, step, 0, {"loss": loss}, held_out, 0.1, 0.125))
-    diary.add({"r2": 1.0}, 2)
+        tracker.on_event(Measured(step / 2, step, 0, {"loss": loss}, held_out, 0.1, 0.125))
+    tracker.add({"r2": 1.0}, 2)
 
 
 CURVES = {
@@ -86,7 +86,7 @@ def scalars(folder):
     return {tag: [(one.step, one.value) for one in read.Scalars(tag)] for tag in read.Tags()["scalars"]}
 
 
-def test_tensorboard_reads_the_names_of_trainer_and_of_a_folder_alone_the_former_ones(tmp_path, monkeypatch):
+def test_tensorboard_gets_trainer_style_names_unless_only_a_folder_is_given(tmp_path, monkeypatch):
     pytest.importorskip("tensorboard")
     monkeypatch.delenv("TENSORBOARD_LOGGING_DIR", raising=False)
     with open_reporters(["tensorboard"], output=tmp_path) as record:
@@ -100,7 +100,7 @@ def test_tensorboard_reads_the_names_of_trainer_and_of_a_folder_alone_the_former
 
 @pytest.fixture
 def wandb(tmp_path, monkeypatch):
-    """The real one, without an account."""
+    """Provide the real wandb library without an account."""
     for name in ("HOME", "WANDB_DIR", "WANDB_CONFIG_DIR", "WANDB_CACHE_DIR", "WANDB_DATA_DIR"):
         monkeypatch.setenv(name, str(tmp_path))
     for name in ("WANDB_API_KEY", "WANDB_MODE", "NETRC"):
@@ -147,7 +147,7 @@ def test_a_missing_library_is_refused_first(command, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("given", ["mlflow", "", 3, ["none", "wandb"], [["wandb"]]])
-def test_what_is_no_reporter_is_refused(given):
+def test_an_invalid_reporter_is_refused(given):
     with pytest.raises(LocalError, match=r"report_to: .* is not supported"):
         terms_of({"report_to": given})
 

@@ -1,4 +1,4 @@
-"""What a training leaves: weights under the module's own names, rows of metrics, a picture."""
+"""Tests the result of a training job: its state dict, metric rows and plot."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ROWS = [
 
 
 class Tied(nn.Module):
-    """One weight with two names, one that is frozen."""
+    """Has a tied weight and a frozen one."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -52,7 +52,7 @@ def test_weights_have_all_names_of_the_module(run: Run) -> None:
     assert other.head.weight is other.embed.weight and other.head.weight[3, 2] == 11
 
 
-def test_everything_is_saved(run: Run, tmp_path: Path) -> None:
+def test_save_writes_weights_metrics_and_receipt(run: Run, tmp_path: Path) -> None:
     folder = run.save(tmp_path / "run")
     assert load_file(folder / "model.safetensors").keys() == run.state_dict().keys()
     assert json.loads((folder / "metrics.json").read_text()) == ROWS
@@ -60,7 +60,7 @@ def test_everything_is_saved(run: Run, tmp_path: Path) -> None:
     assert "settled for 1.500000 CYX" in repr(run) and "validation_loss 1.5" in repr(run)
 
 
-def test_a_picture_has_a_panel_a_metric() -> None:
+def test_a_plot_has_one_panel_per_metric() -> None:
     (loss,) = panels(ROWS)
     assert loss.training == [(10, 2.0), (20, 1.0), (30, 0.5)]
     assert loss.validation == [(20, 1.5), (30, 1.5)]
@@ -69,6 +69,6 @@ def test_a_picture_has_a_panel_a_metric() -> None:
     ElementTree.fromstring(svg([]))
 
 
-def test_a_picture_is_saved_like_one_of_matplotlib(tmp_path: Path) -> None:
+def test_a_plot_has_savefig_like_a_matplotlib_figure(tmp_path: Path) -> None:
     Drawing("<svg/>").savefig(tmp_path / "run.svg")
     assert (tmp_path / "run.svg").read_text() == "<svg/>"

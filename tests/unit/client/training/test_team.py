@@ -1,4 +1,4 @@
-"""Several nodes at one module. The market is played; what its workers compute is real."""
+"""Tests training one module on several nodes. The market is simulated, and the computation is real."""
 
 from __future__ import annotations
 
@@ -45,14 +45,14 @@ NODES, EPOCHS = 3, 4
 
 
 class Market:
-    """Trains what it is asked for at once. `lost` jobs bring nothing, and at number `interrupted` somebody stops."""
+    """Trains each submitted job immediately. Jobs in `lost` give no result, and job `interrupted` is interrupted."""
 
     def __init__(self, lost: range = range(0), interrupted: int = -1) -> None:
         self.lost, self.interrupted = lost, interrupted
         self.wishes, self.cancelled = list[JobRequest](), list[str]()
 
-    def submit(self, wish: JobRequest, wait: bool = True) -> str:
-        self.wishes.append(wish)
+    def submit(self, job_request: JobRequest, wait: bool = True) -> str:
+        self.wishes.append(job_request)
         return str(len(self.wishes) - 1)
 
     def watch(self, job: str, *, after: int = 0) -> Iterator[JobUpdate]:
@@ -70,8 +70,10 @@ class Market:
         return Result(job, "settled" if weights else "failed", "" if weights else "lost", 7, weights, (), {"of": job})
 
 
-def _trained(wish: JobRequest) -> bytes:
-    done: WorkDone = result_of(TrainingWork(Order(encode_order(wish.order), wish.blobs), torch.device("cpu")).work())
+def _trained(job_request: JobRequest) -> bytes:
+    done: WorkDone = result_of(
+        TrainingWork(Order(encode_order(job_request.order), job_request.blobs), torch.device("cpu")).work()
+    )
     return done.result
 
 
@@ -93,14 +95,14 @@ def team_of(nodes: int = NODES, rounds: int | None = None, **terms: Any) -> Trai
 
 def run(training: Training, market: Market) -> tuple[Result, list[Result], ProgressTracker, list[float]]:
     bar = list[float]()
-    diary = ProgressTracker(lambda share, text: bar.append(share), lambda row: None)
-    outcome = follow(cast(Client, market), training.plan, diary)
-    return outcome.result, list(outcome.jobs), diary, bar
+    tracker = ProgressTracker(lambda share, text: bar.append(share), lambda row: None)
+    outcome = follow(cast(Client, market), training.plan, tracker)
+    return outcome.result, list(outcome.jobs), tracker, bar
 
 
-def rates_of(wish: JobRequest) -> list[float]:
-    compute = Computation(check_order(cast(TrainOrder, wish.order), wish.blobs), torch.device("cpu"))
-    return [compute.optimizer(step).rate for step in range(wish.units)]
+def rates_of(job_request: JobRequest) -> list[float]:
+    compute = Computation(check_order(cast(TrainOrder, job_request.order), job_request.blobs), torch.device("cpu"))
+    return [compute.optimizer(step).rate for step in range(job_request.units)]
 
 
 def test_a_scheduler_by_epochs_and_max_steps_hold_for_every_node() -> None:
@@ -112,41 +114,50 @@ def test_a_scheduler_by_epochs_and_max_steps_hold_for_every_node() -> None:
     assert list(map(rates_of, market.wishes[::NODES])) == [[0.5] * 4, [0.25] * 4, [0.125] * 2]
 
 
-def test_a_module_learns_from_all_shares() -> None:
+def test_a_module_learns_from_all_shards() -> None:
     market = Market()
-    result, jobs, diary, bar = run(team_of(budget=12, node=base58(bytes(32)), no_jury=True), market)
-    orders = [cast(TrainOrder, wish.order) for wish in market.wishes]
+    result, jobs, tracker, bar = run(team_of(budget=12, node=base58(bytes(32)), no_jury=True), market)
+    orders = [cast(TrainOrder, job_request.order) for job_request in market.wishes]
     assert len(jobs) == len(orders) == NODES * EPOCHS and result.cost_micro_cyx == 7 * len(jobs)
     assert len({order.train for order in orders}) == NODES and len({order.seed for order in orders}) == len(orders)
-    firsts = [Computation(check_order(wish.order, wish.blobs), torch.device("cpu")).first for wish in market.wishes]
+    firsts = [
+        Computation(check_order(job_request.order, job_request.blobs), torch.device("cpu")).first
+        for job_request in market.wishes
+    ]
     assert len({one["w.0.weight"].numpy().tobytes() for one in firsts}) == EPOCHS, "a round has one set of weights"
     for earlier, first in zip(market.wishes, firsts[NODES:], strict=False):
-        kept = read_tensors(_trained(earlier))["optimizer:exp_avg_sq:0.weight"]
-        assert kept.any() and np.array_equal(kept, first["v.0.weight"].numpy()), "each share keeps its own moments"
-    rates = [rate for wish in market.wishes[::NODES] for rate in rates_of(wish)]
+        saved_moments = read_tensors(_trained(earlier))["optimizer:exp_avg_sq:0.weight"]
+        assert saved_moments.any() and np.array_equal(saved_moments, first["v.0.weight"].numpy()), (
+            "each share keeps its own moments"
+        )
+    rates = [rate for job_request in market.wishes[::NODES] for rate in rates_of(job_request)]
     assert rates[0] == pytest.approx(0.02 / 3) and rates[1:] == sorted(set(rates[1:]), reverse=True)
     assert rates[-1] < 0.001, "they follow the schedule of the whole"
-    assert {wish.terms.budget for wish in market.wishes} == {1_000_000}
-    assert all(wish.terms.sellers.only == {bytes(32)} and wish.terms.no_jury for wish in market.wishes)
-    losses = [row["validation_loss"] for row in diary.rows if "validation_loss" in row]
+    assert {job_request.terms.budget for job_request in market.wishes} == {1_000_000}
+    assert all(
+        job_request.terms.sellers.only == {bytes(32)} and job_request.terms.no_jury for job_request in market.wishes
+    )
+    losses = [row["validation_loss"] for row in tracker.rows if "validation_loss" in row]
     assert len(losses) == EPOCHS and losses[-1] < losses[0] / 2
     assert result.start_comparison.initial_loss > result.start_comparison.result_loss == losses[-1]
-    assert [row["epoch"] for row in diary.rows] == list(range(EPOCHS))
+    assert [row["epoch"] for row in tracker.rows] == list(range(EPOCHS))
     assert bar == sorted(bar) and result.status == "settled"
     assert result.weights is not None and set(read_tensors(result.weights)) >= {"0.weight", "1.running_mean"}
 
 
-def test_a_lost_share_costs_a_share(capsys) -> None:
+def test_a_round_survives_a_lost_job_but_not_the_loss_of_all(capsys) -> None:
     market = Market(lost=range(1, 3))
     result, _, _, _ = run(team_of(rounds=2), market)
     assert result.status == "settled"
     assert "round 1 lacks the examples of job 2: lost" in capsys.readouterr().err
-    assert len({wish.order.first_state for wish in market.wishes[NODES:]}) == 1, "they take over the first's moments"
+    assert len({job_request.order.first_state for job_request in market.wishes[NODES:]}) == 1, (
+        "they take over the first's moments"
+    )
     with pytest.raises(ExecutionFailed, match="round 1 produced no result: lost"):
         run(team_of(), Market(lost=range(3)))
 
 
-def test_an_interruption_brings_what_is_done() -> None:
+def test_an_interruption_returns_the_partial_result() -> None:
     market = Market(interrupted=NODES)
     result, jobs, _, _ = run(team_of(), market)
     assert market.cancelled == ["3", "4", "5"] and len(jobs) == 2 * NODES
@@ -169,7 +180,7 @@ async def test_the_estimate_is_that_of_the_jobs_that_are_then_ordered(autojump_c
     assert whole.duration_high_s == sum(one.duration_high_s for one in each[::NODES]) > 0
 
 
-def test_patience_ends_it() -> None:
+def test_patience_stops_the_rounds_early() -> None:
     team = team_of(nodes=1, patience=1)
     stubborn = Market()
     stubborn.result = lambda job: Result(job, "settled", "", 0, _trained(stubborn.wishes[0]), (), None)  # type: ignore[method-assign]
@@ -181,18 +192,18 @@ def test_patience_ends_it() -> None:
 @pytest.mark.parametrize(
     ("nodes", "rounds", "field"), [(0, None, "nodes"), (2.0, None, "nodes"), (2, 3, "rounds"), (2, 0, "rounds")]
 )
-def test_what_cannot_be_divided_is_refused(nodes: Any, rounds: Any, field: str) -> None:
+def test_invalid_node_and_round_counts_are_refused(nodes: Any, rounds: Any, field: str) -> None:
     with pytest.raises(LocalError) as caught:
         team_of(nodes, rounds)
     assert caught.value.field == field
 
 
-def test_a_share_without_a_batch_is_refused() -> None:
+def test_a_shard_smaller_than_a_batch_is_refused() -> None:
     with pytest.raises(LocalError, match="leave 8 examples per node, and a step needs 10"):
         team_of(nodes=40)
 
 
-def test_means_keep_types() -> None:
+def test_averaging_keeps_dtypes() -> None:
     parts = [{"w": np.array([value], np.float32), "count": np.array(value)} for value in (1, 4)]
     mean = mean_of(parts)
     assert mean["w"].tolist() == [2.5] and mean["w"].dtype == np.float32 and mean["count"] == 1
@@ -204,11 +215,11 @@ def test_nodes_share_the_batches_of_a_loader() -> None:
     job = Job(model=nn.Linear(1, 1), data=loader, validation=0, recipe=Recipe(epochs=2))
     market = Market()
     run(Training(prepare(job), terms_of({"nodes": 2})), market)
-    seen = []
-    for wish in market.wishes:
-        batches = Computation(check_order(wish.order, wish.blobs), torch.device("cpu")).batches
-        seen.append([batches.get(number)["x"].flatten().tolist() for number in range(wish.units)])
-    assert seen == [[[0, 1, 2, 3], [8, 9, 10, 11]], [[4, 5, 6, 7], [12]]] * 2
+    batches_by_job = []
+    for job_request in market.wishes:
+        batches = Computation(check_order(job_request.order, job_request.blobs), torch.device("cpu")).batches
+        batches_by_job.append([batches.get(number)["x"].flatten().tolist() for number in range(job_request.units)])
+    assert batches_by_job == [[[0, 1, 2, 3], [8, 9, 10, 11]], [[4, 5, 6, 7], [12]]] * 2
 
 
 def test_each_node_splits_its_batches_among_its_gpus() -> None:
@@ -216,7 +227,7 @@ def test_each_node_splits_its_batches_among_its_gpus() -> None:
     loader = torch.utils.data.DataLoader(list(zip(x, x / 20, strict=True)), batch_size=4)
     job = Job(model=nn.Linear(1, 1), data=loader, validation=0, recipe=Recipe(gpus=2))
     run(Training(prepare(job), terms_of({"nodes": 2})), market := Market())
-    assert [(wish.order.ranks, wish.units) for wish in market.wishes] == [(2, 2)] * 2
+    assert [(job_request.order.ranks, job_request.units) for job_request in market.wishes] == [(2, 2)] * 2
     batches = Computation(check_order(market.wishes[1].order, market.wishes[1].blobs), torch.device("cpu")).batches
     assert [batches.get(number)["x"].flatten().tolist() for number in range(4)] == [[4, 5], [6, 7], [12, 13], [14, 15]]
 
@@ -273,7 +284,7 @@ def test_a_sample_that_the_model_cannot_evaluate_is_reported_and_the_mean_is_kep
     market = Market()
     with pytest.warns(UserWarning, match="only averaged"):
         result = run(Training(prepared, terms_of({"nodes": 2})), market)[0]
-    mean = mean_of([read_tensors(_trained(wish)) for wish in market.wishes])
+    mean = mean_of([read_tensors(_trained(job_request)) for job_request in market.wishes])
     assert np.array_equal(read_tensors(result.weights)["weight"], mean["weight"])
 
 

@@ -1,4 +1,4 @@
-"""How a program waits for its training, and how that ends when it is broken off."""
+"""Tests how the Python API follows a training job, and what an interruption does."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from cyxnode.client.training.following import ProgressTracker, follow, tracking
 from cyxnode.scheduler.buyer.request import JobUpdate, Measured, Stage
 from support.market.node_world import wish
 
-NEWS: list[JobUpdate] = [
+EVENTS: list[JobUpdate] = [
     Stage("submitted", 0, ""),
     Stage("started", 1, "node"),
     Measured(0.5, 5, 1, {"loss": 0.5}, {"loss": 0.7}, 0.1, 0.01),
@@ -24,7 +24,7 @@ NEWS: list[JobUpdate] = [
 
 
 class Market:
-    """Plays NEWS; a job that is cancelled brings `weights`."""
+    """Replays EVENTS. A cancelled job returns `weights`."""
 
     def __init__(self, weights: bytes | None = b"") -> None:
         self.weights, self.cancelled = weights, False
@@ -33,7 +33,7 @@ class Market:
         return "job"
 
     def watch(self, job: str, *, after: int = 0) -> Iterator[JobUpdate]:
-        return iter(NEWS[after:])
+        return iter(EVENTS[after:])
 
     def cancel(self, job: str) -> None:
         self.cancelled = True
@@ -43,22 +43,22 @@ class Market:
 
 
 def followed(market: Market, error: BaseException | None = None) -> tuple[Result, ProgressTracker, list[Any]]:
-    shown: list[Any] = []
+    bar_updates: list[Any] = []
 
-    def watch(news: JobUpdate) -> None:
-        if isinstance(news, Measured) and error is not None:
+    def watch(update: JobUpdate) -> None:
+        if isinstance(update, Measured) and error is not None:
             raise error
 
-    diary = ProgressTracker(lambda share, text: shown.append((share, text)), lambda row: None, watch)
-    return follow(cast(Client, market), RunPlan(wish(10)), diary).result, diary, shown
+    tracker = ProgressTracker(lambda share, text: bar_updates.append((share, text)), lambda row: None, watch)
+    return follow(cast(Client, market), RunPlan(wish(10)), tracker).result, tracker, bar_updates
 
 
-def test_news_become_rows_and_a_bar() -> None:
-    result, diary, shown = followed(Market())
+def test_events_become_metric_rows_and_a_progress_bar() -> None:
+    result, tracker, bar_updates = followed(Market())
     assert result.status == "settled"
-    assert diary.rows == [{"step": 5, "epoch": 1, "learning_rate": 0.01, "loss": 0.5, "validation_loss": 0.7}]
-    assert shown[1] == (0.0, "working") and shown[-1] == (1.0, "done  validation: loss 0.7")
-    assert (0.5, "step 5/10  loss 0.5  2 s left  validation: loss 0.7") in shown
+    assert tracker.rows == [{"step": 5, "epoch": 1, "learning_rate": 0.01, "loss": 0.5, "validation_loss": 0.7}]
+    assert bar_updates[1] == (0.0, "working") and bar_updates[-1] == (1.0, "done  validation: loss 0.7")
+    assert (0.5, "step 5/10  loss 0.5  2 s left  validation: loss 0.7") in bar_updates
 
 
 def test_a_program_without_a_terminal_logs_stages_steps_and_evaluations(capsys) -> None:
@@ -70,8 +70,8 @@ def test_a_program_without_a_terminal_logs_stages_steps_and_evaluations(capsys) 
         assert text in output.err
 
 
-def test_rows_tell_each_step_once_and_forget_what_was_done_again() -> None:
-    diary = ProgressTracker(lambda share, text: None, lambda row: recorded.append(dict(row)))
+def test_each_step_has_one_row_and_repeated_steps_replace_theirs() -> None:
+    tracker = ProgressTracker(lambda share, text: None, lambda row: recorded.append(dict(row)))
     recorded: list[dict[str, float]] = []
     for step, held_out in [
         (4, {"loss": 0.7}),
@@ -82,23 +82,23 @@ def test_rows_tell_each_step_once_and_forget_what_was_done_again() -> None:
         (6, {}),
         (8, {"loss": 0.5}),
     ]:
-        diary.on_event(Measured(0.5, step, 0, {"loss": 1.0}, held_out, 0.1, 0.01))
-    assert [(row["step"], row.get("validation_loss")) for row in diary.rows] == [(4, 0.7), (6, None), (8, 0.5)]
+        tracker.on_event(Measured(0.5, step, 0, {"loss": 1.0}, held_out, 0.1, 0.01))
+    assert [(row["step"], row.get("validation_loss")) for row in tracker.rows] == [(4, 0.7), (6, None), (8, 0.5)]
     assert len(recorded) == 4
 
 
-def test_an_interruption_cancels_and_brings_what_is_done() -> None:
-    result, diary, shown = followed(Market(), KeyboardInterrupt())
-    assert result.status == "cancelled" and len(diary.rows) == 1
-    assert shown[-1] == (1.0, "done  validation: loss 0.7")
+def test_an_interruption_cancels_and_returns_the_partial_result() -> None:
+    result, tracker, bar_updates = followed(Market(), KeyboardInterrupt())
+    assert result.status == "cancelled" and len(tracker.rows) == 1
+    assert bar_updates[-1] == (1.0, "done  validation: loss 0.7")
 
 
-def test_an_interruption_that_brings_nothing_is_raised() -> None:
+def test_an_interruption_without_a_partial_result_is_raised() -> None:
     with pytest.raises(KeyboardInterrupt):
         followed(Market(weights=None), KeyboardInterrupt())
 
 
-def test_what_a_watcher_raises_cancels_the_job_first() -> None:
+def test_an_exception_in_a_watcher_cancels_the_job() -> None:
     market = Market()
     with pytest.raises(ZeroDivisionError):
         followed(market, ZeroDivisionError())
