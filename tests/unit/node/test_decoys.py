@@ -1,4 +1,4 @@
-"""What a node makes of its owner's decoys: states that are real, and steps that no juror who looks can find right."""
+"""A node computes its owner's decoys (forced errors) with real states, and steps that any verification rejects."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from support.training.training_orders import CPU, posted, result_of
 
 
 @pytest.mark.parametrize("optimizer", ["adamw", "sgd"])
-def test_whoever_looks_rejects_a_decoy(optimizer: str) -> None:
+def test_any_juror_that_verifies_rejects_a_decoy(optimizer: str) -> None:
     order = posted(optimizer=optimizer)
     for worked, status in (order, ClaimStatus.VALID), (falsify_order(order), ClaimStatus.INVALID):
         work = TrainingWork(worked, CPU)
@@ -26,8 +26,8 @@ def test_whoever_looks_rejects_a_decoy(optimizer: str) -> None:
 
 def test_each_instalment_of_a_marked_order_is_spoiled_and_nothing_else(tmp_path: Path) -> None:
     order, compute = posted(), DecoyCompute(SimpleNamespace(work=lambda order: order), None, tmp_path)
-    asked = decode_order(order.encoded)
-    rest = Order(encode_order(continued(asked, 8, asked.train, 100)), order.blobs)
+    decoded_order = decode_order(order.encoded)
+    rest = Order(encode_order(continued(decoded_order, 8, decoded_order.train, 100)), order.blobs)
     others = [posted(secret=b"s" * 32), Order(b"no order", {})]
     with marked_as_decoy(tmp_path, order.encoded):
         assert list(map(compute.work, [order, rest, *others])) == [falsify_order(order), falsify_order(rest), *others]

@@ -18,26 +18,26 @@ from support.market.observed_nodes import observed
 
 
 @pytest.mark.slow
-async def test_what_arrived_unobserved_and_why_there_is_no_work_are_said_once(autojump_clock, tmp_path, monkeypatch):
+async def test_missed_earnings_and_the_reason_for_idling_are_logged_once(autojump_clock, tmp_path, monkeypatch):
     monkeypatch.setattr("cyxnode.node.earnings_log.IDLE_REPORT_S", 8.0)
     monkeypatch.setattr("cyxnode.status.node.SYNC_INTERVAL_S", 1.0)
     async with open_world(PLAN) as world:
         nodes = await add_nodes(world, 6)
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await buyer.service.submit(wish())
         worker = next(node for node in nodes if node.party.counts["jobs_started"])
         balances = {node: (await node.party.ledger.purse(node.party.me)).balance for node in nodes}
         juror = next(node for node in nodes if node is not worker and balances[node])
         for node, how, home in ((worker, "working", "a"), (juror, "judging", "b")):
             (tmp_path / home).mkdir()
-            paid, said = format_cyx(balances[node]), []
+            paid, lines = format_cyx(balances[node]), []
             for seconds in (1, 30):  # the second time is a restart
                 async with observed(world, [node], tmp_path / home) as (observer,):
                     with trio.move_on_after(seconds):
-                        await report_earnings(observer, said.append)
-            assert said[0].startswith(f"earned {paid} CYX by {how}; ") and said[0].endswith(f"{paid} in total")
-            assert [line[:24] for line in said[1:]] == ["no work: Outbid on 1 job"] * (node is juror)
+                        await report_earnings(observer, lines.append)
+            assert lines[0].startswith(f"earned {paid} CYX by {how}; ") and lines[0].endswith(f"{paid} in total")
+            assert [line[:24] for line in lines[1:]] == ["no work: Outbid on 1 job"] * (node is juror)
 
 
 @pytest.mark.parametrize("error", [OverflowError("a defect"), LocalError("the disk is full", field="data dir")])

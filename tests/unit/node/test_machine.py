@@ -1,4 +1,4 @@
-"""What is told of the machine under a node, as far as it can be read."""
+"""Tests the hardware metrics of a node's machine."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from cyxnode.node.metric_table import CURRENT_METRICS as METRICS
 CARDS = (GpuReading("first", 16 << 30, 4 << 30, 0.5, 61.0, 120.0), GpuReading("shy", None, None, None, None, None))
 
 
-def test_what_can_be_read_is_told_under_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_available_readings_are_exported_as_metrics(monkeypatch: pytest.MonkeyPatch) -> None:
     sensor = SimpleNamespace(label="Package", current=55.0)
     monkeypatch.setattr(psutil, "sensors_temperatures", lambda: {"coretemp": [sensor], "battery": [sensor]})
     monkeypatch.setattr(psutil, "cpu_freq", lambda percpu: [SimpleNamespace(current=2_000.0)])
@@ -29,7 +29,7 @@ def test_what_can_be_read_is_told_under_its_name(monkeypatch: pytest.MonkeyPatch
     assert found["cyxnode_memory_bytes"][("total",)] > found["cyxnode_memory_bytes"][("used",)] > 0
 
 
-def test_what_cannot_be_read_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unavailable_readings_are_omitted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(psutil, "sensors_temperatures", dict)
     monkeypatch.setattr(psutil, "cpu_freq", lambda percpu: None)
     monkeypatch.setattr(psutil, "net_io_counters", lambda: None)

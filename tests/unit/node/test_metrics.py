@@ -1,5 +1,4 @@
-"""What an operator reads: every metric of the table and no other, counts that follow the market, and an HTTP server
-that strangers' bytes do not end."""
+"""Tests a node's metrics, their counts during a job, and their HTTP server under malformed requests."""
 
 from __future__ import annotations
 
@@ -55,7 +54,7 @@ class Figured:
         return self._transport.connected()
 
 
-def told(text: bytes) -> dict[str, dict[tuple[str, ...], float]]:
+def parse_metrics(text: bytes) -> dict[str, dict[tuple[str, ...], float]]:
     """Metrics as Prometheus' own parser reads them."""
     found: dict[str, dict[tuple[str, ...], float]] = {}
     for family in text_string_to_metric_families(text.decode()):
@@ -66,12 +65,12 @@ def told(text: bytes) -> dict[str, dict[tuple[str, ...], float]]:
 
 
 @pytest.mark.slow
-async def test_a_node_tells_every_metric_and_counts_what_happens(autojump_clock: object, tmp_path: Path) -> None:
-    board = json.loads(in_process(tmp_path, "dashboard", "--grafana").stdout)
+async def test_a_node_exports_every_metric_and_counts_its_activity(autojump_clock: object, tmp_path: Path) -> None:
+    dashboard = json.loads(in_process(tmp_path, "dashboard", "--grafana").stdout)
     async with open_world(PLAN) as world, observed(world, await add_nodes(world, 6), tmp_path) as observers:
         nodes = [one.node for one in observers]
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         assert buyer.service is not None
         assert (await buyer.service.submit(wish())).phase is JobPhase.SETTLED
         await trio.sleep(20)
@@ -79,8 +78,8 @@ async def test_a_node_tells_every_metric_and_counts_what_happens(autojump_clock:
         for one, observer in zip(gauges, observers, strict=True):
             one.observer = observer
         raw = [await one.text() for one in gauges]
-        assert_all_is_served(board, b"".join(raw).decode())
-        texts = list(map(told, raw))
+        assert_all_is_served(dashboard, b"".join(raw).decode())
+        texts = list(map(parse_metrics, raw))
         assert set(texts[0]) == {
             name for name, one in METRICS.items() if one.scope != "machine" and not name.startswith(OF_DISCOVERY)
         }
@@ -102,7 +101,7 @@ async def test_a_node_tells_every_metric_and_counts_what_happens(autojump_clock:
         assert total("split_alarm") == total("split_alarms_total") == total("split_differing") == 0
         world.network.partition([[nodes[0].party.me, nodes[1].party.me]])
         await trio.sleep(60)
-        alarmed = [told(await one.text()) for one in gauges]
+        alarmed = [parse_metrics(await one.text()) for one in gauges]
         assert [text["cyxnode_split_alarm"] for text in alarmed[:2]] == [{(): 1}] * 2
         assert "4 of 5 nodes" in gauges[0].health_warning()
         assert texts[0]["cyxnode_gossip_received_total"] == {("trade",): 5}
@@ -130,12 +129,12 @@ async def test_readiness_names_what_is_missing(autojump_clock: object, monkeypat
         await trio.sleep(20)
         await gauges.refresh()
         assert gauges.not_ready() == "the chain does not answer"
-        assert told(await gauges.text())["cyxnode_chain_reachable"] == {(): 0}
+        assert parse_metrics(await gauges.text())["cyxnode_chain_reachable"] == {(): 0}
         transport.draining = True
         assert gauges.not_ready() == "the process is shutting down"
 
 
-async def test_health_tells_of_a_split() -> None:
+async def test_health_warns_of_a_network_partition() -> None:
     async with served() as (transport, port):
         transport.presence.split.alarm = "3 of 4 nodes of this cell fell silent"
         head, body = await ask(port, b"GET /health HTTP/1.1\r\nHost: [::1]\r\n\r\n")
@@ -148,7 +147,7 @@ async def served() -> AsyncIterator[tuple[Figured, int]]:
     """The metrics of a bootstrap node of a simulated world, on a real port."""
     async with open_world(PLAN) as world:
         observer = world.new_peer("observer")
-        await world.open_requester(observer, lambda news: None)
+        await world.open_requester(observer, lambda update: None)
         assert observer.service is not None
         presence = observer.service.presence
         transport = Figured(presence.wire.transport)
@@ -167,11 +166,11 @@ async def ask(port: int, raw: bytes) -> tuple[bytes, bytes]:
     return head, body
 
 
-async def test_the_three_paths_and_nothing_else() -> None:
+async def test_only_metrics_health_and_readiness_are_served() -> None:
     async with served() as (transport, port):
         head, body = await ask(port, b"GET /metrics HTTP/1.1\r\nHost: [::1]\r\n\r\n")
         assert head.startswith(b"HTTP/1.1 200") and b"version=0.0.4" in head
-        assert set(told(body)) == {
+        assert set(parse_metrics(body)) == {
             name for name, one in METRICS.items() if one.scope == "all" and not name.startswith(OF_DISCOVERY)
         }
         assert (await ask(port, b"GET /health HTTP/1.1\r\nHost: [::1]\r\n\r\n"))[1] == b"ok\n"
@@ -183,7 +182,7 @@ async def test_the_three_paths_and_nothing_else() -> None:
         assert (await ask(port, b"POST /metrics HTTP/1.1\r\nHost: [::1]\r\n\r\n"))[0].startswith(b"HTTP/1.1 405")
 
 
-async def test_bytes_of_strangers_cost_their_connection_and_no_more() -> None:
+async def test_a_malformed_request_ends_only_its_own_connection() -> None:
     async with served() as (_, port):
         for raw in (b"\0" * 100 + b"\r\n\r\n", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\r\n\r\n"):
             head, _ = await ask(port, raw)
@@ -225,12 +224,12 @@ def test_verdicts_are_counted_by_the_kind_of_topic() -> None:
     assert counts == {("trade", "accept"): 2, ("trade", "ignore"): 1, ("trade", "reject"): 1}
 
 
-def assert_all_is_served(board: dict, text: str) -> None:
-    """That a Grafana board queries. A slot gets the sensor readings that a machine without a GPU lacks."""
+def assert_all_is_served(dashboard: dict, text: str) -> None:
+    """Assert that every metric that a Grafana dashboard queries is served. The GPU sensor readings are faked."""
     served = [sample for family in text_string_to_metric_families(text) for sample in family.samples]
     gpu = SlotRow(id="gpu0", kind="cuda", name="GPU", utilization=0.5, temperature_celsius=60, power_watts=200)
     served += [Sample(name, {"slot": "gpu0"}, 1) for name in slot_samples([gpu]) if METRICS[name].scope == "machine"]
-    targets = [target for panel in board["panels"] for target in panel["targets"]]
+    targets = [target for panel in dashboard["panels"] for target in panel["targets"]]
     assert len(targets) > 15
     for target in targets:
         ((name, selector),) = re.findall(r"(cyxnode_\w+)\{(.*?)\}", target["expr"])

@@ -18,12 +18,12 @@ async def test_only_down_hands_a_job_over(autojump_clock, drain_s):
     async with open_laptop() as laptop:
         laptop.submit(wish(600), detach=True)
         await laptop.result()
-        node, said = laptop.worker().node, []
+        node, lines = laptop.worker().node, []
         await trio.sleep(15)
-        await _leave(node, SimpleNamespace(enter=lambda phase: None, drain_s=lambda: drain_s), said.append)
+        await _leave(node, SimpleNamespace(enter=lambda phase: None, drain_s=lambda: drain_s), lines.append)
         await trio.sleep(0 if drain_s else 20)  # by then its work is done
         (contract,) = await laptop.accounts()
         if drain_s:
-            assert contract.closed and 0 < contract.paid_units < 600 and "claiming the work" in said[0]
+            assert contract.closed and 0 < contract.paid_units < 600 and "claiming the work" in lines[0]
         else:
-            assert (contract.closed, contract.claims) == (False, 0) and "contracts continue" in said[0]
+            assert (contract.closed, contract.claims) == (False, 0) and "contracts continue" in lines[0]

@@ -21,8 +21,8 @@ CPU = DeviceSlot("cpu", ("cpu",), 1_000, 1_000, precisions=("float32", "bf16"))
 
 
 @dataclass
-class Shop:
-    """What is asked of one."""
+class FakeBidder:
+    """The part of a bidder that hardware measurement uses."""
 
     busy: bool = False
     heard: dict = field(default_factory=dict)
@@ -38,18 +38,18 @@ class Shop:
 async def test_an_idle_machine_is_measured_in_each_precision(monkeypatch):
     monkeypatch.setattr(hardware, "MEASURED_AFTER_S", 0.0)
     monkeypatch.setattr(hardware.os, "getloadavg", lambda: (0.0, 0.0, 0.0))
-    shop = Shop()
+    shop = FakeBidder()
     with trio.fail_after(HANG_S):
         await hardware.measure_cpu(shop, CPU, DEFAULT_CPU_SETTINGS)
     assert shop.heard.keys() == {"float32", "bf16"} and min(shop.heard.values()) > 1
 
 
 @pytest.mark.parametrize(("busy", "load"), [(True, 0.0), (False, 10_000.0)], ids=["by a job", "by other programs"])
-async def test_a_busy_machine_is_left_alone(busy, load, autojump_clock, monkeypatch):
+async def test_a_busy_machine_is_not_measured(busy, load, autojump_clock, monkeypatch):
     monkeypatch.setattr(hardware.os, "getloadavg", lambda: (load, load, load))
     monkeypatch.setattr(hardware, "measure_slot", lambda *_: pytest.fail("it was measured"))
     with trio.move_on_after(3_600):
-        await hardware.measure_cpu(Shop(busy=busy), CPU, DEFAULT_CPU_SETTINGS)
+        await hardware.measure_cpu(FakeBidder(busy=busy), CPU, DEFAULT_CPU_SETTINGS)
 
 
 class Gpu:

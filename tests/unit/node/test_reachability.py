@@ -1,4 +1,4 @@
-"""What operators read about how they can be reached, and when it is said."""
+"""Tests the reachability messages for operators, and when they are printed."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def report(
         (report(NO), "expect to earn little; forward a TCP port"),
     ],
 )
-def test_the_line_says_who_can_dial_and_what_that_means(given: ReachReport, words: str) -> None:
+def test_reachability_is_explained_in_one_line(given: ReachReport, words: str) -> None:
     assert words in reachability_line(given)
     assert "\n" not in reachability_line(given)
 
@@ -59,8 +59,8 @@ class Changing:
         self.reach_changed = trio.Event()
 
 
-async def test_a_change_is_said_once_and_new_addresses_are_announced(autojump_clock: object) -> None:
-    transport, said = Changing(), list[str]()
+async def test_a_change_is_reported_once_and_new_addresses_are_announced(autojump_clock: object) -> None:
+    transport, lines = Changing(), list[str]()
     announced = 0
 
     async def announce() -> None:
@@ -69,17 +69,17 @@ async def test_a_change_is_said_once_and_new_addresses_are_announced(autojump_cl
         await trio.lowlevel.checkpoint()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(report_reachability, transport, said.append, announce)
+        nursery.start_soon(report_reachability, transport, lines.append, announce)
         await trio.testing.wait_all_tasks_blocked()
         for now in (report(NO), report(NO, relays=1)):
             transport.change(now)
             await trio.testing.wait_all_tasks_blocked()
-        assert (said, announced) == ([], 1)
+        assert (lines, announced) == ([], 1)
         for now in (report(NO, relays=1, mapping=NatMapping.CHANGING), report(YES)):
             transport.change(now)
             await trio.sleep(10)
         nursery.cancel_scope.cancel()
-    assert [line.split(";")[0] for line in said] == ["not reachable from the internet", reachability_line(report(YES))]
+    assert [line.split(";")[0] for line in lines] == ["not reachable from the internet", reachability_line(report(YES))]
     assert announced == 2
 
 
@@ -99,7 +99,7 @@ async def test_a_change_is_said_once_and_new_addresses_are_announced(autojump_cl
         (ReachReport(), 4001, ["warning"], "none of 2 peers"),
     ],
 )
-def test_the_doctor_names_a_fix_for_whatever_is_not_well(
+def test_every_warning_and_failure_of_the_doctor_has_a_fix(
     given: ReachReport, port: int, levels: list[str], words: str
 ) -> None:
     checks = ReachChecks(lambda: pytest.fail("nothing is opened"), tuple, f"0.0.0.0:{port}", port)
@@ -114,5 +114,5 @@ def test_the_advice_names_the_port_on_which_the_node_listens() -> None:
 
 
 def test_a_dial_from_this_machine_proves_nothing_about_other_peers():
-    said = reachability_line(replace(report(YES), seen_as=("127.0.0.1",)))
-    assert said == "reachable on this machine at 127.0.0.1: peers there can give it work"
+    line = reachability_line(replace(report(YES), seen_as=("127.0.0.1",)))
+    assert line == "reachable on this machine at 127.0.0.1: peers there can give it work"

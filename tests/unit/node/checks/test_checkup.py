@@ -9,7 +9,7 @@ import trio
 from cyxnode.node.checks.checkup import Check, CheckResult, Level, in_sequence, run_checks, success
 
 
-async def test_of_two_in_turn_the_second_waits_even_for_a_first_that_fails(autojump_clock: object) -> None:
+async def test_a_sequential_check_waits_for_its_predecessor_even_if_that_fails(autojump_clock: object) -> None:
     over: list[str] = []
 
     async def fails() -> Sequence[CheckResult]:

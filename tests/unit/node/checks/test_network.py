@@ -1,4 +1,4 @@
-"""The doctor's questions to chain and peers, in worlds of real nodes and the real program; each failure provoked."""
+"""Tests the doctor's chain and peer checks on a simulated network, provoking each failure."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ pytestmark = pytest.mark.slow
 
 
 class Slow:
-    """An RPC server that takes its time."""
+    """An RPC server that responds slowly."""
 
     def __init__(self, rpc: DirectRpc) -> None:
         self._rpc = rpc
@@ -61,7 +61,7 @@ def levels(found: Sequence[CheckResult]) -> list[Level]:
     return [one.level for one in found]
 
 
-async def test_a_chain_that_is_well_slow_or_away(autojump_clock: object) -> None:
+async def test_healthy_slow_and_unreachable_chains_are_reported(autojump_clock: object) -> None:
     @asynccontextmanager
     async def nobody() -> AsyncIterator[Any]:
         raise ChainUnreachable("the RPC server is away")
@@ -73,8 +73,8 @@ async def test_a_chain_that_is_well_slow_or_away(autojump_clock: object) -> None
         assert levels(await checks.rpc()) == levels(await checks.genesis()) == levels(await checks.time()) == [OK]
         assert levels(await chain_checks(world, rpc=Slow(DirectRpc(world.cluster))).rpc()) == [WARNING]
         checks = replace(checks, open_rpc=nobody, node=world.new_peer("somebody").node_id)
-        asked = [Check("rpc", checks.rpc), Check("genesis", checks.genesis), Check("wallet", checks.wallet)]
-        found = await run_checks(asked)
+        check_list = [Check("rpc", checks.rpc), Check("genesis", checks.genesis), Check("wallet", checks.wallet)]
+        found = await run_checks(check_list)
         assert levels([one for _, one in found]) == [FAILURE] * 3 and found[0][1].text == "the RPC server is away"
         assert levels(await checks.code()) == [WARNING]
 
@@ -93,7 +93,7 @@ async def test_other_code_in_the_escrow_program_is_a_warning(autojump_clock: obj
     assert "this release's code" in current.text and "unknown code" in unknown.text and "--upgrade" in unknown.fix
 
 
-async def test_a_program_of_another_cluster(autojump_clock: object) -> None:
+async def test_another_clusters_genesis_hash_is_a_failure(autojump_clock: object) -> None:
     class Elsewhere(DirectRpc):
         async def genesis_hash(self) -> bytes:
             return bytes(32)
@@ -117,7 +117,7 @@ async def test_the_clock_of_the_chain_alone_is_at_most_a_warning(
         assert ("ahead of" in found.text) == (skew_ms > 0) or skew_ms == 0
 
 
-async def test_a_wallet_from_empty_to_a_stake_that_is_bound(autojump_clock: object) -> None:
+async def test_the_wallet_check_covers_missing_funds_and_locked_stake(autojump_clock: object) -> None:
     async with open_world(PLAN) as world:
         key, rpc = KeyPair(b"k" * 32), DirectRpc(world.cluster)
         checks = chain_checks(world, key.node_id)
@@ -151,7 +151,7 @@ def peer_checks(world: World, *addresses: str, skew_ms: int = 0) -> PeerChecks:
     return PeerChecks(open_transport, VirtualClock(skew_ms), source, lambda: addresses)
 
 
-async def test_peers_that_answer_and_peers_that_do_not(autojump_clock: object) -> None:
+async def test_reachable_and_unreachable_peers_are_reported(autojump_clock: object) -> None:
     async with open_world(PLAN) as world:
         nodes = await add_nodes(world, 2)
         await trio.sleep(30)
@@ -172,7 +172,7 @@ async def test_a_peer_of_another_network_does_not_answer(autojump_clock: object)
 
 
 @pytest.mark.parametrize(("skew_ms", "level"), [(-25_000, WARNING), (3 * CLOCK_SKEW_MS, FAILURE)])
-async def test_a_clock_beside_the_peers(autojump_clock: object, skew_ms: int, level: Level) -> None:
+async def test_clock_skew_is_measured_against_peers(autojump_clock: object, skew_ms: int, level: Level) -> None:
     async with open_world(PLAN) as world:
         nodes = await add_nodes(world, 3)
         await trio.sleep(10)
@@ -180,7 +180,7 @@ async def test_a_clock_beside_the_peers(autojump_clock: object, skew_ms: int, le
         assert levels(await peer_checks(world, *addresses, skew_ms=skew_ms).peers())[-1] is level
 
 
-async def test_a_peer_of_another_version(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_of_another_version_is_a_warning(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(offers, "__version__", "0.0.9")
     async with open_world(PLAN) as world:
         (node,) = await add_nodes(world, 1)
@@ -215,7 +215,7 @@ async def test_a_closed_network_corrects_for_the_clock_and_a_providers_is_named(
     assert theirs.level is WARNING and "is about 3.0 h behind ours" in theirs.text
 
 
-async def test_peers_that_do_not_hear_one_another(autojump_clock: object) -> None:
+async def test_a_network_partition_is_a_warning(autojump_clock: object) -> None:
     async with open_world(PLAN) as world:
         nodes = await add_nodes(world, 6)
         await trio.sleep(60)

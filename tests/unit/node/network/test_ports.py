@@ -10,12 +10,14 @@ HOST = "127.0.0.1"
 
 def test_a_port_that_is_bound_or_reserved_is_passed_over():
     with ExitStack() as stack:
-        held = [stack.enter_context(socket.socket()) for _ in range(3)]
-        for one in held:  # bound without listening: a server may share the port, and the kernel gives it to nobody else
+        sockets = [stack.enter_context(socket.socket()) for _ in range(3)]
+        for (
+            one
+        ) in sockets:  # bound without listening: a server may share the port, and the kernel gives it to nobody else
             one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             one.bind((HOST, 0))
-        held[0].listen()
-        ports = [one.getsockname()[1] for one in held]
+        sockets[0].listen()
+        ports = [one.getsockname()[1] for one in sockets]
         with reserved_port(HOST, ports) as a, reserved_port(HOST, ports) as b, reserved_port(HOST, ports) as c:
             assert (a, b, c) == (ports[1], ports[2], 0)
         assert stack.enter_context(reserved_port(HOST, ports)) == ports[1]

@@ -27,5 +27,5 @@ def node(rate, mflop_per_s, device="cpu"):
         ("cpu", 5_000, [node(0, 5_000), node(5, 0)], (20_000, 0)),
     ],
 )
-def test_it_follows_the_market_per_unit_of_work_but_not_liars(kind, mflop_per_s, market, expected):
+def test_the_price_follows_the_market_per_unit_of_work_and_ignores_outliers(kind, mflop_per_s, market, expected):
     assert propose_price(kind, mflop_per_s, market) == PriceProposal(*expected)

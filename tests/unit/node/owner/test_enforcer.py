@@ -28,7 +28,7 @@ STEPS = 600  # 30 s
 
 @dataclass
 class Owner(Rule):
-    """A rule that says what a test sets, and the brakes that note what they are told."""
+    """A rule whose outcome the test sets, with stop controls that record their calls."""
 
     stops: list = field(default_factory=list)
     braked: list = field(default_factory=list)
@@ -64,10 +64,10 @@ async def is_juror(node):
 
 
 async def assert_whole(laptop, steps=STEPS):
-    ended = await laptop.result()
-    assert ended.phase is JobPhase.SETTLED and verify_receipt(ended.receipt)
-    assert ended.result == 8 * states(encode_order(wish(steps).order), steps)[-1]
-    assert ended.receipt.get("total", ended.receipt)["units"] == {"paid": steps, "all": steps}
+    result = await laptop.result()
+    assert result.phase is JobPhase.SETTLED and verify_receipt(result.receipt)
+    assert result.result == 8 * states(encode_order(wish(steps).order), steps)[-1]
+    assert result.receipt.get("total", result.receipt)["units"] == {"paid": steps, "all": steps}
     await laptop.settled()
 
 
@@ -172,8 +172,8 @@ async def test_no_bid_for_work_that_would_outlast_the_hours(autojump_clock, left
         node.bidder.seconds_left = lambda: left_s
         laptop.submit(wish(STEPS))
         await laptop.reaches("started")
-        (heard,) = node.bidder.bid_log.latest.values()
-        assert (laptop.worker().node is node, "working hours end" in heard.hint) == (bids, not bids)
+        (bid_entry,) = node.bidder.bid_log.latest.values()
+        assert (laptop.worker().node is node, "working hours end" in bid_entry.hint) == (bids, not bids)
 
 
 async def test_a_response_that_is_being_written_is_given_up_for_free_and_earlier_ones_are_paid(autojump_clock):

@@ -174,7 +174,7 @@ def test_memory_counts_what_the_processes_really_use():
     assert [stop.brief for stop in rule.check(0.0)] == [False] and ballast
 
 
-def test_when_idle_waits_at_the_start_and_does_not_mind_a_moment():
+def test_when_idle_waits_at_the_start_and_ignores_brief_activity():
     usage = [Usage(0.02, 0.0)]
     rule = rules.IdleRule(60.0, lambda: usage[0])
     assert rule.check(0) and rule.check(59) and not rule.check(60)
@@ -188,8 +188,13 @@ def test_when_idle_waits_at_the_start_and_does_not_mind_a_moment():
 def test_pause_and_resume_need_no_running_node_and_may_be_repeated(tmp_path):
     assert_one_line(in_process(tmp_path, "pause"), "name", 2)
     (tmp_path / "node").mkdir()
-    for command, said in [("pause", "paused:"), ("pause", "already"), ("resume", "resumed:"), ("resume", "the node")]:
-        assert in_process(tmp_path, command).stdout.startswith(said)
+    for command, expected_text in [
+        ("pause", "paused:"),
+        ("pause", "already"),
+        ("resume", "resumed:"),
+        ("resume", "the node"),
+    ]:
+        assert in_process(tmp_path, command).stdout.startswith(expected_text)
         assert bool(rules.PauseRule(tmp_path / "node").check(0.0)) == (command == "pause")
 
 
