@@ -41,18 +41,18 @@ class Market:
         return self
 
     async def start(self, **terms):
-        """Ten units of 1 CYX each."""
+        """Start a contract of ten units at 1 CYX each."""
         self.number += 1
         self.cluster.advance(self.cluster.unix_s + 1)
         return await self.town.start(self.number, **{"price": PRICE, "work_price": PRICE, "instalment": 10, **terms})
 
     async def job(self, **terms):
-        """Paid by one unverified claim."""
+        """Run a job that is paid by one unverified claim."""
         job = (await self.start(min_jury=0, fee=0, **terms)).job
         await self.town.worker.submit(ix.Claim(job, 1, 10, b"d" * 32), ix.Close(job))
 
     def sync(self, key):
-        """As a process that has just started."""
+        """Synchronise the record as a newly started process would."""
         (folder := self.folder / key.node_id.hex()).mkdir(exist_ok=True)
         return EarningsSync(EarningsRecord(folder), self.ledgers[key], self.rpc, key.node_id)
 
@@ -129,11 +129,11 @@ def test_a_restarted_node_keeps_what_the_chain_has_said_of_its_job(tmp_path):
     record = EarningsRecord(tmp_path)
     account = record.account((b"genesis", b"program"), b"owner")
     record.queue(account, b"address", [("first", 1, 1), ("last", 2, 2)])
-    heard = JobRow(job_id="job", role="worked", status="running", progress=0.5)
+    job_row = JobRow(job_id="job", role="worked", status="running", progress=0.5)
     for name, status, paid_units in (("last", "paid", 8), ("first", "running", 4)):
         booked = JobRow(job_id="job", role="worked", status=status, earned_micro_cyx=7, paid_units=paid_units)
         record.book(account, [Booking(name, 1, {}, [booked])])
-        record.put_jobs(account, [heard])
+        record.put_jobs(account, [job_row])
     (row,) = record.jobs(account, "worked", 9)
     assert (row.status, row.earned_micro_cyx, row.paid_units, row.progress) == ("paid", 14, 8, 0.5)
 

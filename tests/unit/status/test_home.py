@@ -38,8 +38,8 @@ def home(tmp_path):
     record.put_jobs(account, [JobRow(job_id="killed", role="worked", status="running", what=HOSTILE)])
     journal = open_buyer_journal(identity(tmp_path, "requester", None)[1] / "journal")
     for number in range(30):
-        placed = Placed(kind="train", what="training", price_limit=1, results="", name=f"{number}{HOSTILE}")
-        begin_job_log(journal).write(1_700_000_000_000 + number, placed)
+        placement = Placed(kind="train", what="training", price_limit=1, results="", name=f"{number}{HOSTILE}")
+        begin_job_log(journal).write(1_700_000_000_000 + number, placement)
     journal.close()
     identity(tmp_path, "bootstrap", None)
     return tmp_path
@@ -106,7 +106,7 @@ def test_a_gpu_slot_gets_the_sensors_of_its_own_gpu(monkeypatch):
 @pytest.mark.parametrize(("cause", "status"), [("any wording", "paid"), ("2 jurors approved the claim", "verified")])
 def test_only_a_claim_that_jurors_approved_is_called_verified(tmp_path, cause, status):
     journal = open_buyer_journal(tmp_path / "journal")
-    told, job = begin_job_log(journal), bytes(32)
+    job_log, job = begin_job_log(journal), bytes(32)
     placed = Placed(kind="train", what="training", price_limit=1, results="")
     announced = placed, Named(genesis=job, program=job, job=job), Reached("announced", "")
     votes = [Kept(what="opinion", by=job, raw=b"vote")] * (status == "verified")
@@ -116,13 +116,13 @@ def test_only_a_claim_that_jurors_approved_is_called_verified(tmp_path, cause, s
         *votes,
         Reached("carried", cause, unverified=not votes),
     ):
-        told.write(1, fact)
-        told.add(1, fact)
+        job_log.write(1, fact)
+        job_log.add(1, fact)
     jobs = BoughtJobs(tmp_path)
     jobs.refresh(1)
     journal.close()
     assert jobs.rows[0].events[-1][1] == f"{status}: {cause}"
-    assert bought_row(summarise(told, running=True), "requester").status == status
+    assert bought_row(summarise(job_log, running=True), "requester").status == status
 
 
 async def test_a_job_whose_submission_is_damaged_is_named(home):

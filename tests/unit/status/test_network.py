@@ -84,15 +84,15 @@ async def test_members_are_online_paused_or_missing_under_their_names(autojump_c
         assert "1 missing, 2 online, 1 paused" in text and text.replace("\n", "").isprintable()
 
         (tmp_path / ROSTER_FILE).write_text("{")
-        stranger = (await surveyed(new_watcher())).members[0]
-        assert (stranger.state, stranger.name, stranger.juror) == ("missing", "", True), "the chain still knows it"
-        assert off_ms - 60_000 < stranger.last_seen_ms <= off_ms + 30_000
+        member = (await surveyed(new_watcher())).members[0]
+        assert (member.state, member.name, member.juror) == ("missing", "", True), "the chain still knows it"
+        assert off_ms - 60_000 < member.last_seen_ms <= off_ms + 30_000
 
 
 async def test_an_open_job_names_its_busy_worker_and_then_its_jurors(autojump_clock, tmp_path):
     async with group(tmp_path) as (world, new_watcher):
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         world.nursery.start_soon(buyer.service.submit, wish(400))
         while not (worker := next((peer for peer in world.peers if peer.node.worker.runs), None)):  # noqa: ASYNC110
             await trio.sleep(0.5)
@@ -172,8 +172,8 @@ def test_a_name_is_one_line_of_visible_text():
 
 @pytest.mark.parametrize("name", ["x" * 41, "a\x1b[31m", "a\u202eb", "a\nb"])
 def test_a_node_refuses_a_name_that_others_would_not_see_as_written(tmp_path, name):
-    ended = in_process(tmp_path, "run", "--display-name", name)
-    assert ended.returncode == 2 and "display_name" in ended.stderr
+    result = in_process(tmp_path, "run", "--display-name", name)
+    assert result.returncode == 2 and "display_name" in result.stderr
 
 
 def test_a_home_without_a_network_is_told_to_join_one(tmp_path):

@@ -22,7 +22,7 @@ async def test_a_job_that_is_shorter_than_the_save_interval_is_shown_whole(autoj
     monkeypatch.setattr(observing, "SAVE_INTERVAL_S", 86_400.0)
     async with open_world(PLAN) as world, observed(world, await add_nodes(world, 6), tmp_path) as observers:
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await buyer.service.submit(wish())
         worker = next(one for one in observers if one.node.party.counts["jobs_started"])
         await worker.report()
@@ -40,7 +40,7 @@ async def test_status_follows_a_contract_through_its_instalments(autojump_clock,
         jurors = [peer.node for peer in laptop.world.peers if peer.node is not node]
         async with observed(laptop.world, [node], tmp_path) as (observer,):
 
-            async def shown(is_wanted):
+            async def wait_for_status(is_wanted):
                 with trio.fail_after(120):
                     while not is_wanted((await observer.report()).contracts.get(job)):  # noqa: ASYNC110
                         await trio.sleep(0.5)
@@ -50,26 +50,26 @@ async def test_status_follows_a_contract_through_its_instalments(autojump_clock,
             (job,), (contract,) = (await observer.report()).open_jobs, await laptop.contracts()
             for juror in jurors:
                 juror.compute.judge_s = 4.0  # a claim stays open for several polls
-            row, text = await shown(lambda now: now.claim and now.status == "running")
+            row, text = await wait_for_status(lambda now: now.claim and now.status == "running")
             assert (row.active, row.paid_units, row.claim.jurors) == (True, 0, 3), "it trains on while jurors verify"
             assert row.claim.deposit_micro_cyx == pytest.approx(
                 largest_deposit(contract.terms, node.chain.config), abs=1
             )
             assert "0 of 1200 units paid; claim 1 is open for 600 units, with a deposit of" in text
 
-            await shown(lambda now: now.paid_units)
+            await wait_for_status(lambda now: now.paid_units)
             await jurors[0].party.ledger.submit(CheckIn(POOL, 0))
-            row, text = await shown(lambda now: now.status == "waiting")
+            row, text = await wait_for_status(lambda now: now.status == "waiting")
             assert (row.active, row.claim) == (True, None) and row.earned_micro_cyx > 0
             assert "600 of 1200 units paid; waiting to claim: " in text and "a jury needs 3" in row.reason
 
             await jurors[0].party.ledger.submit(CheckIn(POOL, 16_000))
-            row, _ = await shown(lambda now: now.claim and now.claim.jurors)
+            row, _ = await wait_for_status(lambda now: now.claim and now.claim.jurors)
             assert (row.status, row.reason) == ("verifying", "waiting for the jurors' approvals")
             assert row.waits_for == "the jurors' approvals"
-            await shown(lambda now: now is None)
+            await wait_for_status(lambda now: now is None)
             await trio.sleep(1)
-            row, _ = await shown(lambda now: True)
+            row, _ = await wait_for_status(lambda now: True)
             assert (row.status, row.active, row.paid_units, row.reason) == ("paid", False, 1_200, "")
             assert row.earned_micro_cyx == (await node.party.ledger.purse(node.party.me)).balance
 
