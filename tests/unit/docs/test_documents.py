@@ -1,4 +1,4 @@
-"""The documents are true where a machine can tell: links, files, names, command lines, and all that is generated."""
+"""Checks the documents' links, file names, identifiers, command lines and generated sections."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ def writer() -> Iterator[ModuleType]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("path", DOCUMENTS, ids=_names(DOCUMENTS))
-def test_generated_parts_are_in_step_with_the_code(writer: ModuleType, path: Path) -> None:
+def test_generated_sections_are_up_to_date(writer: ModuleType, path: Path) -> None:
     text = path.read_text()
     assert writer.rewritten(text) == text, "run: python scripts/write_docs.py"
 
 
-def test_every_generated_part_stands_in_a_document(writer: ModuleType) -> None:
+def test_every_generated_section_appears_in_a_document(writer: ModuleType) -> None:
     text = "".join(path.read_text() for path in DOCUMENTS)
     assert set(re.findall(r"<!-- generated: ([a-z ]+) -->", text)) == set(writer.WRITERS)
 
@@ -80,7 +80,7 @@ def _slug(heading: str) -> str:
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=_names(DOCUMENTS))
-def test_relative_links_lead_somewhere(path: Path) -> None:
+def test_relative_links_resolve(path: Path) -> None:
     text = path.read_text()
     for target in re.findall(r"\]\(([^)\s]+)\)", text) + re.findall(r'\bsrc(?:set)?="([^"]+)"', text):
         if re.match(r"[a-z]+:", target):
@@ -106,7 +106,7 @@ def test_modules_that_a_page_names_by_a_partial_path_exist(path: Path, module_pa
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=_names(DOCUMENTS))
-def test_files_and_their_names_exist(path: Path) -> None:
+def test_cited_files_and_identifiers_exist(path: Path) -> None:
     text = path.read_text()
     for name in re.findall(rf"`((?:{FOLDERS})/[\w./-]+\.\w+)`", text):
         assert (ROOT / name).exists(), f"{name} does not exist"
@@ -119,8 +119,8 @@ def test_files_and_their_names_exist(path: Path) -> None:
 
 def test_documents_and_sections_that_the_code_names_exist() -> None:
     for path in [path for folder in FOLDERS.split("|") for path in (ROOT / folder).rglob("*.py")]:
-        named = re.findall(r"\b(docs/(?:adr/\d{4}|[\w/-]+\.md))(?:, ([\w ]+)\))?", path.read_text())
-        for name, section in named:
+        references = re.findall(r"\b(docs/(?:adr/\d{4}|[\w/-]+\.md))(?:, ([\w ]+)\))?", path.read_text())
+        for name, section in references:
             found = list(ROOT.glob(f"{name}*"))
             assert found, f"{path.relative_to(ROOT)}: {name} does not exist"
             title = re.search(rf"^#.*{section}$|\*\*{section}\.", found[0].read_text(), re.MULTILINE)
@@ -137,7 +137,7 @@ def _command_lines() -> list[str]:
 
 @pytest.mark.parametrize("line", _command_lines())
 def test_command_lines_parse(line: str) -> None:
-    """As far as click goes: the commands exist and take these options and arguments."""
+    """Click accepts each documented command with its options and arguments."""
     words = shlex.split(line, comments=True)[1:]
     if "--ray" in words and importlib.util.find_spec("ray") is None:
         pytest.skip("--ray is refused without the extra")
@@ -154,7 +154,7 @@ def test_command_lines_parse(line: str) -> None:
     found.make_context(line, words)
 
 
-def test_the_readme_stays_a_front_page() -> None:
+def test_the_readme_is_short_and_names_the_make_targets() -> None:
     readme = (ROOT / "README.md").read_text()
     assert len(readme.splitlines()) <= 100
     assert "make demo" in readme

@@ -1,4 +1,4 @@
-"""The unit and the image start commands that exist, and give them time to end."""
+"""The systemd unit and the container images run valid commands, and allow time for shutdown."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_the_unit_starts_a_bootstrap_node_and_waits_for_its_end() -> None:
     assert "KillSignal=SIGTERM" in unit
 
 
-def test_the_image_starts_a_bootstrap_node_and_asks_the_port_that_it_serves() -> None:
+def test_the_image_starts_a_bootstrap_node_and_health_checks_its_port() -> None:
     image = (PACKAGING / "Dockerfile").read_text()
     (command,) = re.findall(r"^CMD (\[.+\])$", image, re.MULTILINE)
     words = json.loads(command)
