@@ -36,7 +36,7 @@ SCRIPTS = {"distilbert", "lora_from_hub", "predict_pictures"}
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where a user works; neighbours that an example imports are forgotten afterwards."""
+    """Provide a working directory, and clear the examples from the module cache."""
     monkeypatch.chdir(tmp_path)
     for name in PROMISED:
         monkeypatch.delitem(sys.modules, name, raising=False)
@@ -51,11 +51,11 @@ def trained(name: str) -> tuple[dict[str, float], bytes]:
     checked = check_order(prepared.order, prepared.blobs)
     _, _, outcome = finished(checked)
     figures = (micro / 1e6 for micro in outcome.metrics_micro)
-    named = dict(zip(checked.program.training.metrics, figures, strict=True))
-    return named | dataset_metrics(prepared, outcome.weights), outcome.weights
+    metrics = dict(zip(checked.program.training.metrics, figures, strict=True))
+    return metrics | dataset_metrics(prepared, outcome.weights), outcome.weights
 
 
-def test_every_example_is_known_here() -> None:
+def test_every_example_is_covered_by_these_tests() -> None:
     assert {path.stem for path in EXAMPLES.glob("*.py")} == PROMISED.keys() | SCRIPTS
 
 
@@ -82,7 +82,7 @@ def test_examples_learn_what_they_promise(name: str, folder: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.soak
-def test_pictures_of_a_folder_are_told_apart(
+def test_the_example_classifies_a_folder_of_images(
     folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (folder / "shapes.safetensors").write_bytes(trained("shapes")[1])
