@@ -1,4 +1,4 @@
-"""A world of each kind of transport, and a local chain."""
+"""Fixtures for each kind of transport and for a local chain."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from support.network.transport_world import World, libp2p_world, memory_world
 
 @pytest.fixture(params=["memory", *(pytest.param(kind, marks=pytest.mark.slow) for kind in ("fast", "library"))])
 async def world(request: pytest.FixtureRequest) -> AsyncIterator[World]:
-    """In memory, and over libp2p with the fast path for gossip and without it: what the port promises holds in all."""
+    """Run the test on the in-memory transport, and on libp2p with and without the gossip fast path."""
     async with memory_world() if request.param == "memory" else libp2p_world(fast=request.param == "fast") as one:
         yield one
 
 
 @pytest.fixture
 async def url(nursery: trio.Nursery) -> AsyncIterator[str]:
-    """Where a local chain answers."""
+    """Start a local chain and yield its URL."""
     started: str = await nursery.start(serve_chain, "127.0.0.1", 0, None)
     yield started
     nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""What a stranger can do to gossip of py-libp2p; see weaknesses.py."""
+"""Attack scenarios for py-libp2p's gossip; see weaknesses.py."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ def accept(_message: GossipMessage) -> GossipVerdict:
 
 
 @asynccontextmanager
-async def heard_by(node: Any) -> AsyncIterator[trio.MemoryReceiveChannel[GossipMessage]]:
-    """What a node hears of topic 't'."""
+async def messages_received_by(node: Any) -> AsyncIterator[trio.MemoryReceiveChannel[GossipMessage]]:
+    """Yield a channel with the messages that a node receives on topic 't'."""
     send, receive = trio.open_memory_channel[GossipMessage](1_000)
 
-    def hear(message: GossipMessage) -> GossipVerdict:
+    def on_message(message: GossipMessage) -> GossipVerdict:
         send.send_nowait(message)
         return GossipVerdict.ACCEPT
 
-    async with node.subscribe("t", hear):
+    async with node.subscribe("t", on_message):
         yield receive
 
 
 @scenario("rpc_errors")
 async def malformed_rpc(victim: Any, stranger: Any) -> None:
-    async with heard_by(victim) as messages:
+    async with messages_received_by(victim) as messages:
         stream = await raw_stream(stranger, victim, GOSSIP)
         await stream.write(bytes([50]) + b"\xff" * 50)
         await trio.sleep(0.3)
@@ -44,12 +44,12 @@ async def malformed_rpc(victim: Any, stranger: Any) -> None:
             raise AssertionError(f"took gossip of it: {await anext(messages)}")
 
 
-async def send_message(victim: Any, stranger: Any, **fields: Any) -> None:
+async def send_message(victim: Any, attacker: Any, **fields: Any) -> None:
     from libp2p.pubsub.pb import rpc_pb2
     from libp2p.utils import encode_varint_prefixed
 
     rpc = rpc_pb2.RPC(publish=[rpc_pb2.Message(data=b"x", topicIDs=["t"], seqno=b"12345678", **fields)])
-    stream = await raw_stream(stranger, victim, GOSSIP)
+    stream = await raw_stream(attacker, victim, GOSSIP)
     await stream.write(encode_varint_prefixed(rpc.SerializeToString()))
     await trio.sleep(0.3)
 
@@ -86,7 +86,7 @@ async def one_message_is_asked_for_many_times(victim: Any, stranger: Any) -> Non
     from libp2p.pubsub.pb import rpc_pb2
     from libp2p.utils import encode_varint_prefixed
 
-    async with victim.subscribe("t", accept), heard_by(stranger) as messages:
+    async with victim.subscribe("t", accept), messages_received_by(stranger) as messages:
         await until(lambda: "t" in victim._gossip._pubsub.peer_topics)
         await victim.publish("t", bytes(50_000))
         await anext(messages)
@@ -117,17 +117,17 @@ def count_calls(owner: Any, name: str) -> list[Any]:
 
 @scenario("queues")
 async def burst_of_gossip(victim: Any, stranger: Any) -> None:
-    heard = 0
-    async with heard_by(victim) as messages:
+    received_count = 0
+    async with messages_received_by(victim) as messages:
         await until(lambda: "t" in stranger._gossip._pubsub.peer_topics)
         for number in range(300):
             await stranger.publish("t", number.to_bytes(2, "big"))
         with trio.move_on_after(patience()):
             async for _ in messages:
-                heard += 1
-                if heard == 300:
+                received_count += 1
+                if received_count == 300:
                     break
-    assert heard == 300, f"{heard} of 300 arrived"
+    assert received_count == 300, f"{received_count} of 300 arrived"
 
 
 @scenario("sender_record")
@@ -143,7 +143,7 @@ async def records_in_messages(victim: Any, stranger: Any) -> None:
 
     utils.consume_envelope = counted  # type: ignore[assignment]
     try:
-        async with heard_by(victim) as messages:
+        async with messages_received_by(victim) as messages:
             await until(lambda: "t" in stranger._gossip._pubsub.peer_topics)
             for number in range(20):
                 await stranger.publish("t", bytes([number]))

@@ -1,8 +1,9 @@
-"""What a stranger can do to py-libp2p, as scenarios: each passes with all cures, and fails without the cure it names.
+"""Attack scenarios for py-libp2p. Each passes with all patches, and fails without the patch that it names.
 
-Run as a program it prints JSON. "all": by scenario, what went wrong with all cures (null: nothing). The name of a
-scenario: what went wrong without its cure; "needed" after it says that something will. CYXNODE_FAST_GOSSIP chooses the
-path of gossip. A process of its own, because the uncured library may take the whole event loop with it.
+As a program, it prints JSON. With "all", it prints each scenario's error (or null) with all patches applied. With a
+scenario's name, it prints the error without that scenario's patch; a following "needed" means that an error is
+expected. CYXNODE_FAST_GOSSIP selects the gossip path. It needs its own process, because the unpatched library can crash
+the event loop.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ def main() -> None:
     if name == "all":
         print(json.dumps({name: outcome(run, (), HANG_S) for name, (_, run) in SCENARIOS.items()}))
         return
-    cure, run = SCENARIOS[name]
-    print(json.dumps(outcome(run, (cure,), WEAK_S if needed else HANG_S)))
+    patch_name, run = SCENARIOS[name]
+    print(json.dumps(outcome(run, (patch_name,), WEAK_S if needed else HANG_S)))
 
 
 if __name__ == "__main__":

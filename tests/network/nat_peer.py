@@ -39,7 +39,7 @@ async def echo(_peer: NodeId, payload: bytes) -> bytes:
 
 
 class Peer:
-    """What can be asked."""
+    """The commands that a test can send."""
 
     def __init__(self, transport: Libp2pTransport) -> None:
         self.transport, self.heard, self.stack = transport, 0, AsyncExitStack()
@@ -65,7 +65,7 @@ class Peer:
         return True
 
     async def wait_for_ever(self) -> bool:
-        """Give no address up: whoever waits for one that is silent hangs."""
+        """Lengthen the dial timeout, so that waiting for an unresponsive address hangs the test."""
         dialling.dial_timeout_s = lambda _address, _networks: 10 * HANG_S
         return True
 
@@ -110,12 +110,12 @@ async def main(host: str, number: int, relay: bool) -> None:
     peer = Peer(transport)
     transport.serve(ECHO, echo)
 
-    def hear(_message: GossipMessage) -> GossipVerdict:
+    def on_message(_message: GossipMessage) -> GossipVerdict:
         peer.heard += 1
         return GossipVerdict.ACCEPT
 
     async def listen() -> None:
-        async with transport.subscribe(TOPIC, hear):
+        async with transport.subscribe(TOPIC, on_message):
             await trio.sleep_forever()
 
     async with transport.run(), trio.open_nursery() as nursery, trio.lowlevel.FdStream(0) as stdin:

@@ -25,7 +25,7 @@ SOL = 10**9
 
 
 async def main(url: str, websocket: str, program: str) -> dict[str, Any]:
-    """Subscribe, pay, and read what was told."""
+    """Subscribe, send a payment, and return the notifications."""
     alice, bob, found = Keypair(), Keypair().pubkey(), dict[str, Any]()
     async with AsyncClient(url, commitment=Confirmed) as client, SolanaWsClient(websocket) as socket:
         await client.request_airdrop(alice.pubkey(), 2 * SOL)

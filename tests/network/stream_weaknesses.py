@@ -1,4 +1,4 @@
-"""What a stranger can do to connections and streams of py-libp2p; see weaknesses.py."""
+"""Attack scenarios for py-libp2p's connections and streams; see weaknesses.py."""
 
 from __future__ import annotations
 
@@ -118,17 +118,19 @@ async def window_is_ignored(victim: Any, stranger: Any) -> None:
             stream.send_window = 1 << 30
             await stream.write(bytes(FRAME_MAX_BYTES))
     await trio.sleep(0.5)
-    held = sum(map(len, link(victim, stranger).stream_buffers.values())) if victim.connected() else 0
-    assert held < 2 * 1024 * 1024, f"{held} unread bytes in memory"
+    buffered_bytes = sum(map(len, link(victim, stranger).stream_buffers.values())) if victim.connected() else 0
+    assert buffered_bytes < 2 * 1024 * 1024, f"{buffered_bytes} unread bytes in memory"
 
 
 @scenario("unread_data")
 async def streams_are_left_full(victim: Any, stranger: Any) -> None:
     connection = link(stranger, victim)
     for protocol in ("/ipfs/id/1.0.0", "/none", ECHO):
-        begun = b"".join(bytes([len(line) + 1]) + line.encode() + b"\n" for line in ("/multistream/1.0.0", protocol))
+        negotiation = b"".join(
+            bytes([len(line) + 1]) + line.encode() + b"\n" for line in ("/multistream/1.0.0", protocol)
+        )
         stream = await connection.open_stream()
-        await stream.write(begun + bytes(50_000))
+        await stream.write(negotiation + bytes(50_000))
     with trio.fail_after(patience()):
         await until(lambda: len(link(victim, stranger).streams) > 2)
         await until(lambda: not any(link(victim, stranger).stream_buffers.values()))
@@ -157,7 +159,7 @@ async def dialling_is_quick(victim: Any, stranger: Any) -> None:
     from libp2p.network import swarm
     from libp2p.peer.peerinfo import info_from_p2p_addr
 
-    swarm._HAPPY_EYEBALLS_DELAY *= 10_000  # whoever waits for it at all waits for ever
+    swarm._HAPPY_EYEBALLS_DELAY *= 10_000  # Any wait for it would hang the scenario.
     await stranger.disconnect(victim.node_id)
     await until(lambda: not victim.connected())
     with trio.fail_after(patience()):

@@ -1,4 +1,4 @@
-"""`cyxnode chain run` under load, killed in the middle: nothing acknowledged is lost, nothing old lands."""
+"""Killing `cyxnode chain run` under load loses no acknowledged transaction, and allows no replay."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Load:
     enough: trio.Event = field(default_factory=trio.Event)
 
     async def send(self, url: str) -> None:
-        """Until the chain is gone."""
+        """Send transfers until the chain is unreachable."""
         async with open_http_rpc(url) as rpc:
             try:
                 while True:
@@ -97,7 +97,7 @@ async def audit(url: str, load: Load) -> None:
 
 
 @pytest.mark.long
-def test_no_acknowledged_transfer_is_lost_and_no_old_one_lands(tmp_path: Path) -> None:
+def test_no_acknowledged_transfer_is_lost_or_replayed(tmp_path: Path) -> None:
     with started(tmp_path, "chain", "run", "--port", "0", "--json", log=tmp_path / "first.log") as process:
         load = trio.run(under_load, ready_line(process)["url"], process.pid)
     assert ACKNOWLEDGED_BEFORE_KILL <= len(load.acknowledged) <= len(load.sent)

@@ -66,24 +66,24 @@ async def cluster(folder):
 
 
 def partial_data(order, path):
-    """As a juror has it, and the chunks that were asked for."""
-    asked, brought = decode_order(order.encoded), set()
-    data = order.blobs[asked.train]
+    """Return an order with a juror's partial dataset, and the set of requested chunks."""
+    train_order, fetched_chunks = decode_order(order.encoded), set()
+    data = order.blobs[train_order.train]
     path.write_bytes(data[:CHUNK_BYTES])
     os.truncate(path, len(data))
 
     async def bring(chunks):
-        brought.update(chunks)
+        fetched_chunks.update(chunks)
         with path.open("r+b") as file:
             for start in (chunk * CHUNK_BYTES for chunk in chunks):
                 os.pwrite(file.fileno(), data[start : start + CHUNK_BYTES], start)
 
-    blobs = {cid: order.blobs[cid] for cid in as_judged(asked).blobs}
-    return Order(order.encoded, blobs | {asked.train: BlobFile(path, len(data), bring)}), brought
+    blobs = {cid: order.blobs[cid] for cid in as_judged(train_order).blobs}
+    return Order(order.encoded, blobs | {train_order.train: BlobFile(path, len(data), bring)}), fetched_chunks
 
 
 @pytest.mark.slow
-async def test_a_job_moves_with_its_checkpoints_and_is_shown_without_any_machine(tmp_path, monkeypatch):
+async def test_a_job_moves_with_its_checkpoints_and_reveals_states_without_any_machine(tmp_path, monkeypatch):
     monkeypatch.setattr("cyxnode.executor.ray_cluster.mirror.MIRROR_PAUSE_MIN_S", 0)
     order, steps = replace(posted(train=examples(40_000, 5), epochs=1), job=JOB), []
 
@@ -108,9 +108,9 @@ async def test_a_job_moves_with_its_checkpoints_and_is_shown_without_any_machine
                 await until(lambda: work._mirror._steps and max(work._mirror._steps) == first.units)
                 task = task_of(order, first)
                 for juror in ("a/cpu0", "b/cpu0"):  # The first has a cached copy, which could be another buyer's.
-                    seen, brought = partial_data(order, tmp_path / "part")
-                    finding = await slots.runners[juror].judge(seen, task, first.result, shown_by(work))
-                    assert finding.status is ClaimStatus.VALID and brought
+                    partial_order, fetched_chunks = partial_data(order, tmp_path / "part")
+                    finding = await slots.runners[juror].judge(partial_order, task, first.result, shown_by(work))
+                    assert finding.status is ClaimStatus.VALID and fetched_chunks
                 assert await work.recheck(task.drawn[:1]) == ""
                 assert finding.probe and (finding.probe,) == await work.probes(task.drawn[0], [task.probe_key])
                 actors["a"].close()
@@ -146,6 +146,8 @@ def test_a_machine_that_cannot_be_used_says_why(tmp_path, changed, environment, 
     actor, control = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with actor, control:
         env = os.environ | {"TMPDIR": str(tmp_path)} | environment
-        said = subprocess.run([sys.executable, *arguments.values()], stdin=control, capture_output=True, env=env).stderr
-    assert reason in said.decode().splitlines()[-1]
+        result = subprocess.run(
+            [sys.executable, *arguments.values()], stdin=control, capture_output=True, env=env
+        ).stderr
+    assert reason in result.decode().splitlines()[-1]
     assert not list(tmp_path.glob("*/run-*"))

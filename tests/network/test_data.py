@@ -40,23 +40,23 @@ def acquainted(near: DataService, *others: DataService) -> None:
         near.wire.transport.learn(other.wire.me, other.wire.transport.addresses())
 
 
-async def test_a_blob_comes_from_two_hosts_and_a_stranger_gets_none(tmp_path: Path) -> None:
+async def test_a_blob_is_fetched_from_two_hosts_and_refused_to_an_outsider(tmp_path: Path) -> None:
     async with libp2p_world(fast=True) as world:
-        near, stranger, *others = [await started(world, number, tmp_path) for number in (1, 2, 3, 4)]
+        near, outsider, *others = [await started(world, number, tmp_path) for number in (1, 2, 3, 4)]
         data = noise(40 * MIB + 3)
         for other in others:
             cid = await other.store.put(data, until_ms=LATER_MS)
             other.grant(cid, {near.wire.me}, job=JOB, until_ms=LATER_MS)
         acquainted(near, *others)
-        acquainted(stranger, *others)
+        acquainted(outsider, *others)
         nodes = [other.wire.me for other in others]
         assert await near.fetch(cid, nodes, job=JOB, max_bytes=len(data)) == data
         with pytest.raises(NotFetched, match="denied access"):
-            await stranger.fetch(cid, nodes, job=JOB, max_bytes=len(data))
+            await outsider.fetch(cid, nodes, job=JOB, max_bytes=len(data))
 
 
 async def test_a_peer_that_reads_nothing_costs_little_memory(tmp_path: Path) -> None:
-    """It asks 32 times at once for a blob that would fill the memory if it were held even a few times."""
+    """The peer sends 32 concurrent requests for a blob so large that a few copies would exceed the memory limit."""
     async with libp2p_world(fast=True) as world:
         far, greedy = await started(world, 1, tmp_path), await world.start(2)
         greedy.learn(far.wire.me, far.wire.transport.addresses())
@@ -67,7 +67,7 @@ async def test_a_peer_that_reads_nothing_costs_little_memory(tmp_path: Path) -> 
         async def greed(stream) -> None:
             await stream.send(codec.encode(DataRequest(cid=cid, job=JOB, leaves=False)))
             answers.append(codec.decode(await stream.receive() or b"", DataAnswer, max_bytes=128).given)
-            with suppress(PeerUnreachable):  # which those meet who were told to come again
+            with suppress(PeerUnreachable):  # Streams that were told to retry later end here.
                 while True:
                     await stream.send(codec.encode(DataRange(first=0, count=RANGE_CHUNKS)))
                     await trio.sleep(0.5)
@@ -88,7 +88,7 @@ async def test_a_peer_that_reads_nothing_costs_little_memory(tmp_path: Path) -> 
         assert peak < 24 * MIB
 
 
-async def test_a_blob_needs_few_round_trips_on_a_long_line(tmp_path: Path, nursery: trio.Nursery) -> None:
+async def test_a_blob_needs_few_round_trips_on_a_high_latency_link(tmp_path: Path, nursery: trio.Nursery) -> None:
     round_trip_s = 0.2
     async with libp2p_world(fast=True) as world:
         near, far = [await started(world, number, tmp_path) for number in (1, 2)]

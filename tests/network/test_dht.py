@@ -1,4 +1,4 @@
-"""The DHT over real hosts, of which nobody knows all: look-ups over several hops, providers, their cost."""
+"""Tests the DHT on real hosts with partial routing tables: multi-hop lookups, provider records and their cost."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ def nearest(hosts: list[Host], key: bytes) -> list[Host]:
 
 @pytest.mark.soak
 @pytest.mark.long
-async def test_a_crowd_of_which_nobody_knows_all_finds_everything() -> None:
-    """With buckets of 4 and 44 hosts; nothing would be found if a look-up ended at the peers that its asker knows."""
+async def test_lookups_succeed_with_partial_routing_tables() -> None:
+    """With 44 hosts and buckets of 4, a lookup must go beyond the peers that its node already knows."""
     async with network(HOSTS, width=WIDTH) as hosts:
         assert all(host.dht.table.size() < HOSTS - 1 for host in hosts)
         far = hosts[-1]
@@ -48,15 +48,15 @@ async def test_a_crowd_of_which_nobody_knows_all_finds_everything() -> None:
                     reached = [node for node in found.lookup.closest() if node != asker.node]
             assert found.lookup.asked <= DHT_QUERIES_MAX
             hops.append(max(found.lookup.hops[node] for node in reached))
-        assert max(hops) >= 1  # further than the peers that it knew
+        assert max(hops) >= 1  # The lookup went beyond the peers that the node knew.
 
-        # addresses by name, of nodes that the asker has not heard of
+        # Look up the addresses of unknown nodes by their ids.
         unknown = [host for host in hosts if not far.dht.table.holds(host.node) and host is not far]
         assert len(unknown) > HOSTS // 2
         for host in unknown[:5]:
             assert host.address in (await far.dht.find_closest(peer_id_bytes(host.node))).contacts[host.node]
 
-        # providers of a class, found by others than those who keep them
+        # A pool's providers are found by nodes that do not store their records.
         key = class_key(GENESIS, b"c" * 32)
         members = hosts[5:9]
         for member in members:
@@ -67,11 +67,11 @@ async def test_a_crowd_of_which_nobody_knows_all_finds_everything() -> None:
             assert set(found.providers) == {member.node for member in members}
             assert found.providers[members[0].node] == members[0].transport.addresses()
 
-        # and nothing of it was refused
+        # No request was refused.
         assert all(not host.dht.gate.refused for host in hosts)
 
 
-async def test_connections_of_a_look_up_end_with_it() -> None:
+async def test_connections_opened_for_a_lookup_are_closed_afterwards() -> None:
     async with network(8, width=8, linger_s=0.1) as hosts:
         first, last = hosts[0], hosts[-1]
         before = last.transport.connected()
@@ -85,13 +85,13 @@ async def test_connections_of_a_look_up_end_with_it() -> None:
 
 
 @pytest.mark.long
-async def test_a_second_look_at_the_neighbourhood_costs_little() -> None:
+async def test_a_repeated_self_lookup_does_not_query_every_peer() -> None:
     async with network(12, width=4, linger_s=0.1) as hosts:
-        asked = [(await host.dht.find_closest(host.node)).lookup.asked for host in hosts]
-        assert max(asked) < len(hosts) - 1, "everybody was asked again"
+        query_counts = [(await host.dht.find_closest(host.node)).lookup.asked for host in hosts]
+        assert max(query_counts) < len(hosts) - 1, "everybody was asked again"
 
 
-async def test_who_does_not_serve_is_in_nobodys_table_but_looks_up() -> None:
+async def test_a_client_mode_node_looks_up_keys_but_is_in_no_routing_table() -> None:
     async with opened(1) as server, opened(2, serves=False) as client, opened(3) as other:
         await join(other, server)
         await join(server, other)
@@ -124,7 +124,7 @@ async def test_a_banned_peer_is_neither_asked_nor_answered() -> None:
         assert (await rogue.dht.find_closest(b"some key")).lookup.closest() == []
 
 
-async def test_the_dead_are_dropped_and_what_is_old_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dead_peers_and_expired_provider_records_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
     async with opened(1) as server:
         async with opened(2) as mortal:
             await join(server, mortal)
@@ -139,9 +139,8 @@ async def test_the_dead_are_dropped_and_what_is_old_is_forgotten(monkeypatch: py
         assert len(server.dht.providers) == 0
 
 
-async def test_nobody_is_dialled_by_itself() -> None:
-    """The library dials whoever it has an address of, and it has one of everybody who ever connected, unless it is kept
-    from it."""
+async def test_automatic_dialling_is_disabled() -> None:
+    """By default, the library dials every known address, including those of all peers that have ever connected."""
     async with opened(1) as one, opened(2) as other:
         address = Multiaddr(other.address).decapsulate_code(P_P2P)
         one.transport._host.get_peerstore().add_addrs(libp2p_id(other.node), [address], 60)

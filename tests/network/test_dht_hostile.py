@@ -1,5 +1,4 @@
-"""What strangers may do to the DHT of a node, and to the library's without our door: garbage, floods, slow and endless
-streams, liars that answer look-ups."""
+"""Attacks on our DHT and on the library's unprotected one: garbage, floods, slow streams and false responses."""
 
 from __future__ import annotations
 
@@ -51,7 +50,7 @@ async def attacked() -> AsyncIterator[tuple[Host, Host]]:
 
 
 async def send(rogue: Host, server: Host, raw: bytes) -> None:
-    """One stream with these bytes, to its end."""
+    """Send these bytes on a new stream, and wait for a response or the stream's end."""
     with trio.move_on_after(3):
         try:
             stream = await rogue.dht._raw.open(server.node, server.dht.protocol)
@@ -62,10 +61,10 @@ async def send(rogue: Host, server: Host, raw: bytes) -> None:
 
 
 async def still_serves(server: Host, number: int = 9) -> None:
-    """A stranger gets its answer."""
-    async with opened(number) as stranger:
-        await join(stranger, server)
-        assert server.node in (await stranger.dht.find_closest(b"some key")).lookup.closest()
+    """Assert that the server still answers a new peer's lookup."""
+    async with opened(number) as newcomer:
+        await join(newcomer, server)
+        assert server.node in (await newcomer.dht.find_closest(b"some key")).lookup.closest()
 
 
 @pytest.mark.parametrize(
@@ -89,7 +88,7 @@ async def test_garbage_is_counted_and_its_sender_banned_in_the_end(cause: str, r
         await still_serves(server)
 
 
-async def test_a_flood_of_entries_ends_at_the_bounds_of_its_author(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_provider_records_are_limited_per_peer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(discovery_gate, "DISCOVERY_REQUESTS_PER_PEER", (0.001, DISCOVERY_REQUESTS_PER_PEER[1]))
     async with attacked() as (server, rogue):
         addresses = rogue.transport.addresses()
@@ -111,7 +110,7 @@ async def test_records_of_earlier_releases_are_refused_without_a_ban() -> None:
         await still_serves(server)
 
 
-async def test_slow_peers_hold_only_their_own_few_places(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_streams_are_limited_per_peer_and_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(discovery_gate, "DHT_REQUEST_TIMEOUT_S", 1.5)
     async with attacked() as (server, rogue):
         streams = [await rogue.dht._raw.open(server.node, server.dht.protocol) for _ in range(12)]
@@ -126,7 +125,7 @@ async def test_slow_peers_hold_only_their_own_few_places(monkeypatch: pytest.Mon
         assert not server.dht.gate._open
 
 
-async def test_answers_that_never_end_or_never_come_cost_a_look_up_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_lookup_gives_up_on_an_endless_or_missing_response(monkeypatch: pytest.MonkeyPatch) -> None:
     from cyxnode.p2p.discovery import dht as dht_node
 
     monkeypatch.setattr(dht_node, "DHT_QUERY_TIMEOUT_S", 0.5)
@@ -149,8 +148,8 @@ async def test_answers_that_never_end_or_never_come_cost_a_look_up_seconds(monke
             assert not server.dht.table.holds(rogue.node)
 
 
-async def test_a_liar_can_lead_a_look_up_to_so_many_dials_only(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It names new peers for ever, each at an address where nobody listens."""
+async def test_a_false_response_causes_a_bounded_number_of_dials(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The attacker keeps returning new peers, each at an address where nothing listens."""
     dialled: list[NodeId] = []
 
     async def lying(_peer: NodeId, stream: object) -> None:
@@ -188,7 +187,7 @@ async def test_a_liar_can_lead_a_look_up_to_so_many_dials_only(monkeypatch: pyte
             assert server.dht.table.size() <= 1 and len(server.dht.providers) == 0
 
 
-# --- the library as it ships: why there is a door of our own. These fail when it has been cured. --------------------
+# These weaknesses of the library are why we have our own admission control. The tests fail once it is fixed.
 
 
 @asynccontextmanager
@@ -212,7 +211,7 @@ async def test_the_library_ignores_its_protocol_prefix() -> None:
 async def test_the_library_keeps_any_number_of_keys_of_one_provider() -> None:
     async with library(1) as (host, dht), opened(2) as rogue:
         await rogue.transport.connect(host.address)
-        dht._provider_rate_max = 10**6  # a stream for each ten seconds' worth does the same
+        dht._provider_rate_max = 10**6  # A new stream every ten seconds would also evade this limit.
         keys = 5 * DHT_KEYS_PER_PROVIDER_MAX
         whole = b"".join(
             frame(requests.provide(bytes([number]) * 32, rogue.node, ["/ip4/1.2.3.4/tcp/1"]).SerializeToString())
@@ -222,7 +221,7 @@ async def test_the_library_keeps_any_number_of_keys_of_one_provider() -> None:
         await until(lambda: len(dht.provider_store.providers) == keys)
 
 
-async def test_twelve_silent_streams_silence_the_library() -> None:
+async def test_twelve_stalled_streams_block_the_librarys_dht() -> None:
     async with library(1) as (host, dht), opened(2) as rogue, opened(3) as other:
         await rogue.transport.connect(host.address)
         for _ in range(12):
@@ -235,7 +234,7 @@ async def test_twelve_silent_streams_silence_the_library() -> None:
             await stream.read(1)
 
 
-async def test_the_library_enters_whoever_an_answer_names() -> None:
+async def test_the_library_adds_unverified_peers_to_its_routing_table() -> None:
     async def lying(_peer: NodeId, stream: object) -> None:
         answer = Message(type=Message.FIND_NODE)
         for number in range(15):

@@ -1,5 +1,4 @@
-"""The whole of discovery over real hosts: who knows one stranger finds its class, without anybody's list; what an
-operator reads of it; what a doctor finds."""
+"""Tests discovery on real hosts: finding a pool through any one peer, the metrics, and the doctor's check."""
 
 from __future__ import annotations
 
@@ -63,8 +62,10 @@ class Peer:
 
 @asynccontextmanager
 async def peer(number: int, execution_class: bytes, *bootstrap: str, **ways: bool) -> AsyncIterator[Peer]:
-    """A node of a class without a market, or, with no class, a bootstrap node; its peer exchange runs when it has
-    bootstrap addresses."""
+    """Run a node of a pool without a market, or a bootstrap node if the pool id is empty.
+
+    Peer exchange runs only if bootstrap addresses are given.
+    """
     key = KeyPair(number.to_bytes(32, "big"))
     transport = Libp2pTransport(key)
     async with transport.run(), trio.open_nursery() as nursery:
@@ -88,39 +89,39 @@ async def peer(number: int, execution_class: bytes, *bootstrap: str, **ways: boo
 
 
 def unless(quiet: set[NodeId], ask: Any) -> Any:
-    """Peer exchange of all but those."""
+    """Wrap `ask` so that the nodes in `quiet` do no peer exchange."""
 
-    async def asked(self: peer_exchange.PeerExchange, *arguments: Any, **more: Any) -> bool:
+    async def filtered_ask(self: peer_exchange.PeerExchange, *arguments: Any, **more: Any) -> bool:
         return self.presence.wire.me not in quiet and await ask(self, *arguments, **more)
 
-    return asked
+    return filtered_ask
 
 
 @pytest.mark.long
-async def test_a_class_is_found_through_strangers_after_the_bootstrap_node_died(
+async def test_a_pool_is_found_through_other_peers_after_the_bootstrap_node_dies(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     death = trio.Event()
 
     async def live(task_status: trio.TaskStatus[Peer]) -> None:
-        async with peer(1, b"", point=True) as lamp:
-            task_status.started(lamp)
+        async with peer(1, b"", point=True) as bootstrap:
+            task_status.started(bootstrap)
             await death.wait()
 
     async with trio.open_nursery() as nursery, AsyncExitStack() as stack:
-        lamp = await nursery.start(live)
-        strangers = [await stack.enter_async_context(peer(n, THERE, lamp.address)) for n in (2, 3, 4)]
-        kin = [await stack.enter_async_context(peer(n, HERE, lamp.address)) for n in (5, 6, 7)]
-        nodes = {one.node for one in kin}
-        for one in kin:
+        bootstrap = await nursery.start(live)
+        outsiders = [await stack.enter_async_context(peer(n, THERE, bootstrap.address)) for n in (2, 3, 4)]
+        pool_members = [await stack.enter_async_context(peer(n, HERE, bootstrap.address)) for n in (5, 6, 7)]
+        nodes = {one.node for one in pool_members}
+        for one in pool_members:
             await until(lambda one=one: nodes - {one.node} <= one.presence.alive(HERE).keys())
-        for one in (*kin, *strangers):
+        for one in (*pool_members, *outsiders):
             await until(lambda one=one: one.discovery.dht.gate.served["add_provider"] > 0)
-        await until(lambda: len(lamp.discovery.point) == 6)
+        await until(lambda: len(bootstrap.discovery.point) == 6)
         death.set()
-        for one in (*kin, *strangers):
-            await until(lambda one=one: lamp.node not in one.transport.connected())
-        # a newcomer knows one stranger, and asks it for nothing but the DHT
+        for one in (*pool_members, *outsiders):
+            await until(lambda one=one: bootstrap.node not in one.transport.connected())
+        # The newcomer knows one peer outside its pool, and uses only that peer's DHT.
         quiet = {KeyPair((9).to_bytes(32, "big")).node_id}
         dials = connections.Connections._should_dial
         monkeypatch.setattr(
@@ -128,15 +129,15 @@ async def test_a_class_is_found_through_strangers_after_the_bootstrap_node_died(
         )
         monkeypatch.setattr(peer_exchange.PeerExchange, "ask", unless(quiet, peer_exchange.PeerExchange.ask))
         async with peer(9, HERE) as newcomer:
-            await newcomer.transport.connect(strangers[0].address)
+            await newcomer.transport.connect(outsiders[0].address)
             await until(lambda: newcomer.discovery.suggested.get("dht", 0) >= 3)
-            heard = {*newcomer.presence.exchange.candidates, *newcomer.presence.alive(HERE)}
-            assert nodes <= heard
+            known_nodes = {*newcomer.presence.exchange.candidates, *newcomer.presence.alive(HERE)}
+            assert nodes <= known_nodes
             quiet.clear()
             await until(lambda: nodes <= newcomer.presence.alive(HERE).keys())
 
 
-async def test_who_is_suggested_and_offers_nothing_is_forgotten() -> None:
+async def test_a_suggested_peer_without_an_offer_is_forgotten() -> None:
     async with peer(1, b"") as observer, peer(2, HERE) as node:
         exchange = node.presence.exchange
         assert exchange.suggest(observer.node, [observer.address], HERE)
@@ -154,21 +155,21 @@ async def test_who_is_suggested_and_offers_nothing_is_forgotten() -> None:
         assert observer.node not in node.transport.connected()
 
 
-async def test_every_figure_of_discovery_is_told() -> None:
-    async with peer(1, b"", point=True) as lamp, peer(2, HERE, lamp.address):
-        await until(lambda: lamp.discovery.point is not None and len(lamp.discovery.point) == 1)
-        await until(lambda: lamp.discovery.dht.gate.served["add_provider"] == 1)
-        told = discovery_samples(lamp.discovery)
+async def test_all_discovery_metrics_are_reported() -> None:
+    async with peer(1, b"", point=True) as bootstrap, peer(2, HERE, bootstrap.address):
+        await until(lambda: bootstrap.discovery.point is not None and len(bootstrap.discovery.point) == 1)
+        await until(lambda: bootstrap.discovery.dht.gate.served["add_provider"] == 1)
+        samples = discovery_samples(bootstrap.discovery)
         of_all = ("cyxnode_dht_", "cyxnode_rendezvous_", "cyxnode_lan_", "cyxnode_peers_found_")
-        assert set(told) == {name for name in METRICS if name.startswith(of_all)}
-        assert told["cyxnode_rendezvous_registrations"] == {(): 1}
-        assert told["cyxnode_dht_peers"] == told["cyxnode_dht_providers"] == {(): 1}
-        assert told["cyxnode_dht_records"] == {(): 0}
-        assert told["cyxnode_dht_requests_served_total"][("add_provider",)] == 1
-        assert told["cyxnode_rendezvous_requests_served_total"][("register",)] == 1
+        assert set(samples) == {name for name in METRICS if name.startswith(of_all)}
+        assert samples["cyxnode_rendezvous_registrations"] == {(): 1}
+        assert samples["cyxnode_dht_peers"] == samples["cyxnode_dht_providers"] == {(): 1}
+        assert samples["cyxnode_dht_records"] == {(): 0}
+        assert samples["cyxnode_dht_requests_served_total"][("add_provider",)] == 1
+        assert samples["cyxnode_rendezvous_requests_served_total"][("register",)] == 1
 
 
-async def test_the_doctor_tells_of_the_dht() -> None:
+async def test_the_doctor_reports_the_state_of_the_dht() -> None:
     @asynccontextmanager
     async def genesis() -> AsyncIterator[bytes]:
         yield GENESIS
@@ -178,26 +179,26 @@ async def test_the_doctor_tells_of_the_dht() -> None:
         async with Libp2pTransport(key).run() as transport:
             yield transport
 
-    async with peer(1, b"") as lamp, peer(2, HERE, lamp.address):
-        await until(lambda: lamp.discovery.dht.table.size() == 1)
-        (found,) = await DhtCheck(open_transport, genesis, lambda: (lamp.address,)).dht()
+    async with peer(1, b"") as bootstrap, peer(2, HERE, bootstrap.address):
+        await until(lambda: bootstrap.discovery.dht.table.size() == 1)
+        (found,) = await DhtCheck(open_transport, genesis, lambda: (bootstrap.address,)).dht()
         assert found.level is Level.OK and found.text.startswith(
             "2 peers in the routing table; a lookup queried 2, 2 answered"
         )
         (nobody,) = await DhtCheck(open_transport, genesis, lambda: ()).dht()
-        lamp.discovery.dht.serve(False)
-        lamp.discovery.dht.serve = lambda _on: None  # its discovery would switch it on again
-        (silent,) = await DhtCheck(open_transport, genesis, lambda: (lamp.address,)).dht()
+        bootstrap.discovery.dht.serve(False)
+        bootstrap.discovery.dht.serve = lambda _on: None  # its discovery would switch it on again
+        (silent,) = await DhtCheck(open_transport, genesis, lambda: (bootstrap.address,)).dht()
         assert nobody.level is silent.level is Level.WARNING and nobody.fix and "serves the DHT" in silent.fix
     assert assess_lookup(3, 0, 3, 0.1).level is assess_lookup(3, 3, 3, 60.0).level is Level.WARNING
 
 
-async def test_an_idle_node_looks_up_little() -> None:
-    """A minute of the plan's time passes in which everything was done: nothing is asked of anybody."""
-    async with peer(1, b"", point=True) as lamp, peer(2, HERE, lamp.address) as node:
-        await until(lambda: lamp.discovery.dht.gate.served["add_provider"] == 1)
-        await until(lambda: lamp.discovery.dht.gate.served["get_providers"] >= 1)
+async def test_an_idle_node_sends_no_lookups() -> None:
+    """No request is sent while no step of the discovery plan is due."""
+    async with peer(1, b"", point=True) as bootstrap, peer(2, HERE, bootstrap.address) as node:
+        await until(lambda: bootstrap.discovery.dht.gate.served["add_provider"] == 1)
+        await until(lambda: bootstrap.discovery.dht.gate.served["get_providers"] >= 1)
         node.discovery.plan._due_s = {step: time.monotonic() + 1e9 for step in node.discovery.plan._due_s}
-        before = lamp.discovery.dht.gate.served.total()
+        before = bootstrap.discovery.dht.gate.served.total()
         await trio.sleep(1)
-        assert lamp.discovery.dht.gate.served.total() == before
+        assert bootstrap.discovery.dht.gate.served.total() == before

@@ -1,4 +1,4 @@
-"""The fast path of gossip among honest nodes: beside the library's path, through churn and broken lines; its switch."""
+"""Tests the gossip fast path among honest nodes: interoperability, churn, broken connections and the fallback."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("fast_dials", [True, False])
-async def test_a_fast_node_and_one_of_the_library_gossip_both_ways(fast_dials: bool) -> None:
+async def test_the_fast_path_and_the_library_path_gossip_both_ways(fast_dials: bool) -> None:
     async with village() as place:
         fast, other = await place.member(1), await place.member(2, fast=False)
         assert isinstance(fast.pubsub, FastPubsub)
@@ -47,7 +47,7 @@ async def test_a_fast_node_and_one_of_the_library_gossip_both_ways(fast_dials: b
         assert connection.muxed_conn.reader is not None
 
 
-async def test_messages_pass_through_a_fast_node_between_two_of_the_library() -> None:
+async def test_a_fast_node_forwards_between_two_library_nodes() -> None:
     async with village() as place:
         middle = await place.member(1)
         ends = [await place.member(number, fast=False) for number in (2, 3)]
@@ -100,8 +100,8 @@ async def test_publishers_that_are_cancelled_at_any_time_leave_whole_messages() 
         assert set(far.data[:-1]) <= messages
 
 
-async def test_who_publishes_is_answered_by_a_peer_that_had_forgotten_it() -> None:
-    """As peers do when an older connection of the same key ends after the newer one has begun."""
+async def test_publishing_restores_subscriptions_that_a_peer_has_forgotten() -> None:
+    """A peer forgets them when an older connection of the same key ends after the newer one has opened."""
     async with village() as place:
         asks, answers = await place.member(1), await place.member(2)
         await place.meet(asks, answers)
@@ -112,7 +112,7 @@ async def test_who_publishes_is_answered_by_a_peer_that_had_forgotten_it() -> No
         await until(lambda: asks.data == [b"I do"])
 
 
-async def test_a_topic_that_is_joined_during_the_greeting_is_not_missed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_topic_joined_during_the_hello_packet_is_not_missed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(router, "GOSSIP_RESUBSCRIBE_S", 1e9)
     async with village() as place:
         joins, other = await place.member(1), await place.member(2)
@@ -170,7 +170,7 @@ async def test_gossip_heals_after_half_of_the_nodes_vanish() -> None:
 
 
 @pytest.mark.parametrize("cut_after", [700, 1_500, 3_001, 20_000, 64_003])
-async def test_a_line_that_breaks_in_a_packet_is_a_peer_that_left(cut_after: int) -> None:
+async def test_a_connection_that_breaks_mid_packet_counts_as_a_disconnect(cut_after: int) -> None:
     async with village() as place, trio.open_nursery() as nursery:
         near, far, friend = [await place.member(number) for number in (1, 2, 3)]
         await near.node.connect(friend.node.addresses()[0])
@@ -196,7 +196,7 @@ async def test_a_line_that_breaks_in_a_packet_is_a_peer_that_left(cut_after: int
         nursery.cancel_scope.cancel()
 
 
-async def test_a_line_that_passes_three_bytes_at_a_time_is_only_slow() -> None:
+async def test_gossip_arrives_over_a_link_that_passes_three_bytes_at_a_time() -> None:
     async with village() as place, trio.open_nursery() as nursery:
         near, far = await place.member(1), await place.member(2)
         address = await nursery.start(Wire(near.node.addresses()[0], lambda _passed: 3).serve)
@@ -208,12 +208,12 @@ async def test_a_line_that_passes_three_bytes_at_a_time_is_only_slow() -> None:
         nursery.cancel_scope.cancel()
 
 
-# the switch
+# Selecting the gossip path
 
 
 @pytest.fixture
 def fresh() -> Iterator[None]:
-    """What was decided about the library is decided anew, before and after."""
+    """Clear the cached compatibility check of the library before and after the test."""
     for function in (internals.incompatibility, internals._say_once):
         function.cache_clear()
     yield
@@ -225,7 +225,7 @@ def is_fast(transport: Any) -> bool:
     return isinstance(transport._gossip._pubsub, FastPubsub)
 
 
-def test_the_argument_goes_before_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_argument_overrides_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     assert is_fast(Libp2pTransport(key(1)))
     monkeypatch.setenv(internals.SWITCH, "0")
     assert not is_fast(Libp2pTransport(key(1)))
@@ -236,7 +236,7 @@ def test_the_argument_goes_before_the_environment(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.usefixtures("fresh")
-def test_another_version_goes_the_librarys_way_and_the_log_says_so_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_another_libp2p_version_disables_the_fast_path_and_logs_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(internals, "version", lambda _package: "0.8.2")
     with structlog.testing.capture_logs() as logs:
         assert not is_fast(Libp2pTransport(key(1)))
@@ -245,9 +245,9 @@ def test_another_version_goes_the_librarys_way_and_the_log_says_so_once(monkeypa
 
 
 @pytest.mark.usefixtures("fresh")
-def test_a_function_that_somebody_replaced_goes_the_librarys_way(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replaced_library_function_disables_the_fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
     async def handle_incoming(self: Any) -> None:
-        """Not the library's."""
+        """Stand in for the library's method."""
 
     monkeypatch.setattr(Yamux, "handle_incoming", handle_incoming)
     with structlog.testing.capture_logs() as logs:
@@ -256,6 +256,6 @@ def test_a_function_that_somebody_replaced_goes_the_librarys_way(monkeypatch: py
 
 
 @pytest.mark.usefixtures("fresh")
-def test_a_library_without_source_goes_the_librarys_way(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_library_function_without_source_disables_the_fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Yamux, "start", print)
     assert not is_fast(Libp2pTransport(key(1)))

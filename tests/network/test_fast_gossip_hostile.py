@@ -1,4 +1,4 @@
-"""What a peer can do to the fast path of gossip: it costs that peer, and nobody else."""
+"""Attacks on the gossip fast path affect only the attacker."""
 
 from __future__ import annotations
 
@@ -49,11 +49,11 @@ AUTHOR = key(77)
 
 
 async def three(place: Village) -> tuple[Member, Member, Member]:
-    """A victim and a friend on the fast path, and a stranger that writes raw bytes (itself on the library's)."""
+    """Return a victim and a friend on the fast path, and an attacker on the library's path."""
     victim, friend = await place.member(1), await place.member(2)
-    stranger = await place.member(3, fast=False)
-    await place.meet(victim, friend, stranger)
-    return victim, friend, stranger
+    attacker = await place.member(3, fast=False)
+    await place.meet(victim, friend, attacker)
+    return victim, friend, attacker
 
 
 BROKEN = {
@@ -65,27 +65,27 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("sent", BROKEN.values(), ids=BROKEN)
-async def test_malformed_bytes_cost_their_sender_its_gossip(sent: bytes) -> None:
+async def test_gossip_from_a_sender_of_malformed_bytes_is_ignored(sent: bytes) -> None:
     async with village() as place:
-        victim, friend, stranger = await three(place)
-        stream = await gossip_stream(stranger, victim)
+        victim, friend, attacker = await three(place)
+        stream = await gossip_stream(attacker, victim)
         await stream.write(sent)
-        await until(lambda: libp2p_id(stranger.node.node_id) in victim.pubsub.blacklisted_peers)
+        await until(lambda: libp2p_id(attacker.node.node_id) in victim.pubsub.blacklisted_peers)
         await still_serves(victim, friend)
-        await stranger.node.publish(TOPIC, b"from the one who sent it")
+        await attacker.node.publish(TOPIC, b"from the one who sent it")
         with suppress(StreamError, StreamFailure):  # the reset may overtake the end of the negotiation
-            await (await gossip_stream(stranger, victim)).write(publishing(signed(AUTHOR, b"on a new stream", 2)))
+            await (await gossip_stream(attacker, victim)).write(publishing(signed(AUTHOR, b"on a new stream", 2)))
         await still_serves(victim, friend)
         assert not any(
-            message.forwarder == stranger.node.node_id for message in victim.heard if message.data != b"first"
+            message.forwarder == attacker.node.node_id for message in victim.heard if message.data != b"first"
         )
-        assert stranger.node.node_id in victim.node.connected(), "its other streams live on"
+        assert attacker.node.node_id in victim.node.connected(), "its other streams live on"
 
 
 async def test_a_message_that_arrives_byte_by_byte_is_one_message() -> None:
     async with village() as place:
-        victim, friend, stranger = await three(place)
-        stream = await gossip_stream(stranger, victim)
+        victim, friend, attacker = await three(place)
+        stream = await gossip_stream(attacker, victim)
         for byte in publishing(signed(AUTHOR, b"slow", 1), signed(AUTHOR, b"slow too", 2)):
             await stream.write(bytes([byte]))
         await until(lambda: b"slow too" in friend.data)
@@ -94,30 +94,30 @@ async def test_a_message_that_arrives_byte_by_byte_is_one_message() -> None:
 
 async def test_a_stream_that_ends_in_a_message_leaves_nothing_behind() -> None:
     async with village() as place:
-        victim, friend, stranger = await three(place)
+        victim, friend, attacker = await three(place)
         whole = publishing(signed(AUTHOR, bytes(60_000), 1))
         for end in ("close", "reset"):
             for _ in range(2 * GOSSIP_STREAMS_PER_PEER_MAX):
-                stream = await gossip_stream(stranger, victim)
+                stream = await gossip_stream(attacker, victim)
                 await stream.write(whole[:30_000])
                 await getattr(stream, end)()
                 await until(
                     lambda: (
-                        victim.pubsub._inbound_counts == {libp2p_id(one.node.node_id): 1 for one in (friend, stranger)}
+                        victim.pubsub._inbound_counts == {libp2p_id(one.node.node_id): 1 for one in (friend, attacker)}
                     )
                 )
         await still_serves(victim, friend)
-        await still_serves(victim, stranger)
+        await still_serves(victim, attacker)
 
 
-async def test_a_peer_has_few_gossip_streams() -> None:
+async def test_gossip_streams_are_limited_per_peer() -> None:
     async with village() as place:
-        victim, friend, stranger = await three(place)
-        streams = [await gossip_stream(stranger, victim) for _ in range(2 * GOSSIP_STREAMS_PER_PEER_MAX)]
+        victim, friend, attacker = await three(place)
+        streams = [await gossip_stream(attacker, victim) for _ in range(2 * GOSSIP_STREAMS_PER_PEER_MAX)]
         await until(lambda: sum(one.muxed_stream.reset_received for one in streams) == GOSSIP_STREAMS_PER_PEER_MAX + 1)
-        assert victim.pubsub._inbound_counts[libp2p_id(stranger.node.node_id)] == GOSSIP_STREAMS_PER_PEER_MAX
+        assert victim.pubsub._inbound_counts[libp2p_id(attacker.node.node_id)] == GOSSIP_STREAMS_PER_PEER_MAX
         await still_serves(victim, friend)
-        await still_serves(victim, stranger)
+        await still_serves(victim, attacker)
 
 
 async def test_a_peer_that_does_not_read_gossip_is_bounded_and_later_disconnected(
@@ -129,12 +129,12 @@ async def test_a_peer_that_does_not_read_gossip_is_bounded_and_later_disconnecte
         await trio.sleep_forever()
 
     async with village() as place:
-        victim, friend, stranger = [await place.member(number) for number in (1, 2, 3)]
-        stranger.node._host.set_stream_handler(GOSSIP, never_read)
+        victim, friend, attacker = [await place.member(number) for number in (1, 2, 3)]
+        attacker.node._host.set_stream_handler(GOSSIP, never_read)
         await victim.node.connect(friend.node.addresses()[0])
-        await stranger.node.connect(victim.node.addresses()[0])
+        await attacker.node.connect(victim.node.addresses()[0])
         await until(lambda: len(victim.pubsub.peer_topics.get(TOPIC, ())) == 2)
-        box = await victim.outbox(stranger)
+        box = await victim.outbox(attacker)
         count = 2 * GOSSIP_OUTBOUND_MAX_BYTES // GOSSIP_MESSAGE_MAX_BYTES
         for number in range(count):
             await victim.node.publish(TOPIC, number.to_bytes(2, "big") + bytes(GOSSIP_MESSAGE_MAX_BYTES - 2))
@@ -148,19 +148,19 @@ async def test_a_peer_that_does_not_read_gossip_is_bounded_and_later_disconnecte
 
 async def test_a_connection_that_does_not_read_is_bounded_and_later_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     async with village() as place, trio.open_nursery() as nursery:
-        victim, friend, stranger = [await place.member(number) for number in (1, 2, 3)]
+        victim, friend, attacker = [await place.member(number) for number in (1, 2, 3)]
         await victim.node.connect(friend.node.addresses()[0])
         wire = Wire(victim.node.addresses()[0], lambda _passed: 65536)
-        await stranger.node.connect(await nursery.start(wire.serve))
+        await attacker.node.connect(await nursery.start(wire.serve))
         await until(lambda: len(victim.pubsub.peer_topics.get(TOPIC, ())) == 2)
-        box = await victim.outbox(stranger)
+        box = await victim.outbox(attacker)
         monkeypatch.setattr(writer, "CONNECTION_WRITE_TIMEOUT_S", 3.0)  # no earlier: to be introduced takes time, too
         wire.hold = trio.Event()
         for number in range(200):
             await victim.node.publish(TOPIC, number.to_bytes(2, "big") + bytes(60_000))
             assert box._connection._writer.backlog < 2 * CONNECTION_BACKLOG_BYTES
             await until(lambda number=number: len(friend.heard) >= number - 10)
-        await until(lambda: stranger.node.node_id not in victim.node.connected())
+        await until(lambda: attacker.node.node_id not in victim.node.connected())
         await until(lambda: len(friend.heard) == 200)
         await still_serves(victim, friend)
         wire.hold.set()
@@ -170,10 +170,10 @@ async def test_a_connection_that_does_not_read_is_bounded_and_later_closed(monke
 @pytest.mark.long
 async def test_a_flood_of_valid_messages_is_delivered_and_others_are_served() -> None:
     async with village() as place:
-        victim, friend, stranger = await three(place)
+        victim, friend, attacker = await three(place)
         authors = [key(77 + number) for number in range(3)]  # each within its own rate
         flood = [publishing(signed(authors[number // 1_000], b"%d" % number, number)) for number in range(3_000)]
-        stream = await gossip_stream(stranger, victim)
+        stream = await gossip_stream(attacker, victim)
 
         in_one_turn, take_rpc = [0], victim.pubsub.take_rpc
 
@@ -218,13 +218,13 @@ async def test_a_flood_of_control_messages_leaves_no_trace() -> None:
         rpc.subscriptions.add(subscribe=True, topicid=topic + "x" * (number % 2) * TOPIC_MAX_CHARS)
     rpc.control.graft.add(topicID=TOPIC)
     async with village() as place:
-        victim, friend, stranger = await three(place)
-        stream = await gossip_stream(stranger, victim)
+        victim, friend, attacker = await three(place)
+        stream = await gossip_stream(attacker, victim)
         for _ in range(200):
             await stream.write(frame(rpc))
         await stream.write(publishing(signed(AUTHOR, b"the last", 1)))
         await until(lambda: b"the last" in victim.data)
-        router, peer = victim.node._gossip._router, libp2p_id(stranger.node.node_id)
+        router, peer = victim.node._gossip._router, libp2p_id(attacker.node.node_id)
         assert set(router.back_off) | set(router.graft_flood_tracking[peer]) | set(
             router.ihave_message_limits[peer]
         ) <= {TOPIC}
@@ -233,9 +233,9 @@ async def test_a_flood_of_control_messages_leaves_no_trace() -> None:
         await still_serves(victim, friend)
 
 
-async def test_joining_again_and_again_is_not_answered_each_time() -> None:
+async def test_replays_for_repeated_subscriptions_are_rate_limited() -> None:
     async with village() as place:
-        victim, friend, stranger = await three(place)
+        victim, friend, attacker = await three(place)
         replays, replay = [], victim.pubsub._replay_recent_messages
 
         async def counted(peer: object, topic: str) -> None:
@@ -247,17 +247,17 @@ async def test_joining_again_and_again_is_not_answered_each_time() -> None:
         for _ in range(100):
             rpc.subscriptions.add(subscribe=False, topicid=TOPIC)
             rpc.subscriptions.add(subscribe=True, topicid=TOPIC)
-        stream = await gossip_stream(stranger, victim)
+        stream = await gossip_stream(attacker, victim)
         for _ in range(20):
             await stream.write(frame(rpc))
         await stream.write(publishing(signed(AUTHOR, b"the last", 1)))
         await until(lambda: b"the last" in victim.data)
         per_s, burst = GOSSIP_JOINS_PER_PEER
-        assert burst // 2 < replays.count(libp2p_id(stranger.node.node_id)) <= burst + 20 * per_s
+        assert burst // 2 < replays.count(libp2p_id(attacker.node.node_id)) <= burst + 20 * per_s
         await still_serves(victim, friend)
 
 
-async def test_forged_and_heavy_messages_go_nowhere_and_the_true_one_does() -> None:
+async def test_forged_and_oversized_messages_are_dropped_and_the_genuine_one_is_delivered() -> None:
     forged, ballast, unsigned = (
         signed(AUTHOR, b"forged", 1),
         signed(AUTHOR, b"heavy", 2),
@@ -268,11 +268,11 @@ async def test_forged_and_heavy_messages_go_nowhere_and_the_true_one_does() -> N
     unsigned.signature = b""
     two_topics = rpc_pb2.Message(topicIDs=[TOPIC, TOPIC], data=b"x", from_id=b"no key", seqno=b"1", signature=bytes(64))
     async with village() as place:
-        victim, friend, stranger = await three(place)
+        victim, friend, attacker = await three(place)
         echoed = signed(key(1), b"in the victim's name", 4)
-        stream = await gossip_stream(stranger, victim)
+        stream = await gossip_stream(attacker, victim)
         await stream.write(publishing(forged, ballast, unsigned, two_topics, echoed))
         await stream.write(publishing(signed(AUTHOR, b"forged", 1)))
         await until(lambda: friend.heard)
         assert victim.data == friend.data == [b"forged"]
-        await still_serves(victim, stranger)
+        await still_serves(victim, attacker)

@@ -1,4 +1,4 @@
-"""A node with a GPU, in real worker processes on the mock GPU: walls, leases, jurors, and what it reports."""
+"""Tests a GPU node with real workers on the mock GPU: its sandbox, leases, jurors and reports."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def judged(juror, order, work, done, **terms):
 
 
 @pytest.mark.gpu
-async def test_a_gpu_worker_keeps_its_walls_and_its_lease_and_a_cpu_juror_accepts_it(gpu_processes):
+async def test_a_gpu_worker_keeps_its_sandbox_and_lease_and_a_cpu_juror_accepts_it(gpu_processes):
     gpu_processes(card="4090", rounding=1e-7)  # No kernels are stored for this GPU, so NVRTC runs in the sandbox.
     order = posted(epochs=1)
     async with runner_without_leaks(device="auto", memory_bytes=2 * 10**9) as gpu:
@@ -172,7 +172,7 @@ attempt("opens a socket", lambda: socket.socket(socket.AF_UNIX))
 
 
 @pytest.mark.skipif(not landlock.version(), reason="this kernel has no Landlock")
-def test_the_walls_let_through_what_the_driver_needs_and_no_more(tmp_path):
+def test_the_sandbox_exposes_only_what_the_driver_needs(tmp_path):
     files = tmp_path / "nvidia0", tmp_path / "key.json"
     for file in files:
         file.touch()

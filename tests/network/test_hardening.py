@@ -1,4 +1,4 @@
-"""Each weakness of the library is cured, and is still there without its cure; and what only configuration cures."""
+"""Each libp2p patch fixes a weakness that exists without it. Other weaknesses are closed by configuration."""
 
 from __future__ import annotations
 
@@ -51,8 +51,8 @@ NOT_NEEDED_BY_THE_FAST_PATH = {"message_errors", "whole_writes", "queues", "send
 """Its own code has no such weakness."""
 
 
-def played(path: str, *arguments: str) -> Any:
-    """What the scenarios say, on one path of gossip."""
+def run_scenarios(path: str, *arguments: str) -> Any:
+    """Run the scenarios on one gossip path and return their JSON output."""
     done = subprocess.run(
         [sys.executable, str(SCENARIOS), *arguments],
         env={**os.environ, "CYXNODE_FAST_GOSSIP": "1" if path == "fast" else "0"},
@@ -66,29 +66,29 @@ def played(path: str, *arguments: str) -> Any:
 
 
 @pytest.mark.parametrize("path", ["fast", pytest.param("library", marks=pytest.mark.long)])
-def test_every_weakness_is_cured(path: str) -> None:
-    assert played(path, "all") == dict.fromkeys(CASES)
+def test_every_scenario_passes_with_all_patches(path: str) -> None:
+    assert run_scenarios(path, "all") == dict.fromkeys(CASES)
 
 
 @pytest.mark.soak
 @pytest.mark.long
 @pytest.mark.parametrize("path", ["fast", "library"])
 @pytest.mark.parametrize(("scenario", "cure"), CASES.items())
-def test_a_weakness_is_there_without_its_cure(scenario: str, cure: str, path: str) -> None:
-    """Else the cure can go."""
+def test_each_scenario_fails_without_its_patch(scenario: str, cure: str, path: str) -> None:
+    """Otherwise the patch is obsolete."""
     if path == "library" or cure not in NOT_NEEDED_BY_THE_FAST_PATH:
-        # some show only where the machine is slow, or quick, at the right moment
-        weak = any(played(path, scenario, "needed") is not None for _ in range(TRIES))
+        # Some weaknesses depend on timing, so there are several attempts.
+        weak = any(run_scenarios(path, scenario, "needed") is not None for _ in range(TRIES))
         assert weak, f"{scenario} passes without the cure {cure}"
     else:
-        assert played(path, scenario) is None
+        assert run_scenarios(path, scenario) is None
 
 
-def test_every_cure_has_a_scenario() -> None:
-    assert {cure.name for cure in hardening.PATCHES} == set(CASES.values())
+def test_every_patch_has_a_scenario() -> None:
+    assert {patch.name for patch in hardening.PATCHES} == set(CASES.values())
 
 
-def test_unknown_cures_are_refused() -> None:
+def test_unknown_patch_names_are_refused() -> None:
     hardening.revert()
     with pytest.raises(LocalError, match="unknown"):
         hardening.apply(without={"nonsense"})
@@ -106,7 +106,7 @@ def test_another_version_of_the_library_is_reported(monkeypatch: pytest.MonkeyPa
     assert [entry["found"] for entry in logs] == ["9.9.9"]
 
 
-async def test_plaintext_is_not_spoken() -> None:
+async def test_plaintext_connections_are_refused() -> None:
     from libp2p import new_host
     from libp2p.crypto.ed25519 import create_new_key_pair
     from libp2p.custom_types import TProtocol
@@ -120,13 +120,13 @@ async def test_plaintext_is_not_spoken() -> None:
         return payload
 
     pair = create_new_key_pair(b"\5" * 32)
-    stranger = new_host(key_pair=pair, sec_opt={TProtocol(PLAINTEXT_PROTOCOL_ID): InsecureTransport(pair)})
+    outsider = new_host(key_pair=pair, sec_opt={TProtocol(PLAINTEXT_PROTOCOL_ID): InsecureTransport(pair)})
     listen = [Multiaddr("/ip4/127.0.0.1/tcp/0")]
     victim, friend = Libp2pTransport(KeyPair(b"\1" * 32)), Libp2pTransport(KeyPair(b"\2" * 32))
     victim.serve("/echo", echo)
-    async with victim.run(), friend.run(), stranger.run(listen_addrs=listen):
+    async with victim.run(), friend.run(), outsider.run(listen_addrs=listen):
         with pytest.raises(Exception, match="unable to connect"), trio.fail_after(HANG_S):
-            await stranger.connect(info_from_p2p_addr(Multiaddr(victim.addresses()[0])))
+            await outsider.connect(info_from_p2p_addr(Multiaddr(victim.addresses()[0])))
         assert victim.connected() == frozenset()
         friend.learn(victim.node_id, victim.addresses())
         assert await friend.request(victim.node_id, "/echo", b"x", timeout_s=HANG_S) == b"x"
@@ -155,10 +155,10 @@ async def test_a_peer_with_another_kind_of_key_is_refused(kind: str, monkeypatch
     with monkeypatch.context() as foreign:
         foreign.setattr(host, "create_new_key_pair", lambda seed: pair)
         foreign.setattr(host, "libp2p_id", lambda node: ID.from_pubkey(pair.public_key))
-        stranger, network = host.build_host(KeyPair.generate(), ())
-    async with victim.run(), friend.run(), stranger.run(listen_addrs=[Multiaddr("/ip4/127.0.0.1/tcp/0")]):
+        outsider, network = host.build_host(KeyPair.generate(), ())
+    async with victim.run(), friend.run(), outsider.run(listen_addrs=[Multiaddr("/ip4/127.0.0.1/tcp/0")]):
         with suppress(SwarmException):  # unless the connection is closed after it was made
-            await stranger.connect(info_from_p2p_addr(Multiaddr(victim.addresses()[0])))
+            await outsider.connect(info_from_p2p_addr(Multiaddr(victim.addresses()[0])))
         await until(lambda: not any(not one.is_closed for one in network.get_connections()))
         friend.learn(victim.node_id, victim.addresses())
         assert await friend.request(victim.node_id, "/echo", b"x", timeout_s=HANG_S) == b"x"
@@ -176,21 +176,21 @@ async def test_only_noise_and_yamux_are_negotiated_and_gossip_beats_every_second
     assert transport._gossip._router.protocols == ["/meshsub/1.1.0"]
 
 
-async def test_nobody_is_dialled_but_by_us() -> None:
-    """The library would dial whoever its peers have named, as soon as a connection ends."""
+async def test_the_library_dials_no_peer_on_its_own() -> None:
+    """By default, the library dials any known address as soon as a connection ends."""
     from multiaddr import Multiaddr
 
     from cyxnode.p2p.host.host import libp2p_id
     from cyxnode.p2p.transport import Libp2pTransport
 
-    one, friend, stranger = (Libp2pTransport(KeyPair(bytes([number]) * 32)) for number in (1, 2, 3))
-    async with one.run(), friend.run(), stranger.run():
-        where = Multiaddr(stranger.addresses()[0].rpartition("/p2p/")[0])
-        one._host.get_peerstore().add_addrs(libp2p_id(stranger.node_id), [where], 600)
+    one, friend, outsider = (Libp2pTransport(KeyPair(bytes([number]) * 32)) for number in (1, 2, 3))
+    async with one.run(), friend.run(), outsider.run():
+        where = Multiaddr(outsider.addresses()[0].rpartition("/p2p/")[0])
+        one._host.get_peerstore().add_addrs(libp2p_id(outsider.node_id), [where], 600)
         await one.connect(friend.addresses()[0])
         await one.disconnect(friend.node_id)
         await trio.sleep(0.5)
-        assert one.connected() == stranger.connected() == frozenset()
+        assert one.connected() == outsider.connected() == frozenset()
 
 
 async def test_garbage_on_the_port_does_no_harm() -> None:

@@ -1,4 +1,4 @@
-"""Our own client of a chain that is down, silent, behind, or something else; and of a provider that refuses it."""
+"""Tests our RPC client against endpoints that are down, silent, behind, not a chain, or refusing requests."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ async def test_something_else_on_the_port_is_unreachable(nursery: trio.Nursery, 
     nursery.cancel_scope.cancel()
 
 
-async def test_a_server_that_is_behind_is_told_from_one_that_refuses(url: str) -> None:
+async def test_a_lagging_server_is_reported_as_unreachable(url: str) -> None:
     async with open_http_rpc(url) as rpc:
         latest = await rpc.latest_blockhash()
         assert await rpc.blockhash_expired(latest) is None
@@ -126,7 +126,7 @@ async def test_a_fault_of_the_preflight_keeps_error_and_logs(url: str) -> None:
         (b"HTTP/1.1 502 Bad Gateway\r\ncontent-length: 0\r\n\r\n", "HTTP 502"),
     ],
 )
-async def test_what_a_provider_refuses_is_explained_without_its_key(
+async def test_a_providers_refusal_is_explained_without_the_api_key(
     nursery: trio.Nursery, answer: bytes, text: str
 ) -> None:
     async def refuse(stream: trio.SocketStream) -> None:

@@ -1,4 +1,4 @@
-"""Models from a hub that refuses, that has none, and that is away: a scripted one on loopback."""
+"""Downloads models from a scripted hub on loopback, including refusals, missing files and an outage."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ REFUSALS = {"gated": (403, "GatedRepo"), "none": (404, "RepoNotFound")}
 
 
 class Hub(BaseHTTPRequestHandler):
-    """`me/plain` has one GGUF file; the others are refused, each by its name."""
+    """`me/plain` has one GGUF file. The names of the other repositories select an error."""
 
     downloads = 0
 
@@ -51,7 +51,7 @@ class Hub(BaseHTTPRequestHandler):
             self.wfile.write(body)
 
     def log_message(self, format: str, *arguments: object) -> None:
-        """Nothing."""
+        """Suppress the request log."""
 
 
 @pytest.fixture
@@ -68,17 +68,17 @@ def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingHT
         thread.join()
 
 
-def test_a_file_comes_once_and_its_size_is_told_before(
+def test_a_file_is_downloaded_once_and_its_size_is_announced(
     hub: ThreadingHTTPServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    said, before = list[str](), Hub.downloads
+    messages, before = list[str](), Hub.downloads
     for _ in range(2):
-        assert gguf_file("me/plain/small.gguf", tmp_path, said.append).read_bytes() == FILE
+        assert gguf_file("me/plain/small.gguf", tmp_path, messages.append).read_bytes() == FILE
     assert Hub.downloads == before + 1
-    (line,) = said
+    (line,) = messages
     assert "me/plain" in line and "2 MiB" in line
     monkeypatch.setattr(constants, "ENDPOINT", "http://127.0.0.1:1")
-    assert gguf_file("me/plain/small.gguf", tmp_path, said.append).read_bytes() == FILE
+    assert gguf_file("me/plain/small.gguf", tmp_path, messages.append).read_bytes() == FILE
 
 
 @pytest.mark.parametrize(
@@ -91,14 +91,16 @@ def test_a_file_comes_once_and_its_size_is_told_before(
         ("me/plain", LocalError, "config.json"),
     ],
 )
-def test_what_a_hub_does_not_give(
+def test_a_refused_or_missing_model_raises_an_error(
     hub: ThreadingHTTPServer, tmp_path: Path, place: str, kind: type[CyxError], problem: str
 ) -> None:
     with pytest.raises(kind, match=problem):
         gguf_file(place, tmp_path, print)
 
 
-def test_a_hub_that_is_away(hub: ThreadingHTTPServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreachable_hub_raises_an_error(
+    hub: ThreadingHTTPServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(constants, "ENDPOINT", "http://127.0.0.1:1")
     with pytest.raises(TransientError, match="cannot be downloaded"):
         gguf_file("me/plain", tmp_path, print)

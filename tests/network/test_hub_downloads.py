@@ -224,17 +224,17 @@ def test_an_operator_is_told_what_gated_models_need(tmp_path, monkeypatch) -> No
 
 @pytest.fixture
 def pauses(monkeypatch):
-    """The seconds that each side has waited, without waiting."""
-    taken = {"ours": [], "reference": []}
+    """Record each client's backoff delays instead of sleeping."""
+    delays = {"ours": [], "reference": []}
 
     async def sleep(seconds):
-        taken["ours"].append(seconds)
+        delays["ours"].append(seconds)
 
     monkeypatch.setattr("cyxnode.node.hub.trio", SimpleNamespace(sleep=sleep, move_on_after=trio.move_on_after))
     monkeypatch.setattr("cyxnode.node.hub.HUB_RETRY_DELAYS_S", HUB_RETRY_DELAYS_S)
     for module in "huggingface_hub.utils._http", "huggingface_hub.file_download":
-        monkeypatch.setattr(f"{module}.time", SimpleNamespace(sleep=taken["reference"].append))
-    return taken
+        monkeypatch.setattr(f"{module}.time", SimpleNamespace(sleep=delays["reference"].append))
+    return delays
 
 
 FAULTS = ["408", "429", "500", "502", "503", "504", "drop", "cut", "whole", "unsized", "moved"]
@@ -242,7 +242,7 @@ SCRIPTS = [[one] for one in FAULTS] + [["cut", one] for one in FAULTS] + [["cut"
 
 
 async def test_a_download_survives_what_huggingface_hub_survives(hub, pauses) -> None:
-    """Its two ways of downloading retry on different faults; either counts."""
+    """huggingface_hub has two download methods that retry on different faults. Surviving with either counts."""
     hf = pytest.importorskip("huggingface_hub")
     url = f"{hub.url}/me/model/resolve/{COMMIT}/model.safetensors"
     for script in SCRIPTS:

@@ -1,6 +1,6 @@
-"""Peers that freeze, lines that swallow everything, and lives that begin anew: noticed in time, and then all goes on.
+"""Frozen peers, black-holed connections and restarted peers are detected, and communication resumes.
 
-Real processes and real sockets, and the real bounds: the first test takes as long as the silence that it is about.
+The processes, sockets and timeouts are real, so the first test takes as long as the keepalive timeout.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ trio.run(main)
 
 @contextmanager
 def peer(number: int) -> Iterator[tuple[int, str]]:
-    """A node in another process, and its address. `/lines` says how many connections it has with who asks."""
+    """Run a node in another process and yield its pid and address. `/lines` counts its connections to the caller."""
     command = [sys.executable, "-W", "ignore", "-c", PEER, str(number)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -67,29 +67,32 @@ def peer(number: int) -> Iterator[tuple[int, str]]:
             process.kill()
 
 
-async def lines(transport: Any, node: Any) -> int:
-    """Of the other end: it may hold on to a connection that is none any more."""
+async def remote_connection_count(transport: Any, node: Any) -> int:
+    """Return the number of connections as the peer counts them, which may include dead ones."""
     return int(await transport.request(node, "/lines", b"", timeout_s=HANG_S))
 
 
 async def one_line(transport: Any, node: Any) -> None:
     with trio.fail_after(HANG_S):
-        while await lines(transport, node) != 1:  # noqa: ASYNC110 -- it is another process's
+        while await remote_connection_count(transport, node) != 1:  # noqa: ASYNC110 -- it is another process's
             await trio.sleep(0.2)
 
 
 @pytest.mark.long
-async def test_hanging_connections_are_given_up_in_time_and_made_anew() -> None:
+async def test_hung_connections_time_out_and_are_reopened() -> None:
     with peer(2) as (frozen_pid, frozen_at), peer(3) as (_, swallowed_at), peer(4) as (_, healthy_at):
         async with Libp2pTransport(KeyPair(b"\1" * 32)).run() as me, trio.open_nursery() as nursery:
             wire = Wire(swallowed_at, lambda _passed: 65536)
             frozen, healthy = await me.connect(frozen_at), await me.connect(healthy_at)
             swallowed = await me.connect(await nursery.start(wire.serve))
             for node in (frozen, swallowed, healthy):
-                assert await lines(me, node) == 1
+                assert await remote_connection_count(me, node) == 1
             steady = me._network.connections[libp2p_id(healthy)]
-            kept, held = list(steady), [await me.open_stream(node, "/hold") for node in (frozen, swallowed)]
-            assert [await stream.receive() for stream in held] == [b"first", b"first"]
+            original_connections, open_streams = (
+                list(steady),
+                [await me.open_stream(node, "/hold") for node in (frozen, swallowed)],
+            )
+            assert [await stream.receive() for stream in open_streams] == [b"first", b"first"]
 
             os.kill(frozen_pid, signal.SIGSTOP)
             wire.hold = trio.Event()
@@ -99,7 +102,7 @@ async def test_hanging_connections_are_given_up_in_time_and_made_anew() -> None:
             assert me.connected() == {frozen, swallowed, healthy}
             await until(lambda: me.connected() == {healthy})
             assert trio.current_time() - began > CONNECTION_SILENCE_MAX_S - PING_INTERVAL_S, "patience was owed"
-            for stream in held:
+            for stream in open_streams:
                 with pytest.raises(PeerUnreachable), trio.fail_after(HANG_S):
                     await stream.receive()
 
@@ -107,11 +110,13 @@ async def test_hanging_connections_are_given_up_in_time_and_made_anew() -> None:
             me.learn(swallowed, [swallowed_at])
             for node in (frozen, swallowed, healthy):
                 await one_line(me, node)
-            assert steady == kept and not kept[0].is_closed, "the connection with the healthy one was never touched"
+            assert steady == original_connections and not original_connections[0].is_closed, (
+                "the connection with the healthy one was never touched"
+            )
             nursery.cancel_scope.cancel()
 
 
-async def test_who_comes_back_is_served_while_its_last_connection_still_hangs() -> None:
+async def test_a_restarted_peer_is_served_while_its_old_connection_hangs() -> None:
     async def echo(_peer: object, payload: bytes) -> bytes:
         return payload
 
@@ -122,10 +127,10 @@ async def test_who_comes_back_is_served_while_its_last_connection_still_hangs() 
         first.serve("/echo", echo)
         async with first.run():
             await first.connect(detour)
-            held = await me.open_stream(first.node_id, "/echo")  # busy: it must not win for that
+            open_stream = await me.open_stream(first.node_id, "/echo")  # A busy connection must not be preferred.
             assert await me.request(first.node_id, "/echo", b"1", timeout_s=HANG_S) == b"1"
             wire.hold = trio.Event()
-            for end in (me, first):  # what is on its way keeps the line from seeing how either ends
+            for end in (me, first):  # Data in flight keeps the proxy from noticing that either end closes.
                 await trio.to_thread.run_sync(lambda: None)
                 stale = end._network.connections[libp2p_id(first.node_id if end is me else me.node_id)][0]
                 stale.muxed_conn.send_now(bytes(12))
@@ -136,5 +141,5 @@ async def test_who_comes_back_is_served_while_its_last_connection_still_hangs() 
             await until(lambda: len(me._network.connections[libp2p_id(again.node_id)]) == 2)
             for _ in range(5):
                 assert await me.request(again.node_id, "/echo", b"2", timeout_s=HANG_S) == b"2"
-            assert not held.broken
+            assert not open_stream.broken
         nursery.cancel_scope.cancel()

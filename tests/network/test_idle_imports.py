@@ -1,4 +1,4 @@
-"""What a node's process loads: not what it never uses, and all of it when somebody asks."""
+"""A node's process imports heavy modules only on first use."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_nothing_is_postponed_in_a_job_file(tmp_path) -> None:
     assert run(COMMAND + LIBRARIES + f"sys.argv = {arguments}; cyxnode.cli.main.main()") == 0
 
 
-def test_a_gateway_loads_nothing_that_computes() -> None:
+def test_a_gateway_imports_no_compute_library() -> None:
     assert run(GATEWAY) == []
 
 

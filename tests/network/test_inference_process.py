@@ -1,4 +1,4 @@
-"""A language model in a real worker process: the same bits as here, streamed, walled in, and gone afterwards."""
+"""Tests a language model in a sandboxed worker process: reproducible results, streaming and cleanup."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ pytestmark = pytest.mark.slow
 async def test_two_processes_generate_and_check() -> None:
     model, task = random_model(), ask("Hello", "Good day", temperature_micro=800_000, logprobs=1)
     async with open_runner(device="cpu", warm=0) as runner:
-        heard = Heard()
+        collector = Heard()
         async with runner.inference_session(model, task) as session:
-            done = await session.generate(heard)
-        assert "".join(event.text for event in heard.events if event.prompt_index == 1) == done[1].text
-        odds = [one for event in heard.events for one in event.logprobs]
+            done = await session.generate(collector)
+        assert "".join(event.text for event in collector.events if event.prompt_index == 1) == done[1].text
+        odds = [one for event in collector.events for one in event.logprobs]
         assert len(odds) == sum(len(claim.tokens) for claim in done)
         assert all(chosen[1] <= likeliest[1] < 0 for chosen, likeliest in odds)
         async with runner.inference_session(model, task) as session:
@@ -58,7 +58,7 @@ async def test_a_killed_worker_is_noticed_in_mid_stream() -> None:
         victims = []
 
         async def kill(_: TokensGenerated) -> None:
-            if not victims:  # what it had said before its death comes, too
+            if not victims:  # Tokens sent before the kill still arrive.
                 victims.append(only_worker())
                 victims[0].kill()
 

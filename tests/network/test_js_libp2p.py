@@ -1,4 +1,4 @@
-"""A node of another implementation takes part: identify, ping, gossip both ways, presence records by the document."""
+"""Tests interoperability with js-libp2p: identify, ping, gossip in both directions, and presence records."""
 
 from __future__ import annotations
 
@@ -57,23 +57,23 @@ def prepared() -> Path:
 
 @pytest.mark.parametrize("fast", [True, False])
 @pytest.mark.long
-async def test_js_libp2p_takes_part(prepared: Path, fast: bool) -> None:
+async def test_js_libp2p_interoperates_with_a_node(prepared: Path, fast: bool) -> None:
     node = Libp2pTransport(key(1), fast_gossip=fast)
-    heard: list[GossipMessage] = []
+    inbox: list[GossipMessage] = []
     send, messages = trio.open_memory_channel[GossipMessage](100)
 
-    def hear(message: GossipMessage) -> GossipVerdict:
+    def on_message(message: GossipMessage) -> GossipVerdict:
         send.send_nowait(message)
         return GossipVerdict.ACCEPT
 
     async def listen() -> None:
         async for message in messages:
-            heard.append(message)
+            inbox.append(message)
             await node.publish(TOPIC, pack([seal(key(1), GENESIS, record) for record in (HEARTBEAT, CAPABILITY)]))
 
     async with (
         node.run(),
-        node.subscribe(TOPIC, hear),
+        node.subscribe(TOPIC, on_message),
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(listen)
@@ -87,14 +87,14 @@ async def test_js_libp2p_takes_part(prepared: Path, fast: bool) -> None:
                 check=False,
             )
         assert done.returncode == 0, done.stderr.decode()[-2000:]
-        await until(lambda: heard)
+        await until(lambda: inbox)
         nursery.cancel_scope.cancel()
     found = json.loads(done.stdout)
     assert found["peer"] == peer_id_text(key(1).node_id)
     assert {"/meshsub/1.1.0", "/ipfs/id/1.0.0", "/ipfs/ping/1.0.0"} <= set(found["protocols"])
     assert found["ping_ms"] < 5_000
-    assert heard[0].data == b"from js-libp2p"
-    assert peer_id_text(heard[0].author) == found["self"]
+    assert inbox[0].data == b"from js-libp2p"
+    assert peer_id_text(inbox[0].author) == found["self"]
     records = {record["kind"]: record for record in found["heard"]}
     for sent in (HEARTBEAT, CAPABILITY):
         record = records[type(sent).__name__]

@@ -1,4 +1,4 @@
-"""Jurors in real worker processes: they see only what they need, and reject nobody for another make of machine."""
+"""Jurors in real worker processes fetch only what they need, and accept honest work from different hardware."""
 
 from __future__ import annotations
 
@@ -49,14 +49,14 @@ async def test_a_state_above_64_mb_crosses_the_pipes_in_pieces_and_is_judged_on_
             nn.Flatten(), nn.Linear(16, 2_400), nn.Tanh(), nn.Linear(2_400, 2_400), nn.Linear(2_400, 3)
         )
 
-    asked, blobs = make_order(large, epochs=1, learning_rate=1e-4)
-    order, fetched = Order(encode_order(asked), blobs), []
+    train_order, blobs = make_order(large, epochs=1, learning_rate=1e-4)
+    order, fetched = Order(encode_order(train_order), blobs), []
     async with runner_without_leaks(scratch=tmp_path / "scratch") as runner, runner.work(order) as work:
 
-        async def show(*wanted):
-            shown = await shown_by(work)(*wanted)
-            fetched.extend(map(len, shown.parts.values()))
-            return shown
+        async def show(*query):
+            revealed_state = await shown_by(work)(*query)
+            fetched.extend(map(len, revealed_state.parts.values()))
+            return revealed_state
 
         done = await work.work(ignore)
         assert isinstance(done.result, memoryview), "a view of a file, not bytes in the node's memory"
@@ -69,15 +69,15 @@ async def test_a_state_above_64_mb_crosses_the_pipes_in_pieces_and_is_judged_on_
 
 @pytest.mark.long
 async def test_a_juror_needs_nothing_but_the_stored_copies_of_the_drawn_states(tmp_path):
-    """On slices, which the node then opens itself. The worker's process is gone by then."""
+    """The juror verifies slices, which the node opens itself after the worker's process has ended."""
 
     def large():
         return nn.Sequential(
             nn.Flatten(), nn.Linear(16, 2_400), nn.ReLU(), nn.Linear(2_400, 2_400), nn.Linear(2_400, 3)
         )
 
-    asked, blobs = make_order(large, train=examples(16, 5), epochs=1, learning_rate=1e-4)
-    order, clock, sliced = Order(encode_order(asked), blobs), VirtualClock(), []
+    train_order, blobs = make_order(large, train=examples(16, 5), epochs=1, learning_rate=1e-4)
+    order, clock, sliced = Order(encode_order(train_order), blobs), VirtualClock(), []
     store = memory_store(10**9, clock)
     journal, job = MemoryJournal(), bytes(32)
     async with runner_without_leaks(scratch=tmp_path / "scratch") as runner:
@@ -96,7 +96,7 @@ async def test_a_juror_needs_nothing_but_the_stored_copies_of_the_drawn_states(t
     assert store.room() == room
 
 
-async def test_a_juror_has_only_those_examples_brought_that_it_needs(tmp_path: Path) -> None:
+async def test_a_juror_fetches_only_the_examples_that_it_needs(tmp_path: Path) -> None:
     order, blobs = make_order(train=examples(100_000, 5), epochs=1)
     data, place, here = blobs[order.train], tmp_path / "part", set[int]()
     place.touch()
@@ -114,16 +114,16 @@ async def test_a_juror_has_only_those_examples_brought_that_it_needs(tmp_path: P
     here.clear()  # the header is there, and the juror does not know what else
     whole = Order(encode_order(order), blobs)
     needed: dict[str, Blob] = {cid: blobs[cid] for cid in as_judged(order).blobs}
-    seen = Order(whole.encoded, {**needed, order.train: BlobFile(place, len(data), bring)})
+    partial_order = Order(whole.encoded, {**needed, order.train: BlobFile(place, len(data), bring)})
     async with runner_without_leaks() as runner, runner.work(whole) as work:
         done = await work.repeat(2)
         task = task_of(whole, done)
-        assert (await runner.judge(seen, task, done.result, shown_by(work))).status is ClaimStatus.VALID
+        assert (await runner.judge(partial_order, task, done.result, shown_by(work))).status is ClaimStatus.VALID
     assert 0 < len(here) < chunks_in(len(data))
 
 
 class Overflowing(nn.Module):
-    """Where a number is 1, cosh gives 2e38 by one code and infinity by the other."""
+    """For an input of 1, cosh gives 2e38 with one implementation and infinity with the other."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -135,18 +135,18 @@ class Overflowing(nn.Module):
 
 
 def trapped() -> Order:
-    """One example of 64 lies where machines differ."""
+    """Return an order in which one of 64 examples gives a hardware-dependent result."""
     x = TRAIN["x"] / 4
     x[-1] = 1
     held_out = Columns({"x": x[:20], "y": TRAIN["y"][:20]}, as_tuple=True)
     return posted(make=Overflowing, train=Columns({"x": x, "y": TRAIN["y"]}, as_tuple=True), validation=held_out)
 
 
-async def test_what_machines_compute_differently_is_not_rejected() -> None:
+async def test_hardware_dependent_results_are_not_rejected() -> None:
     order, ours = trapped(), CpuSettings()
 
-    async def judged(arithmetic: CpuSettings, unit: int) -> WorkDone:
-        """Work, and have one that computes otherwise judge it, in this unit or the last one."""
+    async def train_and_verify(arithmetic: CpuSettings, unit: int) -> WorkDone:
+        """Train, and have a juror with other CPU settings verify `unit`, or the last unit if it is 0."""
         async with runner_without_leaks(arithmetic=arithmetic) as worker, worker.work(order) as work:
             done = await work.work(ignore)
             task = task_of(order, done, drawn=(unit or done.units,))
@@ -155,6 +155,6 @@ async def test_what_machines_compute_differently_is_not_rejected() -> None:
             assert found.status is ClaimStatus.VALID, found.reason
             return done
 
-    failing = await judged(ours, 0)
+    failing = await train_and_verify(ours, 0)
     assert failing.fault
-    assert (await judged(ours.other, failing.units + 1)).units == 24
+    assert (await train_and_verify(ours.other, failing.units + 1)).units == 24

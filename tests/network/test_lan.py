@@ -1,5 +1,4 @@
-"""mDNS with real datagrams on this machine: hosts of one network hear one another, those of two do not, and what floods
-the LAN does not flood a node."""
+"""Tests mDNS with real datagrams: discovery within one network, isolation between networks, and floods."""
 
 from __future__ import annotations
 
@@ -42,17 +41,17 @@ def at(node: NodeId, port: int = 4001, host: str = "127.0.0.1") -> str:
 async def listening(
     node: NodeId, *addresses: str, service: str = SERVICE
 ) -> AsyncIterator[tuple[Lan, dict[NodeId, tuple[str, ...]]]]:
-    """A node on the LAN, and whom it has heard."""
-    heard: dict[NodeId, tuple[str, ...]] = {}
-    one = Lan(service, node, lambda: addresses, heard.__setitem__)
+    """Run a node on the LAN, and yield it with the peers that it has discovered."""
+    discovered_peers: dict[NodeId, tuple[str, ...]] = {}
+    one = Lan(service, node, lambda: addresses, discovered_peers.__setitem__)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(one.run)
-        yield one, heard
+        yield one, discovered_peers
         nursery.cancel_scope.cancel()
 
 
 def announce(zeroconf: Zeroconf, name: str, *values: bytes) -> ServiceInfo:
-    """What any machine may say."""
+    """Publish an arbitrary mDNS record."""
     info = ServiceInfo(
         SERVICE,
         f"{name}.{SERVICE}",
@@ -67,7 +66,7 @@ def announce(zeroconf: Zeroconf, name: str, *values: bytes) -> ServiceInfo:
 
 
 @needs_multicast
-async def test_two_of_one_network_hear_one_another_and_a_third_of_another_neither() -> None:
+async def test_only_nodes_of_the_same_network_discover_each_other() -> None:
     before = threading.active_count()
     async with (
         listening(A, at(A)) as (_, by_a),
@@ -82,31 +81,31 @@ async def test_two_of_one_network_hear_one_another_and_a_third_of_another_neithe
 
 
 @needs_multicast
-async def test_strangers_announcements_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_untrusted_announcements_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lan, "LAN_NAMES", (0.001, 8))
-    stranger = await trio.to_thread.run_sync(Zeroconf)
+    attacker = await trio.to_thread.run_sync(Zeroconf)
     try:
-        async with listening(A) as (one, heard):
+        async with listening(A) as (one, discovered_peers):
             await trio.sleep(0.5)
-            announce(stranger, "garbage", b"\xff\xff")
-            announce(stranger, "two-peers", at(B).encode(), at(C).encode())
-            announce(stranger, "name", f"/dns4/example.org/tcp/1/p2p/{peer_id_text(C)}".encode())
-            announce(stranger, "many", *(at(B, port).encode() for port in range(1, 40)))
-            await until(lambda: one.counts["malformed"] == 3 and heard)
-            assert list(heard) == [B] and len(heard[B]) == ADDRESSES_MAX
+            announce(attacker, "garbage", b"\xff\xff")
+            announce(attacker, "two-peers", at(B).encode(), at(C).encode())
+            announce(attacker, "name", f"/dns4/example.org/tcp/1/p2p/{peer_id_text(C)}".encode())
+            announce(attacker, "many", *(at(B, port).encode() for port in range(1, 40)))
+            await until(lambda: one.counts["malformed"] == 3 and discovered_peers)
+            assert list(discovered_peers) == [B] and len(discovered_peers[B]) == ADDRESSES_MAX
             for number in range(40):
-                announce(stranger, f"flood{number}", at(NodeId(KeyPair(bytes([number + 9]) * 32).node_id)).encode())
+                announce(attacker, f"flood{number}", at(NodeId(KeyPair(bytes([number + 9]) * 32).node_id)).encode())
             await until(lambda: one.counts["rate"] >= 30)
-            assert len(heard) <= 8
+            assert len(discovered_peers) <= 8
     finally:
-        await trio.to_thread.run_sync(stranger.close)
+        await trio.to_thread.run_sync(attacker.close)
 
 
 @needs_multicast
-async def test_a_flood_of_records_ends_the_session_and_it_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_flood_of_records_restarts_the_mdns_session(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lan, "LAN_RECORDS_MAX", 64)
     monkeypatch.setattr(lan, "LAN_PAUSE_S", 0.2)
-    stranger = await trio.to_thread.run_sync(Zeroconf)
+    attacker = await trio.to_thread.run_sync(Zeroconf)
     sessions = []
     plain = lan._ZeroconfSession
 
@@ -116,33 +115,33 @@ async def test_a_flood_of_records_ends_the_session_and_it_comes_back(monkeypatch
 
     monkeypatch.setattr(lan, "_ZeroconfSession", counted)
     try:
-        async with listening(A) as (_, heard):
+        async with listening(A) as (_, discovered_peers):
             await trio.sleep(0.5)
             for number in range(200):
-                announce(stranger, f"flood{number}", b"x" * 100)
+                announce(attacker, f"flood{number}", b"x" * 100)
                 await trio.lowlevel.checkpoint()
             await until(lambda: len(sessions) >= 2)
-            stranger.registry.async_remove(stranger.registry.async_get_service_infos())
+            attacker.registry.async_remove(attacker.registry.async_get_service_infos())
             monkeypatch.setattr(lan, "LAN_RECORDS_MAX", 8_192)
             async with listening(B, at(B)):
-                await until(lambda: B in heard)
+                await until(lambda: B in discovered_peers)
     finally:
-        await trio.to_thread.run_sync(stranger.close)
+        await trio.to_thread.run_sync(attacker.close)
 
 
-async def test_a_machine_without_multicast_says_so_and_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_missing_multicast_is_only_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse() -> Zeroconf:
         raise OSError(19, "No such device")
 
     monkeypatch.setattr(lan, "Zeroconf", refuse)
     with trio.fail_after(HANG_S), structlog.testing.capture_logs() as logs:
         await Lan(SERVICE, A, lambda: (at(A),), lambda node, addresses: None).run()
-    (said,) = logs
-    assert (said["event"], said["log_level"]) == ("lan_not_available", "warning")
-    assert "No such device" in said["cause"] and "--no-mdns" in said["fix"]
+    (entry,) = logs
+    assert (entry["event"], entry["log_level"]) == ("lan_not_available", "warning")
+    assert "No such device" in entry["cause"] and "--no-mdns" in entry["fix"]
 
 
-def test_announcements_name_one_peer_at_addresses_of_its_own() -> None:
+def test_invalid_announcements_are_ignored() -> None:
     assert announced([at(B).encode(), b"junk", None, at(B).encode()]) == (B, (at(B),))
     for values in ([], [b""], [None], [at(B).encode()[:-3]], [at(A).encode(), at(B).encode()], [b"/ip4/1.2.3.4/tcp/1"]):
         assert announced(values) is None

@@ -70,18 +70,18 @@ async def test_a_server_that_speaks_openais_api_is_served() -> None:
     url = f"http://127.0.0.1:{port}/v1"
     with running([sys.executable, "-c", LLAMA, str(small_gguf()), str(port)]):
         await answers_at(f"http://127.0.0.1:{port}/health")
-        said = list[str]()
-        draft = await try_draft(await draft_server("mine", url, 4), SERVED, said.append)
+        pieces = list[str]()
+        draft = await try_draft(await draft_server("mine", url, 4), SERVED, pieces.append)
         manifest = draft.record.manifest
         assert (draft.record.server_model, manifest.kind, manifest.context_length) == ("smollm2", "server", 512)
-        assert "".join(said) and draft.record.tokens_per_s_micro > 0
+        assert "".join(pieces) and draft.record.tokens_per_s_micro > 0
         async with open_server(url) as backend:
-            files, heard = ModelFiles(msgspec.structs.replace(manifest, name="smollm2")), Heard()
+            files, model_files = ModelFiles(msgspec.structs.replace(manifest, name="smollm2")), Heard()
             task = ask("What is the capital of France?", begun="The capital of", num_predict=4, logprobs=2)
             async with backend.inference_session(files, task) as session:
-                (claim,) = await session.generate(heard)
+                (claim,) = await session.generate(model_files)
             assert (claim.text, claim.generated_tokens, claim.stop_reason) == (" France is Paris.", 4, "length")
-            odds = [one for event in heard.events for one in event.logprobs]
+            odds = [one for event in model_files.events for one in event.logprobs]
             assert b"".join(chosen[0] for chosen, *_ in odds).decode() == claim.text
             (plain,) = await answers(backend, files, ask("One, two, three, four,", plain=True, num_predict=2))
             assert plain.text.startswith(" five") and plain.prompt_tokens < 12
@@ -90,7 +90,7 @@ async def test_a_server_that_speaks_openais_api_is_served() -> None:
             assert set(json.loads(formed.text)) == {"city"}
 
 
-async def test_a_server_that_makes_vectors_is_served_and_they_are_those_of_the_file() -> None:
+async def test_a_servers_embeddings_match_those_of_the_gguf_file() -> None:
     port, file = spare_port(), small_gguf("F16", EMBEDDER)
     with running([sys.executable, "-c", LLAMA, str(file), str(port), "embedding"]):
         await answers_at(f"http://127.0.0.1:{port}/health")
@@ -102,8 +102,8 @@ async def test_a_server_that_makes_vectors_is_served_and_they_are_those_of_the_f
             theirs = await SERVED.load(write_record(Path(folder), draft.record))
             ours = await LlamaSource().load(write_record(Path(folder), own.record))
             async with theirs.session(task) as session, ours.session(task) as juror:
-                for made in await session.generate(Heard()):
-                    assert (await juror.check(made)).ok
+                for embedding in await session.generate(Heard()):
+                    assert (await juror.check(embedding)).ok
             with pytest.raises(LocalError, match="requests words"):
                 async with theirs.session(ask("Hello")):
                     pass

@@ -96,7 +96,7 @@ async def test_a_failing_transaction_reaches_solana_py_with_error_and_logs(clien
     assert any("insufficient lamports" in line for line in failure.data.logs or [])
 
 
-async def test_a_duplicate_and_fees(client: AsyncClient) -> None:
+async def test_a_duplicate_transaction_is_refused_and_fees_are_quoted(client: AsyncClient) -> None:
     await client.request_airdrop(ALICE.pubkey(), 3 * SOL)
     transaction = await payment(client, SOL)
     assert (await client.get_fee_for_message(transaction.message)).value == 5000  # type: ignore[arg-type]
@@ -132,10 +132,10 @@ async def test_a_chain_whose_disk_fails_ends_with_one_local_error(
 
 
 async def test_an_occupied_port_is_named_with_the_fix(tmp_path: Path) -> None:
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        taken.listen()
-        port = taken.getsockname()[1]
+    with socket.socket() as occupied_socket:
+        occupied_socket.bind(("127.0.0.1", 0))
+        occupied_socket.listen()
+        port = occupied_socket.getsockname()[1]
         with trio.fail_after(HANG_S), pytest.raises(LocalError, match=f"port: {port} is in use") as caught:
             await serve_chain("127.0.0.1", port, tmp_path)
     assert (caught.value.field, caught.value.fix.split()[0]) == ("port", "stop")

@@ -1,4 +1,4 @@
-"""Hostile HTTP and hostile calls: the local chain refuses them by name and goes on."""
+"""The local chain answers malformed HTTP and RPC calls with specific errors, and keeps running."""
 
 from __future__ import annotations
 
@@ -118,13 +118,15 @@ async def test_a_notification_gets_no_answer(url: str) -> None:
 @pytest.mark.parametrize(
     ("origin", "status"), [(b"http://localhost:5173", b"204"), (b"http://example.org", b"403"), (b"null", b"403")]
 )
-async def test_only_pages_of_this_machine_pass_the_preflight(url: str, origin: bytes, status: bytes) -> None:
-    asked = http(b"", head=b"OPTIONS / HTTP/1.1", extra=b"origin: " + origin + b"\r\n")
-    answered = await exchange(url, asked)
-    assert answered.startswith(b"HTTP/1.1 " + status)
-    assert (b"access-control-allow-origin: " + origin in answered) == (status == b"204")
-    called = await exchange(url, http(json.dumps(call("getHealth")).encode(), extra=b"origin: " + origin + b"\r\n"))
-    assert (b"access-control-allow-origin" in called) == (status == b"204")
+async def test_only_local_origins_pass_the_cors_preflight(url: str, origin: bytes, status: bytes) -> None:
+    request = http(b"", head=b"OPTIONS / HTTP/1.1", extra=b"origin: " + origin + b"\r\n")
+    preflight_response = await exchange(url, request)
+    assert preflight_response.startswith(b"HTTP/1.1 " + status)
+    assert (b"access-control-allow-origin: " + origin in preflight_response) == (status == b"204")
+    call_response = await exchange(
+        url, http(json.dumps(call("getHealth")).encode(), extra=b"origin: " + origin + b"\r\n")
+    )
+    assert (b"access-control-allow-origin" in call_response) == (status == b"204")
 
 
 async def test_a_batch_is_answered_in_order(url: str) -> None:

@@ -1,4 +1,4 @@
-"""llama.cpp in a process of its own: what its death, a crafted file and an impatient buyer cost, and what is left."""
+"""Tests llama.cpp's own process: crashes, crafted files, cancelled requests and cleanup."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.long
 SHORT, LONG = ask("What is the capital of France?", num_predict=8), ask("Tell me a long story.", num_predict=200)
 
 
-async def test_only_who_waits_for_an_answer_notices_that_its_process_died() -> None:
+async def test_a_process_crash_fails_only_the_request_in_flight() -> None:
     model = await LlamaInference().load(small_model(256), options=LoadOptions(sequences=1))
     answers, killed = list[Generated](), list[psutil.Process]()
 
@@ -60,7 +60,7 @@ async def test_only_who_waits_for_an_answer_notices_that_its_process_died() -> N
     await gone(left)
 
 
-async def test_who_leaves_does_not_keep_the_next_one_waiting() -> None:
+async def test_a_cancelled_request_does_not_block_the_next_one() -> None:
     async def leave(_: TokensGenerated) -> None:
         request_scope.cancel()
         await trio.lowlevel.checkpoint()
@@ -78,7 +78,7 @@ async def test_who_leaves_does_not_keep_the_next_one_waiting() -> None:
         assert only_worker() == process
 
 
-def test_a_file_that_llama_cpp_aborts_on_ends_no_node(tmp_path: Path) -> None:
+def test_a_file_that_aborts_llama_cpp_does_not_crash_the_node(tmp_path: Path) -> None:
     good, key = small_model(256, "Q4_0"), b"llama.block_count"
     data = bytearray(Path(good.path).read_bytes())
     struct.pack_into("<I", data, data.index(key) + len(key) + 4, 0)

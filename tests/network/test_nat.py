@@ -1,4 +1,4 @@
-"""Nodes behind real address translation, in network namespaces: what they find out, and how they are reached."""
+"""Tests reachability detection, relays and hole punching behind real NATs in network namespaces."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def test_a_node_behind_a_nat_is_reached_through_a_relay_and_then_directly(
         assert await home("ask", PUBLIC)
 
 
-async def test_a_node_behind_a_nat_has_places_at_relays_before_anybody_has_failed_to_call_it(world: NatWorld) -> None:
+async def test_a_node_behind_a_nat_reserves_relays_before_its_dial_backs_fail(world: NatWorld) -> None:
     async with peers(world, **RELAYS, home=AT_HOME) as found:
         for peer in found.values():
             await peer("prolong_dial_backs")
@@ -71,7 +71,7 @@ async def test_a_node_behind_a_nat_has_places_at_relays_before_anybody_has_faile
         assert await found["home"]("verdict") == "unknown", "it waited for its router to swallow a call"
 
 
-async def test_what_a_node_tells_of_its_own_network_keeps_nobody_waiting(world: NatWorld) -> None:
+async def test_an_advertised_private_address_does_not_delay_dialling(world: NatWorld) -> None:
     world.home("far", "11.0.0.20", "10.2.0", mapping="fully-random")
     async with peers(world, **RELAYS, home=AT_HOME, far=FAR) as found:
         await join(found, "home", "far")
@@ -84,7 +84,7 @@ async def test_what_a_node_tells_of_its_own_network_keeps_nobody_waiting(world: 
         assert await far("ask", HOME)
 
 
-async def test_two_nodes_behind_nats_that_keep_their_ports_meet_in_the_middle(world: NatWorld) -> None:
+async def test_hole_punching_connects_two_nodes_behind_port_preserving_nats(world: NatWorld) -> None:
     world.home("far", "11.0.0.20", "10.2.0")
     async with peers(world, **RELAYS, home=AT_HOME, far=FAR) as found:
         await join(found, "home", "far")
@@ -98,7 +98,7 @@ async def test_two_nodes_behind_nats_that_keep_their_ports_meet_in_the_middle(wo
         assert await home("ask", FAR_HOME)
 
 
-async def test_behind_a_nat_that_changes_ports_the_relay_stays(world: NatWorld) -> None:
+async def test_the_connection_stays_relayed_behind_a_nat_that_changes_ports(world: NatWorld) -> None:
     world.home("far", "11.0.0.20", "10.2.0", mapping="fully-random")
     async with peers(world, **RELAYS, home=AT_HOME, far=FAR) as found:
         await join(found, "home", "far")
@@ -127,12 +127,12 @@ async def test_all_interfaces_means_ipv6_too_where_the_machine_has_it(world: Nat
         world.ipv6(name, address)
     both, caller = ("relay", "0.0.0.0", RELAY, True), ("public", "::", PUBLIC, False)
     async with peers(world, both=both, caller=caller, old=("other", "0.0.0.0", OTHER_RELAY, False)) as found:
-        told = {name: await peer("addresses") for name, peer in found.items()}
-        hosts = {name: [one.split("/")[2] for one in addresses] for name, addresses in told.items()}
+        addresses_by_peer = {name: await peer("addresses") for name, peer in found.items()}
+        hosts = {name: [one.split("/")[2] for one in addresses] for name, addresses in addresses_by_peer.items()}
         assert hosts["caller"] == ["11.0.0.3", "2a00::3", "127.0.0.1"]
         assert hosts["old"] == ["11.0.0.2", "127.0.0.1"]
         assert len(hosts["both"]) == 3, "one address of a /64 is enough"
-        await found["caller"]("learn", RELAY, [told["both"][1]])
-        assert told["both"][1].startswith("/ip6/") and await found["caller"]("ask", RELAY)
-        await found["old"]("learn", PUBLIC, told["caller"][1::-1])
+        await found["caller"]("learn", RELAY, [addresses_by_peer["both"][1]])
+        assert addresses_by_peer["both"][1].startswith("/ip6/") and await found["caller"]("ask", RELAY)
+        await found["old"]("learn", PUBLIC, addresses_by_peer["caller"][1::-1])
         assert await found["old"]("ask", PUBLIC)

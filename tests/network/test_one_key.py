@@ -17,19 +17,19 @@ def connections(transport: Libp2pTransport) -> int:
     return sum(not one.is_closed for links in network.connections.values() for one in links)
 
 
-async def test_who_shared_its_key_for_a_while_hears_gossip_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_gossip_resumes_after_a_second_host_with_the_same_key_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cyxnode.p2p.gossip.router.GOSSIP_RESUBSCRIBE_S", 0.2)
-    heard: list[bytes] = []
+    messages: list[bytes] = []
 
-    def hear(message: GossipMessage) -> GossipVerdict:
-        heard.append(message.data)
+    def on_message(message: GossipMessage) -> GossipVerdict:
+        messages.append(message.data)
         return GossipVerdict.ACCEPT
 
     async with (
         Libp2pTransport(key(1)).run() as peer,
         peer.subscribe("t", accept),
         Libp2pTransport(key(2)).run() as first,
-        first.subscribe("t", hear),
+        first.subscribe("t", on_message),
     ):
         await first.connect(peer.addresses()[0])
         await until(lambda: first.node_id in subscribers(peer, "t"))
@@ -41,4 +41,4 @@ async def test_who_shared_its_key_for_a_while_hears_gossip_again(monkeypatch: py
         await until(lambda: connections(peer) == 1)
         await until(lambda: first.node_id in subscribers(peer, "t"))
         await peer.publish("t", b"are you there?")
-        await until(lambda: b"are you there?" in heard)
+        await until(lambda: b"are you there?" in messages)

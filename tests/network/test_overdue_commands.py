@@ -47,32 +47,32 @@ async def test_a_later_command_shows_what_is_locked_and_takes_the_refund(nursery
         open_buyer_journal(tmp_path / "requester" / "journal")
     ) as journal:  # a submit that is killed in the sale
         note_endpoint(journal, url)
-        record = JobRecorder(SystemClock(), journal, lambda news: None)
+        record = JobRecorder(SystemClock(), journal, lambda update: None)
         record.place(Quote.of(wish()), "")
         record.emit(Named(genesis=genesis, program=LOCAL_PROGRAM_ID, job=job))
         announce = SimpleNamespace(number=1, price_limit=3 * CYX, cost_limit=3 * CYX, fee=50_000, kind="train")
         Bookkeeper(buyer, journal, SystemClock()).offered(job, announce)
     await worker.submit(start(genesis, price=LOCKED, work_price=2 * CYX))
 
-    async def shown(command, having=""):
+    async def output_of(command, having=""):
         endpoint = ["--rpc", url] if command.startswith("wallet") else []  # the others remember it
         line = [Path(sys.executable).with_name("cyxnode"), *command.split(), *endpoint, "--home", tmp_path, "--json"]
         env = {name: value for name, value in os.environ.items() if not name.startswith("CYXNODE_")}
-        ended = await trio.run_process(line, capture_stdout=True, env=env)
-        return next(one for one in map(json.loads, ended.stdout.splitlines()) if not having or one[having])
+        result = await trio.run_process(line, capture_stdout=True, env=env)
+        return next(one for one in map(json.loads, result.stdout.splitlines()) if not having or one[having])
 
-    assert (await shown(refunding))["locked_micro_cyx"] == LOCKED
+    assert (await output_of(refunding))["locked_micro_cyx"] == LOCKED
     assert not (await buyer.contract(job)).notice_slot
     cluster.slot += 10**6  # over four days
     cluster.advance(cluster.unix_s)
-    assert (await shown(refunding))["locked_micro_cyx"] == LOCKED
+    assert (await output_of(refunding))["locked_micro_cyx"] == LOCKED
     assert (await buyer.contract(job)).notice_slot
     for _ in range(6):
         cluster.advance(cluster.unix_s)
-    assert (await shown(refunding))["locked_micro_cyx"] == 0
+    assert (await output_of(refunding))["locked_micro_cyx"] == 0
     assert (await buyer.purse(BUYER.node_id)).balance == 1_000 * CYX
     assert await buyer.contract(job) is None
-    closing_entry = await shown("wallet history", "job")
+    closing_entry = await output_of("wallet history", "job")
     assert (closing_entry["purse_micro_cyx"], closing_entry["cost_micro_cyx"]) == (LOCKED, 0)
     assert closing_entry["job"]["returned_micro_cyx"] == LOCKED
     nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""Who may open connections and streams: bounds for all, for a host, for a peer; and that places come free."""
+"""Tests the limits on connections and streams, in total, per host and per peer, and the release of their slots."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def client(number: int) -> Libp2pTransport:
 
 
 async def refuses(server: Libp2pTransport, number: int) -> None:
-    """A client that is let in to nothing."""
+    """Assert that the server refuses a new client's connection."""
     async with client(number).run() as one:
         with pytest.raises(PeerUnreachable):
             await one.connect(server.addresses()[0])
@@ -51,7 +51,7 @@ def bounded_host(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     yield
 
 
-async def test_a_place_comes_free_when_its_connection_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slot_is_released_when_its_connection_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection_limits, "INBOUND_CONNECTIONS_MAX", 2)
     async with Libp2pTransport(SERVER).run() as server:
         for number in range(2, 8):
@@ -61,8 +61,8 @@ async def test_a_place_comes_free_when_its_connection_ends(monkeypatch: pytest.M
         assert server.figures().inbound_refused == {}
 
 
-async def test_the_library_alone_never_frees_a_place() -> None:
-    """Why there is an admission of our own: this fails when the library has been cured."""
+async def test_the_library_alone_never_releases_a_slot() -> None:
+    """This is why we have our own admission control. The test fails once the library is fixed."""
     async with Libp2pTransport(SERVER).run() as server:
         del server._network._handle_inbound_connection
         async with client(2).run() as one:
@@ -71,7 +71,7 @@ async def test_the_library_alone_never_frees_a_place() -> None:
         assert server._network._inbound_limiter.borrowed_tokens == 1
 
 
-async def test_all_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_inbound_connections_are_limited_in_total(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection_limits, "INBOUND_CONNECTIONS_MAX", 1)
     async with Libp2pTransport(SERVER).run() as server, client(2).run() as first:
         await first.connect(server.addresses()[0])
@@ -79,8 +79,8 @@ async def test_all_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None
         assert server.figures().inbound_refused == {"total": 1}
 
 
-async def test_a_host_is_bounded(bounded_host: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection_limits, "CONNECTIONS_SHARE", 10**6)  # so one for each
+async def test_inbound_connections_are_limited_per_host(bounded_host: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection_limits, "CONNECTIONS_SHARE", 10**6)  # This allows one connection per host.
     async with Libp2pTransport(SERVER).run() as server:
         async with client(2).run() as first:
             await first.connect(server.addresses()[0])
@@ -91,7 +91,9 @@ async def test_a_host_is_bounded(bounded_host: None, monkeypatch: pytest.MonkeyP
             await again.connect(server.addresses()[0])
 
 
-async def test_a_host_may_not_knock_all_the_time(bounded_host: None, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connection_attempts_are_rate_limited_per_host(
+    bounded_host: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(connection_limits, "CONNECTIONS_PER_HOST", (0.001, 2))
     async with Libp2pTransport(SERVER).run() as server:
         for number in (2, 3):
@@ -101,7 +103,7 @@ async def test_a_host_may_not_knock_all_the_time(bounded_host: None, monkeypatch
         assert server.figures().inbound_refused == {"rate": 1}
 
 
-async def test_a_socket_that_says_nothing_holds_its_place_for_seconds_only(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_or_garbled_handshake_releases_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     async with Libp2pTransport(SERVER).run() as server:
         server._network.connection_config.inbound_upgrade_timeout = 0.2
         port = int(server.addresses()[0].split("/")[4])
@@ -115,7 +117,7 @@ async def test_a_socket_that_says_nothing_holds_its_place_for_seconds_only(monke
         await garbled.aclose()
 
 
-async def test_who_drains_finishes_what_it_serves_and_lets_nobody_in() -> None:
+async def test_a_draining_node_finishes_open_requests_and_refuses_connections() -> None:
     async with Libp2pTransport(SERVER).run() as server, client(2).run() as near:
         released = trio.Event()
 
@@ -139,7 +141,7 @@ async def test_who_drains_finishes_what_it_serves_and_lets_nobody_in() -> None:
         assert answers == [b"x"]
 
 
-async def test_a_peer_may_open_so_many_streams_of_a_protocol(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_streams_are_rate_limited_per_peer_and_protocol(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inbound, "STREAMS_PER_PEER", {"/few": (0.001, 3)})
     async with Libp2pTransport(SERVER).run() as server, client(2).run() as near, client(3).run() as other:
         server.serve("/few", echo)
@@ -157,7 +159,7 @@ async def test_a_peer_may_open_so_many_streams_of_a_protocol(monkeypatch: pytest
         assert (served["/few"], served["/many"]) == (4, 1)
 
 
-async def test_a_peer_that_opens_streams_without_end_leaves_room_to_others(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stream_flood_from_one_peer_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resources, "STREAMS_OF_ANY_KIND_MAX", 24)
 
     async def hold(_stream: Stream) -> None:
@@ -174,7 +176,7 @@ async def test_a_peer_that_opens_streams_without_end_leaves_room_to_others(monke
         assert await other.request(SERVER.node_id, "/echo", b"x", timeout_s=HANG_S) == b"x"
 
 
-async def test_who_has_pinged_and_gone_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_ping_state_is_dropped_for_disconnected_peers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host, "PEERS_REMEMBERED_MAX", 2)
     async with Libp2pTransport(SERVER).run() as server:
         pings = server._host.multiselect.handlers[PING_ID].__self__._inbound_streams
@@ -206,8 +208,8 @@ def test_hosts_are_counted_by_address_or_by_their_network(remote: tuple[str, int
 
 async def test_a_banned_peer_has_no_connection_until_its_ban_ends() -> None:
     now_ms, rogue = [1_000_000_000_000], KeyPair(bytes([2]) * 32).node_id
-    kept = bans.Bans(None, lambda: now_ms[0])
-    async with Libp2pTransport(SERVER, bans=kept).run() as server, client(2).run() as near:
+    ban_list = bans.Bans(None, lambda: now_ms[0])
+    async with Libp2pTransport(SERVER, bans=ban_list).run() as server, client(2).run() as near:
         node = await near.connect(server.addresses()[0])
         server.serve("/echo", echo)
         assert await near.request(node, "/echo", b"x", timeout_s=HANG_S) == b"x"
@@ -219,7 +221,7 @@ async def test_a_banned_peer_has_no_connection_until_its_ban_ends() -> None:
         server.learn(rogue, near.addresses())
         with pytest.raises(PeerUnreachable, match="is banned here"):
             await server.open_stream(rogue, "/echo")
-    async with Libp2pTransport(SERVER, bans=kept).run() as again, client(2).run() as near:
+    async with Libp2pTransport(SERVER, bans=ban_list).run() as again, client(2).run() as near:
         with pytest.raises(PeerUnreachable):
             await near.request(await near.connect(again.addresses()[0]), "/echo", b"x", timeout_s=HANG_S)
         await until(lambda: not again.connected())

@@ -60,21 +60,21 @@ async def test_a_listed_peer_is_cut_off_and_refused_both_ways(tmp_path: Path) ->
         assert await guest.request(warden.node_id, ECHO, b"again", timeout_s=HANG_S) == b"again"
 
 
-async def test_a_listed_peer_is_not_heard(tmp_path: Path) -> None:
-    """Not even for a moment: the connection never stands, so gossip has nobody to send to."""
-    heard: list[bytes] = []
+async def test_gossip_from_a_listed_peer_is_not_delivered(tmp_path: Path) -> None:
+    """The connection is never established, so gossip cannot pass even briefly."""
+    messages: list[bytes] = []
 
-    def hear(message: GossipMessage) -> GossipVerdict:
-        heard.append(message.data)
+    def on_message(message: GossipMessage) -> GossipVerdict:
+        messages.append(message.data)
         return GossipVerdict.ACCEPT
 
     async with warden_and_guest(tmp_path) as (warden, guest, path):
         deny(path, guest.node_id)
         await until(lambda: guest.node_id in warden._blocked)
-        async with warden.subscribe(TOPIC, hear), guest.subscribe(TOPIC, hear):
+        async with warden.subscribe(TOPIC, on_message), guest.subscribe(TOPIC, on_message):
             for number in range(3):
                 with pytest.raises(PeerUnreachable):
                     await guest.request(warden.node_id, ECHO, b"in", timeout_s=HANG_S)
                 await guest.publish(TOPIC, b"psst %d" % number)
             assert not warden.connected()
-    assert heard == []
+    assert messages == []

@@ -45,7 +45,7 @@ async def test_learning_drops_hostile_addresses_and_a_later_good_one_works(world
     assert await near.request(far.node_id, ECHO, b"x", timeout_s=HANG_S) == b"x"
 
 
-async def test_connect_returns_who_answered_and_refuses_malformed_addresses(world: World) -> None:
+async def test_connect_returns_the_peer_id_and_refuses_malformed_addresses(world: World) -> None:
     near, far = await pair(world)
     assert await near.connect(far.addresses()[0]) == far.node_id
     assert await near.connect(far.addresses()[0]) == far.node_id
@@ -62,7 +62,7 @@ async def test_disconnect_ends_the_connection_on_both_sides(world: World) -> Non
     await near.disconnect(far.node_id)
 
 
-async def test_a_node_that_stops_is_nobodys_peer_any_more(world: World) -> None:
+async def test_a_stopped_node_is_disconnected_from_all_peers(world: World) -> None:
     nodes = [await world.start(number) for number in range(1, 4)]
     for node in nodes[1:]:
         await node.connect(nodes[0].addresses()[0])
@@ -92,7 +92,7 @@ async def test_a_node_may_return_under_its_old_address(world: World) -> None:
         assert await near.request(far.node_id, ECHO, b"x", timeout_s=HANG_S) == b"x"
 
 
-async def test_an_error_of_the_body_comes_out_as_itself(world: World) -> None:
+async def test_an_exception_inside_run_propagates_unwrapped(world: World) -> None:
     transport = world.make(key(1), 0)
     with pytest.raises(ZeroDivisionError):
         async with transport.run():
@@ -112,8 +112,8 @@ async def test_a_transport_runs_once(world: World) -> None:
 
 async def test_a_bootstrap_node_with_several_addresses_is_reached_at_the_one_that_answers() -> None:
     async with libp2p_world(fast=True) as world:
-        near, far, stranger = [await world.start(number) for number in (1, 2, 3)]
-        stale = stranger.addresses()[0].rsplit("/", 1)[0] + "/" + peer_id_text(far.node_id)
+        near, far, other_node = [await world.start(number) for number in (1, 2, 3)]
+        stale = other_node.addresses()[0].rsplit("/", 1)[0] + "/" + peer_id_text(far.node_id)
         with pytest.raises(PeerUnreachable):
             await near.connect(stale)
         await near.connect(far.addresses()[0])

@@ -1,4 +1,4 @@
-"""Gossip, in memory and over libp2p: once to everybody, judged by each, bounded."""
+"""Tests gossip in memory and over libp2p: single delivery, validation at each hop, and limits."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ from support.network.transport_world import World, accept, forwards, star
 
 async def test_gossip_reaches_every_subscriber_once_and_not_its_author(world: World) -> None:
     nodes = await star(world, 5)
-    async with world.joined(nodes, "t") as heard:
+    async with world.joined(nodes, "t") as inboxes:
         await until(lambda: all(forwards(nodes[0], leaf, "t") for leaf in nodes[1:]))
         for number in range(10):
             await nodes[number % 5].publish("t", bytes([number]))
-        await until(lambda: sum(map(len, heard)) >= 40)
+        await until(lambda: sum(map(len, inboxes)) >= 40)
         await trio.sleep(0.3)
-    for index, messages in enumerate(heard):
+    for index, messages in enumerate(inboxes):
         assert sorted(message.data[0] for message in messages) == [n for n in range(10) if n % 5 != index]
         assert all(message.author == nodes[message.data[0] % 5].node_id for message in messages)
         assert all(message.topic == "t" for message in messages)
-    assert {message.forwarder for message in heard[1]} == {nodes[0].node_id}
+    assert {message.forwarder for message in inboxes[1]} == {nodes[0].node_id}
 
 
 async def test_a_burst_is_delivered_whole(world: World) -> None:
     nodes = await star(world, 2)
-    async with world.joined(nodes, "t") as heard:
+    async with world.joined(nodes, "t") as inboxes:
         for number in range(300):
             await nodes[0].publish("t", number.to_bytes(2, "big"))
-        await until(lambda: len(heard[1]) == 300)
+        await until(lambda: len(inboxes[1]) == 300)
 
 
-async def test_a_node_that_leaves_a_topic_and_comes_back_is_heard_and_hears_at_once(world: World) -> None:
+async def test_a_node_that_resubscribes_sends_and_receives_immediately(world: World) -> None:
     nodes = await star(world, 3)
     async with world.joined(nodes[:1], "t") as others:
         for number in range(4):
@@ -48,10 +48,10 @@ async def test_a_node_that_leaves_a_topic_and_comes_back_is_heard_and_hears_at_o
 
 async def test_publishing_works_without_a_subscription(world: World) -> None:
     nodes = await star(world, 3)
-    async with world.joined(nodes[:2], "t") as heard:
+    async with world.joined(nodes[:2], "t") as inboxes:
         await nodes[2].publish("t", b"from outside")
-        await until(lambda: heard[0] and heard[1])
-    assert heard[0][0].author == nodes[2].node_id
+        await until(lambda: inboxes[0] and inboxes[1])
+    assert inboxes[0][0].author == nodes[2].node_id
     await nodes[0].publish("nobody-listens", b"x")
 
 
@@ -80,7 +80,7 @@ async def test_a_forwarder_of_many_rejected_messages_is_banned(world: World) -> 
         await nodes[0].connect(nodes[1].addresses()[0])
 
 
-async def test_gossip_refuses_what_is_too_large_or_subscribed_already(world: World) -> None:
+async def test_oversized_messages_and_double_subscriptions_are_refused(world: World) -> None:
     node = await world.start(1)
     with pytest.raises(LocalError):
         await node.publish("t", bytes(GOSSIP_MESSAGE_MAX_BYTES + 1))
@@ -94,7 +94,7 @@ async def test_gossip_refuses_what_is_too_large_or_subscribed_already(world: Wor
 
 async def test_the_largest_gossip_message_arrives(world: World) -> None:
     nodes = await star(world, 2)
-    async with world.joined(nodes, "t") as heard:
+    async with world.joined(nodes, "t") as inboxes:
         for number in range(8):
             await nodes[0].publish("t", bytes([number]) * GOSSIP_MESSAGE_MAX_BYTES)
-        await until(lambda: len(heard[1]) == 8)
+        await until(lambda: len(inboxes[1]) == 8)

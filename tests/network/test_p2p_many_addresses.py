@@ -1,4 +1,4 @@
-"""A node that is told at several addresses is reached at the one that works, whatever the others do."""
+"""A node with several known addresses is reached at the working one, however the others fail."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def echo(_peer: NodeId, payload: bytes) -> bytes:
 
 @pytest.fixture(autouse=True)
 def endless_patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever waited for a silent address to be given up would hang."""
+    """Lengthen the dial timeout, so that waiting for an unresponsive address hangs the test."""
     monkeypatch.setattr(dialling, "dial_timeout_s", lambda _address, _networks: 10 * HANG_S)
 
 
@@ -45,14 +45,14 @@ async def two() -> AsyncIterator[tuple[Libp2pTransport, Libp2pTransport]]:
 
 @asynccontextmanager
 async def silence(node: NodeId) -> AsyncIterator[str]:
-    """An address where a machine takes calls and says nothing, as another one with a node's address may."""
+    """Yield an address that accepts TCP connections and never responds."""
     with trio.socket.socket() as silent:
         await silent.bind(("127.0.0.1", 0))
         silent.listen()
         yield f"/ip4/127.0.0.1/tcp/{silent.getsockname()[1]}/p2p/{peer_id_text(node)}"
 
 
-async def test_an_address_where_nobody_speaks_does_not_hide_a_node() -> None:
+async def test_an_unresponsive_address_does_not_block_a_working_one() -> None:
     async with two() as (near, far), silence(far.node_id) as nowhere:
         near.learn(far.node_id, [nowhere, *far.addresses()])
         assert await near.request(far.node_id, ECHO, b"hello", timeout_s=HANG_S) == b"hello"
@@ -67,7 +67,7 @@ async def test_an_address_that_is_learnt_during_the_attempt_is_tried_at_once() -
         await until(lambda: far.node_id in near.connected())
 
 
-async def test_who_is_nowhere_is_unreachable_when_all_have_failed() -> None:
+async def test_a_peer_is_unreachable_when_all_its_addresses_fail() -> None:
     async with two() as (near, far):
         gone = [f"/ip4/127.0.0.1/tcp/{port}/p2p/{peer_id_text(far.node_id)}" for port in (1, 2, 3)]
         near.learn(far.node_id, gone)
@@ -75,10 +75,10 @@ async def test_who_is_nowhere_is_unreachable_when_all_have_failed() -> None:
             await near.request(far.node_id, ECHO, b"", timeout_s=HANG_S)
 
 
-async def test_a_connection_that_is_being_made_is_not_taken_for_another_and_broken(
+async def test_a_connection_in_progress_is_not_closed_as_a_duplicate(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The library lists it before it stands. Who looks all the time sees it then, as a slow machine does at times."""
+    """The library lists a connection before it is established. Without a stagger delay, the dialler sees that state."""
     monkeypatch.setattr(dialling, "DIAL_STAGGER_S", 0)
     async with two() as (near, far):
         near.learn(far.node_id, far.addresses())

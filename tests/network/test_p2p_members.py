@@ -16,19 +16,19 @@ from support.network.transport_world import SINK, World, echo, hearing, libp2p_w
 TOPIC = "cyx/1/test"
 
 
-async def test_a_stranger_can_enrol_and_is_told_its_standing_but_not_the_list(world: World) -> None:
+async def test_a_non_member_can_enrol_and_learns_its_status_but_not_the_list(world: World) -> None:
     network = MemberNetwork(world)
     founder = await network.founder()
     founder.serve(ENROL_PROTOCOL, echo)
-    stranger = await network.start(1)
-    assert await ask(stranger, founder, ENROL_PROTOCOL) == b"hello"
-    answer = decode_greeting(await ask(stranger, founder, MEMBERS_PROTOCOL, codec.encode(Greeting())))
+    non_member = await network.start(1)
+    assert await ask(non_member, founder, ENROL_PROTOCOL) == b"hello"
+    answer = decode_greeting(await ask(non_member, founder, MEMBERS_PROTOCOL, codec.encode(Greeting())))
     assert (answer.standing, answer.member_list) == ("unlisted", b"")
     assert not founder.connected()
 
 
 @pytest.mark.parametrize("stranger_dials", [True, False])
-async def test_no_request_or_gossip_passes_between_a_stranger_and_a_member(
+async def test_no_request_or_gossip_passes_between_a_non_member_and_a_member(
     world: World, monkeypatch: pytest.MonkeyPatch, stranger_dials: bool
 ) -> None:
     monkeypatch.setattr(limits, "UNLISTED_TIMEOUT_S", 0.3)

@@ -1,4 +1,4 @@
-"""What only the in-memory network can do: virtual time, loss, partitions, sudden death, and the same run again."""
+"""Tests the in-memory network's own features: virtual time, loss, partitions, crashes and determinism."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def nodes_of(network: MemoryNetwork, count: int) -> list[MemoryTransport]:
     return [MemoryTransport(network, KeyPair(number.to_bytes(32, "big")).node_id) for number in range(1, count + 1)]
 
 
-async def test_time_is_virtual_and_latency_is_paid(autojump_clock: MockClock) -> None:
+async def test_latency_passes_in_virtual_time(autojump_clock: MockClock) -> None:
     async with MemoryNetwork(random.Random(1), latency=constant_latency(1)).run() as network:
         near, far = nodes_of(network, 2)
         far.serve(ECHO, echo)
@@ -72,18 +72,18 @@ async def test_killed_node_breaks_its_streams_and_may_come_back(autojump_clock: 
                 assert await near.request(far.node_id, ECHO, b"x", timeout_s=5) == b"x"
 
 
-async def test_a_stalled_node_hears_and_says_nothing_until_it_goes_on(autojump_clock: MockClock) -> None:
-    heard: list[tuple[float, bytes]] = []
+async def test_a_stalled_node_sends_and_receives_nothing_until_it_resumes(autojump_clock: MockClock) -> None:
+    messages: list[tuple[float, bytes]] = []
 
-    def hear(message: GossipMessage) -> GossipVerdict:
-        heard.append((round(trio.current_time(), 1), message.data))
+    def on_message(message: GossipMessage) -> GossipVerdict:
+        messages.append((round(trio.current_time(), 1), message.data))
         return GossipVerdict.ACCEPT
 
     async with MemoryNetwork(random.Random(1)).run() as network:
         near, far, late = nodes_of(network, 3)
         for one in (near, far):
             one.serve(ECHO, echo)
-        async with near.run(), far.run(), late.run(), near.subscribe("t", hear), far.subscribe("t", hear):
+        async with near.run(), far.run(), late.run(), near.subscribe("t", on_message), far.subscribe("t", on_message):
             await near.connect(far.addresses()[0])
             start = round(trio.current_time(), 1)
             network.stall(far.node_id, 20)
@@ -93,14 +93,14 @@ async def test_a_stalled_node_hears_and_says_nothing_until_it_goes_on(autojump_c
                 await near.request(far.node_id, ECHO, b"x", timeout_s=5)
             with pytest.raises(PeerUnreachable, match="in time"):
                 await late.connect(far.addresses()[0])
-            assert heard == [] and near.connected() == {far.node_id}, "the connection stands and carries nothing"
+            assert messages == [] and near.connected() == {far.node_id}, "the connection stands and carries nothing"
             await trio.sleep(start + 19.5 - trio.current_time())
-            assert heard == []
+            assert messages == []
             assert await near.request(far.node_id, ECHO, b"x", timeout_s=5) == b"x"
-            assert sorted(heard) == [(start + 20, b"from it"), (start + 20, b"to it")]
+            assert sorted(messages) == [(start + 20, b"from it"), (start + 20, b"to it")]
 
 
-async def test_a_stall_ends_with_the_life_of_the_node(autojump_clock: MockClock) -> None:
+async def test_a_restart_ends_a_stall(autojump_clock: MockClock) -> None:
     async with MemoryNetwork(random.Random(1)).run() as network:
         near, far = nodes_of(network, 2)
         async with near.run(), far.run():
@@ -135,21 +135,21 @@ async def test_loss_drops_gossip_but_never_a_frame(autojump_clock: MockClock) ->
         far.serve(ECHO, echo)
         async with near.run(), far.run():
             await near.connect(far.addresses()[0])
-            heard: list[GossipMessage] = []
-            async with far.subscribe("t", hearing(heard)):
+            messages: list[GossipMessage] = []
+            async with far.subscribe("t", hearing(messages)):
                 for number in range(200):
                     await near.publish("t", bytes([number]))
                 await trio.sleep(5)
-            assert 60 < len(heard) < 140
+            assert 60 < len(messages) < 140
             for number in range(50):
                 assert await near.request(far.node_id, ECHO, bytes([number]), timeout_s=60) == bytes([number])
 
 
 async def transcript(seed: int) -> list[tuple[float, bytes, bytes]]:
-    """Who heard what when, in a small world with random delays and loss."""
+    """Return the time, receiver and data of each delivery in a small network with random delays and loss."""
     lines: list[tuple[float, bytes, bytes]] = []
 
-    def hear(node: NodeId, message: GossipMessage) -> GossipVerdict:
+    def on_message(node: NodeId, message: GossipMessage) -> GossipVerdict:
         lines.append((trio.current_time(), node, message.data))
         return GossipVerdict.ACCEPT
 
@@ -161,7 +161,7 @@ async def transcript(seed: int) -> list[tuple[float, bytes, bytes]]:
         for index, node in enumerate(nodes):
             for step in (1, 3):
                 await node.connect(nodes[(index + step) % len(nodes)].addresses()[0])
-            await stack.enter_async_context(node.subscribe("t", partial(hear, node.node_id)))
+            await stack.enter_async_context(node.subscribe("t", partial(on_message, node.node_id)))
         for number in range(20):
             await nodes[number % len(nodes)].publish("t", bytes([number]))
             await trio.sleep(0.05)
@@ -179,22 +179,22 @@ def test_the_same_seed_gives_the_same_run() -> None:
 
 
 @pytest.mark.slow
-def test_two_hundred_nodes_are_cheap() -> None:
+def test_gossip_reaches_all_of_two_hundred_nodes() -> None:
     async def world() -> int:
-        heard: list[GossipMessage] = []
+        messages: list[GossipMessage] = []
         network = MemoryNetwork(random.Random(1))
         async with network.run(), AsyncExitStack() as stack:
             nodes = nodes_of(network, 200)
             for node in nodes:
                 await stack.enter_async_context(node.run())
-                await stack.enter_async_context(node.subscribe("t", hearing(heard)))
+                await stack.enter_async_context(node.subscribe("t", hearing(messages)))
             for index, node in enumerate(nodes):
                 for step in (1, 2, 5, 11, 29, 73):
                     await node.connect(nodes[(index + step) % 200].addresses()[0])
             for node in nodes[:100]:
                 await node.publish("t", b"x")
             await trio.sleep(5)
-        return len(heard)
+        return len(messages)
 
     assert trio.run(world, clock=MockClock(autojump_threshold=0)) == 100 * 199
 
@@ -206,7 +206,7 @@ def test_the_in_memory_transport_does_not_load_libp2p() -> None:
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
 
 
-async def test_a_node_lets_in_so_many_and_a_host_may_not_knock_all_the_time(
+async def test_inbound_connections_are_limited_in_number_and_rate(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection_limits, "INBOUND_CONNECTIONS_MAX", 2)
@@ -232,7 +232,7 @@ async def test_a_node_lets_in_so_many_and_a_host_may_not_knock_all_the_time(
         assert far._connection_limits.refused == {"total": 1, "rate": 1}
 
 
-async def test_a_ban_ends_by_itself(autojump_clock: MockClock) -> None:
+async def test_a_ban_expires(autojump_clock: MockClock) -> None:
     async with MemoryNetwork(random.Random(1)).run() as network, AsyncExitStack() as stack:
         near, far = nodes_of(network, 2)
         for node in (near, far):

@@ -43,24 +43,24 @@ async def test_a_node_that_cannot_be_dialled_is_called_through_a_relay_and_calls
 
 
 @pytest.mark.parametrize("fast", [True, False], ids=["fast", "library"])
-async def test_two_that_cannot_be_dialled_talk_and_gossip_through_the_relay(
+async def test_two_undialable_nodes_exchange_requests_and_gossip_through_the_relay(
     fast: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(upgrade, "UPGRADE_TRIES_MAX", 0)
-    heard: list[bytes] = []
+    messages: list[bytes] = []
 
-    def hear(message: GossipMessage) -> GossipVerdict:
-        heard.append(message.data)
+    def on_message(message: GossipMessage) -> GossipVerdict:
+        messages.append(message.data)
         return GossipVerdict.ACCEPT
 
     async with reach_world(hidden=2, fast_gossip=fast) as (relays, _, (one, other)):
         one.learn(other.node_id, through(other))
-        async with one.subscribe(TOPIC, hear), other.subscribe(TOPIC, hear):
+        async with one.subscribe(TOPIC, on_message), other.subscribe(TOPIC, on_message):
             large = bytes(500_000)
             assert await one.request(other.node_id, ECHO, large, timeout_s=HANG_S) == large
             assert kinds(one, other) == ["relayed"]
             with trio.fail_after(HANG_S):
-                while b"hello" not in heard:
+                while b"hello" not in messages:
                     await one.publish(TOPIC, b"hello")
                     await trio.sleep(0.2)
         await until(lambda: sum(relay.figures().reach.circuits for relay in relays) == 1)
@@ -68,7 +68,7 @@ async def test_two_that_cannot_be_dialled_talk_and_gossip_through_the_relay(
         await until(lambda: sum(relay.figures().reach.circuits for relay in relays) == 0)
 
 
-async def test_a_stream_that_runs_is_not_cut_by_the_way_to_a_direct_connection() -> None:
+async def test_an_open_stream_survives_the_upgrade_to_a_direct_connection() -> None:
     got: list[bytes] = []
 
     async def collect(stream: Stream) -> None:

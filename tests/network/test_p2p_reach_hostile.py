@@ -1,4 +1,4 @@
-"""What strangers may try with dial-back and relays: to call others, to hold everything, to lie."""
+"""Attacks on dial-back and relays: dialling third parties, exhausting resources and forging identities."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ async def call(asker: Libp2pTransport, peer: Libp2pTransport, *ports: int) -> Di
 
 
 class Knocks:
-    """A port that counts who connects, and says nothing."""
+    """A listener that counts connections and never responds."""
 
     def __init__(self) -> None:
         self.count, self.port = 0, 0
@@ -93,7 +93,7 @@ class Knocks:
 # dial-back ----------------------------------------------------------------------------------------------------------
 
 
-async def test_nobody_but_the_asker_is_called(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_dial_back_goes_only_to_the_requesters_host(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial_back, "DIAL_BACK_TIMEOUT_S", 0.5)
     async with reach_world(relays=2, public=1, joined=False) as (relays, (asker,), _), trio.open_nursery() as nursery:
         victim, silent = Knocks(), Knocks()
@@ -109,8 +109,8 @@ async def test_nobody_but_the_asker_is_called(monkeypatch: pytest.MonkeyPatch) -
         nursery.cancel_scope.cancel()
 
 
-async def test_the_library_alone_calls_everybody_reachable() -> None:
-    """Why there is a dial-back of our own: this fails when the library has been cured."""
+async def test_the_librarys_autonat_reports_an_unreachable_peer_as_reachable() -> None:
+    """This is why we have our own dial-back. The test fails once the library is fixed."""
     async with reach_world(relays=1, hidden=1) as ((server,), _, (hidden,)):
         AutoNATService(server._host)  # type: ignore[arg-type]
         client = AutoNATService(hidden._host, serve=False)  # type: ignore[arg-type]
@@ -134,7 +134,7 @@ async def test_the_library_alone_calls_everybody_reachable() -> None:
     ],
     ids=["empty", "no msgpack", "port 0", "port 65536", "five ports", "a host", "a long list", "too long"],
 )
-async def test_other_questions_are_refused(payload: bytes) -> None:
+async def test_malformed_dial_back_requests_are_refused(payload: bytes) -> None:
     assert DIAL_BACK_PORTS_MAX == 4
     async with reach_world(relays=1, public=1, joined=False) as ((server,), (asker,), _):
         await asker.connect(server.addresses()[0])
@@ -143,7 +143,7 @@ async def test_other_questions_are_refused(payload: bytes) -> None:
         assert server.figures().reach.called_back == {"refused": 1}
 
 
-async def test_a_peer_may_ask_seldom_and_all_together_only_so_often(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dial_backs_are_rate_limited_per_peer_and_in_total(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial_back, "DIAL_BACKS", (0.001, 3))
     async with reach_world(relays=1, public=1, joined=False) as ((server,), (asker,), _):
         server._reaching._dial_back._total.rate = (0.001, 3)
@@ -161,7 +161,7 @@ async def test_a_peer_may_ask_seldom_and_all_together_only_so_often(monkeypatch:
         assert set(results[burst - 1 :]) == {"PeerUnreachable"}, "the fifth is not even looked at"
 
 
-async def test_whoever_comes_through_a_relay_is_not_called() -> None:
+async def test_a_relayed_peer_gets_no_dial_back() -> None:
     async with reach_world(relays=2, hidden=2) as (_, _, (one, other)):
         other._reaching.reach._state = type(other._reaching.reach._state)(ReachVerdict.REACHABLE)
         one.learn(other.node_id, through(other))
@@ -169,7 +169,7 @@ async def test_whoever_comes_through_a_relay_is_not_called() -> None:
             await call(one, other, 1)
 
 
-async def test_a_node_that_cannot_be_reached_calls_nobody() -> None:
+async def test_an_unreachable_node_serves_no_dial_backs() -> None:
     async with reach_world(relays=1, public=1, hidden=1) as (_, (public,), (hidden,)):
         await hidden.connect(public.addresses()[0])
         with pytest.raises(Refusal, match="its own reachability"):
@@ -179,7 +179,7 @@ async def test_a_node_that_cannot_be_reached_calls_nobody() -> None:
 # relays -------------------------------------------------------------------------------------------------------------
 
 
-async def test_a_relay_connects_nobody_with_whoever_did_not_ask_for_it() -> None:
+async def test_a_relay_refuses_a_circuit_to_a_peer_without_a_reservation() -> None:
     async with reach_world(relays=1, public=2) as ((server,), (one, other), _):
         assert await hop(one, server, connect_through(other.node_id)) == Status.NO_RESERVATION
         assert await hop(one, server, connect_through(one.node_id)) == Status.NO_RESERVATION
@@ -220,13 +220,13 @@ async def test_malformed_requests_are_refused(sent: bytes) -> None:
         assert server.figures().reach.relay_refused["malformed"] == 1
 
 
-async def test_streams_that_say_nothing_hold_a_bounded_number_of_places_for_seconds(
+async def test_stalled_relay_requests_are_bounded_and_time_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(circuit_wire, "RELAY_MESSAGE_TIMEOUT_S", 1.0)
     monkeypatch.setattr(relay, "RELAY_LINGER_S", 0.2)
     async with reach_world(relays=1, public=6, joined=False) as ((server,), slow, _):
-        books: Any = server._reaching._relay
+        relay_service: Any = server._reaching._relay
         assert 6 * RELAY_STREAMS[1] > RELAY_PENDING_MAX
         worst = 0
 
@@ -237,17 +237,17 @@ async def test_streams_that_say_nothing_hold_a_bounded_number_of_places_for_seco
                 with suppress(PeerUnreachable):
                     stream = await raw(one, server)
                     await stream.write(b"\x22")
-                worst = max(worst, books._pending)
+                worst = max(worst, relay_service._pending)
 
         async with trio.open_nursery() as nursery:
             for one in slow:
                 nursery.start_soon(loris, one)
         assert 0 < worst <= RELAY_PENDING_MAX
-        await until(lambda: books._pending == 0)
+        await until(lambda: relay_service._pending == 0)
         assert server.figures().reach.relay_refused["broken"] > 0
 
 
-async def test_a_target_that_does_not_answer_costs_the_caller_seconds_and_the_relay_nothing(
+async def test_a_circuit_to_an_unresponsive_target_fails_and_is_released(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for module in (circuit_wire, relay):
@@ -265,13 +265,13 @@ async def test_a_target_that_does_not_answer_costs_the_caller_seconds_and_the_re
         await until(lambda: server.figures().reach.circuits == 0)
 
 
-async def test_a_circuit_that_is_in_use_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_traffic_resets_a_circuits_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(upgrade, "UPGRADE_TRIES_MAX", 0)
     monkeypatch.setattr(relay, "RELAY_IN_USE_BYTES", 100_000)
     async with reach_world(relays=1, public=1, hidden=1) as ((server,), (one,), (hidden,)):
         one.learn(hidden.node_id, through(hidden))
         assert await one.request(hidden.node_id, ECHO, b"", timeout_s=HANG_S) == b""
-        monkeypatch.setattr(relay, "RELAY_CIRCUIT_S", 2)  # so it ends soon only if its use begins the time anew
+        monkeypatch.setattr(relay, "RELAY_CIRCUIT_S", 2)  # It then expires soon only if traffic resets its deadline.
         assert await one.request(hidden.node_id, ECHO, bytes(150_000), timeout_s=HANG_S) == bytes(150_000)
         await until(lambda: server.figures().reach.circuits == 0)
 
@@ -285,7 +285,7 @@ async def test_a_relay_that_refuses_is_named_as_the_cause() -> None:
             await one.request(absent, ECHO, b"", timeout_s=HANG_S)
 
 
-async def test_a_circuit_ends_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_circuit_expires(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(upgrade, "UPGRADE_TRIES_MAX", 0)
     monkeypatch.setattr(relay, "RELAY_CIRCUIT_S", 2)
     async with reach_world(relays=1, public=1, hidden=1) as ((server,), (one,), (hidden,)):
@@ -295,17 +295,17 @@ async def test_a_circuit_ends_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
         await until(lambda: not kinds(one, hidden) and not kinds(hidden, one))
 
 
-async def test_all_circuits_share_one_rate(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_all_circuits_share_one_bandwidth_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(upgrade, "UPGRADE_TRIES_MAX", 0)
     monkeypatch.setattr(relay_quota, "RELAY_BYTES_PER_S", 200_000)
     async with reach_world(relays=1, public=1, hidden=1) as (_, (one,), (hidden,)):
         one.learn(hidden.node_id, through(hidden))
-        begun = trio.current_time()
+        start_time = trio.current_time()
         assert await one.request(hidden.node_id, ECHO, bytes(200_000), timeout_s=HANG_S) == bytes(200_000)
-        assert trio.current_time() - begun > 0.9, "400,000 bytes at 200,000 a second, of which one second is free"
+        assert trio.current_time() - start_time > 0.9, "400,000 bytes at 200,000 a second, of which one second is free"
 
 
-async def test_a_reader_that_takes_nothing_fills_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_relay_buffers_little_for_a_target_that_does_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relay, "RELAY_STALL_S", 2.0)
     async with reach_world(relays=1, public=1, hidden=1) as ((server,), (one,), (hidden,)):
 
@@ -330,7 +330,7 @@ async def test_a_reader_that_takes_nothing_fills_no_memory(monkeypatch: pytest.M
 
 
 def _buffered(transport: Libp2pTransport) -> int:
-    """What a node holds for streams that are not read."""
+    """Return the number of bytes buffered for unread streams."""
     links = [link for group in transport._network.connections.values() for link in group]
     return sum(len(one) for link in links for one in link.muxed_conn.stream_buffers.values())  # type: ignore[attr-defined]
 
@@ -338,33 +338,33 @@ def _buffered(transport: Libp2pTransport) -> int:
 # the ends of a circuit ----------------------------------------------------------------------------------------------
 
 
-async def test_calls_come_from_relays_that_we_chose_only() -> None:
-    async with reach_world(relays=1, public=1, hidden=1) as (_, (stranger,), (hidden,)):
-        await hidden.connect(stranger.addresses()[0])
-        stream = await raw(stranger, hidden, STOP)
+async def test_inbound_circuits_are_accepted_only_from_our_own_relays() -> None:
+    async with reach_world(relays=1, public=1, hidden=1) as (_, (outsider,), (hidden,)):
+        await hidden.connect(outsider.addresses()[0])
+        stream = await raw(outsider, hidden, STOP)
         with pytest.raises((PeerUnreachable, RemoteError)):
-            await write_message(stream, called_by(stranger.node_id))
+            await write_message(stream, called_by(outsider.node_id))
             await read_message(stream, StopMessage)
         assert hidden._reaching.circuits._inbound == 0
 
 
-async def test_a_relay_that_lies_about_the_caller_deceives_nobody() -> None:
+async def test_a_relay_cannot_forge_the_callers_identity() -> None:
     async with reach_world(relays=1, public=2, hidden=1) as ((server,), (liar, framed), (hidden,)):
-        books: Any = server._reaching._relay
+        relay_service: Any = server._reaching._relay
 
         async def called(_source: Any, target: Any) -> MuxedStream:
-            onward = await books._open_stop(target)
+            onward = await relay_service._open_stop(target)
             await write_message(onward, called_by(framed.node_id))
             await read_message(onward, StopMessage)
             return onward
 
-        books._open_target = called
+        relay_service._open_target = called
         liar.learn(hidden.node_id, through(hidden))
         assert await liar.request(hidden.node_id, ECHO, b"", timeout_s=HANG_S) == b""
         assert liar.node_id in hidden.connected() and framed.node_id not in hidden.connected()
 
 
-async def test_nobody_reserves_or_calls_on_through_a_circuit() -> None:
+async def test_relay_requests_need_a_direct_connection() -> None:
     async with reach_world(relays=2, hidden=1) as (relays, _, (hidden,)):
         outer, inner = relays
         outer._dialler.book.learn(hidden.node_id, [])

@@ -26,7 +26,7 @@ async def test_request_returns_the_answer_of_the_handler(world: World) -> None:
     assert far.connected() == {near.node_id}
 
 
-async def test_request_tells_the_handler_who_asks(world: World) -> None:
+async def test_the_handler_gets_the_requesters_id(world: World) -> None:
     near, far = await pair(world)
 
     async def who(peer: NodeId, _payload: bytes) -> bytes:
@@ -36,7 +36,7 @@ async def test_request_tells_the_handler_who_asks(world: World) -> None:
     assert await near.request(far.node_id, ECHO, b"", timeout_s=HANG_S) == near.node_id
 
 
-async def test_refusal_travels_as_its_text_and_a_defect_as_internal_error(world: World) -> None:
+async def test_a_refusal_keeps_its_text_and_a_bug_becomes_an_internal_error(world: World) -> None:
     near, far = await pair(world)
 
     async def refuse(_peer: NodeId, payload: bytes) -> bytes:
@@ -69,11 +69,11 @@ async def test_request_that_is_not_answered_in_time_is_unreachable(world: World)
 
 async def test_handler_is_cancelled_when_its_asker_gives_up(world: World) -> None:
     near, far = await pair(world)
-    begun = cancelled = 0
+    started_count = cancelled = 0
 
     async def never(_peer: NodeId, _payload: bytes) -> bytes:
-        nonlocal begun, cancelled
-        begun += 1
+        nonlocal started_count, cancelled
+        started_count += 1
         try:
             await trio.sleep_forever()
         finally:
@@ -85,9 +85,9 @@ async def test_handler_is_cancelled_when_its_asker_gives_up(world: World) -> Non
     async with trio.open_nursery() as nursery:
         for _ in range(STREAMS_PER_PEER_MAX // 2):
             nursery.start_soon(partial(near.request, far.node_id, ECHO, b"", timeout_s=HANG_S))
-        await until(lambda: begun == STREAMS_PER_PEER_MAX // 2)
+        await until(lambda: started_count == STREAMS_PER_PEER_MAX // 2)
         nursery.cancel_scope.cancel()
-    await until(lambda: cancelled == begun)
+    await until(lambda: cancelled == started_count)
 
 
 async def test_oversized_requests_and_answers_are_refused(world: World) -> None:
@@ -125,7 +125,7 @@ async def test_a_peer_may_not_open_more_streams_than_its_share(world: World) -> 
         served.append(stream)
         await trio.sleep_forever()
 
-    async def hear(stream: Stream) -> None:
+    async def await_refusal(stream: Stream) -> None:
         with pytest.raises(PeerUnreachable):
             await stream.receive()
         refused.append(stream)
@@ -134,10 +134,10 @@ async def test_a_peer_may_not_open_more_streams_than_its_share(world: World) -> 
     streams = [await near.open_stream(far.node_id, SINK) for _ in range(STREAMS_PER_PEER_MAX + 1)]
     async with trio.open_nursery() as nursery:
         for stream in streams:
-            nursery.start_soon(hear, stream)
+            nursery.start_soon(await_refusal, stream)
         await until(lambda: len(served) + len(refused) == len(streams))
         nursery.cancel_scope.cancel()
-    # what the transports ask one another may hold a place for a moment, too
+    # The transports' own requests can briefly occupy a stream slot too.
     assert 1 <= len(refused) <= 3 and len(served) <= STREAMS_PER_PEER_MAX
     for stream in streams:
         await stream.reset()

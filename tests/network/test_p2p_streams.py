@@ -56,18 +56,18 @@ async def test_stream_that_breaks_is_told_apart_from_a_clean_end(world: World) -
 
 async def test_reset_reaches_the_peer(world: World) -> None:
     near, far = await pair(world)
-    ended: list[str] = []
+    outcomes: list[str] = []
 
     async def serve(stream: Stream) -> None:
         try:
             await stream.receive()
         except PeerUnreachable:
-            ended.append("broken")
+            outcomes.append("broken")
 
     far.serve_stream(SINK, serve)
     stream = await near.open_stream(far.node_id, SINK)
     await stream.reset()
-    await until(lambda: ended)
+    await until(lambda: outcomes)
     with pytest.raises(PeerUnreachable):
         await stream.send(b"x")
     await stream.reset()
@@ -98,7 +98,7 @@ async def test_oversized_frame_is_refused_before_it_is_sent(world: World) -> Non
     await stream.reset()
 
 
-async def test_reader_holds_its_sender_back(world: World) -> None:
+async def test_a_slow_reader_applies_back_pressure(world: World) -> None:
     near, far = await pair(world)
     read_on, total = trio.Event(), 0
 

@@ -20,7 +20,7 @@ def trim_everything(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trimming, "TRIM_INTERVAL_S", 0.1)
 
 
-async def test_past_contacts_leave_room_for_newcomers(autojump_clock) -> None:
+async def test_idle_connections_are_closed_to_admit_new_peers(autojump_clock) -> None:
     async with memory_world() as world:
         node, regular = await star(world, 2)
         node.serve(ECHO, echo)

@@ -1,4 +1,4 @@
-"""Pub/sub over websockets, as a client sees it: what is told, in which form, and every bound."""
+"""Tests websocket subscriptions from the client's side: notifications, their encodings, and all limits."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Chain:
         self.cluster, self.subscriptions, self.url, self.rpc_url = cluster, subscriptions, url, rpc_url
 
     async def forgotten(self) -> None:
-        """Until the server has noticed that its last client left."""
+        """Wait until the server has dropped all subscriptions."""
         with trio.fail_after(HANG_S):
             while len(self.subscriptions):  # noqa: ASYNC110 (a server has no event)
                 await trio.sleep(0.01)
@@ -105,7 +105,7 @@ async def client(chain: Chain) -> AsyncIterator[Client]:
         yield found
 
 
-async def test_a_signature_is_told_of_once_and_its_subscription_ends(chain: Chain, client: Client) -> None:
+async def test_a_signature_subscription_ends_after_one_notification(chain: Chain, client: Client) -> None:
     raw = payment(chain.cluster, BOB, SOL)
     signature = signature_of(raw)
     number = await client.subscribe("signatureSubscribe", signature, {"commitment": "finalized"})
@@ -117,7 +117,7 @@ async def test_a_signature_is_told_of_once_and_its_subscription_ends(chain: Chai
     assert (await client.call("signatureUnsubscribe", number))["error"]["code"] == -32602
 
 
-async def test_a_failure_and_its_receipt_are_told(chain: Chain, client: Client) -> None:
+async def test_a_failed_transaction_is_notified_as_received_and_as_failed(chain: Chain, client: Client) -> None:
     raw = payment(chain.cluster, BOB, 10**18)
     signature = signature_of(raw)
     await client.subscribe("signatureSubscribe", signature, {"enableReceivedNotification": True})
@@ -130,7 +130,7 @@ async def test_a_failure_and_its_receipt_are_told(chain: Chain, client: Client) 
     assert any("insufficient lamports" in line for line in logs["logs"])
 
 
-async def test_a_signature_that_had_landed_is_told_of_after_a_whole_slot(chain: Chain, client: Client) -> None:
+async def test_an_already_confirmed_signature_is_notified_after_a_full_slot(chain: Chain, client: Client) -> None:
     signature = airdrop(chain.cluster, bytes(BOB), SOL)
     await client.subscribe("signatureSubscribe", signature)
     chain.cluster.advance(START_S + 1)
@@ -140,7 +140,7 @@ async def test_a_signature_that_had_landed_is_told_of_after_a_whole_slot(chain: 
     assert await client.value() == {"err": None}
 
 
-async def test_accounts_in_every_encoding_and_until_they_close(chain: Chain, client: Client) -> None:
+async def test_account_notifications_support_every_encoding(chain: Chain, client: Client) -> None:
     give_tokens(chain.cluster, bytes(BOB), 1)
     (tokens,) = [
         key for key, account in chain.cluster.program_accounts(bytes(TOKEN_PROGRAM)) if len(account.data) == 165
@@ -160,29 +160,29 @@ async def test_accounts_in_every_encoding_and_until_they_close(chain: Chain, cli
     assert outgrown["data"] == plain["data"], "too large for base58, and a notification cannot be refused"
 
 
-async def test_programs_with_filters_logs_slots_roots_and_sysvars(chain: Chain, client: Client) -> None:
+async def test_program_log_slot_root_and_sysvar_subscriptions_notify(chain: Chain, client: Client) -> None:
     mine = {"filters": [{"dataSize": 165}, {"memcmp": {"offset": 32, "bytes": str(BOB)}}], "encoding": "jsonParsed"}
     other = {"filters": [{"dataSize": 165}, {"memcmp": {"offset": 32, "bytes": str(Pubkey.default())}}]}
     await client.subscribe("programSubscribe", str(TOKEN_PROGRAM), mine)
     await client.subscribe("programSubscribe", str(TOKEN_PROGRAM), other)
     await client.subscribe("logsSubscribe", "all")
     give_tokens(chain.cluster, bytes(BOB), 7)
-    told = dict([await client.notification() for _ in range(2)])
-    assert told["programNotification"]["value"]["account"]["data"]["parsed"]["info"]["owner"] == str(BOB)
-    assert told["logsNotification"]["value"]["err"] is None
+    notifications = dict([await client.notification() for _ in range(2)])
+    assert notifications["programNotification"]["value"]["account"]["data"]["parsed"]["info"]["owner"] == str(BOB)
+    assert notifications["logsNotification"]["value"]["err"] is None
     await client.subscribe("slotSubscribe")
     await client.subscribe("rootSubscribe")
     await client.subscribe("accountSubscribe", str(CLOCK_SYSVAR), {"encoding": "base64"})
     chain.cluster.advance(START_S + 1)
     slot = chain.cluster.slot
-    told = dict([await client.notification() for _ in range(3)])
-    assert told["slotNotification"] == {"slot": slot, "parent": slot - 1, "root": slot - 1}
-    assert told["rootNotification"] == slot - 1
-    clock = base64.b64decode(told["accountNotification"]["value"]["data"][0])
+    notifications = dict([await client.notification() for _ in range(3)])
+    assert notifications["slotNotification"] == {"slot": slot, "parent": slot - 1, "root": slot - 1}
+    assert notifications["rootNotification"] == slot - 1
+    clock = base64.b64decode(notifications["accountNotification"]["value"]["data"][0])
     assert int.from_bytes(clock[:8], "little") == slot
 
 
-async def test_nothing_is_told_after_unsubscribing_or_leaving(chain: Chain, client: Client) -> None:
+async def test_notifications_stop_after_unsubscribing_or_disconnecting(chain: Chain, client: Client) -> None:
     number = await client.subscribe("slotSubscribe")
     assert (await client.call("slotUnsubscribe", number))["result"] is True
     await client.subscribe("rootSubscribe")
@@ -192,7 +192,7 @@ async def test_nothing_is_told_after_unsubscribing_or_leaving(chain: Chain, clie
     await chain.forgotten()
 
 
-async def test_the_rpc_port_takes_the_upgrade(chain: Chain) -> None:
+async def test_the_rpc_port_accepts_a_websocket_upgrade(chain: Chain) -> None:
     async with opened(chain.rpc_url) as client:
         await client.subscribe("slotSubscribe")
         chain.cluster.advance(START_S + 1)
@@ -256,7 +256,7 @@ async def test_connections_are_bounded(chain: Chain, nursery: trio.Nursery) -> N
 
 async def test_a_reader_that_falls_behind_is_disconnected_with_the_reason(chain: Chain, client: Client) -> None:
     await client.subscribe("rootSubscribe")
-    for _ in range(OUTBOX_MESSAGES_MAX + 1):  # in one breath: nothing can be sent meanwhile
+    for _ in range(OUTBOX_MESSAGES_MAX + 1):  # There is no await here, so nothing is sent in between.
         chain.subscriptions._after_slot()
     with pytest.raises(ConnectionClosed) as closed, trio.fail_after(HANG_S):
         while True:
@@ -271,7 +271,7 @@ def short_send_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cyxnode.ledger.server.http.SOCKET_SEND_TIMEOUT_S", 0.05)
 
 
-async def test_a_reader_that_takes_nothing_is_cut_off(short_send_timeout: None, chain: Chain) -> None:
+async def test_a_client_that_never_reads_is_disconnected(short_send_timeout: None, chain: Chain) -> None:
     async with connect(chain.url, max_queue=1) as socket:
         await Client(socket).subscribe("accountSubscribe", str(SLOT_HASHES_SYSVAR), {"encoding": "base64"})
         with trio.fail_after(HANG_S):
@@ -284,7 +284,7 @@ async def test_a_reader_that_takes_nothing_is_cut_off(short_send_timeout: None, 
 
 
 @pytest.mark.parametrize(("origin", "taken"), [("http://localhost:3000", True), ("https://example.org", False)])
-async def test_pages_of_other_sites_are_refused(chain: Chain, origin: str, taken: bool) -> None:
+async def test_foreign_origins_are_refused(chain: Chain, origin: str, taken: bool) -> None:
     try:
         async with connect(chain.url, origin=origin):  # type: ignore[arg-type]
             assert taken

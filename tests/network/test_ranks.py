@@ -37,19 +37,19 @@ async def on_slots(runner, order, count):
 
 
 async def trained(work):
-    """What it claims, and its validation metrics."""
+    """Train, and return the claimed result and the validation metrics."""
     metrics = []
 
-    async def hear(event):
+    async def on_event(event):
         metrics.extend(event.validation_micro or ())
 
-    return await work.work(hear), metrics
+    return await work.work(on_event), metrics
 
 
 async def test_three_ranks_compute_the_bits_of_one_device_and_a_juror_approves():
     recipe = Recipe(gpus=3, accumulation=2, clip=0.5, epochs=6)
-    asked, blobs = order_of(captured(small_module, TRAIN, HELD_OUT, 4), TRAIN, examples(100, 2), recipe)
-    order = Order(encode_order(asked), blobs)
+    train_order, blobs = order_of(captured(small_module, TRAIN, HELD_OUT, 4), TRAIN, examples(100, 2), recipe)
+    order = Order(encode_order(train_order), blobs)
     async with runner_without_leaks() as runner:
         async with runner.work(order) as alone:
             expected, validation = await trained(alone)

@@ -41,7 +41,7 @@ def node() -> str:
 
 
 def flow(*command: str) -> dict[str, Any]:
-    """What a flow found; its standard error when it failed."""
+    """Run a client script, assert that it succeeds, and return its JSON output."""
     ran = subprocess.run(command, capture_output=True, text=True, timeout=HANG_S, env=environment(Path("/")))
     assert ran.returncode == 0, ran.stderr
     found = json.loads(ran.stdout)
@@ -50,7 +50,7 @@ def flow(*command: str) -> dict[str, Any]:
 
 
 @pytest.mark.long
-def test_web3_js(chain: dict[str, Any], node: str) -> None:
+def test_web3_js_works_with_the_local_chain(chain: dict[str, Any], node: str) -> None:
     found = flow(node, str(FLOWS / "web3js.mjs"), chain["url"], chain["mint"])
     assert found["slot"]["parent"] == found["slot"]["slot"] - 1 and found["root"] > 0
     assert found["airdrop"]["err"] is None
@@ -78,7 +78,7 @@ def test_web3_js(chain: dict[str, Any], node: str) -> None:
 
 @pytest.mark.parametrize("beside", [0, 1], ids=["the RPC port itself", "the next port"])
 @pytest.mark.long
-def test_kit(chain: dict[str, Any], node: str, beside: int) -> None:
+def test_solana_kit_works_with_the_local_chain(chain: dict[str, Any], node: str, beside: int) -> None:
     found = flow(node, str(FLOWS / "kit.mjs"), chain["url"], websocket(chain, beside), chain["mint"])
     assert found["slot"]["slot"] - 1 == found["slot"]["parent"] and found["root"] > 0
     assert found["balance"] == found["accountSeen"] == GIFT
@@ -94,7 +94,7 @@ def test_kit(chain: dict[str, Any], node: str, beside: int) -> None:
     assert found["supply"] == 500_000_000 * 10**9
 
 
-def test_solana_py(chain: dict[str, Any]) -> None:
+def test_solana_py_works_with_the_local_chain(chain: dict[str, Any]) -> None:
     found = flow(
         sys.executable, str(HERE / "solana_py_flow.py"), chain["url"], websocket(chain, 1), chain["program"]
     )  # fmt: skip

@@ -52,14 +52,14 @@ def opened(folder: Path, sources: Mapping[ModelKind, ModelSource], budget: int =
 
 @pytest.mark.long
 async def test_weights_of_a_job_are_served_as_they_are(tmp_path: Path) -> None:
-    model, said = trained_model(), list[str]()
+    model, pieces = trained_model(), list[str]()
     draft = draft_torch("tiny-lm", model.program, model.weights, PRICE)
     async with open_runner(device="cpu", warm=0) as runner:
         source = TorchSource(runner)
-        tried = await try_draft(draft, source, said.append)
-        assert tried.record.tokens_per_s_micro > 0
-        assert "".join(said)
-        registered = stored(tmp_path / "models", tried)
+        tested_draft = await try_draft(draft, source, pieces.append)
+        assert tested_draft.record.tokens_per_s_micro > 0
+        assert "".join(pieces)
+        registered = stored(tmp_path / "models", tested_draft)
         async with opened(tmp_path / "models", {"torch": source}) as registry:
             (offer,) = registry.offers()
             assert (offer.name, offer.backend, offer.warm) == ("tiny-lm", runner.execution_class, False)
@@ -73,7 +73,7 @@ async def test_weights_of_a_job_are_served_as_they_are(tmp_path: Path) -> None:
             assert (check.ok, check.trace) == (True, claim.trace)
             with pytest.raises(LocalError, match=r"task\.prompts"):
                 await answer(registry, ask("x" * 64))
-            # what is loaded is served on, and what the file has become is found out when it is loaded again
+            # A loaded model stays available. The changed file is detected at the next load.
             registered.weights_path.write_bytes(random_model().weights)
             await registry.refresh()
             with pytest.raises(ExecutionFailed, match="add the model again"):
@@ -86,14 +86,14 @@ async def test_weights_of_a_job_are_served_as_they_are(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_weights_of_another_program_are_found_out_before_they_are_for_sale(tmp_path: Path) -> None:
+async def test_weights_of_another_graph_fail_the_trial(tmp_path: Path) -> None:
     draft = draft_torch("mixed", random_model().program, random_model(width=16).weights, PRICE)
     async with open_runner(device="cpu", warm=0) as runner:
         with pytest.raises(LocalError, match=r"model.weights"):
             await try_draft(draft, TorchSource(runner), lambda text: None)
 
 
-def test_a_program_that_is_none() -> None:
+def test_an_invalid_graph_is_refused() -> None:
     for program, field in ((b"", "program"), (packed(line_document()), "model.program")):
         with pytest.raises(LocalError) as caught:
             draft_torch("x", program, b"weights", PRICE)
@@ -144,7 +144,7 @@ async def test_a_gguf_file_stays_loaded_between_sessions(gguf: Path, tmp_path: P
         assert "MiB" in registry.unavailable_reason(registry.served[0])
 
 
-def test_a_gguf_file_says_what_it_is(gguf: Path, tmp_path: Path) -> None:
+def test_a_gguf_draft_takes_its_metadata_from_the_file(gguf: Path, tmp_path: Path) -> None:
     header = read_gguf_header(gguf)
     assert (header.quantisation, header.context_length) == ("Q8_0", 8_192)
     assert draft_gguf("a", gguf, PRICE).record.manifest.context_length == MODEL_CONTEXT_DEFAULT
@@ -173,7 +173,7 @@ def test_a_gguf_file_says_what_it_is(gguf: Path, tmp_path: Path) -> None:
         + (2**62).to_bytes(8, "little"),
     ],
 )
-def test_files_that_are_no_gguf(data: bytes, tmp_path: Path) -> None:
+def test_invalid_gguf_files_are_refused(data: bytes, tmp_path: Path) -> None:
     (tmp_path / "x.gguf").write_bytes(data)
     with pytest.raises(LocalError) as caught:
         read_gguf_header(tmp_path / "x.gguf")
@@ -211,7 +211,7 @@ def test_a_file_that_ends_in_its_last_array_is_refused(tmp_path: Path) -> None:
 # a model server
 
 
-async def test_a_model_server_may_come_and_go(tmp_path: Path) -> None:
+async def test_offers_follow_a_model_server_through_outages_and_changes(tmp_path: Path) -> None:
     server, task = Server(), ask("Hello")
     async with server.listening() as url:
         draft = await try_draft(await draft_ollama("mine", url, "tiny", PRICE), OllamaSource(), lambda text: None)
@@ -224,10 +224,10 @@ async def test_a_model_server_may_come_and_go(tmp_path: Path) -> None:
             assert (offer.name, offer.kind, offer.warm) == ("mine", "ollama", False)
             assert (await answer(registry, task)).text == "Good day."
             assert registry.offers()[0].warm
-            asked = server.requests[-1]
-            assert (asked["model"], asked["keep_alive"]) == ("tiny", MODEL_IDLE_MAX_S)
+            request = server.requests[-1]
+            assert (request["model"], request["keep_alive"]) == ("tiny", MODEL_IDLE_MAX_S)
             loading = [one for one in server.requests if not one["prompt"]]
-            assert loading[-1]["options"]["num_ctx"] == asked["options"]["num_ctx"] == 512
+            assert loading[-1]["options"]["num_ctx"] == request["options"]["num_ctx"] == 512
             # another version is another class: what is loaded in its name is not served in that of the new one
             before, server.version = registry.offers()[0], "1.0"
             with pytest.raises(TransientError, match="has changed"):
@@ -281,7 +281,7 @@ async def test_an_unloaded_model_is_loaded_once_and_is_cold_until_then(tmp_path:
             assert registry.offers()[0].warm
 
 
-async def test_a_server_that_cannot_repeat_itself_is_not_for_sale() -> None:
+async def test_a_nondeterministic_server_fails_the_trial() -> None:
     count = 0
 
     async def changes(_: dict[str, object], send) -> None:  # type: ignore[no-untyped-def]

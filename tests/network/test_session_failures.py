@@ -28,7 +28,7 @@ async def train(runner, order, units=0):
 
 
 @pytest.mark.parametrize("name", ["KILL", "TERM", "SEGV", "ABRT"])
-async def test_a_kill_is_told_from_a_crash(name):
+async def test_a_kill_is_distinguished_from_a_crash(name):
     async with WorkerPipe.start(["/bin/sh", "-c", f"ulimit -c 0; kill -{name} $$"], {}) as pipe:
         with pytest.raises(ExecutionFailed, match=f"SIG{name}") as caught:
             await pipe.receive(silence_max_s=HANG_S)

@@ -29,7 +29,7 @@ def job_of(name):
 
 
 def program(folder, name, identity=b"one"):
-    """A program that follows one job, and answers with its name."""
+    """Run a program that follows one job and answers with its name."""
     sharing = Sharing(folder, name, identity, FileLock(folder / "host.lock"))
     shared = SharedTransport(sharing, lambda port: Libp2pTransport(KEY, port=port), lambda _: GossipVerdict.ACCEPT)
     shared.jobs = lambda: {job_of(name)}
@@ -53,21 +53,21 @@ async def echo_frames(stream):
         await stream.send(frame)
 
 
-async def run_until(shared, stop, ended, task_status):
+async def run_until(shared, stop, exit_event, task_status):
     async with shared.run():
         task_status.started()
         await stop.wait()
-    ended.set()
+    exit_event.set()
 
 
 async def start(nursery, shared):
     """Returns a function that ends the program."""
-    stop, ended = trio.Event(), trio.Event()
-    await nursery.start(run_until, shared, stop, ended)
+    stop, exit_event = trio.Event(), trio.Event()
+    await nursery.start(run_until, shared, stop, exit_event)
 
     async def end():
         stop.set()
-        await ended.wait()
+        await exit_event.wait()
 
     return end
 
@@ -86,7 +86,7 @@ async def answer_for(peer, name):
 
 @pytest.fixture
 def folder(tmp_path):
-    """Deeper than a socket's address can be."""
+    """Return a folder whose path is too long for a socket address."""
     (deep := tmp_path / ("d" * 120)).mkdir()
     return deep
 

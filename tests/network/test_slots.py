@@ -49,10 +49,10 @@ async def test_two_slots_are_pinned_share_the_memory_and_stop_separately():
     ):
 
         async def work(name, session):
-            async def hear(event):
+            async def on_event(event):
                 steps[name] = event.step
 
-            done[name] = await session.work(hear)
+            done[name] = await session.work(on_event)
 
         by_cores = {tuple(worker.cpu_affinity()): worker for worker in workers()}
         assert sorted(by_cores) == sorted(slot.cores for slot in slots.slots) and len(by_cores) == 2
@@ -93,14 +93,18 @@ async def test_a_replay_has_the_cpu_settings_of_its_contract_after_a_restart_wit
     first_plan = SlotPlan("cpu", threads=2, instructions=supported_instructions()[-2], scratch=tmp_path)
     async with open_local_slots(first_plan) as (slots, _), slots.work(order) as work:
         done, fingerprint = await work.work(ignore), slots.slots[0].fingerprint
-    kept = list(tmp_path.iterdir())
+    stored_files = list(tmp_path.iterdir())
     monkeypatch.setattr(launch, "start_worker", lambda path: started.append(path) or start(path))
     for plan in (SlotPlan("cpu", 2, threads=1, scratch=tmp_path), SlotPlan("cuda", scratch=tmp_path)):
         async with open_local_slots(replace(plan, instructions="auto")) as (slots, _):
             assert slots.slots[0].fingerprint != fingerprint
             async with slots.work(on(order, slots.slots[0].name, fingerprint=fingerprint)) as work:
                 assert (await work.repeat(done.units)).root == done.root
-        assert (started[-1].device, started[-1].arithmetic.threads, list(tmp_path.iterdir())) == ("cpu", 2, kept)
+        assert (started[-1].device, started[-1].arithmetic.threads, list(tmp_path.iterdir())) == (
+            "cpu",
+            2,
+            stored_files,
+        )
         assert started[-1].arithmetic.instructions == first_plan.instructions
 
 

@@ -1,4 +1,4 @@
-"""The history of each party of one job, read over HTTP from a local chain: what it did, and what came and went."""
+"""Reads the transaction history of each party to a job over HTTP, with its actions and amounts."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from support.chain.ledger_world import CYX, SOL, founded, open_ledger
 
 
 class Town:
-    """A chain, and who reads of it over HTTP."""
+    """A local chain with an HTTP client."""
 
     def __init__(self, cluster: LocalChain, rpc: JsonRpc) -> None:
         self.cluster, self.rpc = cluster, rpc
@@ -84,7 +84,7 @@ async def town(nursery: trio.Nursery) -> AsyncIterator[Town]:
     nursery.cancel_scope.cancel()
 
 
-def told(entries: list[HistoryEntry]) -> list[str]:
+def history_lines(entries: list[HistoryEntry]) -> list[str]:
     """All lines, oldest first."""
     return [line for entry in reversed(entries) for line in entry.what]
 
@@ -93,9 +93,12 @@ async def amounts(town: Town, owner: bytes) -> list[str]:
     return [one.text for entry in reversed(await town.history(owner)) for one in entry.moved if one.text]
 
 
-async def test_each_party_reads_what_became_of_a_job(town: Town) -> None:
+async def test_each_partys_history_shows_its_part_in_a_job(town: Town) -> None:
     contract = await town.ended_job()
-    assert told(await town.history(contract.signers[0]))[-1] == f"jurors approved a claim of job {base58(contract.job)}"
+    assert (
+        history_lines(await town.history(contract.signers[0]))[-1]
+        == f"jurors approved a claim of job {base58(contract.job)}"
+    )
     assert await amounts(town, contract.signers[0]) == ["earned 0.050000 CYX as a juror"]
     assert await amounts(town, BUYER.node_id) == [
         "locked 50.000000 CYX for the price and jurors' fees",
@@ -126,7 +129,7 @@ async def test_acceptances_unverified_claims_and_shortfalls_add_up(town: Town) -
     await town.check_sums(WORKER.node_id)
 
 
-async def test_purse_and_wallet_are_told_apart(town: Town) -> None:
+async def test_escrow_balance_and_wallet_are_distinguished(town: Town) -> None:
     ledger = await open_ledger(town.rpc, BUYER, stake=300 * CYX)
     await ledger.submit(ix.Withdraw(MicroCyx(30 * CYX), Lamports(7)))
     await ledger.submit(ix.Stake(-100 * CYX), ix.Deposit(MicroCyx(5 * CYX), Lamports(0)))
@@ -176,5 +179,5 @@ async def test_a_failed_transaction_says_why(town: Town) -> None:
     assert "custom program error: 0x1" in poor.error and poor.lamports == -5_000
 
 
-async def test_an_address_without_history(town: Town) -> None:
+async def test_an_unused_address_has_an_empty_history(town: Town) -> None:
     assert await town.history(bytes([9] * 32)) == []

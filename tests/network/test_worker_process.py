@@ -1,4 +1,4 @@
-"""Real worker processes: same bits in each, death and silence noticed, nothing left behind, walls that hold."""
+"""Tests real worker processes: determinism, crash and hang detection, cleanup and the sandbox."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from support.training.training_orders import make_order, posted
 
 pytestmark = pytest.mark.slow
 SANDBOX = choose_sandbox("auto")
-WITHOUT = "landlock" if landlock.version() else "none"  # what stands where bubblewrap does not
+WITHOUT = "landlock" if landlock.version() else "none"  # the sandbox that is used without bubblewrap
 needs_bubblewrap = pytest.mark.skipif(SANDBOX != "bubblewrap", reason="NO SANDBOX HERE: bubblewrap does not run")
 
 
@@ -73,18 +73,18 @@ async def test_fresh_processes_compute_the_same_bits() -> None:
 
 
 @pytest.mark.long
-async def test_a_warm_worker_is_kept_while_somebody_holds_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_warm_worker_is_kept_until_the_runner_is_released(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cyxnode.executor.sandbox.pool.WARM_IDLE_MAX_S", 0.2)
     async with runner_without_leaks() as runner:
         await runner.hold()
         assert descendants()
         await worked(runner, posted())
         await until(descendants)
-        kept = descendants()
+        warm_processes = descendants()
         await trio.sleep(0.5)
-        assert running(kept), "a new one stands by, however idle"
+        assert running(warm_processes), "a new one stands by, however idle"
         runner.release()
-        await gone(kept)
+        await gone(warm_processes)
 
 
 @pytest.mark.long
@@ -137,7 +137,7 @@ async def test_a_hung_parent_is_replaced(monkeypatch: pytest.MonkeyPatch) -> Non
 
 @needs_bubblewrap
 @pytest.mark.long
-async def test_without_walls_between_workers_each_is_started_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_workers_are_spawned_instead_of_forked_without_nested_namespaces(monkeypatch: pytest.MonkeyPatch) -> None:
     def forbidding(*arguments: Any, **options: Any) -> tuple[list[str], dict[str, str]]:
         command, environment = worker_command(*arguments, **options)
         return [command[0], "--unshare-user", "--disable-userns", *command[1:]], environment
@@ -153,7 +153,7 @@ async def test_without_walls_between_workers_each_is_started_anew(monkeypatch: p
         assert await worked(runner, order) == expected
 
 
-async def test_files_of_the_node_are_read_and_never_held(tmp_path: Path) -> None:
+async def test_a_worker_reads_blob_files_without_keeping_them_open(tmp_path: Path) -> None:
     order = posted()
     for cid, blob in order.blobs.items():
         (tmp_path / cid).write_bytes(bytes(bytes_of(blob)) + b"what the store keeps behind a blob")
@@ -162,8 +162,8 @@ async def test_files_of_the_node_are_read_and_never_held(tmp_path: Path) -> None
         async with runner.work(lent) as session:
             assert not (await session.attempt()).objection
             pid = only_worker().pid
-            held = [os.readlink(f"/proc/{pid}/fd/{one}") for one in os.listdir(f"/proc/{pid}/fd")]
-            assert not [name for name in held if str(tmp_path) in name or "blob" in name]
+            open_files = [os.readlink(f"/proc/{pid}/fd/{one}") for one in os.listdir(f"/proc/{pid}/fd")]
+            assert not [name for name in open_files if str(tmp_path) in name or "blob" in name]
         (tmp_path / cid).unlink()
         with pytest.raises(ExecutionFailed, match="blob cannot be opened"):
             await worked(runner, lent)
@@ -292,8 +292,8 @@ async def test_workers_die_with_their_parent(sandbox: Sandbox, number: signal.Si
 @needs_bubblewrap
 @pytest.mark.long
 @pytest.mark.parametrize("number", [None, signal.SIGKILL])
-async def test_nothing_is_left_of_a_start_that_was_broken_off(number: signal.Signals | None) -> None:
-    """Each moment of bubblewrap's own start is hit, by closing the pipe or by killing a parent."""
+async def test_an_interrupted_start_leaves_no_process(number: signal.Signals | None) -> None:
+    """The test closes the pipe or kills the parent at various moments of bubblewrap's start-up."""
     mark = f"BROKEN_OFF_{os.getpid()}"
     command, environment = worker_command("bubblewrap", ["cpu", "0"], {mark: "1"}, gpu=False)
     for milliseconds in [step / 4 for step in range(40)] * 3:
@@ -324,7 +324,7 @@ async def test_parent_of_workers_does_not_load_torch() -> None:
 
 
 def inside(code: str) -> str:
-    """What a Python program prints behind the walls."""
+    """Run Python code in the sandbox and return its output."""
     command = bubblewrap([sys.executable, "-s", "-B", "-c", code], {"PYTHONPATH": "/app"}, gpu=False)
     return subprocess.run(command, capture_output=True, text=True, timeout=HANG_S, check=True).stdout.strip()
 
@@ -341,7 +341,7 @@ def test_an_interpreter_behind_a_link_outside_its_prefix_starts(tmp_path, monkey
 
 
 @needs_bubblewrap
-def test_walls_hide_files_and_keep_out_writes(tmp_path: os.PathLike[str]) -> None:
+def test_the_sandbox_hides_files_and_blocks_writes(tmp_path: os.PathLike[str]) -> None:
     secret = os.path.join(tmp_path, "secret")
     home = os.path.expanduser("~")
     with open(secret, "w") as file:
@@ -365,8 +365,8 @@ print(sorted(os.environ))
 
 
 @needs_bubblewrap
-def test_where_a_card_may_be_secrets_stay_outside_and_files_are_few(monkeypatch: pytest.MonkeyPatch) -> None:
-    """There a worker is no fork: it sees bubblewrap beside it, and has folders to write to."""
+def test_the_gpu_sandbox_hides_secrets_and_limits_file_space(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A GPU worker is not forked, so it can see the bubblewrap process and has writable folders."""
     monkeypatch.setenv("HF_TOKEN", "secret")
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3")
     command, environment = worker_command("bubblewrap", [], {}, gpu=True)
@@ -388,7 +388,7 @@ for folder in ("/tmp", "/dev/shm", "/dev"):
 
 
 @needs_bubblewrap
-def test_walls_keep_out_the_network() -> None:
+def test_the_sandbox_blocks_the_network() -> None:
     import socket
 
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -403,7 +403,7 @@ print([name for _, name in socket.if_nameindex()])
         assert inside(code).split("\n") == ["refused", "['lo']"]
 
 
-async def test_demands_that_cannot_be_met(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_requiring_a_missing_bubblewrap_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/nowhere")
     with pytest.raises(LocalError, match="sandbox"):
         async with open_runner(sandbox="bubblewrap"):

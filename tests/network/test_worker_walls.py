@@ -1,6 +1,7 @@
-"""Strangers in workers of one parent: they run any code here, and still find neither one another nor the parent.
+"""Workers that run untrusted code can reach neither their siblings nor their parent.
 
-The parent of these tests forks as the real one does, but has no torch, and its workers execute what they are sent.
+The parent in these tests forks like the real one but has no torch, and its workers execute the code that they are
+sent.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ while header := source.read(4):
 
 
 @asynccontextmanager
-async def parent_of_strangers(*, filtered: bool) -> AsyncIterator[WorkerPipe]:
+async def worker_parent(*, filtered: bool) -> AsyncIterator[WorkerPipe]:
     program = [sys.executable, "-s", "-B", "-c", PROGRAM.replace("FILTERED", str(filtered))]
     async with WorkerPipe.start(bubblewrap(program, {"PYTHONPATH": "/app"}, gpu=False), {}) as parent:
         await first_frame(parent, within_s=HANG_S)
@@ -61,13 +62,13 @@ async def parent_of_strangers(*, filtered: bool) -> AsyncIterator[WorkerPipe]:
 
 
 @asynccontextmanager
-async def stranger(parent: WorkerPipe) -> AsyncIterator[WorkerPipe]:
+async def untrusted_worker(parent: WorkerPipe) -> AsyncIterator[WorkerPipe]:
     async with parent.fork() as worker:
         await first_frame(worker, within_s=HANG_S)
         yield worker
 
 
-async def does(worker: WorkerPipe, code: str) -> str:
+async def execute(worker: WorkerPipe, code: str) -> str:
     await worker.send(LoadOrder(code.encode(), {}))
     done = await worker.receive(silence_max_s=HANG_S)
     assert isinstance(done, ShownState)
@@ -142,13 +143,13 @@ said = reached
 @needs_bubblewrap
 @pytest.mark.parametrize("filtered", [False, True])
 async def test_a_worker_reaches_nothing_of_its_siblings(filtered: bool) -> None:
-    async with parent_of_strangers(filtered=filtered) as parent, stranger(parent) as victim:
-        known = await does(victim, VICTIM)
-        async with stranger(parent) as attacker:
-            assert await does(attacker, ATTACK.replace("KNOWN", known)) == "[]"
-        assert await does(victim, "said = secret.value") == repr(b"the secret of a stranger")
-        async with stranger(parent) as later:
-            assert await does(later, "said = 'segment' in globals(), 'reached' in globals()") == "(False, False)"
+    async with worker_parent(filtered=filtered) as parent, untrusted_worker(parent) as victim:
+        known = await execute(victim, VICTIM)
+        async with untrusted_worker(parent) as attacker:
+            assert await execute(attacker, ATTACK.replace("KNOWN", known)) == "[]"
+        assert await execute(victim, "said = secret.value") == repr(b"the secret of a stranger")
+        async with untrusted_worker(parent) as later:
+            assert await execute(later, "said = 'segment' in globals(), 'reached' in globals()") == "(False, False)"
 
 
 UNCOUNTED = """
@@ -160,10 +161,10 @@ said.append(libc.syscall(240, b"queue", 0o102, 0o600, 0))
 
 
 @needs_bubblewrap
-async def test_no_memory_is_had_that_counts_for_no_process() -> None:
-    """None of its limits would bound it, and a machine that runs out of memory ends others instead."""
-    async with parent_of_strangers(filtered=True) as parent, stranger(parent) as worker:
-        assert await does(worker, UNCOUNTED) == "[-1, -1, -1, -1]"
+async def test_a_worker_cannot_allocate_ipc_memory_outside_its_limit() -> None:
+    """No process limit covers such memory, so the OOM killer would end other processes instead."""
+    async with worker_parent(filtered=True) as parent, untrusted_worker(parent) as worker:
+        assert await execute(worker, UNCOUNTED) == "[-1, -1, -1, -1]"
 
 
 ROBBERY = """
@@ -197,7 +198,7 @@ print(done)
 
 
 @pytest.mark.skipif(not landlock.version(), reason="this kernel has no Landlock")
-def test_without_bubblewrap_a_worker_has_nothing_of_its_user_all_the_same(tmp_path: Path) -> None:
+def test_without_bubblewrap_a_worker_still_cannot_access_its_users_files(tmp_path: Path) -> None:
     (tmp_path / "key.json").write_text("secret")
     command = [sys.executable, "-c", ROBBERY, str(tmp_path), str(os.getpid())]
     assert subprocess.run(command, capture_output=True, text=True, timeout=HANG_S, check=True).stdout == "[]\n"
@@ -205,15 +206,15 @@ def test_without_bubblewrap_a_worker_has_nothing_of_its_user_all_the_same(tmp_pa
 
 @needs_bubblewrap
 async def test_a_worker_that_hangs_in_native_code_is_killed_all_the_same() -> None:
-    async with parent_of_strangers(filtered=True) as parent:
+    async with worker_parent(filtered=True) as parent:
         with trio.fail_after(HANG_S):
-            async with stranger(parent) as worker:
+            async with untrusted_worker(parent) as worker:
                 # keeps the interpreter's lock, so no thread of the worker can do anything
                 await worker.send(LoadOrder(b"import ctypes; ctypes.PyDLL(None).sleep(100000)", {}))
                 process = only_worker()
         await gone([process])
-        async with stranger(parent) as worker:
-            assert await does(worker, "said = 1") == "1"
+        async with untrusted_worker(parent) as worker:
+            assert await execute(worker, "said = 1") == "1"
     await gone(descendants())
 
 
@@ -239,7 +240,7 @@ for path, mode in ((model, "r+"), (key, "r")):
         pytest.param("yes", marks=pytest.mark.skipif(not landlock.version(), reason="this kernel has no Landlock")),
     ],
 )
-def test_either_wall_leaves_a_model_to_be_read_and_nothing_beside_it(landlocked: str, tmp_path: Path) -> None:
+def test_bubblewrap_and_landlock_each_allow_reading_only_the_model(landlocked: str, tmp_path: Path) -> None:
     model, key = tmp_path / "model.gguf", tmp_path / "key.json"
     model.write_text("weights")
     key.write_text("secret")

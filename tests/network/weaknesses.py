@@ -1,4 +1,4 @@
-"""A scenario: what a stranger can do to a host of py-libp2p, and which cure keeps it from harm."""
+"""Registers and runs scenarios. Each is an attack on a py-libp2p host, and names the patch that prevents it."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import NodeId
 
-HANG_S = 120.0  # ends a scenario that hangs though its weakness is cured
-WEAK_S = 4.0  # how long one may take without its cure: most weaknesses show as a wait that never ends
+HANG_S = 120.0  # timeout for a scenario with all patches
+WEAK_S = 4.0  # timeout without the patch, since most weaknesses show as a hang
 ECHO = "/cyx/1/echo"
 _patience_s = HANG_S
 SCENARIOS: dict[str, tuple[str, Callable[[], Awaitable[None]]]] = {}
 Scenario = Callable[[Any, Any], Awaitable[None]]
 
 
-def scenario(cure: str) -> Callable[[Scenario], Scenario]:
-    """Register a scenario between a victim that serves ECHO and a connected stranger."""
+def scenario(patch_name: str) -> Callable[[Scenario], Scenario]:
+    """Register a scenario between a victim that serves ECHO and a connected attacker."""
 
     def register(run: Scenario) -> Scenario:
         async def with_hosts() -> None:
-            victim, stranger = Libp2pTransport(KeyPair(b"\1" * 32)), Libp2pTransport(KeyPair(b"\2" * 32))
+            victim, attacker = Libp2pTransport(KeyPair(b"\1" * 32)), Libp2pTransport(KeyPair(b"\2" * 32))
             victim.serve(ECHO, echo)
-            async with victim.run(), stranger.run():
-                await stranger.connect(victim.addresses()[0])
-                await run(victim, stranger)
+            async with victim.run(), attacker.run():
+                await attacker.connect(victim.addresses()[0])
+                await run(victim, attacker)
 
-        SCENARIOS[run.__name__] = (cure, with_hosts)
+        SCENARIOS[run.__name__] = (patch_name, with_hosts)
         return run
 
     return register
@@ -48,8 +48,8 @@ async def echo(_peer: NodeId, payload: bytes) -> bytes:
     return payload
 
 
-async def still_serves(victim: Any, stranger: Any) -> None:
-    assert await stranger.request(victim.node_id, ECHO, b"?", timeout_s=patience()) == b"?"
+async def still_serves(victim: Any, attacker: Any) -> None:
+    assert await attacker.request(victim.node_id, ECHO, b"?", timeout_s=patience()) == b"?"
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -58,8 +58,8 @@ async def until(condition: Callable[[], object]) -> None:
             await trio.sleep(0.02)
 
 
-async def raw_stream(stranger: Any, victim: Any, protocol: str) -> Any:
-    return await stranger._host.new_stream(libp2p_id(victim.node_id), [protocol])
+async def raw_stream(attacker: Any, victim: Any, protocol: str) -> Any:
+    return await attacker._host.new_stream(libp2p_id(victim.node_id), [protocol])
 
 
 def link(near: Any, far: Any) -> Any:
