@@ -1,6 +1,6 @@
-"""The commands of a network one by one, as in separate terminals: a job, its watcher, and what goes wrong.
+"""Runs a network's commands as separate processes: submitting a job, watching it, and the failure cases.
 
-Its nodes only pretend to compute, so that a job takes as long as a test needs; `test_demo.py` trains in earnest.
+The nodes simulate their computation, so a job takes as long as a test needs. `test_demo.py` trains a real model.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ NOBODY_THERE = "/ip4/127.0.0.1/tcp/9/p2p/12D3KooWSCm8AHpFgxJxVwgw5EhtNbWkT86KuUV
 
 @dataclass
 class Network:
-    """Running commands. Nodes are called a, b, c ...; each logs into its own file."""
+    """The running processes of a network. Nodes are named a, b, c and so on, and each has its own log file."""
 
     home: Path
     rpc: str
@@ -65,15 +65,15 @@ class Network:
         return in_process(self.home, *arguments, "--rpc", self.rpc)
 
     def look(self, what: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """`cyxnode job WHAT ... --json`, which must answer."""
-        ended = in_process(self.home, "job", what, *arguments, "--json")
-        assert ended.returncode == 0, ended.stderr
-        return ended
+        """Run `cyxnode job WHAT ... --json` and assert that it succeeds."""
+        result = in_process(self.home, "job", what, *arguments, "--json")
+        assert result.returncode == 0, result.stderr
+        return result
 
     def balance(self, name: str) -> int:
-        """Micro-CYX in wallet and purse of a requester of this home."""
-        said = json.loads(self.run("wallet", "balance", "--name", name, "--json").stdout)
-        return int(said["micro_cyx"] + (said["purse"] or {"balance_micro_cyx": 0})["balance_micro_cyx"])
+        """Return the sum of a buyer's wallet and escrow balance, in micro-CYX."""
+        balances = json.loads(self.run("wallet", "balance", "--name", name, "--json").stdout)
+        return int(balances["micro_cyx"] + (balances["purse"] or {"balance_micro_cyx": 0})["balance_micro_cyx"])
 
     def working(self) -> list[tuple[str, str]]:
         """(node, job) of every contract that a live node has started, newest last."""
@@ -88,13 +88,13 @@ class Network:
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
-    """Shared by this file."""
+    """Run the network that this file's tests share."""
     yield from running(tmp_path_factory.mktemp("by-hand"))
 
 
 @pytest.fixture
 def quick_network(tmp_path: Path) -> Iterator[Network]:
-    """On which a buyer can close a contract seconds after its notice."""
+    """Run a network on which a buyer can close a contract seconds after giving notice."""
     yield from running(tmp_path / "home", "--quick")
 
 
@@ -152,10 +152,10 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
 
     assert why["job_id"] == job and why["status"] in ("awarded", "running"), "beside a submit that owns the journal"
     assert why["waits_for"] and why["then"]
-    told = json.loads(network.look("status", job, "--name", "alice").stdout)
+    status = json.loads(network.look("status", job, "--name", "alice").stdout)
     for name in ("status", "receipt", "cost_micro_cyx", "weights"):
-        assert told[name] == end[name]
-    assert set(end["verified_by"]) <= set(told["verified_by"])
+        assert status[name] == end[name]
+    assert set(end["verified_by"]) <= set(status["verified_by"])
     (row,) = [json.loads(line) for line in network.look("list", "--name", "alice").stdout.splitlines()]
     assert (row["job_id"], row["status"], row["left"]) == (job, "settled", False)
     way = json.loads(network.look("trace", job, "--name", "alice").stdout)
@@ -167,10 +167,10 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
 
 def test_a_cancelled_job_costs_what_was_done(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "dora", "--cyx", "50")
-    seen, order = len(network.working()), str(job_file(tmp_path, epochs="200"))
+    earlier_contracts, order = len(network.working()), str(job_file(tmp_path, epochs="200"))
     arguments = ("submit", "train", order, "--name", "dora", "--rpc", network.rpc, "--json")
     with started(network.home, *arguments, log=tmp_path / "submit.log") as submit:
-        _, job = until(lambda: network.working()[seen:], "somebody works")[-1]
+        _, job = until(lambda: network.working()[earlier_contracts:], "somebody works")[-1]
         assert in_process(network.home, "job", "cancel", job, "--name", "dora").returncode == 0
         out, _ = submit.communicate(timeout=HANG_S)
     end = json.loads(out)
@@ -181,12 +181,12 @@ def test_a_cancelled_job_costs_what_was_done(network: Network, tmp_path: Path) -
     assert network.balance("dora") == 50_000_000 - end["cost_micro_cyx"]
 
 
-def test_what_a_killed_submit_has_missed_is_fetched_later(network: Network, tmp_path: Path) -> None:
+def test_the_result_of_a_killed_submit_can_be_fetched_later(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "carol", "--cyx", "50")
-    seen, order = len(network.working()), str(job_file(tmp_path, epochs="2"))
+    earlier_contracts, order = len(network.working()), str(job_file(tmp_path, epochs="2"))
     arguments = ("submit", "train", order, "--name", "carol", "--rpc", network.rpc)
     with network.gates.closed(Gate.CLAIM), started(network.home, *arguments) as submit:
-        _, job = until(lambda: network.working()[seen:], "somebody works")[-1]
+        _, job = until(lambda: network.working()[earlier_contracts:], "somebody works")[-1]
         submit.kill()
     left = json.loads(network.look("explain", job, "--name", "carol", "--rpc", network.rpc).stdout)
     assert left["status"] != "settled" and f"cyxnode job result {job}" in " ".join(left["advice"])
@@ -232,7 +232,7 @@ def test_status_wallet_metrics_and_the_page_agree_with_the_chain(network: Networ
         for scheme, width, served_by in (("light", 1_280, url), ("dark", 360, node_url(network.home / "a"))):
             page = browser.new_page(color_scheme=scheme, viewport={"width": width, "height": 800})
             page.set_default_timeout(HANG_S * 1_000)
-            page.on("console", lambda said: wrong.append(said.text))
+            page.on("console", lambda balances: wrong.append(balances.text))
             page.on("pageerror", lambda error: wrong.append(str(error)))
             page.goto(f"{served_by}/#/runs")
             page.get_by_role("radio", name="Bought").click()
@@ -264,8 +264,8 @@ def packed(tmp_path_factory: pytest.TempPathFactory) -> bytes:
     """A job that was captured, tried and packed without Linux."""
     folder = tmp_path_factory.mktemp("packed")
     with running_as(LIKE_WINDOWS):
-        ended = cyxnode(folder, "submit", "train", str(job_file(folder, epochs="2")), "--pack", str(folder / "order"))
-    assert ended.returncode == 0, ended.stderr
+        result = cyxnode(folder, "submit", "train", str(job_file(folder, epochs="2")), "--pack", str(folder / "order"))
+    assert result.returncode == 0, result.stderr
     return (folder / "order").read_bytes()
 
 
@@ -283,8 +283,8 @@ def gateway_of(network: Network, name: str) -> Iterator[httpx2.Client]:
 
 def buy(gateway: httpx2.Client, packed: bytes) -> None:
     file = gateway.post("/v1/files", data={"purpose": "training"}, files={"file": packed})
-    placed = gateway.post("/v1/jobs", json={"type": "training", "file": file.json()["id"], "budget": 4})
-    job = f"/v1/jobs/{placed.json()['job_id']}"
+    response = gateway.post("/v1/jobs", json={"type": "training", "file": file.json()["id"], "budget": 4})
+    job = f"/v1/jobs/{response.json()['job_id']}"
     gateway.get(f"{job}/events")
     assert (done := gateway.get(job).json())["status"] == "completed", done
     assert gateway.get(f"{job}/result").is_success
@@ -294,12 +294,12 @@ def test_two_programs_of_a_buyer_need_nothing_that_windows_lacks(network: Networ
     chain = ("--name", "windows", "--rpc", network.rpc)
     with running_as(LIKE_WINDOWS), gateway_of(network, "windows"):  # it runs the libp2p host for the other
         job = str(job_file(tmp_path, epochs="2"))
-        ended = cyxnode(network.home, "submit", "train", job, *chain, "--wait", "--json")
-        assert ended.returncode == 0, ended.stderr
+        result = cyxnode(network.home, "submit", "train", job, *chain, "--wait", "--json")
+        assert result.returncode == 0, result.stderr
         assert (network.home / "windows" / "run" / "host.sock").is_file()
         listed = cyxnode(network.home, "job", "list", "--name", "windows", "--json")
         balance = cyxnode(network.home, "wallet", "balance", *chain)
-    end = json.loads(ended.stdout)
+    end = json.loads(result.stdout)
     assert end["status"] == json.loads(listed.stdout)["status"] == "settled" and Path(end["weights"]).is_file()
     assert balance.returncode == 0 and "could not" not in balance.stderr, balance.stderr
 
@@ -315,12 +315,12 @@ def test_a_buyer_installs_and_runs_on_python_3_13(network: Network, packed: byte
     assert json.loads(listed.stdout)["status"] == "settled"
 
 
-def test_the_chain_tells_of_itself(network: Network) -> None:
+def test_chain_info_reports_the_juror_count_and_url(network: Network) -> None:
     facts = json.loads(network.run("chain", "info", "--json").stdout)
     assert facts["jurors"] == NODES and facts["rpc"] == network.rpc
 
 
-def test_too_little_money_announces_nothing(network: Network, tmp_path: Path) -> None:
+def test_submit_is_refused_without_enough_cyx_or_sol(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "poor", "--cyx", "1")
     assert_error(network.run("submit", "train", str(job_file(tmp_path)), "--name", "poor"), "budget", 2)
     assert network.balance("poor") == 1_000_000
@@ -328,19 +328,19 @@ def test_too_little_money_announces_nothing(network: Network, tmp_path: Path) ->
     assert_error(network.run("submit", "train", str(job_file(tmp_path)), "--name", "no-sol"), "wallet", 2)
 
 
-def assert_error(ended: subprocess.CompletedProcess[str], field: str, code: int) -> None:
-    """A one-line refusal at the end of what a command says while it works."""
-    *_, last = ended.stderr.strip().splitlines()
-    assert "Traceback" not in ended.stderr
-    assert_one_line(subprocess.CompletedProcess(ended.args, ended.returncode, "", last), field, code)
+def assert_error(result: subprocess.CompletedProcess[str], field: str, code: int) -> None:
+    """Assert that the last line of standard error is a one-line error for `field`."""
+    *_, last = result.stderr.strip().splitlines()
+    assert "Traceback" not in result.stderr
+    assert_one_line(subprocess.CompletedProcess(result.args, result.returncode, "", last), field, code)
 
 
 def test_an_unreachable_network_ends_as_unsold_with_the_reason(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "alone", "--cyx", "9")
     arguments = ("submit", "train", str(job_file(tmp_path)), "--name", "alone", "--bootstrap", NOBODY_THERE)
-    ended = network.run(*arguments)
-    assert ended.returncode == 7 and "Traceback" not in ended.stderr
-    assert "status        unsold: " in ended.stdout
+    result = network.run(*arguments)
+    assert result.returncode == 7 and "Traceback" not in result.stderr
+    assert "status        unsold: " in result.stdout
     assert network.balance("alone") == 9_000_000
     (row,) = [json.loads(line) for line in network.look("list", "--name", "alone").stdout.splitlines()]
     why = json.loads(network.look("explain", row["job_id"], "--name", "alone").stdout)
@@ -354,10 +354,10 @@ def test_ports_that_are_taken_are_named(network: Network) -> None:
         assert_one_line(network.run(*command, "--listen", f"127.0.0.1:{port}"), "port", 2)
 
 
-def test_one_identity_runs_once(network: Network) -> None:
-    ended = network.run("run", "--name", "a", "--listen", "127.0.0.1:0")
-    assert_one_line(ended, "data dir", 2)
-    assert "in use by another process" in ended.stderr
+def test_an_identity_cannot_run_in_two_processes(network: Network) -> None:
+    result = network.run("run", "--name", "a", "--listen", "127.0.0.1:0")
+    assert_one_line(result, "data dir", 2)
+    assert "in use by another process" in result.stderr
 
 
 def test_a_damaged_journal_is_never_repaired_in_silence(network: Network) -> None:
@@ -374,7 +374,7 @@ def test_an_unknown_job_cannot_be_watched(network: Network) -> None:
 def test_another_worker_takes_the_place_of_a_killed_one(quick_network: Network, tmp_path: Path) -> None:
     network = quick_network
     network.run("chain", "airdrop", "--name", "bob", "--cyx", "50")
-    seen, order, log = len(network.working()), job_file(tmp_path, epochs="12"), tmp_path / "submit.log"
+    earlier_contracts, order, log = len(network.working()), job_file(tmp_path, epochs="12"), tmp_path / "submit.log"
     arguments = (
         "submit",
         "train",
@@ -388,7 +388,7 @@ def test_another_worker_takes_the_place_of_a_killed_one(quick_network: Network, 
         "30",
     )
     with network.gates.closed(Gate.CLAIM), started(network.home, *arguments, log=log) as submit:
-        first, _ = until(lambda: network.working()[seen:], "somebody works")[-1]
+        first, _ = until(lambda: network.working()[earlier_contracts:], "somebody works")[-1]
         network.nodes[first].kill()
         network.gates.open(Gate.CLAIM)
         out, _ = submit.communicate(timeout=2 * HANG_S)
@@ -402,12 +402,12 @@ def test_another_worker_takes_the_place_of_a_killed_one(quick_network: Network, 
     assert in_process(network.home, "receipt", "verify", end["receipt"], "--rpc", network.rpc).returncode == 0
 
 
-def test_a_model_comes_to_the_market_and_leaves_it(network: Network) -> None:
-    heard = network.run("market", "models", "--wait", "60")
-    assert heard.returncode == 0, heard.stderr
-    assert heard.stdout.startswith("no node serves a model: "), heard.stdout
+def test_adding_and_removing_a_model_updates_the_market(network: Network) -> None:
+    listing = network.run("market", "models", "--wait", "60")
+    assert listing.returncode == 0, listing.stderr
+    assert listing.stdout.startswith("no node serves a model: "), listing.stdout
     weights, log = network.home / "weights", network.log("server")
-    weights.write_bytes(write_tensors({}))  # of an untrained model, then
+    weights.write_bytes(write_tensors({}))  # The model keeps its untrained weights.
     files = (str(EXAMPLES / "tiny_lm.py"), str(weights))
     prices = ("--price", "0.002")
 

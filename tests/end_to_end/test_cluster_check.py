@@ -32,9 +32,9 @@ def call(url, method, *params):
 
 @pytest.mark.slow
 def test_without_a_url_it_says_what_to_pass(tmp_path):
-    ended = check_cluster(tmp_path, "--rpc", "")
-    assert ended.returncode == 2
-    assert "make test-cluster RPC=" in ended.stderr
+    result = check_cluster(tmp_path, "--rpc", "")
+    assert result.returncode == 2
+    assert "make test-cluster RPC=" in result.stderr
     assert not (tmp_path / "out").exists()
 
 
@@ -44,8 +44,8 @@ def test_it_deploys_trains_converses_rejects_a_cheat_and_returns_the_sol(tmp_pat
     with processes(tmp_path) as start:
         behavior = ("--endpoint", "public,small-airdrops")
         url = ready_line(start("chain", "chain", "run", "--in-memory", "--bare", "--port", "0", *behavior))["url"]
-        ended = check_cluster(tmp_path, "--rpc", f"{url}/?api-key=SECRET")
-        assert ended.returncode == 0, ended.stderr
+        result = check_cluster(tmp_path, "--rpc", f"{url}/?api-key=SECRET")
+        assert result.returncode == 0, result.stderr
         stats = call(url, "cyx_endpointStats")
         report = (tmp_path / "out" / "report.md").read_text()
         for step in (
@@ -58,7 +58,7 @@ def test_it_deploys_trains_converses_rejects_a_cheat_and_returns_the_sol(tmp_pat
             "SOL returned",
         ):
             assert f"| {step} | passed |" in report
-        assert "SECRET" not in report + ended.stderr
+        assert "SECRET" not in report + result.stderr
         assert [method for method in stats["calls"] if method.startswith("cyx_") or method == "unknown"] == []
         assert stats["dropped_transactions"] > 0 and stats["lagging_answers"] > 0
         [home] = (tmp_path / "out").glob("run-*")

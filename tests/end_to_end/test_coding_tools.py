@@ -1,8 +1,8 @@
-"""Claude Code, Codex and opencode as real processes, each set up as the manual says, on a local network.
+"""Runs Claude Code, Codex and opencode against a local network, each configured as the manual says.
 
-The model behind it is scripted: their own instructions are longer than what the small models of other tests can read.
-It calls a tool of theirs, reads what that has brought, and says it. They need Node and npm, and are installed once from
-the lock file into a folder that git ignores (900 MB). Whatever they would look up elsewhere is refused at once.
+The model is scripted, because the tools' system prompts exceed the context of the small test models. It calls a shell
+tool and repeats the output. The tools need Node and npm, and are installed once from the lock file into a folder that
+git ignores (900 MB). Their requests to other hosts are refused immediately.
 """
 
 from __future__ import annotations
@@ -48,18 +48,18 @@ def answer(request: dict[str, Any]) -> dict[str, Any]:
             arguments["cmd" if "cmd" in schema["properties"] else "command"] = "cat word.txt"
             call = {"index": 0, "function": {"name": function["name"], "arguments": json.dumps(arguments)}}
             return {"reasoning_content": REASONING, "tool_calls": [call]}
-    return {"content": "Well."}  # a title, or whether the model is there
+    return {"content": "Well."}  # The client requests a title or checks that the model exists.
 
 
 @pytest.fixture(scope="module")
 def node() -> str:
-    """Path of a Node that has the tools."""
+    """Install the tools and return the path of Node."""
     return node_with(PACKAGES, "no coding tool was tried")
 
 
 @pytest.fixture(scope="module")
 def gateway(node: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
-    """Its ready line."""
+    """Start a gateway and yield its ready line."""
     home = tmp_path_factory.mktemp("gateway")
     with model_server(answer) as url:
         command = ("gateway", "--local", "--from", url, "--json", "--until-stdin-closes", "--listen", "127.0.0.1:0")
@@ -71,33 +71,33 @@ def gateway(node: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dic
         until(lambda: not left_over(home), "all ended")
 
 
-def said(folder: Path, command: list[str], **settings: str) -> str:
-    """What a tool prints that is asked QUESTION in a folder of its own, which is its home as well."""
+def run_tool(folder: Path, command: list[str], **settings: str) -> str:
+    """Ask a tool QUESTION, with `folder` as its home and working directory, and return its output."""
     (folder / "word.txt").write_text(WORD)
-    around = {"PATH": os.environ["PATH"], "HOME": str(folder), "NO_PROXY": "127.0.0.1"}
-    around |= {"HTTP_PROXY": NOWHERE, "HTTPS_PROXY": NOWHERE, **settings}
+    variables = {"PATH": os.environ["PATH"], "HOME": str(folder), "NO_PROXY": "127.0.0.1"}
+    variables |= {"HTTP_PROXY": NOWHERE, "HTTPS_PROXY": NOWHERE, **settings}
     ran = subprocess.run(
         [*command, QUESTION],
-        cwd=folder, env=around, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=HANG_S,
+        cwd=folder, env=variables, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=HANG_S,
     )  # fmt: skip
     assert ran.returncode == 0, ran.stdout + ran.stderr
     return ran.stdout
 
 
 def program(pattern: str) -> str:
-    """That of this machine: each system has a package of its own. Of opencode those for Linux are locked."""
+    """Return the tool's executable for this platform. The lock file has opencode for Linux only."""
     found = sorted(MODULES.glob(pattern))
     if not found:
         pytest.skip(f"SKIPPED, NOT PASSED: there is no {pattern} for this system")
     return str(found[0])
 
 
-def test_a_model_has_the_context_that_its_server_names(gateway: dict[str, Any]) -> None:
-    told = httpx.get(f"{gateway['url']}/v1/models/{MODEL}", headers={"x-api-key": gateway["key"]}, timeout=HANG_S)
-    assert told.json()["context_window"] == CONTEXT
+def test_a_model_has_the_context_length_that_its_server_reports(gateway: dict[str, Any]) -> None:
+    response = httpx.get(f"{gateway['url']}/v1/models/{MODEL}", headers={"x-api-key": gateway["key"]}, timeout=HANG_S)
+    assert response.json()["context_window"] == CONTEXT
 
 
-def test_claude_code(gateway: dict[str, Any], tmp_path: Path) -> None:
+def test_claude_code_completes_a_tool_call(gateway: dict[str, Any], tmp_path: Path) -> None:
     command = [program("@anthropic-ai/claude-code-*/claude"), "--model", MODEL, "--allowedTools=Bash", "--print"]
     settings = {
         "ANTHROPIC_BASE_URL": gateway["url"],
@@ -105,10 +105,10 @@ def test_claude_code(gateway: dict[str, Any], tmp_path: Path) -> None:
         "CLAUDE_CODE_MAX_CONTEXT_TOKENS": str(CONTEXT),
         "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
     }
-    assert f"It says {WORD}." in said(tmp_path, command, **settings)
+    assert f"It says {WORD}." in run_tool(tmp_path, command, **settings)
 
 
-def test_codex(gateway: dict[str, Any], node: str, tmp_path: Path) -> None:
+def test_codex_completes_a_tool_call(gateway: dict[str, Any], node: str, tmp_path: Path) -> None:
     provider = f'{{name="cyxnode",base_url="{gateway["url"]}/v1",env_key="OPENAI_API_KEY",wire_api="responses"}}'
     settings = {
         "model_provider": "cyx",
@@ -118,12 +118,12 @@ def test_codex(gateway: dict[str, Any], node: str, tmp_path: Path) -> None:
         "check_for_update_on_startup": "false",
     }
     command = [node, str(MODULES / "@openai/codex/bin/codex.js"), "exec", "--model", MODEL, "--skip-git-repo-check"]
-    command += ["--sandbox", "danger-full-access"]  # its own needs rights that a container may lack
+    command += ["--sandbox", "danger-full-access"]  # Its sandbox needs privileges that a container may lack.
     command += [word for name, value in settings.items() for word in ("-c", f"{name}={value}")]
-    assert f"It says {WORD}." in said(tmp_path, command, OPENAI_API_KEY=gateway["key"])
+    assert f"It says {WORD}." in run_tool(tmp_path, command, OPENAI_API_KEY=gateway["key"])
 
 
-def test_opencode(gateway: dict[str, Any], tmp_path: Path) -> None:
+def test_opencode_completes_a_tool_call(gateway: dict[str, Any], tmp_path: Path) -> None:
     provider = {
         "npm": "@ai-sdk/openai-compatible",
         "options": {"baseURL": f"{gateway['url']}/v1", "apiKey": "{env:OPENAI_API_KEY}"},
@@ -137,7 +137,7 @@ def test_opencode(gateway: dict[str, Any], tmp_path: Path) -> None:
         "OPENCODE_PURE": "1",
     }
     command = [program("opencode-*/bin/opencode"), "run", "--model", f"cyx/{MODEL}"]
-    assert f"It says {WORD}." in said(tmp_path, command, **settings)
+    assert f"It says {WORD}." in run_tool(tmp_path, command, **settings)
 
 
 def test_the_lock_file_names_no_registry() -> None:

@@ -24,13 +24,13 @@ def test_honest_jurors_find_the_decoy_invalid_which_costs_its_own_node_the_depos
         for node in nodes:
             ready_line(node)
 
-        def held(name: str) -> tuple[int, int]:
+        def stake_and_balance(name: str) -> tuple[int, int]:
             """Stake and balance, in micro-CYX."""
-            said = in_process(tmp_path, "wallet", "balance", "--name", name, "--rpc", rpc, "--json")
-            purse = json.loads(said.stdout)["purse"]
+            balance_result = in_process(tmp_path, "wallet", "balance", "--name", name, "--rpc", rpc, "--json")
+            purse = json.loads(balance_result.stdout)["purse"]
             return purse["stake_micro_cyx"], purse["balance_micro_cyx"]
 
-        before = {name: held(name) for name in NODES}
+        before = {name: stake_and_balance(name) for name in NODES}
         order = str(job_file(tmp_path, epochs="2"))
         arguments = (
             "treasury",
@@ -46,11 +46,11 @@ def test_honest_jurors_find_the_decoy_invalid_which_costs_its_own_node_the_depos
             "--rpc",
             rpc,
         )
-        ended = in_process(tmp_path, *arguments)
-        assert ended.returncode == 0, ended.stdout + ended.stderr
-        finding, *verdicts = ended.stdout.splitlines()
+        command_result = in_process(tmp_path, *arguments)
+        assert command_result.returncode == 0, command_result.stdout + command_result.stderr
+        finding, *verdicts = command_result.stdout.splitlines()
         assert finding == f"none of the {len(verdicts)} jurors who answered approved the invalid result"
         assert all(line.endswith("found it invalid") for line in verdicts)
-        after = {name: held(name) for name in NODES}
+        after = {name: stake_and_balance(name) for name in NODES}
         assert after["a"][0] < before["a"][0]
         assert all(after[name] == before[name] for name in NODES[1:])

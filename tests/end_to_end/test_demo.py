@@ -1,4 +1,4 @@
-"""`cyxnode demo`: one paid job on a network of processes, and nothing left of it, however it ends."""
+"""`cyxnode demo` runs one paid job on real processes, and leaves none of them running however it ends."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ STAGES = ("submitted", "deposited", "announced", "awarded", "started", "claimed"
 def demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, dict[str, Any]]]:
     """A whole demo, run once; its home and what it printed."""
     home = tmp_path_factory.mktemp("demo")
-    ended = cyxnode(home, "demo", "--json")
-    assert ended.returncode == 0, ended.stderr
-    yield home, json.loads(ended.stdout)
+    result = cyxnode(home, "demo", "--json")
+    assert result.returncode == 0, result.stderr
+    yield home, json.loads(result.stdout)
 
 
 def test_the_demo_prints_one_object_with_everything(demo: tuple[Path, dict[str, Any]]) -> None:
@@ -86,19 +86,19 @@ def test_nothing_is_left_but_results(demo: tuple[Path, dict[str, Any]]) -> None:
 
 def test_the_receipt_verifies_offline(demo: tuple[Path, dict[str, Any]]) -> None:
     home, end = demo
-    ended = cyxnode(home, "receipt", "verify", end["receipt"])
-    assert ended.returncode == 0, ended.stderr
-    assert "the receipt is valid" in ended.stdout
+    result = cyxnode(home, "receipt", "verify", end["receipt"])
+    assert result.returncode == 0, result.stderr
+    assert "the receipt is valid" in result.stdout
 
 
-def test_the_command_says_which_field_was_changed(demo: tuple[Path, dict[str, Any]], tmp_path: Path) -> None:
+def test_receipt_verify_names_the_tampered_field(demo: tuple[Path, dict[str, Any]], tmp_path: Path) -> None:
     text = Path(demo[1]["receipt"]).read_text().replace('"status": "PAID"', '"status": "PAIR"')
     (tmp_path / "receipt.json").write_text(text)
-    ended = in_process(tmp_path, "receipt", "verify", str(tmp_path / "receipt.json"))
-    assert_one_line(ended, "receipt.status", 2)
+    result = in_process(tmp_path, "receipt", "verify", str(tmp_path / "receipt.json"))
+    assert_one_line(result, "receipt.status", 2)
 
 
-def said(process: subprocess.Popen[bytes], log: Path, text: str) -> None:
+def wait_for_output(process: subprocess.Popen[bytes], log: Path, text: str) -> None:
     """Wait until the demo has printed `text`."""
     until(lambda: text in log.read_text(errors="replace") or process.poll() is not None, text)
     assert process.poll() is None, log.read_text(errors="replace")
@@ -112,10 +112,10 @@ def said(process: subprocess.Popen[bytes], log: Path, text: str) -> None:
         pytest.param(signal.SIGKILL, "  started  ", -signal.SIGKILL, marks=pytest.mark.soak),  # as in test_python.py
     ],
 )
-def test_a_broken_off_demo_leaves_no_process(tmp_path: Path, sent: signal.Signals, moment: str, code: int) -> None:
+def test_an_interrupted_demo_leaves_no_process(tmp_path: Path, sent: signal.Signals, moment: str, code: int) -> None:
     log = tmp_path / "demo.log"
     with started(tmp_path, "demo", "--nodes", "2", log=log) as process:
-        said(process, log, moment)
+        wait_for_output(process, log, moment)
         below = descendants(process)
         assert len(below) >= 2
         process.send_signal(sent)

@@ -42,9 +42,9 @@ class Bare:
         return in_process(self.home, "chain", "deploy", "--url", self.url, "--payer", self.payer, *arguments)
 
     def deployed(self, *arguments: str) -> dict[str, Any]:
-        ended = self.deploy("--json", *arguments)
-        assert ended.returncode == 0, ended.stderr
-        facts: dict[str, Any] = json.loads(ended.stdout)
+        result = self.deploy("--json", *arguments)
+        assert result.returncode == 0, result.stderr
+        facts: dict[str, Any] = json.loads(result.stdout)
         return facts
 
 
@@ -60,16 +60,16 @@ def bare(tmp_path: Path) -> Iterator[Bare]:
 def chunks_written(process: Popen[bytes], at_least: int) -> None:
     """Returns once a deployment has reported so many chunks."""
     assert process.stderr is not None
-    said, deadline = "", time.monotonic() + HANG_S
-    while not any(int(done) >= at_least for done in re.findall(r"(\d+) of \d+ chunks", said)):
+    output, deadline = "", time.monotonic() + HANG_S
+    while not any(int(done) >= at_least for done in re.findall(r"(\d+) of \d+ chunks", output)):
         readable, _, _ = select.select([process.stderr], [], [], max(0.0, deadline - time.monotonic()))
         chunk = os.read(process.stderr.fileno(), 4096) if readable else b""
-        assert chunk, said
-        said += chunk.decode()
+        assert chunk, output
+        output += chunk.decode()
 
 
 @pytest.mark.long
-def test_killed_resumed_initialised_used_and_made_final(bare: Bare) -> None:
+def test_a_killed_deployment_is_resumed_initialised_and_made_final(bare: Bare) -> None:
     assert_one_line(bare.deploy(), "payer", 2)
     airdrop = ("chain", "airdrop", "--url", bare.url, "--key", bare.payer, "--cyx", "0", "--sol", str(SOL_TO_DEPLOY))
     assert in_process(bare.home, *airdrop).returncode == 0
@@ -86,8 +86,12 @@ def test_killed_resumed_initialised_used_and_made_final(bare: Bare) -> None:
     assert bare.deployed(*terms)["transactions"] == 0
 
     info = ("chain", "info", "--url", bare.url, "--program", facts["program"], "--json")
-    said = json.loads(in_process(bare.home, *info).stdout)
-    assert (said["place_stake_cyx"], said["mint"], said["treasury"]) == ("7.000000", bare.mint, bare.treasury)
+    chain_info = json.loads(in_process(bare.home, *info).stdout)
+    assert (chain_info["place_stake_cyx"], chain_info["mint"], chain_info["treasury"]) == (
+        "7.000000",
+        bare.mint,
+        bare.treasury,
+    )
 
     other = bare.deploy("--initialise", "--mint", bare.mint, "--treasury", bare.treasury)
     assert_one_line(other, "terms", 2)
@@ -97,7 +101,7 @@ def test_killed_resumed_initialised_used_and_made_final(bare: Bare) -> None:
     assert bare.deployed("--final", "--yes")["upgrade_authority"] is None
 
 
-def test_nothing_is_paid_for_a_deployment_that_cannot_end_well(bare: Bare) -> None:
+def test_invalid_deploy_options_are_refused(bare: Bare) -> None:
     assert_one_line(bare.deploy("--initialise"), "mint", 2)
     assert_one_line(bare.deploy("--initialise", "--mint", "1" * 32, "--treasury", bare.treasury), "mint", 2)
     assert_one_line(bare.deploy("--create-mint"), "treasury", 2)

@@ -27,7 +27,7 @@ def test_nodes_of_one_lan_need_no_bootstrap_node(tmp_path: Path) -> None:
         ids = {name: ready_line(process)["node"] for name, process in nodes.items()}
         for name, own in ids.items():
             until(lambda n=name, o=own: set(ids.values()) - {o} <= seen(home / f"{n}.log"), f"{name} sees all")
-        # there is no other way to begin; who is dialled first need not hear anybody itself
+        # At least one node must use mDNS. A node that is dialled first need not discover anyone itself.
         assert any(events(home / f"{name}.log", "peer discovered on the LAN") for name in ids)
         for process in nodes.values():
             process.terminate()

@@ -36,12 +36,12 @@ def run_example(name: str, repository: str, home: Path) -> str:
     with open(__file__) as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         command = [sys.executable, str(EXAMPLES / name)]
-        ended = subprocess.run(
+        result = subprocess.run(
             command, cwd=home, env=environment(home), capture_output=True, text=True, timeout=WITHIN_S
         )
-    assert ended.returncode == 0, ended.stderr[-3_000:]
-    assert " settled for " in ended.stdout
-    return ended.stdout + ended.stderr
+    assert result.returncode == 0, result.stderr[-3_000:]
+    assert " settled for " in result.stdout
+    return result.stdout + result.stderr
 
 
 def check_receipt(path: Path, precision: str) -> None:
@@ -56,9 +56,9 @@ def test_all_weights_of_distilbert_are_fine_tuned_in_float32(tmp_path: Path) -> 
     from huggingface_hub import hf_hub_download
     from safetensors.torch import load_file
 
-    said = run_example("distilbert.py", "distilbert/distilbert-base-uncased", tmp_path)
+    output = run_example("distilbert.py", "distilbert/distilbert-base-uncased", tmp_path)
     check_receipt(tmp_path / "sentiment" / "receipt.json", "float32")
-    before, after = map(float, re.search(r"loss before (\S+), after (\S+)", said).groups())
+    before, after = map(float, re.search(r"loss before (\S+), after (\S+)", output).groups())
     assert after < 0.7 * before
     start = load_file(hf_hub_download("distilbert/distilbert-base-uncased", "model.safetensors"))
     trained = load_file(tmp_path / "sentiment" / "model.safetensors")
@@ -67,8 +67,8 @@ def test_all_weights_of_distilbert_are_fine_tuned_in_float32(tmp_path: Path) -> 
 
 
 def test_a_lora_of_smollm2_is_trained_in_bf16_on_weights_from_the_hub(tmp_path: Path) -> None:
-    said = run_example("lora_from_hub.py", SMOLLM2, tmp_path)
-    assert "no real step was run" in said
+    output = run_example("lora_from_hub.py", SMOLLM2, tmp_path)
+    assert "no real step was run" in output
     check_receipt(tmp_path / "adapter" / "run" / "receipt.json", "bf16")
 
     from peft import PeftModel

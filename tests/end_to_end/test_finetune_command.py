@@ -40,9 +40,9 @@ def test_smollm2_learns_in_nf4_and_has_the_reported_loss_in_peft(network, tmp_pa
     data.write_text("\n".join((EXAMPLES / "lora.jsonl").read_text().splitlines()[:2]))
     options = f"--rank 2 --epochs 4 --lr 0.002 --max-cost 100 --rpc {network.rpc} --faucet --json --output {adapter}"
     options += f" --quantize nf4 --validation {data}"
-    ended = in_process(network.home, "finetune", SMOLLM2, str(data), *options.split())
-    assert ended.returncode == 0, ended.stderr
-    job = json.loads(ended.stdout)
+    result = in_process(network.home, "finetune", SMOLLM2, str(data), *options.split())
+    assert result.returncode == 0, result.stderr
+    job = json.loads(result.stdout)
     assert (job["status"], job["adapter"], len(job["verified_by"])) == ("settled", str(adapter), 1)
     assert job["paid"]["worker"] > 0 and verify_receipt(json.loads(Path(job["receipt"]).read_text()))
 
@@ -86,12 +86,12 @@ def test_the_best_checkpoint_is_the_adapter_and_has_the_reported_loss(network, t
     (held_out := tmp_path / "held_out.jsonl").write_text('{"prompt": "Say 1", "completion": "2 or QRS"}')
     options = f"--rank 2 --lr 0.05 --max-steps 7 --validation {held_out} --eval-steps 1 --save-steps 2 --best"
     options += f" --rpc {network.rpc} --faucet --json --output {adapter}" + " --detach" * detach
-    ended = in_process(network.home, "finetune", str(folder), str(data), *options.split())
-    assert ended.returncode == 0, ended.stderr
-    ordered = json.loads(ended.stdout)
+    command_result = in_process(network.home, "finetune", str(folder), str(data), *options.split())
+    assert command_result.returncode == 0, command_result.stderr
+    ordered = json.loads(command_result.stdout)
     again = in_process(network.home, "job", "result", ordered["job_id"], "--rpc", network.rpc, "--json")
     job = json.loads(again.stdout)
-    assert all(f"step {step}: validation loss" in (again if detach else ended).stderr for step in range(1, 8))
+    assert all(f"step {step}: validation loss" in (again if detach else command_result).stderr for step in range(1, 8))
     assert job["adapter"] == str(adapter) and "warning:" not in again.stderr
     batch = {name: torch.tensor(column) for name, column in load_named(held_out, tokenizer=str(folder)).items()}
 
@@ -133,9 +133,9 @@ def check_audit(network, job, data):
     data.write_bytes(conversations(5))
     assert f"{data} has changed" in audit(job["job_id"]).stderr
     data.write_bytes(conversations(4))
-    ended = audit(job["job_id"], "--json")
-    assert ended.returncode == 0, ended.stderr
-    report = json.loads(ended.stdout)
+    result = audit(job["job_id"], "--json")
+    assert result.returncode == 0, result.stderr
+    report = json.loads(result.stdout)
     assert (report["verdict"], report["steps"], report["losses_compared"]) == ("identical", 7, 7)
     assert report["workers"] != report["rerun_workers"] and "adapter" in report["rerun_files"]
     assert original_files() == files
@@ -143,9 +143,9 @@ def check_audit(network, job, data):
 
     with open_job_index(network.home, "requester") as job_index:
         job_index.record(job_index.find(job["job_id"])).add_losses({5: 0.25})
-    ended = audit(job["job_id"])
-    assert ended.returncode == 10 and f"rerun         {report['rerun_id']}" in ended.stdout
-    assert "step 5: loss 0.25, and" in ended.stdout and "blames nobody" in ended.stdout
+    result = audit(job["job_id"])
+    assert result.returncode == 10 and f"rerun         {report['rerun_id']}" in result.stdout
+    assert "step 5: loss 0.25, and" in result.stdout and "blames nobody" in result.stdout
     Path(job["weights"]).write_bytes(b"damaged")
     assert "has changed since it was delivered" in audit(job["job_id"]).stderr
 
@@ -194,10 +194,10 @@ def test_commands_estimate_report_curves_watch_and_cancel(network, tmp_path, mon
 
     train = ("submit", "train", str(job_file(tmp_path, epochs="2")), "--faucet", "--json")
     estimate = json.loads(run(*train, "--estimate"))
-    ended = json.loads(run(*train, "--report-to", "tensorboard", "--output", str(tmp_path / "out")))
-    assert 0 < estimate["price_low_micro_cyx"] <= ended["cost_micro_cyx"] and estimate["duration_low_s"]
+    summary = json.loads(run(*train, "--report-to", "tensorboard", "--output", str(tmp_path / "out")))
+    assert 0 < estimate["price_low_micro_cyx"] <= summary["cost_micro_cyx"] and estimate["duration_low_s"]
     (folder,) = (tmp_path / "out/runs").iterdir()
-    assert curve(folder, "eval/loss")[-1].value == pytest.approx(ended["training_metrics"]["final_loss"])
+    assert curve(folder, "eval/loss")[-1].value == pytest.approx(summary["training_metrics"]["final_loss"])
 
     train = ("submit", "train", str(job_file(tmp_path, epochs="1000", budget="100")), "--faucet", "--json", "--detach")
     job = json.loads(run(*train))["job_id"]

@@ -54,8 +54,16 @@ def margins(*adapters):
     @torch.no_grad()
     def likelihood(model, answer):
         tokens = torch.tensor([tokenizer.apply_chat_template(pair["prompt"] + pair[answer], return_dict=False)])
-        asked = len(tokenizer.apply_chat_template(pair["prompt"], add_generation_prompt=True, return_dict=False))
-        return float(model(tokens).logits[0, asked - 1 : -1].log_softmax(-1).gather(1, tokens[0, asked:, None]).sum())
+        prompt_length = len(
+            tokenizer.apply_chat_template(pair["prompt"], add_generation_prompt=True, return_dict=False)
+        )
+        return float(
+            model(tokens)
+            .logits[0, prompt_length - 1 : -1]
+            .log_softmax(-1)
+            .gather(1, tokens[0, prompt_length:, None])
+            .sum()
+        )
 
     for adapter in adapters:
         base = AutoModelForCausalLM.from_pretrained(REPOSITORY, dtype=torch.float32)
@@ -80,17 +88,17 @@ def test_a_model_learns_and_answers_in_chat_and_ollama(tmp_path, monkeypatch, al
     up, teach, prefer, chat, export, create, run = guide_commands()
 
     def cyxnode(words):
-        ended = in_process(home, *words[1:])
-        assert words[0] == "cyxnode" and ended.returncode == 0, ended.stderr
-        return ended.stdout
+        result = in_process(home, *words[1:])
+        assert words[0] == "cyxnode" and result.returncode == 0, result.stderr
+        return result.stdout
 
     def on_laptop(script, *arguments):
         """Ask the question in a process that can neither run a model nor download one."""
         options = {"env": environment(home), "capture_output": True, "text": True, "timeout": 2 * HANG_S}
         command = [sys.executable, "-c", WITHOUT_EXTRAS + script, *arguments]
-        ended = subprocess.run(command, input=f"{question}\n", check=False, **options)
-        assert ended.returncode == 0, ended.stderr
-        return ended
+        result = subprocess.run(command, input=f"{question}\n", check=False, **options)
+        assert result.returncode == 0, result.stderr
+        return result
 
     with processes(home) as start:
         ready_line(node := start("up", *up[1:]))

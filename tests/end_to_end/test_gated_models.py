@@ -34,7 +34,7 @@ def hub(tmp_path, monkeypatch):
 
 
 def downloads(hub) -> int:
-    """Of whole files."""
+    """Count the downloads of whole files."""
     return hub.sent_bytes // (hub.folder / "me/gated/model.safetensors").stat().st_size
 
 
@@ -58,6 +58,6 @@ def test_without_such_nodes_the_buyer_uploads_it(hub, tmp_path, capsys):
     with cyxnode.local_network(nodes=1) as network:
         assert train().status == "settled" and "to upload them" in capsys.readouterr().err
         options = "--rpc", network.rpc, "--faucet", "--json"
-        ended = in_process(network.home, "submit", "train", str(tmp_path / "job.py"), *options)
-    assert json.loads(ended.stdout)["status"] == "settled" and "to upload them" in ended.stderr
+        result = in_process(network.home, "submit", "train", str(tmp_path / "job.py"), *options)
+    assert json.loads(result.stdout)["status"] == "settled" and "to upload them" in result.stderr
     assert downloads(hub) == 1

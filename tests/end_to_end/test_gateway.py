@@ -1,4 +1,4 @@
-"""`cyxnode gateway --local` as people's tools meet it: real processes, a real small model, the official clients."""
+"""Tests `cyxnode gateway --local` with real processes, a small real model and the official clients."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def sumprod(one: list[float], other: list[float]) -> float:
 
 @pytest.fixture(scope="module")
 def gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
-    """Its ready line. The market calls a model after its file."""
+    """Start a gateway and yield its ready line. Each model is named after its file."""
     home = tmp_path_factory.mktemp("gateway")
     log, places = home / "gateway.log", list[str]()
     for name, file in (("SmolLM2", small_gguf()), ("MiniLM", small_gguf("F16", EMBEDDER))):
@@ -52,9 +52,13 @@ def gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
     with started(home, *command, log=log) as process:
         yield (ready := {**ready_line(process), "log": log, "process": process})
         assert process.stdin is not None
-        said = {"model": "smollm2", "messages": [{"role": "user", "content": "Count to 1000."}], "stream": True}
-        asked = {"url": f"{ready['url']}/v1/chat/completions", "headers": {"x-api-key": ready["key"]}, "json": said}
-        with httpx.stream("POST", timeout=HANG_S, **asked) as reply:
+        body = {"model": "smollm2", "messages": [{"role": "user", "content": "Count to 1000."}], "stream": True}
+        request_options = {
+            "url": f"{ready['url']}/v1/chat/completions",
+            "headers": {"x-api-key": ready["key"]},
+            "json": body,
+        }
+        with httpx.stream("POST", timeout=HANG_S, **request_options) as reply:
             assert next(reply.iter_lines())
             earlier_bytes = log.stat().st_size  # A failed purchase has the same warning, and is repeated.
             process.stdin.close()
@@ -63,35 +67,35 @@ def gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
     until(lambda: not left_over(home), "all ended")
 
 
-def test_openais_client_talks_with_it(gateway: dict[str, Any]) -> None:
+def test_the_openai_client_holds_a_conversation(gateway: dict[str, Any]) -> None:
     from openai import OpenAI
 
     with OpenAI(base_url=f"{gateway['url']}/v1", api_key=gateway["key"], timeout=HANG_S) as client:
-        said: list[Any] = [{"role": "user", "content": FRANCE}]
-        law: dict[str, Any] = {"temperature": 0, "max_tokens": 16, "logprobs": True}
-        first = client.chat.completions.create(model="smollm2", messages=said, **law)
+        messages: list[Any] = [{"role": "user", "content": FRANCE}]
+        options: dict[str, Any] = {"temperature": 0, "max_tokens": 16, "logprobs": True}
+        first = client.chat.completions.create(model="smollm2", messages=messages, **options)
         assert "Paris" in (first.choices[0].message.content or "")
         odds = first.choices[0].logprobs
         assert odds and "".join(one.token for one in odds.content or ()) == first.choices[0].message.content
-        said += [first.choices[0].message, {"role": "user", "content": "Which language do they speak there?"}]
-        with client.chat.completions.create(model="smollm2", messages=said, temperature=0, stream=True) as stream:
+        messages += [first.choices[0].message, {"role": "user", "content": "Which language do they speak there?"}]
+        with client.chat.completions.create(model="smollm2", messages=messages, temperature=0, stream=True) as stream:
             assert "French" in "".join(chunk.choices[0].delta.content or "" for chunk in stream)
 
 
-def test_an_answer_keeps_to_a_schema_and_a_tool_is_called(gateway: dict[str, Any]) -> None:
+def test_structured_output_and_a_required_tool_call_work(gateway: dict[str, Any]) -> None:
     from openai import OpenAI
 
     city = {"type": "object", "properties": {"city": {"type": "string"}}, "required": ["city"]}
     tool: Any = {"type": "function", "function": {"name": "weather", "parameters": city}}
     form: Any = {"type": "json_schema", "json_schema": {"name": "place", "schema": city}}
     with OpenAI(base_url=f"{gateway['url']}/v1", api_key=gateway["key"], timeout=HANG_S) as client:
-        law: dict[str, Any] = {"model": "smollm2", "temperature": 0, "max_tokens": 60}
-        said = client.chat.completions.create(
-            **law, messages=[{"role": "user", "content": "Tell me about Paris as JSON."}], response_format=form
+        options: dict[str, Any] = {"model": "smollm2", "temperature": 0, "max_tokens": 60}
+        completion = client.chat.completions.create(
+            **options, messages=[{"role": "user", "content": "Tell me about Paris as JSON."}], response_format=form
         )
-        assert set(json.loads(said.choices[0].message.content or "")) == {"city"}
+        assert set(json.loads(completion.choices[0].message.content or "")) == {"city"}
         called = client.chat.completions.create(
-            **law,
+            **options,
             messages=[{"role": "user", "content": "What is the weather in Berlin?"}],
             tools=[tool],
             tool_choice="required",
@@ -100,37 +104,37 @@ def test_an_answer_keeps_to_a_schema_and_a_tool_is_called(gateway: dict[str, Any
         assert call.type == "function" and json.loads(call.function.arguments) == {"city": "Berlin"}
 
 
-def test_anthropics_client_talks_with_it(gateway: dict[str, Any]) -> None:
+def test_the_anthropic_client_gets_a_response(gateway: dict[str, Any]) -> None:
     from anthropic import Anthropic
 
     with Anthropic(base_url=gateway["url"], api_key=gateway["key"], timeout=HANG_S) as client:
-        said = client.messages.create(
+        response = client.messages.create(
             model="smollm2",
             max_tokens=16,
             messages=[{"role": "user", "content": FRANCE}],
             extra_body={"temperature": 0},
         )
-        assert said.content[0].type == "text" and "Paris" in said.content[0].text
+        assert response.content[0].type == "text" and "Paris" in response.content[0].text
 
 
-def test_ollamas_client_talks_with_it(gateway: dict[str, Any]) -> None:
+def test_the_ollama_client_lists_models_and_generates(gateway: dict[str, Any]) -> None:
     from ollama import Client
 
     headers = {"authorization": f"Bearer {gateway['key']}"}
     with Client(host=gateway["url"], headers=headers, timeout=HANG_S) as client:
         assert {model.model for model in client.list().models} == {"minilm", "smollm2"}
-        said = client.generate("smollm2", FRANCE, options={"temperature": 0, "num_predict": 16})
-        assert "Paris" in said.response
+        response = client.generate("smollm2", FRANCE, options={"temperature": 0, "num_predict": 16})
+        assert "Paris" in response.response
 
 
-def test_texts_that_mean_the_same_have_vectors_that_are_close(gateway: dict[str, Any]) -> None:
+def test_similar_texts_have_similar_embeddings(gateway: dict[str, Any]) -> None:
     from ollama import Client
     from openai import OpenAI
 
     texts = ["A ship enters the harbour.", "The boat comes into port.", "Integers are a ring."]
     with OpenAI(base_url=f"{gateway['url']}/v1", api_key=gateway["key"], timeout=HANG_S) as client:
-        made = client.embeddings.create(model="minilm", input=texts)
-        ship, boat, ring = (one.embedding for one in made.data)
+        response = client.embeddings.create(model="minilm", input=texts)
+        ship, boat, ring = (one.embedding for one in response.data)
     assert sumprod(ship, ship) == pytest.approx(1, abs=0.001)
     assert sumprod(ship, boat) > 0.5 > 0.2 > sumprod(ship, ring)
     headers = {"authorization": f"Bearer {gateway['key']}"}
@@ -142,9 +146,9 @@ def test_a_dialogue_that_is_too_long_is_refused(gateway: dict[str, Any]) -> None
     from openai import BadRequestError, OpenAI
 
     with OpenAI(base_url=f"{gateway['url']}/v1", api_key=gateway["key"], timeout=HANG_S) as client:
-        said: list[Any] = [{"role": "user", "content": "boat " * 5_000}]
+        messages: list[Any] = [{"role": "user", "content": "boat " * 5_000}]
         with pytest.raises(BadRequestError, match="the context of the model is 4096") as refused:
-            client.chat.completions.create(model="smollm2", messages=said)
+            client.chat.completions.create(model="smollm2", messages=messages)
         assert refused.value.message.count("(fix: ") == 1
 
 
@@ -161,11 +165,11 @@ def test_a_model_is_fine_tuned_and_improved_by_dpo_by_openais_client(gateway: di
     from cyxnode.prepare.jobs.job import load_named
     from support.models.tiny_model import conversations, save_tiny_model
 
-    base, asked = str(save_tiny_model(tmp_path / "tiny")), [{"role": "user", "content": "Say 3"}]
+    base, messages = str(save_tiny_model(tmp_path / "tiny")), [{"role": "user", "content": "Say 3"}]
     held_out = {"prompt": "Say 1", "completion": 20 * "x"}  # its loss is lowest after step 4
     batch = {name: torch.tensor(one) for name, one in load_named([held_out], tokenizer=base).items()}
     answers = {"preferred_output": "3", "non_preferred_output": "none"}
-    pair = {"input": {"messages": asked}} | {k: [{"role": "assistant", "content": v}] for k, v in answers.items()}
+    pair = {"input": {"messages": messages}} | {k: [{"role": "assistant", "content": v}] for k, v in answers.items()}
     with OpenAI(base_url=f"{gateway['url']}/v1", api_key=gateway["key"], timeout=HANG_S) as client:
         jobs = client.fine_tuning.jobs
 
@@ -175,12 +179,12 @@ def test_a_model_is_fine_tuned_and_improved_by_dpo_by_openais_client(gateway: di
         def tuned(precision: str, **request: Any) -> Any:
             job = jobs.create(**request)
             until(lambda: jobs.retrieve(job.id).status in ("succeeded", "failed"), "trained")
-            done, told = jobs.retrieve(job.id), jobs.list_events(job.id, limit=100).data
+            done, diagnostics = jobs.retrieve(job.id), jobs.list_events(job.id, limit=100).data
             assert done.status == "succeeded", done.error
             receipt: Any = client.get(f"/jobs/{done.to_dict()['contract']}/receipt", cast_to=object)
             assert receipt["precision"] == done.to_dict()["precision"] == precision
-            assert any(event.type == "metrics" for event in told)
-            assert done.fine_tuned_model, [event.message for event in told]
+            assert any(event.type == "metrics" for event in diagnostics)
+            assert done.fine_tuned_model, [event.message for event in diagnostics]
             return done
 
         def loss_of(file: str) -> float:
@@ -221,8 +225,8 @@ def test_a_model_is_fine_tuned_and_improved_by_dpo_by_openais_client(gateway: di
         start, end = (load_file(tmp_path / file / "adapter_model.safetensors") for file in files)
         torch.testing.assert_close(end, start, atol=1e-4, rtol=0)  # two steps at DPO's default rate
         assert second.fine_tuned_model.startswith("ft:tiny:cyxnode:")
-        said = client.chat.completions.create(model=second.fine_tuned_model, messages=asked, max_tokens=4)
-        assert said.usage is not None and said.usage.completion_tokens > 0
+        completion = client.chat.completions.create(model=second.fine_tuned_model, messages=messages, max_tokens=4)
+        assert completion.usage is not None and completion.usage.completion_tokens > 0
 
 
 def test_any_module_is_trained_by_the_jobs_api(gateway: dict[str, Any], tmp_path: Path) -> None:
@@ -231,8 +235,8 @@ def test_any_module_is_trained_by_the_jobs_api(gateway: dict[str, Any], tmp_path
     assert packed.returncode == 0, packed.stderr
     with httpx.Client(base_url=gateway["url"], headers={"x-api-key": gateway["key"]}, timeout=HANG_S) as client:
         file = client.post("/v1/files", data={"purpose": "training"}, files={"file": (tmp_path / "order").read_bytes()})
-        placed = client.post("/v1/jobs", json={"type": "training", "file": file.json()["id"], "budget": 4})
-        job = f"/v1/jobs/{placed.json()['job_id']}"
+        submission = client.post("/v1/jobs", json={"type": "training", "file": file.json()["id"], "budget": 4})
+        job = f"/v1/jobs/{submission.json()['job_id']}"
         assert "event: progress" in client.get(f"{job}/events").text
         done = client.get(job).json()
         assert (done["status"], done["budget_micro_cyx"]) == ("completed", 4_000_000)
@@ -249,12 +253,12 @@ def browser() -> Iterator[Any]:
 
 
 def test_the_dashboard_is_used_by_keyboard(gateway: dict[str, Any], browser: Any) -> None:
-    """From its key to a receipt."""
-    page, wrong = browser.new_page(), list[str]()
+    """The path leads from entering the API key to downloading a receipt."""
+    page, errors = browser.new_page(), list[str]()
     page.set_default_timeout(HANG_S * 1_000)
-    page.on("console", lambda said: wrong.append(said.text) if said.type == "error" else None)
-    page.on("pageerror", lambda error: wrong.append(str(error)))
-    page.on("request", lambda asked: asked.url.startswith((gateway["url"], "data:")) or wrong.append(asked.url))
+    page.on("console", lambda message: errors.append(message.text) if message.type == "error" else None)
+    page.on("pageerror", lambda error: errors.append(str(error)))
+    page.on("request", lambda asked: asked.url.startswith((gateway["url"], "data:")) or errors.append(asked.url))
     page.goto(f"{gateway['url']}/#/chat?model=smollm2")
     page.wait_for_selector("input[type=password]:focus")
     page.keyboard.type(gateway["key"])
@@ -280,13 +284,15 @@ def test_the_dashboard_is_used_by_keyboard(gateway: dict[str, Any], browser: Any
     with page.expect_download() as receipt:
         page.keyboard.press("Enter")
     assert json.loads(receipt.value.path().read_text())["paid"]
-    assert not wrong
+    assert not errors
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("width", [360, 1_280])
-def test_the_dashboard_can_be_read(gateway: dict[str, Any], browser: Any, scheme: str, width: int) -> None:
-    """Also by whoever runs this: each leaves a picture in PICTURES."""
+def test_the_dashboard_fits_the_window_and_has_enough_contrast(
+    gateway: dict[str, Any], browser: Any, scheme: str, width: int
+) -> None:
+    """Each case also saves a screenshot in PICTURES for manual review."""
     page = browser.new_page(color_scheme=scheme, viewport={"width": width, "height": 800}, reduced_motion="reduce")
     page.set_default_timeout(HANG_S * 1_000)
     page.goto(f"{gateway['url']}/#{gateway['key']}")
@@ -301,18 +307,18 @@ def test_the_dashboard_can_be_read(gateway: dict[str, Any], browser: Any, scheme
 
 
 @pytest.mark.parametrize("fate", [signal.SIGSTOP, signal.SIGKILL], ids=["stands still", "dies"])
-def test_an_answer_goes_on_when_its_worker(gateway: dict[str, Any], fate: signal.Signals) -> None:
+def test_a_response_fails_over_when_its_worker(gateway: dict[str, Any], fate: signal.Signals) -> None:
     """The last test of this file: it leaves a network with fewer nodes."""
     from openai import OpenAI
 
-    said: list[Any] = [{"role": "user", "content": "Tell me a long story about a harbour."}]
-    law: dict[str, Any] = {"model": "smollm2", "messages": said, "temperature": 0}
+    messages: list[Any] = [{"role": "user", "content": "Tell me a long story about a harbour."}]
+    options: dict[str, Any] = {"model": "smollm2", "messages": messages, "temperature": 0}
     with OpenAI(base_url=f"{gateway['url']}/v1", api_key=gateway["key"], timeout=HANG_S) as client:
-        first = client.chat.completions.with_raw_response.create(**law, max_tokens=1)
+        first = client.chat.completions.with_raw_response.create(**options, max_tokens=1)
         worker = _process_of(first.headers["x-cyxnode-worker"], gateway)
         text = ""
         is_signalled = False
-        with client.chat.completions.create(**law, max_tokens=300, stream=True) as stream:
+        with client.chat.completions.create(**options, max_tokens=300, stream=True) as stream:
             for chunk in stream:
                 text += chunk.choices[0].delta.content or ""
                 if len(text.split()) >= 5 and not is_signalled:  # A fast worker sends many words in each chunk.
@@ -320,13 +326,13 @@ def test_an_answer_goes_on_when_its_worker(gateway: dict[str, Any], fate: signal
                     is_signalled = True
         if fate is signal.SIGSTOP:
             worker.send_signal(signal.SIGCONT)
-        last = client.chat.completions.with_raw_response.create(**law, max_tokens=1)
+        last = client.chat.completions.with_raw_response.create(**options, max_tokens=1)
     assert chunk.choices[0].finish_reason in ("stop", "length") and len(text.split()) > 60, text
     assert last.headers["x-cyxnode-worker"] != first.headers["x-cyxnode-worker"]
 
 
 def _process_of(node: str, gateway: dict[str, Any]) -> psutil.Process:
-    """A node of the network, which the log names with its id."""
+    """Return the process of the node with this id, whose name is looked up in the log."""
     lines = [line.split() for line in gateway["log"].read_text().splitlines()]
     name = next(words[2] for words in lines if node in words)
     children = psutil.Process(gateway["process"].pid).children()  # Their own children come and go.

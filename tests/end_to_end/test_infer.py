@@ -1,4 +1,4 @@
-"""`cyxnode submit infer` and `demo --infer` as a person meets them: real processes, and a model that they trained."""
+"""Tests `cyxnode submit infer` and `demo --infer` with real processes and a model that they have trained."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PROMPT = "A harbour at "
 
 
 class Network:
-    """A demo that stays up, its own job done."""
+    """A demo network that keeps running after its own job."""
 
     def __init__(self, demo: subprocess.Popen[bytes], log: Path, end: dict[str, Any]) -> None:
         self.demo, self.log, self.end = demo, log, end
@@ -44,7 +44,7 @@ class Network:
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
-    """`cyxnode demo --infer --keep --json`, which is asked more by hand."""
+    """Run `cyxnode demo --infer --keep --json`, so that tests can send it further jobs."""
     home = tmp_path_factory.mktemp("infer")
     log = home / "demo.log"
     with started(home, "demo", "--nodes", "2", "--infer", "--keep", "--json", "--prompt", PROMPT, log=log) as demo:
@@ -67,10 +67,10 @@ def test_the_demo_answers_from_the_text_that_it_was_trained_on(network: Network)
 
 
 def test_an_answer_is_shown_and_kept_with_its_receipt(network: Network, tmp_path: Path) -> None:
-    ended = network.ask("--num-predict", "20", "--output", str(tmp_path), stdin=PROMPT + "\n")
-    assert ended.returncode == 0, ended.stderr
-    assert ended.stdout.startswith("night is a market wi\n\njob id"), ended.stdout
-    assert "status        settled" in ended.stdout
+    command_result = network.ask("--num-predict", "20", "--output", str(tmp_path), stdin=PROMPT + "\n")
+    assert command_result.returncode == 0, command_result.stderr
+    assert command_result.stdout.startswith("night is a market wi\n\njob id"), command_result.stdout
+    assert "status        settled" in command_result.stdout
     (receipt,), (answers,) = tmp_path.glob("*.receipt.json"), tmp_path.glob("*.answers.json")
     assert json.loads(answers.read_text())["answers"][0]["text"] == "night is a market wi"
     assert in_process(tmp_path, "receipt", "verify", str(receipt)).returncode == 0
@@ -78,16 +78,16 @@ def test_an_answer_is_shown_and_kept_with_its_receipt(network: Network, tmp_path
     assert json.loads(in_process(network.home, "job", "result", job, "--json").stdout)["answers"] == str(answers)
 
 
-def test_prices_are_told_without_a_job(network: Network) -> None:
-    ended = network.ask("--prompt", PROMPT, "--estimate", "--json")
-    prices = json.loads(ended.stdout)
-    assert ended.returncode == 0 and 0 < prices["price_low_micro_cyx"] <= prices["price_high_micro_cyx"]
-    assert "submitted" not in ended.stderr
+def test_an_estimate_prints_prices_and_submits_nothing(network: Network) -> None:
+    result = network.ask("--prompt", PROMPT, "--estimate", "--json")
+    prices = json.loads(result.stdout)
+    assert result.returncode == 0 and 0 < prices["price_low_micro_cyx"] <= prices["price_high_micro_cyx"]
+    assert "submitted" not in result.stderr
 
 
-def test_a_model_that_nobody_serves_is_refused_with_what_is_served(network: Network) -> None:
-    ended = network.ask("--model", "other", "--prompt", "?")
-    assert ended.returncode == 2 and "no node serves other" in ended.stderr and "tiny-lm" in ended.stderr
+def test_the_error_for_an_unserved_model_lists_the_served_ones(network: Network) -> None:
+    result = network.ask("--model", "other", "--prompt", "?")
+    assert result.returncode == 2 and "no node serves other" in result.stderr and "tiny-lm" in result.stderr
 
 
 def test_a_real_model_in_llama_cpp_knows_the_capital_of_france(network: Network) -> None:
@@ -96,9 +96,9 @@ def test_a_real_model_in_llama_cpp_knows_the_capital_of_france(network: Network)
     assert added.returncode == 0, added.stderr
     until(lambda: network.loaded_copies("smollm2") == 2, "the worker and its juror have loaded the model")
     question = ("--prompt", "What is the capital of France?", "--system", "You are a helpful assistant.")
-    ended = network.ask("--model", "smollm2", *question, "--num-predict", "16", "--wait", "10m", "--json")
-    assert ended.returncode == 0, ended.stderr
-    end = json.loads(ended.stdout)
+    result = network.ask("--model", "smollm2", *question, "--num-predict", "16", "--wait", "10m", "--json")
+    assert result.returncode == 0, result.stderr
+    end = json.loads(result.stdout)
     assert "Paris" in end["results"][0]["text"]
     assert verify_receipt(load_receipt(Path(end["receipt"]).read_bytes()))
 

@@ -92,9 +92,9 @@ def assert_trains_on_while_jurors_are_frozen(network, job):
 
 
 def run(network, *arguments):
-    ended = in_process(network.home, *arguments, *network.buyer, "--json")
-    assert ended.returncode == 0, ended.stderr
-    return json.loads(ended.stdout)
+    result = in_process(network.home, *arguments, *network.buyer, "--json")
+    assert result.returncode == 0, result.stderr
+    return json.loads(result.stdout)
 
 
 def assert_bought_once(network, end, epochs):
@@ -158,7 +158,7 @@ def test_a_job_of_instalments_without_its_buyer_and_with_a_killed_worker_gives_t
     assert set(run(network, "job", "status", job)["verified_by"]) == set(receipt["verified_by"])
 
     # The undisturbed run is one instalment. Its buyer sleeps through it, and does not buy again when it wakes.
-    seen, log = len(logged(network, "started")), tmp_path / "submit.log"
+    earlier_starts, log = len(logged(network, "started")), tmp_path / "submit.log"
     with started(network.home, "submit", "train", str(order), *network.buyer, "--json", log=log) as submit:
         until(lambda: "  started " in log.read_text(), "a worker is bound")
         submit.send_signal(signal.SIGSTOP)
@@ -167,7 +167,7 @@ def test_a_job_of_instalments_without_its_buyer_and_with_a_killed_worker_gives_t
         submit.send_signal(signal.SIGCONT)
         undisturbed = json.loads(submit.communicate(timeout=HANG_S)[0])
     assert len(assert_bought_once(network, undisturbed, epochs)["instalments"]) == 1
-    assert len(logged(network, "started")) == seen + 1
+    assert len(logged(network, "started")) == earlier_starts + 1
     assert weights_of(end) == weights_of(undisturbed)
     assert end["final_metrics"] == undisturbed["final_metrics"]
 

@@ -23,8 +23,8 @@ def test_the_network_outlives_its_bootstrap_node(tmp_path: Path) -> None:
     with processes(home, *LOGGED) as start:
         rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0"))["url"]
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0")
-        lamp = start("bootstrap", "bootstrap", "run", *common)
-        ready_line(lamp)
+        bootstrap = start("bootstrap", "bootstrap", "run", *common)
+        ready_line(bootstrap)
         watched = ("--metrics", "127.0.0.1:0")
         nodes = {name: start(name, "run", *common, *watched, "--name", name, *NODE) for name in NODES}
         ready = {name: ready_line(process) for name, process in nodes.items()}
@@ -32,10 +32,10 @@ def test_the_network_outlives_its_bootstrap_node(tmp_path: Path) -> None:
         for name in NODES:
             others = ids - {ready[name]["node"]}
             until(lambda name=name, others=others: others <= seen(home / f"{name}.log"), f"{name} sees all")
-        until(lambda: kept(ready["a"]["metrics"]) > 0, "the first node keeps a peer on disk")
+        until(lambda: stored_peer_count(ready["a"]["metrics"]) > 0, "the first node keeps a peer on disk")
 
-        lamp.send_signal(signal.SIGKILL)
-        lamp.wait()
+        bootstrap.send_signal(signal.SIGKILL)
+        bootstrap.wait()
         nodes["a"].terminate()
         assert nodes["a"].wait(timeout=HANG_S) == 0
         (home / "bootstrap.addresses").unlink()
@@ -43,18 +43,18 @@ def test_the_network_outlives_its_bootstrap_node(tmp_path: Path) -> None:
         ready_line(start("a2", "run", *common, "--name", "a", *NODE))
         until(lambda: ids - {ready["a"]["node"]} <= seen(home / "a2.log"), "the restarted node sees all")
 
-        door = ("--bootstrap", ready["b"]["addresses"][0])
-        newcomer = ready_line(start("e", "run", *common, *door, "--name", "e", *NODE))["node"]
+        bootstrap_options = ("--bootstrap", ready["b"]["addresses"][0])
+        newcomer = ready_line(start("e", "run", *common, *bootstrap_options, "--name", "e", *NODE))["node"]
         until(lambda: newcomer in seen(home / "a2.log"), "the newcomer is seen by the restarted node")
 
         assert in_process(home, "chain", "airdrop", "--cyx", "50", "--rpc", rpc).returncode == 0
         order = str(job_file(tmp_path, epochs="20"))
-        ended = in_process(home, "submit", "train", order, "--rpc", rpc, *door, "--json")
-        assert ended.returncode == 0, ended.stderr
-        assert json.loads(ended.stdout)["status"] == "settled"
+        result = in_process(home, "submit", "train", order, "--rpc", rpc, *bootstrap_options, "--json")
+        assert result.returncode == 0, result.stderr
+        assert json.loads(result.stdout)["status"] == "settled"
 
 
-def kept(url: str) -> float:
+def stored_peer_count(url: str) -> float:
     """How many peers a node has on disk."""
     with urllib.request.urlopen(f"{url}/metrics", timeout=HANG_S) as answer:
         lines = answer.read().decode().splitlines()

@@ -1,7 +1,7 @@
-"""Machines that compute differently, in one pool: each works, and the others judge it.
+"""Nodes with different floating-point behaviour share a pool, and verify one another's work.
 
-The processor is the same, its instructions and libraries are not: sums come in another order, and bits differ from the
-first step on. A region for each makes sure that each gets work.
+They use one CPU with different instruction sets and libraries, so their summation order and results differ from the
+first step on. Each node has its own region, which guarantees that it gets a job.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ MACHINES = {
 
 
 def has(flag: str) -> bool:
-    """Whether this processor knows some instructions."""
+    """Return whether the CPU has this instruction set flag."""
     return f" {flag} " in Path("/proc/cpuinfo").read_text().replace("\n", " ")
 
 

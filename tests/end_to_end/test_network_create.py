@@ -45,7 +45,7 @@ def fails(home, *arguments):
 
 
 def stopped(process):
-    """Its standard error, after an orderly end."""
+    """Stop the process gracefully and return its standard error."""
     process.send_signal(signal.SIGTERM)
     _, errors = process.communicate(timeout=HANG_S)
     assert process.returncode == 0, errors

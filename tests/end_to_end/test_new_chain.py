@@ -1,4 +1,4 @@
-"""The local chain is ended, and another one begins at the same address: whoever lives on says so and ends."""
+"""When a new chain starts at the address of the old one, running nodes report the reset and exit."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ from support.processes.commands import processes, ready_line
 pytestmark = pytest.mark.long
 
 
-def test_nodes_say_that_their_chain_is_gone(tmp_path: Path) -> None:
+def test_nodes_exit_with_an_error_after_a_chain_reset(tmp_path: Path) -> None:
     home = tmp_path / "home"
     with processes(home) as start:
         chain = ("chain", "run", "--in-memory", "--port", str(spare_port()))
         first = start("chain", *chain)
         rpc = ready_line(first)["url"]
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0")
-        lamp = start("lamp", "bootstrap", "run", *common)
-        ready_line(lamp)
+        bootstrap = start("lamp", "bootstrap", "run", *common)
+        ready_line(bootstrap)
         node = start("node", "run", *common, "--faucet", "--simulated", "1")
         ready_line(node)
         first.send_signal(signal.SIGTERM)
         first.wait(timeout=HANG_S)
         ready_line(start("again", *chain))
-        for process, name in ((lamp, "lamp"), (node, "node")):
+        for process, name in ((bootstrap, "lamp"), (node, "node")):
             assert process.wait(timeout=HANG_S) == 2
             assert (home / f"{name}.log").read_text().splitlines()[-1].startswith("error: chain: the chain was reset")

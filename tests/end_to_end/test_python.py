@@ -1,4 +1,4 @@
-"""The network from Python: the page that explains it is run as one program, on one local network."""
+"""Runs the code of the Python API's manual page as one program on a local network."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PAGE = Path(__file__).parents[2] / "docs/reference/python.md"
 
 @pytest.fixture(scope="module")
 def program(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
-    """All that the page's program has defined when it has ended."""
+    """Run the page's code and yield its global variables."""
     home, names = tmp_path_factory.mktemp("python"), dict[str, Any]()
     with pytest.MonkeyPatch.context() as patched:
         for name, value in environment(home).items():
@@ -50,20 +50,20 @@ def test_a_module_comes_back_trained(program: dict[str, Any]) -> None:
     assert torch.allclose(fitted.state_dict()["weight"], torch.tensor([[1.0, -2.0, 0.5]]), atol=0.05)
 
 
-def test_the_network_predicts_what_the_module_does_here(program: dict[str, Any]) -> None:
+def test_remote_predictions_equal_local_ones(program: dict[str, Any]) -> None:
     bought, here = program["bought"], program["fitted"].predict(program["many"])
     assert bought.status == "settled" and bought.outputs.shape == (10_000, 1)
     assert torch.allclose(bought.outputs, here, rtol=1e-5, atol=1e-6)
     assert verify_receipt(bought.receipt)
 
 
-def test_jobs_run_side_by_side(program: dict[str, Any]) -> None:
+def test_concurrent_jobs_settle_with_separate_results(program: dict[str, Any]) -> None:
     first, second = program["results"]
     assert first.status == second.status == "settled"
     assert first.job != second.job and first.weights != second.weights
 
 
-def test_nothing_is_left_of_the_network(program: dict[str, Any]) -> None:
+def test_the_local_network_leaves_no_process_or_file(program: dict[str, Any]) -> None:
     assert local_network_accounts == []
     until(lambda: not left_over(program["home"]), "all ended")
     assert not list(program["home"].glob("cyxnode*"))
@@ -81,7 +81,7 @@ input()
 """
 
 
-def test_an_interrupted_program_has_what_was_done_and_a_killed_one_leaves_nothing(tmp_path: Path) -> None:
+def test_an_interrupt_cancels_the_job_and_a_kill_leaves_no_process(tmp_path: Path) -> None:
     command = [sys.executable, "-W", "ignore", "-c", BROKEN_OFF]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, env=environment(tmp_path), text=True) as process:

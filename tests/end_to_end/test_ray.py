@@ -96,10 +96,10 @@ def test_jobs_are_placed_cancelled_and_survive_the_loss_of_a_machine(cluster) ->
     moved = until(lambda: events(log, "first progress")[1:], "the second job runs")[0]["job"]
     assert in_process(home, "job", "cancel", cancelled, "--name", "endless").returncode == 0
     until(lambda: any(one["job"] == moved for one in events(log, "checkpoint copied")), "a checkpoint is safe")
-    placed = {one["job"]: one["host"] for one in events(log, "session opened")}
-    assert placed[cancelled] != placed[moved]
+    host_by_job = {one["job"]: one["host"] for one in events(log, "session opened")}
+    assert host_by_job[cancelled] != host_by_job[moved]
 
-    lost = 2 if placed[moved] == slot["host"] else 3
+    lost = 2 if host_by_job[moved] == slot["host"] else 3
     doomed = world.agent_processes(lost)
     assert len(doomed) > 2
     world.raylet(lost).kill()
@@ -113,9 +113,9 @@ def test_jobs_are_placed_cancelled_and_survive_the_loss_of_a_machine(cluster) ->
     assert all(end["paid"]["worker"] > 0 and end["verified_by"] for end in ends)
     (move,) = events(log, "job continues")
     copied = [one["step"] for one in events(log, "checkpoint copied") if one["job"] == moved]
-    assert (move["job"], move["slots"]) == (moved, [f"{placed[cancelled]}/cpu0"]) and move["step"] >= copied[0]
+    assert (move["job"], move["slots"]) == (moved, [f"{host_by_job[cancelled]}/cpu0"]) and move["step"] >= copied[0]
     assert len(events(log, "started")) == 2, "the job has kept its contract"
-    assert f"{placed[cancelled]}/cpu0" in cluster.cyxnode("status").decode()
+    assert f"{host_by_job[cancelled]}/cpu0" in cluster.cyxnode("status").decode()
 
     remaining = world.agent_processes(5 - lost)
     world.raylet(1).kill()  # the head's, through which the node is connected

@@ -44,7 +44,7 @@ def ollama(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @asynccontextmanager
 async def registry_with(folder: Path, url: str, way: str, model: str = "smol:latest") -> AsyncIterator[ModelRegistry]:
-    """As after `models add --ollama URL`, or `--from URL/v1`."""
+    """Return a registry as `models add --ollama URL` or `--from URL/v1` would leave it."""
     if way == "native":
         draft = await draft_ollama(model, url, model, context=CONTEXT)
     else:
@@ -54,24 +54,24 @@ async def registry_with(folder: Path, url: str, way: str, model: str = "smol:lat
         yield registry
 
 
-async def answer(registry: ModelRegistry, prompt: str, heard: Heard | None = None, **fields: Any) -> Generated:
+async def answer(registry: ModelRegistry, prompt: str, collector: Heard | None = None, **fields: Any) -> Generated:
     task = InferTask(prompts=(prompt,), **({"num_predict": 4} | fields))
     async with registry.session(registry.offers()[0].model, task) as session:
-        (generated,) = await session.generate(heard or Heard())
+        (generated,) = await session.generate(collector or Heard())
     return generated
 
 
 @pytest.mark.parametrize("way", ["native", "v1"])
-async def test_a_request_is_carried_through(ollama: str, way: str, tmp_path: Path) -> None:
+async def test_request_options_are_passed_to_ollama(ollama: str, way: str, tmp_path: Path) -> None:
     async with registry_with(tmp_path, ollama, way) as registry:
-        greedy = await answer(registry, FRANCE, heard := Heard(), logprobs=1)
+        greedy = await answer(registry, FRANCE, collector := Heard(), logprobs=1)
         assert greedy.text == "The capital of France"
-        assert b"".join(odds[0][0] for event in heard.events for odds in event.logprobs) == greedy.text.encode()
+        assert b"".join(odds[0][0] for event in collector.events for odds in event.logprobs) == greedy.text.encode()
         for only_the_likeliest in ({"top_k": 1}, {"min_p_ppm": 1_000_000}, {"top_p_ppm": 1}):
             hot = await answer(registry, FRANCE, temperature_micro=2_000_000, seed=2, **only_the_likeliest)
             assert hot.text == greedy.text
-        begun = await answer(registry, FRANCE, begun="The capital of", num_predict=3, thinking=False)
-        assert (begun.text, begun.prompt_tokens) == (" France is Paris", greedy.prompt_tokens + 3)
+        continuation = await answer(registry, FRANCE, begun="The capital of", num_predict=3, thinking=False)
+        assert (continuation.text, continuation.prompt_tokens) == (" France is Paris", greedy.prompt_tokens + 3)
         plain = await answer(registry, "one, two, three,", plain=True)
         assert plain.text.startswith(" four") and plain.prompt_tokens == 6
         repeated = await answer(registry, "1 1 1 1 1", plain=True)
@@ -141,13 +141,13 @@ def test_ollamas_command_uses_a_gateway_whose_nodes_use_ollama(ollama: str, tmp_
         url = ready_line(process)["url"]
         run_ollama(tmp_path, ollama, "stop", "smol")
         assert "smol:latest" in run_ollama(tmp_path, url, "list")
-        shown = run_ollama(tmp_path, url, "show", "smol").split()
-        assert {"completion", "tools", "4096"} <= set(shown)
+        model_details = run_ollama(tmp_path, url, "show", "smol").split()
+        assert {"completion", "tools", "4096"} <= set(model_details)
         with httpx.Client(base_url=url, timeout=HANG_S, trust_env=False) as client:
 
             def chat(content: str) -> httpx.Response:
-                said = {"model": "smol:latest", "messages": [{"role": "user", "content": content}], "max_tokens": 1}
-                return client.post("/v1/chat/completions", content=json.dumps(said))
+                body = {"model": "smol:latest", "messages": [{"role": "user", "content": content}], "max_tokens": 1}
+                return client.post("/v1/chat/completions", content=json.dumps(body))
 
             (network_home,) = tmp_path.glob("cyxnode-gateway-*")
             rpc = re.search(r"chain +(http://\S+)", (tmp_path / "gateway.log").read_text())[1]

@@ -32,9 +32,9 @@ def test_a_provider_from_up_to_down_and_back(tmp_path):
     home = tmp_path / "home"
 
     def answer(*arguments):
-        ended = in_process(home, *arguments, "--json")
-        assert ended.returncode == 0, ended.stderr
-        return json.loads(ended.stdout)
+        result = in_process(home, *arguments, "--json")
+        assert result.returncode == 0, result.stderr
+        return json.loads(result.stdout)
 
     def stop(process, *options):
         facts = answer("down", *options)
@@ -62,9 +62,9 @@ def test_a_provider_from_up_to_down_and_back(tmp_path):
         assert "not applied: --hours" in in_process(home, "up", "--hours", "0-24").stderr
         assert (second["node"], second["rate_micro_per_s"]) == (first["node"], first["rate_micro_per_s"])
         assert answer("config", "show")["region"]["value"] == "attic"
-        kept = answer("wallet", "balance", "--name", "node")["purse"]
-        assert kept["balance_micro_cyx"] == earned["balance_micro_cyx"] > 0
-        assert kept["stake_micro_cyx"] == earned["stake_micro_cyx"] == 500_000_000
+        saved_balance = answer("wallet", "balance", "--name", "node")["purse"]
+        assert saved_balance["balance_micro_cyx"] == earned["balance_micro_cyx"] > 0
+        assert saved_balance["stake_micro_cyx"] == earned["stake_micro_cyx"] == 500_000_000
         stake = stop(process, "--unstake")["stake"]
         assert stake["stake_micro_cyx"] == stake["in_registrations_micro_cyx"] > 0
         assert stake["withdrawn_micro_cyx"] + stake["stake_micro_cyx"] == 500_000_000 + earned["balance_micro_cyx"]

@@ -1,4 +1,4 @@
-"""The money commands as a person uses them, on a real chain process: receive, send, fill a purse, stake."""
+"""Tests the wallet commands on a real chain process: receiving, sending, depositing and staking."""
 
 from __future__ import annotations
 
@@ -40,21 +40,21 @@ class Chain:
 
     def wallet(self, *arguments: str) -> Any:
         """The JSON of a money command that succeeds: an object, or a list of them for the history."""
-        ended = self.run("wallet", *arguments, "--json")
-        assert ended.returncode == 0, ended.stderr
-        found = [json.loads(line) for line in ended.stdout.splitlines()]
+        result = self.run("wallet", *arguments, "--json")
+        assert result.returncode == 0, result.stderr
+        found = [json.loads(line) for line in result.stdout.splitlines()]
         return found if arguments[0] == "history" else found[0]
 
     def refused(self, field: str, *arguments: str) -> str:
-        ended = self.run(*arguments)
-        assert_one_line(ended, field, 2)
-        return ended.stderr
+        result = self.run(*arguments)
+        assert_one_line(result, field, 2)
+        return result.stderr
 
     def address(self, name: str) -> str:
         return base58(load_key(self.home / name / "key.json").node_id)
 
     def check_in(self, name: str) -> None:
-        """As a running node does once a day: a place on a Roll binds a part of the stake."""
+        """Register as a juror, as a running node does daily. This locks a part of the stake."""
 
         async def work() -> None:
             async with open_http_rpc(self.rpc) as rpc:
@@ -71,7 +71,7 @@ def chain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Chain]:
         yield Chain(home, ready_line(process)["url"])
 
 
-def test_money_is_received_sent_and_told(chain: Chain) -> None:
+def test_money_is_received_sent_and_listed_in_the_history(chain: Chain) -> None:
     assert chain.run("chain", "airdrop", "--cyx", "10").returncode == 0
     assert in_process(chain.home, "keygen", "--name", "bob").returncode == 0
     bob = chain.address("bob")
@@ -97,11 +97,11 @@ def test_money_is_received_sent_and_told(chain: Chain) -> None:
     assert newest["what"] == [f"received 0.250000000 SOL from {chain.address('requester')}"]
     (older,) = chain.wallet("history", bob, "--limit", "1", "--before", newest["signature"])
     assert older["signature"] == again["signature"] and older["micro_cyx"] == 2_500_000 and older["fee_lamports"] == 0
-    told = chain.run("wallet", "history").stdout
-    assert f"sent 2.500000 CYX to {bob}" in told and "-2.500000 CYX" in told and "(fee 0.000005000)" in told
+    output = chain.run("wallet", "history").stdout
+    assert f"sent 2.500000 CYX to {bob}" in output and "-2.500000 CYX" in output and "(fee 0.000005000)" in output
 
 
-def test_what_would_be_lost_or_fail_is_refused_before_it_is_sent(chain: Chain) -> None:
+def test_invalid_transfers_are_refused_before_sending(chain: Chain) -> None:
     bob, before = chain.address("bob"), chain.wallet("balance")
     for field, amount in (("amount", "7.500001"), ("amount", "0")):
         chain.refused(field, "wallet", "send", bob, amount)
@@ -111,19 +111,19 @@ def test_what_would_be_lost_or_fail_is_refused_before_it_is_sent(chain: Chain) -
 
 
 def on_terminal(chain: Chain, answer: str, *arguments: str) -> int:
-    """A command on a terminal on which somebody types; its exit code."""
+    """Run a command on a terminal, type `answer`, and return the exit code."""
     ours, theirs = pty.openpty()
     command = [*CYXNODE, *arguments, "--rpc", chain.rpc]
     with subprocess.Popen(command, stdin=theirs, stderr=subprocess.PIPE, env=environment(chain.home)) as process:
         os.write(ours, answer.encode())
-        _, told = process.communicate(timeout=HANG_S)
+        _, output = process.communicate(timeout=HANG_S)
     os.close(ours)
     os.close(theirs)
-    assert b"send 1.000000 CYX to" in told
+    assert b"send 1.000000 CYX to" in output
     return process.returncode
 
 
-def test_a_terminal_is_asked_first(chain: Chain) -> None:
+def test_send_asks_for_confirmation_on_a_terminal(chain: Chain) -> None:
     bob, before = chain.address("bob"), chain.wallet("balance")["micro_cyx"]
     assert on_terminal(chain, "n\n", "wallet", "send", bob, "1") == 130
     assert chain.wallet("balance")["micro_cyx"] == before
@@ -131,25 +131,25 @@ def test_a_terminal_is_asked_first(chain: Chain) -> None:
     assert chain.wallet("balance")["micro_cyx"] == before - MICRO
 
 
-def test_a_purse_is_filled_staked_from_and_emptied(chain: Chain) -> None:
-    named = ("--name", "node")
-    assert chain.run("chain", "airdrop", *named, "--cyx", "350").returncode == 0
-    chain.refused("amount", "wallet", "deposit", "350.000001", *named)
-    filled = chain.wallet("deposit", "30", "--sol", "0.1", *named)
+def test_funds_are_deposited_staked_unstaked_and_withdrawn(chain: Chain) -> None:
+    name_options = ("--name", "node")
+    assert chain.run("chain", "airdrop", *name_options, "--cyx", "350").returncode == 0
+    chain.refused("amount", "wallet", "deposit", "350.000001", *name_options)
+    filled = chain.wallet("deposit", "30", "--sol", "0.1", *name_options)
     assert (filled["balance_micro_cyx"], filled["purse"]["balance_micro_cyx"]) == (320 * MICRO, 30 * MICRO)
     assert filled["purse"]["lamports"] == 100_000_000
-    purse = chain.wallet("stake", "300", *named)["purse"]
+    purse = chain.wallet("stake", "300", *name_options)["purse"]
     assert (purse["stake_micro_cyx"], purse["balance_micro_cyx"]) == (300 * MICRO, 0), (
         "the wallet gave what was missing"
     )
     chain.check_in("node")
-    for asked in (("stake", "200.000001", "--out"), ("withdraw", "0.000001")):
-        chain.refused("amount", "wallet", *asked, *named)
-    chain.wallet("stake", "200", "--out", *named)
-    emptied = chain.wallet("withdraw", "200", "--sol", "0.05", *named)
+    for arguments in (("stake", "200.000001", "--out"), ("withdraw", "0.000001")):
+        chain.refused("amount", "wallet", *arguments, *name_options)
+    chain.wallet("stake", "200", "--out", *name_options)
+    emptied = chain.wallet("withdraw", "200", "--sol", "0.05", *name_options)
     assert (emptied["balance_micro_cyx"], emptied["purse"]["stake_micro_cyx"]) == (250 * MICRO, 100 * MICRO)
-    assert chain.wallet("balance", *named)["purse"] == emptied["purse"]
-    lines = [line for entry in reversed(chain.wallet("history", *named)) for line in entry["what"]]
+    assert chain.wallet("balance", *name_options)["purse"] == emptied["purse"]
+    lines = [line for entry in reversed(chain.wallet("history", *name_options)) for line in entry["what"]]
     assert [line for line in lines if not line.startswith(("received", "created the token"))] == [
         "deposited 30.000000 CYX into the escrow balance",
         "deposited 270.000000 CYX into the escrow balance",
@@ -160,15 +160,17 @@ def test_a_purse_is_filled_staked_from_and_emptied(chain: Chain) -> None:
     ]
 
 
-def test_a_wallet_without_sol_is_told_so(chain: Chain) -> None:
-    named = ("--name", "poor")
-    assert chain.run("chain", "airdrop", *named, "--cyx", "100", "--sol", "0").returncode == 0
-    ended = chain.run("wallet", "deposit", "10", *named)
-    assert ended.returncode == 5 and ended.stderr.startswith("error: the wallet has too little SOL for the fee (fix: ")
+def test_a_wallet_without_sol_gets_an_error_about_the_fee(chain: Chain) -> None:
+    name_options = ("--name", "poor")
+    assert chain.run("chain", "airdrop", *name_options, "--cyx", "100", "--sol", "0").returncode == 0
+    result = chain.run("wallet", "deposit", "10", *name_options)
+    assert result.returncode == 5 and result.stderr.startswith(
+        "error: the wallet has too little SOL for the fee (fix: "
+    )
 
 
 def test_a_node_without_its_stake_does_not_start(chain: Chain) -> None:
-    ended = chain.run("run", "--name", "broke", *SOMEBODY, "--simulated", "1")
-    *_, last = ended.stderr.strip().splitlines()
-    assert ended.returncode == 2 and last.startswith("error: stake: ")
+    result = chain.run("run", "--name", "broke", *SOMEBODY, "--simulated", "1")
+    *_, last = result.stderr.strip().splitlines()
+    assert result.returncode == 2 and last.startswith("error: stake: ")
     assert "cyxnode network grant" in last and "--faucet" in last

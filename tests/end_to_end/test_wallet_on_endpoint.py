@@ -23,9 +23,9 @@ def run(tmp_path_factory):
         url = f"{ready_line(process)['url']}/?api-key={KEY}"
 
         def command(*words):
-            ended = in_process(home, "--log-level", "debug", *words, "--rpc", url, "--rpc-rate-limit", "off")
-            assert KEY not in ended.stdout + ended.stderr
-            return ended
+            result = in_process(home, "--log-level", "debug", *words, "--rpc", url, "--rpc-rate-limit", "off")
+            assert KEY not in result.stdout + result.stderr
+            return result
 
         assert command("chain", "airdrop", "--sol", "9").returncode == 0
         yield command
@@ -36,28 +36,30 @@ def lamports(run, name, *options):
 
 
 def test_a_payment_is_reported_as_made_without_history_and_only_when_final(run):
-    ended = run("wallet", "send", str(wallet("a").pubkey()), "1", "--sol", "--json", "--commitment", "finalized")
-    assert ended.returncode == 0, ended.stderr
-    assert json.loads(ended.stdout)["signature"]
+    result = run("wallet", "send", str(wallet("a").pubkey()), "1", "--sol", "--json", "--commitment", "finalized")
+    assert result.returncode == 0, result.stderr
+    assert json.loads(result.stdout)["signature"]
     assert lamports(run, "a", "--commitment", "finalized") == SOL
 
 
 def test_an_interrupted_payment_is_unknown_and_names_its_signature(run, monkeypatch):
-    asked = []
+    calls = []
 
     async def interrupted(self, signature, **_):
-        asked.append(signature)
+        calls.append(signature)
         raise KeyboardInterrupt
 
     monkeypatch.setattr(JsonRpc, "status", interrupted)
-    ended = run("wallet", "send", str(wallet("b").pubkey()), "1", "--sol")
-    assert ended.returncode != 0
-    assert f"the outcome of transaction {asked[0]} is unknown" in ended.stderr and "Do not pay again" in ended.stderr
+    result = run("wallet", "send", str(wallet("b").pubkey()), "1", "--sol")
+    assert result.returncode != 0
+    assert f"the outcome of transaction {calls[0]} is unknown" in result.stderr and "Do not pay again" in result.stderr
 
 
 def test_history_says_what_the_endpoint_lacks(run):
-    ended = run("wallet", "history")
-    assert ended.returncode == 4 and "history is not available" in ended.stderr and "(fix: give --rpc" in ended.stderr
+    result = run("wallet", "history")
+    assert (
+        result.returncode == 4 and "history is not available" in result.stderr and "(fix: give --rpc" in result.stderr
+    )
 
 
 def test_info_shows_the_slot_time_and_no_key(run):
@@ -68,5 +70,5 @@ def test_info_shows_the_slot_time_and_no_key(run):
 
 def test_help_shows_no_key_from_the_configuration(tmp_path):
     (tmp_path / "config.toml").write_text(f'[chain.info]\nrpc = "https://rpc.invalid/{KEY}"\n')
-    ended = in_process(tmp_path, "chain", "info", "--help")
-    assert ended.returncode == 0 and "--rpc" in ended.stdout and KEY not in ended.stdout
+    result = in_process(tmp_path, "chain", "info", "--help")
+    assert result.returncode == 0 and "--rpc" in result.stdout and KEY not in result.stdout
