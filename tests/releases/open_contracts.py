@@ -45,10 +45,10 @@ async def stored_world(folder, *, fund):
             peers = [world.new_peer(name, MACHINE, micro_cyx=STAKE * fund) for name in NODES]
             buyer, shelves = world.new_peer("buyer", micro_cyx=BALANCE * fund), {}
             for peer in (*peers, buyer):
-                shelf = shelves[peer.name] = MemoryStorage()
+                storage = shelves[peer.name] = MemoryStorage()
                 for path in (folder / peer.name / "blobs").glob("*"):
-                    shelf.write(path.name, 0, path.read_bytes())
-                peer.store = BlobStore(shelf, STORE_BYTES, peer.clock)
+                    storage.write(path.name, 0, path.read_bytes())
+                peer.store = BlobStore(storage, STORE_BYTES, peer.clock)
                 peer.journal = stack.enter_context(closing(open_node_journal(folder / peer.name / "journal")))
             world.peers += peers
             async with trio.open_nursery() as nursery:
@@ -60,9 +60,9 @@ async def stored_world(folder, *, fund):
 async def _record(live, snapshots):
     async with stored_world(live, fund=True) as (world, buyer, shelves):
 
-        def observe(news):
+        def observe(update):
             for moment, stage in MOMENTS.items():
-                if getattr(news, "name", "").startswith(stage) and not (snapshots / moment).exists():
+                if getattr(update, "name", "").startswith(stage) and not (snapshots / moment).exists():
                     _snapshot(live, snapshots / moment, shelves)
 
         await world.open_requester(buyer, observe)
@@ -72,12 +72,12 @@ async def _record(live, snapshots):
 
 
 def _snapshot(live, target, shelves):
-    """Nothing runs meanwhile, so this is what kill -9 of all processes leaves."""
+    """Copy the stored state while no task runs, which is what kill -9 of all processes would leave."""
     shutil.copytree(live, target, ignore=shutil.ignore_patterns("LOG*", "LOCK"))
-    for name, shelf in shelves.items():
+    for name, storage in shelves.items():
         (target / name / "blobs").mkdir()
-        for blob, length in shelf.lengths().items():
-            (target / name / "blobs" / blob).write_bytes(shelf.read(blob, 0, length))
+        for blob, length in storage.lengths().items():
+            (target / name / "blobs" / blob).write_bytes(storage.read(blob, 0, length))
     (target / "time_s").write_text(str(trio.current_time()))
 
 

@@ -89,8 +89,8 @@ class Surface(dict):
         self[f"python {cls.__name__}"] = {}
         self._add_members(f"python {cls.__name__}", cls)
         for field, annotation in inspect.get_annotations(cls).items():
-            for held in () if field.startswith("_") else _classes_in(cls, annotation):
-                self._add_result(held)
+            for field_class in () if field.startswith("_") else _classes_in(cls, annotation):
+                self._add_result(field_class)
 
     def _add_keys(self, name, annotation):
         for argument in typing.get_args(annotation):
@@ -150,7 +150,7 @@ def _is_ours(value):
 
 
 def _default(value):
-    """Left out unless it is the same on every machine."""
+    """Describe a default, unless it depends on the machine."""
     items = value if isinstance(value, tuple | list) else [value]
     if all(one is None or isinstance(one, str | int | float) for one in items):
         return {"default": list(value) if items is value else value}
@@ -190,7 +190,7 @@ def _parameter_properties(function, parameter, place):
 
 
 def _classes_in(function, annotation):
-    """Annotations are strings, and some name what is imported for type checking only."""
+    """Return the classes in an annotation. Annotations are strings, and some name imports for type checking only."""
     namespace = vars(sys.modules[function.__module__])
     for value in map(namespace.get, re.findall(r"\w+", str(annotation))):
         yield from (one for one in typing.get_args(value) or [value] if inspect.isclass(one) and _is_ours(one))
@@ -208,8 +208,8 @@ def _attributes(cls):
 def _request_forms(openapi, path, method):
     contents = openapi["paths"].get(path, {}).get(method, {}).get("requestBody", {}).get("content", {})
     schemas = [form for one in contents.values() for form in one["schema"].get("anyOf", [one["schema"]])]
-    named = openapi["components"]["schemas"]
-    return [named[form["$ref"].split("/")[-1]] if "$ref" in form else form for form in schemas]
+    components = openapi["components"]["schemas"]
+    return [components[form["$ref"].split("/")[-1]] if "$ref" in form else form for form in schemas]
 
 
 def _includes(old, new):

@@ -125,7 +125,7 @@ class StoredHome:
             return _digest(response.content)
 
     def _comparable(self, value, without):
-        """A file stands as its digest, wherever the copy lies."""
+        """Replace file paths with digests, so that the output does not depend on the copy's location."""
         match value:
             case dict():
                 return {key: self._comparable(one, without) for key, one in value.items() if key not in without}

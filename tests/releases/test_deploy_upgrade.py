@@ -61,7 +61,7 @@ def unpack(archive, folder):
 
 
 def open_chain(folder):
-    """Without the upgrade at start-up."""
+    """Open a stored chain without the upgrade at start-up."""
     return closing(LocalChain(os.urandom, now_unix_s=0, path=folder / "chain"))
 
 
@@ -114,7 +114,7 @@ async def test_a_local_chain_that_is_killed_among_its_conversions_finishes_them(
 
 async def test_releasing_converted_contracts_costs_their_buyer_no_sol(endings, tmp_path):
     def lamports():
-        """The buyer's wallet and purse, and what it has lent to contracts."""
+        """Return the lamports in the buyer's wallet and escrow account, and those lent to its contracts."""
         own = (BUYER.node_id, bytes(purse_address(Pubkey(LOCAL_PROGRAM_ID), BUYER.node_id)))
         lent = [one for _, one in cluster.program_accounts(LOCAL_PROGRAM_ID) if one.data[0] == CONTRACT_TAG]
         return sum(one.lamports for one in (*map(cluster.account, own), *lent))

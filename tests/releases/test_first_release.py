@@ -62,7 +62,7 @@ def expected(home):
 
 
 def listed_in_a_copy(home):
-    """Listing would move the LevelDB to SQLite."""
+    """List the jobs of a copy, because listing migrates the LevelDB to SQLite."""
     copy = home.parent / "copy"
     shutil.copytree(home / "requester" / "journal", copy / "requester" / "journal")
     for path in (home / "requester").iterdir():
@@ -73,7 +73,7 @@ def listed_in_a_copy(home):
 
 def listed(home, name="requester"):
     with open_job_index(home, name) as book:
-        return [json.loads(json.dumps(asdict(summarise(told, running=False)))) for told in book.latest(99)]
+        return [json.loads(json.dumps(asdict(summarise(job_log, running=False)))) for job_log in book.latest(99)]
 
 
 def open_chain(home):
@@ -93,9 +93,9 @@ def test_every_job_is_listed_as_that_release_listed_it(home, expected):
 @needs_plyvel
 def test_a_journal_that_a_later_release_has_added_to_keeps_the_jobs_of_both(home, stamp):
     before, path = listed_in_a_copy(home), home / "requester" / "journal"
-    placed = facts.Placed(kind="train", what="work_seconds", price_limit=7, results="")
+    placement = facts.Placed(kind="train", what="work_seconds", price_limit=7, results="")
     with closing(plyvel.DB(str(path))) as database:
-        database.put(journal_migration.record_key(9, 1), stored.encode(facts.Record(1, placed)))
+        database.put(journal_migration.record_key(9, 1), stored.encode(facts.Record(1, placement)))
         database.put(b"jobs", (9).to_bytes(8, "big"))
         if stamp:
             database.put(b"format", stamp)

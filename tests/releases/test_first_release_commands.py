@@ -70,11 +70,11 @@ def sh(tmp_path):
         ("run", "--verify-only"), ("sim", "compare"), ("models add", "--gguf"), ("submit infer", "--work-seconds"),
     ],
 )  # fmt: skip
-def test_help_shows_nothing_of_it(sh, line, hidden):
+def test_help_hides_the_legacy_options(sh, line, hidden):
     assert hidden not in sh(line, "--help")
 
 
-def test_its_settings_reach_run_and_up(sh):
+def test_legacy_settings_reach_run_and_up(sh):
     (sh.home / "config.toml").write_text("[run]\nverify_only = true\n[chain.deploy]\nminimum_stake = '7'\n")
     assert sh.json("config show run")["judge_only"]["value"] is sh.json("config show up")["judge_only"]["value"] is True
     assert sh.json("config show chain deploy")["registration_stake"]["value"] == "7"
@@ -118,7 +118,7 @@ def test_a_node_leaves_is_paid_out_to_its_payout_address_and_comes_back(sh):
 
 
 @pytest.mark.long
-def test_a_node_starts_with_the_funds_that_were_enough_then(sh):
+def test_a_node_starts_with_the_funds_that_the_first_release_required(sh):
     sh.start_chain()
     sh("chain airdrop --name node")  # 200 CYX
     commands.ready_line(sh.start("bootstrap", "bootstrap run --listen 127.0.0.1:0"))
@@ -128,7 +128,7 @@ def test_a_node_starts_with_the_funds_that_were_enough_then(sh):
 
 
 @pytest.mark.slow
-def test_what_it_left_open_is_reclaimed_and_paid_out(sh):
+def test_funds_left_open_by_the_first_release_are_reclaimed_and_paid_out(sh):
     with tarfile.open(RELEASE / "interrupted.tar.xz") as archive:
         archive.extractall(sh.home.parent, **DATA_ONLY)
     sh.start_chain()
@@ -143,7 +143,7 @@ def test_what_it_left_open_is_reclaimed_and_paid_out(sh):
 
 
 @pytest.mark.slow
-def test_deploy_takes_the_terms_of_its_network(sh):
+def test_deploy_accepts_the_legacy_network_terms(sh):
     mint = sh.start_chain()["mint"]
     payer = sh.json("keygen --name payer")
     sh("chain airdrop --name payer --sol 100")
@@ -171,12 +171,12 @@ def test_a_model_is_added_from_a_graph_with_two_prices(sh, tmp_path):
 
 
 @pytest.mark.long
-def test_simulations_take_its_flags_and_print_its_keys(sh):
+def test_simulations_accept_legacy_flags_and_print_legacy_keys(sh):
     assert set(OLD_CHEATS.values()) <= CHEATS.keys() and not OLD_CHEATS.keys() & CHEATS.keys()
     report = sh.json("sim run --real --peers 2 --jobs 1 --minutes 0.1 --k 5 --prompts 100% --cheat lazy")
     assert len(re.findall("^warning: ", sh.said, re.MULTILINE)) == 4
-    for taken in ("--peers 4", "--buyers 2", "--prompt-jobs 100%", "--cheat faker"):
-        assert taken in report["command"]
+    for option in ("--peers 4", "--buyers 2", "--prompt-jobs 100%", "--cheat faker"):
+        assert option in report["command"]
     assert (report["mode"], report["unfinished"]) == ("virtual", 0)
     (row,) = sh.json("sim compare --seeds 1 --peers 5 --jobs 1 --minutes 0.1")
     assert (row["name"], row["completed"]) == ("cyxnode", 1) and 0 < row["award_p50_ms"] < row["complete_p50_ms"]
@@ -196,7 +196,7 @@ async def test_work_seconds_cancel_the_job(autojump_clock):
 
 
 @pytest.mark.long
-def test_the_commands_of_its_readme(sh):
+def test_the_commands_of_the_first_releases_readme_work(sh):
     sh.start_chain()
     commands.ready_line(sh.start("bootstrap", "bootstrap run --listen 127.0.0.1:0"))
     funds = {"n1": "--faucet", "n2": "--faucet", "n3": "--faucet", "n4": "--faucet --verify-only"}
@@ -231,9 +231,9 @@ def test_the_commands_of_its_readme(sh):
     assert sh.json("submit infer --model none --prompt A --wait-seconds 1", code=7)["status"] == "unsold"
     commands.until(lambda: '"nodes": 4' in sh("market models --json"), "all offer it")
     assert sh.json("market models")["prompt_rate_micro_cyx"] == [500, 500]
-    asked = "submit infer --model tiny-lm --prompt harbour --num-predict 8 --k 3 --wait-seconds 600"
-    sh(f"{asked} --budget 0.0001", code=2)  # the jurors' fees alone are more
-    answer = sh.json(f"{asked} --work-seconds 3600")
+    infer_command = "submit infer --model tiny-lm --prompt harbour --num-predict 8 --k 3 --wait-seconds 600"
+    sh(f"{infer_command} --budget 0.0001", code=2)  # the jurors' fees alone are more
+    answer = sh.json(f"{infer_command} --work-seconds 3600")
     (only,) = answer["results"]
     assert answer.keys() >= JOB_KEYS and (answer["result"], answer["tokens_generated"]) == (only["text"], 8)
     assert only["cost_micro_cyx"] == answer["cost_micro_cyx"] > 0 and answer["prompt_tokens"] == only["prompt_tokens"]

@@ -20,8 +20,8 @@ job = {budget_cyx = 1.5, device = "any", region = 5, unsandboxed_ok = true, wait
 
 def test_a_text_is_cut_into_the_same_number_of_windows(tmp_path):
     unpack(Path(__file__).parent / "145b2eb", tmp_path)
-    wish = prepare_request(tmp_path / "orders" / "letters.toml")
-    assert (wish.what, wish.terms.budget) == ("training of 27 steps", 5_000_000)
+    job_request = prepare_request(tmp_path / "orders" / "letters.toml")
+    assert (job_request.what, job_request.terms.budget) == ("training of 27 steps", 5_000_000)
 
 
 @pytest.mark.parametrize("dtype", ["uint8", "bool"])
@@ -32,5 +32,5 @@ def test_tokens_may_have_any_integer_type_and_settings_any_form(dtype, tmp_path)
     tokens = np.arange(90).reshape(30, 3) % 2
     np.savez(tmp_path / "data.npz", x=tokens.astype(dtype), y=tokens.astype("int32"))
     (tmp_path / "order.toml").write_text(ORDER)
-    wish = prepare_request(tmp_path / "order.toml")
-    assert (wish.what, wish.terms.budget) == ("training of 12 steps", 1_500_000)
+    job_request = prepare_request(tmp_path / "order.toml")
+    assert (job_request.what, job_request.terms.budget) == ("training of 12 steps", 1_500_000)

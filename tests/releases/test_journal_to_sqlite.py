@@ -41,7 +41,7 @@ def test_listing_jobs_moves_every_record_of_a_buyer_and_leaves_a_node_alone(rele
     for folder in (tmp_path / "home").glob("*/journal"):
         before = records(folder)
         with open_job_index(tmp_path / "home", folder.parent.name) as book:
-            jobs = [told.name for told in book.latest(99)]
+            jobs = [job_log.name for job_log in book.latest(99)]
         assert (has_sqlite(folder), has_leveldb(folder), records(folder)) == (bool(jobs), not jobs, before)
         if jobs:
             buyers[folder.parent.name] = jobs
@@ -49,7 +49,7 @@ def test_listing_jobs_moves_every_record_of_a_buyer_and_leaves_a_node_alone(rele
     monkeypatch.setattr("cyxnode.ledger.journal.plyvel", None)
     for name, jobs in buyers.items():
         with open_job_index(tmp_path / "home", name) as book:
-            assert [told.name for told in book.latest(99)] == jobs
+            assert [job_log.name for job_log in book.latest(99)] == jobs
 
 
 @needs_plyvel

@@ -16,7 +16,9 @@ from releases.stored_home import unpack
 def test_a_copied_home_of_a_release_uses_its_own_results(release, tmp_path, monkeypatch):
     def files(home):
         with open_job_index(home, "requester") as book:
-            return [Path(path).relative_to(home) for told in book.latest(99) for path in book.results(told).values()]
+            return [
+                Path(path).relative_to(home) for job_log in book.latest(99) for path in book.results(job_log).values()
+            ]
 
     unpack(Path(__file__).parent / release, tmp_path)
     monkeypatch.chdir(tmp_path)  # so the absolute paths in the journal lead to the original

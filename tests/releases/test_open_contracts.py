@@ -36,16 +36,16 @@ async def resume(folder, is_refunded):
     async with stored_world(folder, fund=False) as (world, buyer, _):
         installed = await program_data(DirectRpc(world.cluster), Pubkey.from_bytes(LOCAL_PROGRAM_ID))
         assert installed.holds(program_elf())
-        (told,) = read_job_logs(buyer.journal, 2)
-        assert not told.ended and not told.damaged
-        converted = await world.ledger(buyer.key).contract(told.job)
+        (job_log,) = read_job_logs(buyer.journal, 2)
+        assert not job_log.ended and not job_log.damaged
+        converted = await world.ledger(buyer.key).contract(job_log.job)
         assert converted.closed == is_refunded and not converted.spent
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda update: None)
         await buyer.service.funds.bookkeeper.first_pass_done.wait()
         if is_refunded:
-            assert await world.ledger(buyer.key).contract(told.job) is None, "its rent has come back by itself"
+            assert await world.ledger(buyer.key).contract(job_log.job) is None, "its rent has come back by itself"
         with trio.fail_after(16 * 3_600), buyer.service.running(keep) as run:
-            result = await run.resume(told)
+            result = await run.resume(job_log)
         await trio.sleep(10)
         gains = {}
         for peer in (buyer, *world.peers):

@@ -42,7 +42,7 @@ each_release = each_release_with("release.json")  # 0.1.0 has none: its protocol
 @pytest.mark.filterwarnings("ignore:.*verification.k")  # settings of an old order file that no longer apply
 @each_release_with("checks.json")
 @pytest.mark.long
-def test_what_a_release_stored_opens_whole(release, tmp_path, all_cores):
+def test_the_stored_home_of_each_release_opens_completely(release, tmp_path, all_cores):
     found = outcomes(release, json.loads((release / "checks.json").read_text()), tmp_path.resolve())
     expected = expected_outputs(release)
     today = {check["what"]: without_new_keys(now, expected[check["what"]]) for check, now in found}

@@ -42,10 +42,10 @@ def test_a_job_whose_payment_is_unreadable_does_not_cost_zero():
     assert read_job_log(journal, number).cost > 0
     (key,) = (key for key, value in journal.items(RECORDS) if b"ending" in value)
     journal.put(key, b"\xc1")
-    told = read_job_log(journal, number)
-    assert summarise(told, running=False).cost_micro_cyx is None
+    job_log = read_job_log(journal, number)
+    assert summarise(job_log, running=False).cost_micro_cyx is None
     with pytest.raises(DamagedRecord, match="the cost of job"):
-        read_result(told, {})
+        read_result(job_log, {})
 
 
 @pytest.mark.parametrize(
