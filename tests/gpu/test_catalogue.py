@@ -47,7 +47,7 @@ DECISIVE = {
 
 
 def catalogue():
-    """Where capture refuses a model as its author wrote it, the model with the change that the refusal names."""
+    """Return the models. One that capture refuses gets the change that the error suggests."""
     if not mock_cuda.is_active():
         return {"not loaded": None}
     with patch.object(sys, "path", [str(Path(__file__).parents[2] / "benchmarks"), *sys.path]):
@@ -74,7 +74,7 @@ def objection(checked, device):
 @pytest.mark.parametrize(
     "name", [one if one in DECISIVE else pytest.param(one, marks=pytest.mark.long) for one in MODELS]
 )
-def test_a_gpu_takes_and_judges_what_a_cpu_takes(device, name):
+def test_a_gpu_accepts_and_verifies_every_model_that_a_cpu_accepts(device, name):
     torch.manual_seed(7)
     module, loss, batch = MODELS[name]()
     if name in REFUSED:

@@ -42,7 +42,7 @@ def opened(device, monkeypatch):
     """The `BatchGraphs` that the test's trainings have used."""
     found = []
     monkeypatch.setattr(
-        computation, "BatchGraphs", lambda *given: found.append(cuda_graphs.BatchGraphs(*given)) or found[-1]
+        computation, "BatchGraphs", lambda *args: found.append(cuda_graphs.BatchGraphs(*args)) or found[-1]
     )
     return found
 
@@ -210,7 +210,7 @@ def test_without_free_memory_nothing_is_captured(device, opened):
     assert opened[0].captures == 0 and "too much memory" in opened[0].fallback_reason
 
 
-def test_the_pool_takes_the_place_of_the_eager_memory(device, opened, monkeypatch):
+def test_the_graph_memory_pool_replaces_the_eager_memory(device, opened, monkeypatch):
     """Each batch and each evaluation needs 200 MB more here, which the graphs must not keep beside them."""
 
     def run(*arguments):

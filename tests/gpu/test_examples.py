@@ -57,8 +57,8 @@ def test_an_example_runs_on_a_gpu(device, monkeypatch, tmp_path, name):
 @pytest.mark.gpu
 def test_the_model_of_predict_pictures_predicts_on_a_gpu(device):
     shapes = runpy.run_path(str(EXAMPLES / "shapes.py"))
-    wish, wanted = asked(shapes["model"], torch.rand(9, 3, shapes["SIDE"], shapes["SIDE"]))
-    work = PredictionWork(posted(wish), device)
+    job_request, expected = asked(shapes["model"], torch.rand(9, 3, shapes["SIDE"], shapes["SIDE"]))
+    work = PredictionWork(posted(job_request), device)
     assert result_of(work.attempt()).objection == ""
-    assert_outputs(result_of(work.work()).result, wanted)
+    assert_outputs(result_of(work.work()).result, expected)
     assert mock_cuda.take_counts().launches_of("cuDNN")

@@ -98,10 +98,10 @@ def test_a_gpu_with_a_defect_delivers_an_adapter(gpu_processes, tmp_path, gpu, o
     gpu_processes(**gpu)
     with group(tmp_path, *options.split(), has_jury=has_jury) as worker:
         assert "kernel_fallback" not in worker or "own GPU kernels are off" in logged, worker
-        ended = finetune(tmp_path, "--precision", precision, has_jury=has_jury)
+        result = finetune(tmp_path, "--precision", precision, has_jury=has_jury)
     log = (tmp_path / "worker.log").read_text()
-    assert ended.returncode == 0, ended.stderr + log
-    job = json.loads(ended.stdout)
+    assert result.returncode == 0, result.stderr + log
+    job = json.loads(result.stdout)
     assert (job["status"], bool(job["verified_by"])) == ("settled", has_jury)
     assert_trained(tmp_path)
     assert {text for text in (*logged, NO_GRAPHS, PLAIN, "evaluation was skipped") if text in log} == set(logged), log
@@ -112,11 +112,11 @@ def test_work_that_a_juror_refuses_can_be_accepted(gpu_processes, tmp_path):
     gpu_processes(rounding=1e-3, is_qualified=True)
     home = tmp_path / "founder"
     with group(tmp_path, "--compute-mode", "plain", has_jury=True):
-        ended = finetune(tmp_path, "--precision", "float32", "--detach", has_jury=True)
-        assert ended.returncode == 0, ended.stderr
-        job = json.loads(ended.stdout)["job_id"]
+        command_result = finetune(tmp_path, "--precision", "float32", "--detach", has_jury=True)
+        assert command_result.returncode == 0, command_result.stderr
+        job = json.loads(command_result.stdout)["job_id"]
         until(lambda: "differs" in (tmp_path / "juror.log").read_text(), "the juror's verdict")
         for command in ("accept", job), ("result", job):
-            ended = in_process(home, "job", *command)
-            assert ended.returncode == 0, ended.stderr
+            command_result = in_process(home, "job", *command)
+            assert command_result.returncode == 0, command_result.stderr
     assert_trained(tmp_path)

@@ -73,7 +73,7 @@ def unpinned(device):
     transfers.transfers_for.cache_clear()
 
 
-def test_a_training_goes_on_when_pinned_memory_has_run_out(device, unpinned):
+def test_training_continues_when_pinned_memory_runs_out(device, unpinned):
     torch.ones((), device=device).item()  # torch pins four bytes for this, and keeps them
     mock_cuda.take_counts()
     mock_cuda.configure(pinned_bytes_max=0)

@@ -1,4 +1,4 @@
-"""The cells of examples/gpu_test.ipynb run on the mock GPU, and PyTorch's CPU build judges their archive again."""
+"""The cells of examples/gpu_test.ipynb run on the mock GPU, and PyTorch's CPU build verifies their archive again."""
 
 import json
 import shutil

@@ -15,7 +15,7 @@ from support.harness.patience import HANG_S
 pytestmark = pytest.mark.gpu
 
 
-def test_it_gives_the_numbers_of_the_cpu_unless_it_is_told_to_round_otherwise(device):
+def test_results_equal_the_cpus_unless_other_rounding_is_configured(device):
     x = torch.randn(16, 16)
     assert torch.equal((x.to(device) @ x.to(device)).cpu(), x @ x)
     mock_cuda.configure(rounding=1e-3)
@@ -59,7 +59,7 @@ def test_the_host_races_with_an_upload_that_it_has_not_waited_for(device):
     assert mock_cuda.take_races() == ["the host wrote to pinned memory that an upload may still read"]
 
 
-def test_a_launch_fails_once_where_it_is_told_to(device):
+def test_an_injected_launch_failure_occurs_once(device):
     x = torch.ones(4, device=device)
     mock_cuda.configure(failure=mock_cuda.DEVICE_SIDE_ASSERT, failure_after=1)
     x.neg()
@@ -84,7 +84,7 @@ except torch.OutOfMemoryError:
 """
 
 
-def test_without_numbers_a_card_of_any_size_costs_no_ram(gpu_processes):
+def test_a_gpu_of_any_size_needs_no_ram_when_computation_is_off(gpu_processes):
     gpu_processes(numbers=False, vram_bytes=48 << 30)
     done = subprocess.run([sys.executable, "-c", WITHOUT_NUMBERS], capture_output=True, timeout=HANG_S, check=True)
     allocated, resident = json.loads(done.stdout)

@@ -17,9 +17,9 @@ SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 def assert_paid(network, output, *command):
     options = f"--rpc {network.rpc} --max-cost 100 --faucet --json --output {output}"
-    ended = in_process(network.home, *map(str, command), *options.split())
-    assert ended.returncode == 0, ended.stderr + (network.home / f"{WORKER}.log").read_text()
-    job = json.loads(ended.stdout)
+    result = in_process(network.home, *map(str, command), *options.split())
+    assert result.returncode == 0, result.stderr + (network.home / f"{WORKER}.log").read_text()
+    job = json.loads(result.stdout)
     assert job["status"] == "settled" and job["paid"]["worker"] > 0
     assert verify_receipt(json.loads(Path(job["receipt"]).read_text()))
     jurors = {node for name, node in network.nodes.items() if name != WORKER}
