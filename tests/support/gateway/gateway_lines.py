@@ -1,4 +1,4 @@
-"""A switchboard in a simulated market, and what is said to it."""
+"""Runs the gateway's router in a simulated market, and sends prompts to it."""
 
 from __future__ import annotations
 
@@ -38,5 +38,5 @@ async def say(
 
 
 def workers(here: Router) -> list[NodeId]:
-    """Those with an open line, the first one first."""
+    """Return the workers of the open inference sessions, in order."""
     return [line.worker for lines in here._pools[model_id(MODEL)]._by_choice.values() for line in lines._open]

@@ -28,7 +28,7 @@ from support.market.talkers_world import Talkers, talkers
 
 @dataclass
 class Gateway:
-    """`key` opens it."""
+    """A running gateway with its URL and API key."""
 
     url: str
     key: str
@@ -45,14 +45,14 @@ async def opened(
 ) -> AsyncIterator[Gateway]:
     async with talkers(*models, **network) as world, plain_nursery() as nursery:
         market, keys = Market(world.service, usd_per_cyx=usd_per_cyx), Keys(folder / "keys")
-        office = GatewayContext(
+        context = GatewayContext(
             market,
             Router(world.service, market, nursery),
             Budgets(keys),
             JobSession(world.service, nursery, folder),
         )
-        url = await nursery.start(partial(serve_app, checked(gateway(office)), "127.0.0.1", 0))
-        yield Gateway(url, keys.add("test"), office, world)
+        url = await nursery.start(partial(serve_app, checked(gateway(context)), "127.0.0.1", 0))
+        yield Gateway(url, keys.add("test"), context, world)
         nursery.cancel_scope.cancel()
 
 

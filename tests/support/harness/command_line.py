@@ -11,7 +11,7 @@ SETTINGS = ("KEY", "RPC", "PROGRAM", "BOOTSTRAP", "LOG_LEVEL", "LOG_FORMAT")
 
 
 class Ended(NamedTuple):
-    """A command that ran to its end."""
+    """The exit code and output of a finished command."""
 
     code: int
     out: str

@@ -1,4 +1,4 @@
-"""How tests wait: for the event, never for the clock, so that they are as green on a loaded laptop as on a server."""
+"""Waits for conditions instead of fixed times, so that tests also pass on a loaded machine."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ HANG_S = 900.0  # ends a test that hangs. Whatever is waited for comes in a frac
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Wait for any state of any object."""
+    """Poll until the condition is true."""
     with trio.fail_after(HANG_S):
         while not condition():  # noqa: ASYNC110 -- objects of every kind, most of them without an event
             await trio.sleep(0.02)

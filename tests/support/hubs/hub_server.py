@@ -21,9 +21,9 @@ class HubServer(ThreadingHTTPServer):
     def __init__(self, folder: Path) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.folder, self.url = folder, f"http://127.0.0.1:{self.server_port}"
-        self.requests: list[dict[str, str]] = []  # the headers of each
+        self.requests: list[dict[str, str]] = []  # the headers of each request
         self.sent_bytes = 0  # of safetensors files
-        self.digests: dict[str, str] = {}  # by file name: what it says instead of the true SHA-256
+        self.digests: dict[str, str] = {}  # by file name: the false SHA-256 that the hub reports
         self.status = 0  # of every answer
         self.redirect = ""  # the URL of another hub
         self.break_after = 0  # bytes, in the next download
@@ -52,8 +52,8 @@ class _Handler(BaseHTTPRequestHandler):
         if self.fault == "moved":
             return self._headers(307, 0, {"Location": self.path})
         if self.fault.isdecimal():
-            asked = {"429": {"RateLimit": '"resolvers";r=0;t=40'}, "503": {"Retry-After": "20"}}
-            return self._headers(int(self.fault), 0, asked.get(self.fault, {}))
+            request = {"429": {"RateLimit": '"resolvers";r=0;t=40'}, "503": {"Retry-After": "20"}}
+            return self._headers(int(self.fault), 0, request.get(self.fault, {}))
         if hub.status:
             return self._headers(hub.status, 0, {"X-Error-Code": "GatedRepo"} if hub.status == 401 else {})
         repository, token = "/".join(self.path.split("/")[1:3]), self.headers.get("Authorization")
@@ -66,12 +66,12 @@ class _Handler(BaseHTTPRequestHandler):
             return self._headers(404, 0, {"X-Error-Code": "EntryNotFound"})
         if hub.lists_files and (api := re.match(r"/api/models/([\w.-]+/[\w.-]+)(/tree)?", self.path)):
             return self._list(api[1], as_tree=bool(api[2]))
-        asked = re.fullmatch(r"/([\w.-]+/[\w.-]+)/resolve/(\w+)/([\w./-]+)", self.path)
-        if asked is None or not (hub.folder / asked[1]).is_dir():
+        request = re.fullmatch(r"/([\w.-]+/[\w.-]+)/resolve/(\w+)/([\w./-]+)", self.path)
+        if request is None or not (hub.folder / request[1]).is_dir():
             return self._headers(404, 0, {"X-Error-Code": "RepoNotFound"})
-        if asked[2] not in ("main", COMMIT):
+        if request[2] not in ("main", COMMIT):
             return self._headers(404, 0, {"X-Error-Code": "RevisionNotFound"})
-        path = hub.folder / asked[1] / asked[3]
+        path = hub.folder / request[1] / request[3]
         if not path.is_file():
             return self._headers(404, 0, {"X-Error-Code": "EntryNotFound", "X-Repo-Commit": COMMIT})
         self._send(path)
@@ -118,7 +118,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
 
     def log_message(self, format: str, *arguments: object) -> None:
-        """Quiet."""
+        """Suppress the request log."""
 
 
 @contextmanager

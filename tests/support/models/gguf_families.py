@@ -43,7 +43,7 @@ CHATML_TOKENS = ["<|im_start|>", "<|im_end|>"]
 
 
 def byte_level(*stages: Any, regex: bool = True) -> Any:
-    """A vocabulary of pieces of bytes, learnt from a text."""
+    """Train a byte-level BPE tokenizer on a text."""
     from tokenizers import Tokenizer, decoders, models, pre_tokenizers, trainers
 
     tokenizer = Tokenizer(models.BPE())
@@ -67,7 +67,7 @@ def smollm() -> Any:
 
 
 def scored() -> Any:
-    """As of Llama 2 and Mistral: pieces of letters, with bytes for what has none."""
+    """Build a tokenizer like those of Llama 2 and Mistral: character pieces with byte fallback."""
     from tokenizers import Tokenizer, decoders, models, normalizers, pre_tokenizers, trainers
 
     learning = Tokenizer(models.BPE(unk_token="<unk>"))
@@ -93,7 +93,7 @@ def _saved(tokenizer: Any, first: str, last: str) -> Any:
 
 
 def stripping() -> Any:
-    """As of Phi-3, whose special tokens swallow the white space after them."""
+    """Build a tokenizer like Phi-3's, whose special tokens strip the white space after them."""
     from tokenizers import AddedToken
 
     words = scored()
@@ -103,7 +103,7 @@ def stripping() -> Any:
 
 
 def unprefixed() -> Any:
-    """As of Gemma: no space before a text, and runs of spaces among the added tokens."""
+    """Build a tokenizer like Gemma's: no prefix space, and runs of spaces among the added tokens."""
     from tokenizers import AddedToken, normalizers
 
     words = scored()

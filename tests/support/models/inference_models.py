@@ -47,7 +47,7 @@ class Talker(nn.Module):
 
 
 def files(program: bytes, weights: bytes, **changes: Any) -> ModelFiles:
-    """A model whose manifest fits its files."""
+    """Return model files with a matching manifest."""
     fields: dict[str, Any] = {
         "name": "test",
         "kind": "torch",
@@ -63,7 +63,7 @@ def files(program: bytes, weights: bytes, **changes: Any) -> ModelFiles:
 
 @cache
 def random_model(*, seed: int = 1, context: int = 32, width: int = 32, blocks: int = 2) -> ModelFiles:
-    """An untrained model that talks nonsense with conviction: its head is sharpened to the entropy of language."""
+    """Return an untrained model whose output layer is scaled to give about the entropy of natural language."""
     torch.manual_seed(seed)
     model = Talker(context, width, blocks, heads=4)
     with torch.no_grad():
@@ -77,11 +77,11 @@ def random_model(*, seed: int = 1, context: int = 32, width: int = 32, blocks: i
 def trained_model() -> ModelFiles:
     """A model that knows examples/tiny_lm.txt by heart, trained by the executor itself."""
     job, threads = EXAMPLES / "tiny_lm.py", torch.get_num_threads()
-    wish = prepare_request(job)
+    job_request = prepare_request(job)
     # as in a worker; several threads are many times slower on a model so small
     torch.set_num_threads(1)
     try:
-        work = TrainingWork(Order(encode_order(wish.order), wish.blobs), torch.device("cpu")).work()
+        work = TrainingWork(Order(encode_order(job_request.order), job_request.blobs), torch.device("cpu")).work()
         while True:
             try:
                 next(work)
@@ -102,7 +102,7 @@ def ask(*prompts: str, **options: Any) -> InferTask:
 
 
 class Heard:
-    """Pieces of answers as they came."""
+    """Collects the streamed chunks of responses."""
 
     def __init__(self) -> None:
         self.events: list[TokensGenerated] = []

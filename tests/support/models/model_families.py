@@ -72,7 +72,7 @@ FAMILIES = {
 
 
 def save_family(name: str, folder):
-    """In bf16 and in shards that divide a layer's experts, with a tokenizer of bytes."""
+    """Save a checkpoint in bf16 with a byte tokenizer, in shards that split a layer's experts."""
     kind, settings, _ = FAMILIES[name]
     save_tiny_model(folder)
     (folder / "model.safetensors").unlink()

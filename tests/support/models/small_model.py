@@ -1,6 +1,6 @@
-"""SmolLM2-135M-Instruct as the product itself makes it of a hub's weights: a GGUF file, kept in the environment.
+"""Converts SmolLM2-135M-Instruct to GGUF with the product's converter, and caches it in the environment.
 
-`make test` runs this file once, so that tests that run side by side need not.
+`make test` runs this file first, so that parallel tests find the result.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from cyxnode.protocol.errors import CyxError
 from support.serving.llama_logits import LoadedFile
 
 REPOSITORY = "HuggingFaceTB/SmolLM2-135M-Instruct"
-EMBEDDER = "sentence-transformers/all-MiniLM-L6-v2"  # makes vectors of texts
+EMBEDDER = "sentence-transformers/all-MiniLM-L6-v2"  # an embedding model
 KEPT = Path(sys.prefix) / "gguf"
 
 
 @cache
 def small_gguf(quantisation: str = "Q8_0", repository: str = REPOSITORY) -> Path:
-    """The file. Skips the test that asks where there is no hub, or nothing that could use it."""
+    """Return the GGUF file. Skip the calling test if the hub or llama.cpp is unavailable."""
     if find_spec("xllamacpp") is None:
         pytest.skip("NO LLAMA.CPP HERE: python -m cyxnode.install --extras llama")
     try:
@@ -64,7 +64,7 @@ def loaded_gguf(path: Path, context: int = 256) -> Iterator[LoadedFile]:
 
 
 def logits_of(file: LoadedFile, tokens: list[int]) -> Any:
-    """After each token, as a tensor."""
+    """Return the logits after each token as a tensor."""
     import torch
 
     return torch.from_numpy(file.logits(tokens))

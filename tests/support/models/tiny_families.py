@@ -87,7 +87,7 @@ def tiny_config(kind, **changes):
 
 
 def tiny_adapted(config, targets=None):
-    """With the attention that transformers defines it by, and an adapter that already changes something."""
+    """Return a model with the reference attention of transformers and a non-zero adapter."""
     torch.manual_seed(0)
     multimodal = config.model_type in MULTIMODAL
     auto = transformers.AutoModelForImageTextToText if multimodal else transformers.AutoModelForCausalLM

@@ -17,13 +17,13 @@ MARKS = ["<|end|>", "<|system|>", "<|user|>", "<|assistant|>"]
 
 
 def save_tiny_model(folder: Path) -> Path:
-    """Needs the extra finetune."""
+    """Save the model and its tokenizer. This needs the `finetune` extra."""
     import torch
     from tokenizers import Tokenizer, decoders, models, pre_tokenizers
     from transformers import LlamaConfig, LlamaForCausalLM, PreTrainedTokenizerFast
 
     letters = sorted(pre_tokenizers.ByteLevel.alphabet())
-    words = {word: number for number, word in enumerate([*letters, "an"])}  # llama.cpp takes none without a pair
+    words = {word: number for number, word in enumerate([*letters, "an"])}  # llama.cpp requires at least one merge.
     bytes_alone = Tokenizer(models.BPE(words, [("a", "n")]))
     bytes_alone.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
     bytes_alone.decoder = decoders.ByteLevel()
@@ -61,7 +61,7 @@ def write_shapes(folder: Path, config: Any) -> None:
 
 
 def conversations(count: int) -> bytes:
-    """As fine-tuning tools write them."""
+    """Return `count` chats as JSON lines."""
     chats = [
         {"messages": [{"role": "user", "content": f"Say {number}"}, {"role": "assistant", "content": str(number)}]}
         for number in range(count)

@@ -28,22 +28,22 @@ LOGGED = ("--log-level", "info", "--log-format", "json")  # options with which a
 
 
 def environment(home: Path) -> dict[str, str]:
-    """Nothing of the developer's own settings; temporary files inside `home`, so that they are found there."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("CYXNODE_")}
-    kept["CYXNODE_ALLOW_BATTERY"] = "1"  # the tests may run on a laptop
-    kept["CYXNODE_UPNP"] = "0"  # and must leave its router alone
-    return {**kept, "CYXNODE_HOME": str(home), "TMPDIR": str(home), "COLUMNS": "200"}
+    """Return an environment without the developer's settings, whose temporary files go into `home`."""
+    variables = {name: value for name, value in os.environ.items() if not name.startswith("CYXNODE_")}
+    variables["CYXNODE_ALLOW_BATTERY"] = "1"  # the tests may run on a laptop
+    variables["CYXNODE_UPNP"] = "0"  # and must leave its router alone
+    return {**variables, "CYXNODE_HOME": str(home), "TMPDIR": str(home), "COLUMNS": "200"}
 
 
 def cyxnode(home: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run a command to its end. Some play whole networks, so one that hangs may take twice as long as an event."""
+    """Run a command to completion. The timeout is doubled, because some commands run a whole network."""
     with started(home, *arguments) as process:
         out, err = process.communicate(timeout=2 * HANG_S)
     return subprocess.CompletedProcess(arguments, process.returncode, out.decode(), err.decode())
 
 
 def in_process(home: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """As `cyxnode`, but in this process: a new one imports for a second before it does anything."""
+    """Run a command in this process, which saves a second of imports."""
     from cyxnode.cli.main import main
 
     out, err = StringIO(), StringIO()
@@ -146,7 +146,7 @@ def descendants(process: subprocess.Popen[bytes]) -> list[psutil.Process]:
 
 
 def running(processes: list[psutil.Process]) -> list[str]:
-    """Those that still run; a zombie does not."""
+    """Return the command lines of the processes that are alive and not zombies."""
     alive = []
     for one in processes:
         try:
@@ -180,7 +180,7 @@ def events(log: Path, event: str) -> list[dict[str, Any]]:
 
 
 def seen(log: Path) -> set[str]:
-    """Nodes that have appeared in the sight of one that logged so."""
+    """Return the peers for which the log has a NodeAppeared event."""
     return {record["peer"] for record in events(log, "NodeAppeared")}
 
 

@@ -1,4 +1,4 @@
-"""Runners of real processes, and these as the system sees them."""
+"""Opens runners with real workers, and inspects their processes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def descendants(pid: int | None = None) -> list[psutil.Process]:
 
 
 def running(processes: list[psutil.Process]) -> list[psutil.Process]:
-    """Those that are neither gone nor zombies."""
+    """Return the processes that are alive and not zombies."""
     return [process for process in processes if _is_running(process)]
 
 
@@ -41,7 +41,7 @@ async def gone(processes: list[psutil.Process]) -> None:
 
 
 def only_worker() -> psutil.Process:
-    """The process that computes for the one session there is: below its keeper, below the warm parent."""
+    """Return the worker of the only session, which is the leaf of the process tree."""
     (worker,) = (one for one in descendants() if "python" in one.name() and not one.children())
     return worker
 
@@ -52,7 +52,7 @@ def warm_parent() -> psutil.Process:
 
 
 async def ignore(_: BatchDone) -> None:
-    """Nobody listens."""
+    """Discard a progress event."""
 
 
 @asynccontextmanager

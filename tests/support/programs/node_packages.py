@@ -38,7 +38,7 @@ def node_with(folder: Path, untried: str) -> str:
 
 
 def assert_no_registry(folder: Path) -> None:
-    """Whoever installs takes the packages from the registry that their own npm is set to; hashes pin the bytes."""
+    """Assert that the lock file pins packages by hash and names no registry, so that npm uses the configured one."""
     lock = json.loads((folder / "package-lock.json").read_text())
     for name, package in lock["packages"].items():
         assert "resolved" not in package

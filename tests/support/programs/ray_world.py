@@ -35,8 +35,8 @@ def why_not() -> str:
         return "Ray is not installed: `make test-long` installs it"
     if missing := [tool for tool in ("unshare", "nsenter", "ip", "bwrap") if shutil.which(tool) is None]:
         return f"no {' and no '.join(missing)} here: apt install util-linux iproute2 bubblewrap"
-    tried = subprocess.run([*UNSHARE, "sh", "-c", SET_UP], capture_output=True, text=True)
-    return f"no network namespace can be made here: {tried.stderr.strip()}" if tried.returncode else ""
+    result = subprocess.run([*UNSHARE, "sh", "-c", SET_UP], capture_output=True, text=True)
+    return f"no network namespace can be made here: {result.stderr.strip()}" if result.returncode else ""
 
 
 class RayWorld:
@@ -47,12 +47,12 @@ class RayWorld:
         self.started = dict[int, subprocess.Popen[bytes]]()
 
     def start_head(self) -> None:
-        """It has no CPUs for work."""
+        """Start the head, which offers no CPUs."""
         without = "--num-cpus=0", "--include-dashboard=false", "--no-monitor"
         self._start(1, "--head", *without, f"--temp-dir={self.folder}/r")
 
     def start_machine(self, number: int, *options: str) -> None:
-        """With one CPU and 4 GB, unless the options say otherwise."""
+        """Start a raylet with one CPU and 4 GB, unless the options say otherwise."""
         self._start(number, f"--address={ADDRESS}", "--num-cpus=1", f"--memory={4 * 10**9}", *options)
 
     def raylet(self, number: int) -> psutil.Process:

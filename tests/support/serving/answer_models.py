@@ -1,4 +1,4 @@
-"""The port Models over small torch models that compute here."""
+"""Implements the `Models` port with small torch models in this process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from support.serving.inprocess_inference import InProcessInference
 
 
 class TorchModels:
-    """Serves one model; a cheat computes with `really` under its name."""
+    """Serves one model. To simulate cheating, it computes with the model `really` instead."""
 
     def __init__(self, model: ModelFiles, really: ModelFiles | None = None) -> None:
         self._model, self._really = model, really or model
@@ -32,7 +32,7 @@ class TorchModels:
         )  # fmt: skip
 
     def prepare(self, model: bytes) -> None:
-        """It is here."""
+        """Do nothing, because the model is always loaded."""
 
     @asynccontextmanager
     async def session(self, model: bytes, task: InferTask) -> AsyncIterator[InferenceSession]:

@@ -36,7 +36,7 @@ async def drive(steps: Generator[Any, None, T], emit: Callable[[Any], Awaitable[
 
 
 class ComputesHere:
-    """What computes in the caller's process. Changes torch's global switches and RNG."""
+    """Base class for computing in the caller's process. It changes torch's global settings and RNG."""
 
     def __init__(self, device: DeviceChoice = "cpu") -> None:
         pin_torch()
@@ -47,17 +47,17 @@ class ComputesHere:
 
     @property
     def execution_class(self) -> bytes:
-        """Digest of what decides about bits."""
+        """Return the hardware fingerprint."""
         return self._class
 
     @property
     def description(self) -> dict[str, str]:
-        """What it computes with, `device`, and `sandbox` (none)."""
+        """Describe the compute environment, including `device` and `sandbox` (none)."""
         return dict(self._description)
 
 
 class InProcessInferenceSession:
-    """One model and one task, which are checked by the first command."""
+    """A session for one model and one task, which are validated at the first command."""
 
     def __init__(self, model: ModelFiles, task: InferTask, device: torch.device) -> None:
         self._model = model
@@ -80,12 +80,12 @@ class InProcessInferenceSession:
 
 
 class InProcessInference(ComputesHere):
-    """Makes sessions that compute where they are called, in the class of a runner that trains."""
+    """Opens in-process inference sessions, with the same hardware fingerprint as a training runner."""
 
     def inference_session(
         self, model: ModelFiles, task: InferTask
     ) -> AbstractAsyncContextManager[InProcessInferenceSession]:
-        """A session; there is no limit."""
+        """Open a session. Their number is not limited."""
         return self._inference_session(model, task)
 
     @asynccontextmanager

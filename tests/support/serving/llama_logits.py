@@ -22,7 +22,7 @@ class _ModelFields(ctypes.Structure):
 
 
 class _ContextFields(ctypes.Structure):
-    """Context, batch and physical batch in tokens, number of texts; then others."""
+    """The context, batch and physical batch sizes in tokens, the number of sequences, and the remaining fields."""
 
     _fields_ = (("first", ctypes.c_uint32 * 4), ("others", ctypes.c_uint64 * (_FIELDS_BYTES // 8 - 2)))
 

@@ -1,4 +1,4 @@
-"""Shelves for tests: records on disk, and a source that loads them in virtual time and counts."""
+"""Model registries for tests: records on disk, and a source that loads them in virtual time and counts the loads."""
 
 from __future__ import annotations
 
@@ -119,6 +119,6 @@ def names(registry: ModelRegistry) -> list[str]:
 
 
 async def used(registry: ModelRegistry, model: bytes, seconds: float = 0.0) -> None:
-    """A session of so long, once the model is loaded."""
+    """Load the model and hold a session open for `seconds`."""
     async with registry.session(model, ask("Hello")):
         await trio.sleep(seconds)

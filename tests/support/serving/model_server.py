@@ -15,17 +15,17 @@ Script = Callable[[dict[str, Any]], dict[str, Any]]  # returns the only delta of
 
 @contextmanager
 def model_server(script: Script) -> Iterator[str]:
-    """Its URL, as `cyxnode gateway --local --from` takes it."""
+    """Run the server, and yield its URL for `cyxnode gateway --local --from`."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             self._reply("application/json", {"data": [{"id": MODEL, "max_model_len": CONTEXT}]})
 
         def do_POST(self) -> None:
-            asked = json.loads(self.rfile.read(int(self.headers["content-length"])))
-            delta = script(asked)
+            request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+            delta = script(request)
             choice = {"delta": delta, "finish_reason": "tool_calls" if "tool_calls" in delta else "stop"}
-            usage = {"prompt_tokens": len(json.dumps(asked["messages"])) // 4, "completion_tokens": 2}
+            usage = {"prompt_tokens": len(json.dumps(request["messages"])) // 4, "completion_tokens": 2}
             self._reply("text/event-stream", {"choices": [choice], "usage": usage})
 
         def _reply(self, kind: str, told: dict[str, Any]) -> None:

@@ -67,8 +67,11 @@ class Server:
                 loaded = self.models if self.loaded else []
                 await self._reply(stream, 200, json.dumps({"models": loaded}))
             elif path == "/api/show" and self.tells:
-                shown = {"details": {"quantization_level": "Q4_K_M"}, "model_info": {"tiny.context_length": 512}}
-                await self._reply(stream, 200, json.dumps(shown | {"capabilities": self.capabilities}))
+                model_details = {
+                    "details": {"quantization_level": "Q4_K_M"},
+                    "model_info": {"tiny.context_length": 512},
+                }
+                await self._reply(stream, 200, json.dumps(model_details | {"capabilities": self.capabilities}))
             elif path in ("/api/ps", "/api/show"):
                 await self._reply(stream, 404, "no such thing")
             elif self.status != 200:

@@ -1,4 +1,4 @@
-"""A worker that says what a test wants, and what a client of the gateway gets of it."""
+"""A worker with scripted output, and a helper that returns the gateway's response for it."""
 
 from __future__ import annotations
 
@@ -45,29 +45,29 @@ class Worker:
     task: InferTask | None = None
     seeds: list[int] = field(default_factory=list)
 
-    async def answer(self, asked: InferenceRequest, spoken: ResponseStream) -> CompletedResponse:
-        self.task = spoken.start_attempt(asked.task)
+    async def answer(self, asked: InferenceRequest, response_stream: ResponseStream) -> CompletedResponse:
+        self.task = response_stream.start_attempt(asked.task)
         self.asked = replace(asked, task=task_with_text_tools(self.task, check_schema))
         parser = ToolTextParser(self.task)
         self.seeds.append(asked.task.seed)
         for start in range(0, len(self.text), 3):
             text, calls = parser.feed(self.text[start : start + 3], last=start + 3 >= len(self.text))
-            spoken.take(text)
+            response_stream.take(text)
             for call in calls:
-                spoken.take_call(call)
-        spoken.finish()
-        ended = "stop" if spoken.stop_sequence else "end"
+                response_stream.take_call(call)
+        response_stream.finish()
+        finish_reason = "stop" if response_stream.stop_sequence else "end"
         return CompletedResponse(
-            spoken.emitted_text,
+            response_stream.emitted_text,
             1,
             2,
-            ended,
-            spoken.stop_sequence,
+            finish_reason,
+            response_stream.stop_sequence,
             MicroCyx(3),
             JobId(bytes(32)),
             NodeId(bytes(32)),
-            spoken.calls,
-            reasoning=spoken.reasoning,
+            response_stream.calls,
+            reasoning=response_stream.reasoning,
         )  # type: ignore[arg-type]
 
 

@@ -1,8 +1,8 @@
-"""Inference for simulated worlds: no torch, virtual time, and yet answers that can be verified.
+"""Simulates verifiable inference in virtual time, without torch.
 
-Each token is a word that a hash of model, prompt, law and the tokens before it chooses, so a forged, missing or added
-token is seen exactly as with a model. Logits are made up from the same hash. It takes any model and looks at nothing
-but its manifest.
+Each token is a word chosen by a hash of the model, prompt, sampling parameters and preceding tokens, so a forged,
+missing or added token is detected as with a real model. Logits come from the same hash. Only the model's manifest is
+read.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from cyxnode.protocol.messages.presence import ModelOffer
 
 _WORDS = ("boat", "lamp", "night", "harbour", "sack", "chest", "price", "captain", "water", "winner", "jar", "lot")
 _END = len(_WORDS)
-_END_ODDS = 32  # one token of so many is the end, but never the first
-VECTORS, DIMENSIONS = "vectors", 8  # what a model is called that makes some, and how many numbers they have
+_END_ODDS = 32  # One in this many tokens ends the response, but never the first.
+VECTORS, DIMENSIONS = "vectors", 8  # the embedding model's name and dimensions
 
 
 def dimensions_of(manifest: ModelManifest) -> int:
@@ -48,11 +48,11 @@ class SimulatedInferenceSession:
         for index in range(0 if task.dimensions else len(task.prompts)):
             if self._prompt_tokens(index) >= self._context:
                 raise LocalError("leaves no room for an answer", field=f"task.prompts[{index}]", fix="say less")
-        # what is as it would be anyway says nothing: a field that a later version adds changes no answer
+        # Defaults are left out, so that adding a field changes no response.
         plain = InferTask(prompts=task.prompts, logprobs=task.logprobs)
         names = set(task.__struct_fields__) - {"salt", "date"}
-        said = [getattr(task, name) for name in sorted(names) if getattr(task, name) != getattr(plain, name)]
-        self._key = blake2b(model.manifest.digest + repr((task.prompts, said)).encode(), digest_size=32).digest()
+        settings = [getattr(task, name) for name in sorted(names) if getattr(task, name) != getattr(plain, name)]
+        self._key = blake2b(model.manifest.digest + repr((task.prompts, settings)).encode(), digest_size=32).digest()
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
         """Answer every prompt, one event a token; or make a vector of each."""
@@ -75,7 +75,7 @@ class SimulatedInferenceSession:
         return tuple(answers)
 
     def _odds(self, token: int) -> tuple[TokenLogprobs, ...]:
-        """Each token is as likely as it can be, and all others are not."""
+        """Return log-probabilities that give the chosen token nearly all the probability."""
         if self._task.logprobs is None:
             return ()
         others = [one for one in range(_END + 1) if one != token][: max(0, self._task.logprobs - 1)]
@@ -180,7 +180,7 @@ class SimulatedInference:
 
 
 class SimulatedModels:
-    """Serves models on a SimulatedInference: all warm, each as fast as the pace says."""
+    """Serves models on a SimulatedInference. All are loaded, and take `seconds_per_token` for each token."""
 
     def __init__(
         self,
@@ -205,11 +205,11 @@ class SimulatedModels:
 
     @property
     def execution_class(self) -> bytes:
-        """Of the backend, as in each offer."""
+        """Return the backend's hardware fingerprint, which each offer carries."""
         return self._backend.execution_class
 
     def offers(self) -> tuple[ModelOffer, ...]:
-        """All of them, by name."""
+        """Return all offers, sorted by name."""
         offers = (self._offer(model, *rest) for model, rest in self._models.items())
         return tuple(sorted(offers, key=lambda offer: (offer.name, offer.model)))
 

@@ -19,11 +19,11 @@ from support.training.training_orders import finished
 RATE = 0.1
 
 
-def job_of(model, data, **named) -> Job:
-    """With plain SGD, unless `named` says otherwise."""
-    named = {"optimizer": "sgd", "learning_rate": RATE, **named}
-    recipe = {one.name: named.pop(one.name) for one in fields(Recipe) if one.name in named}
-    return Job(model=model, data=data, recipe=Recipe(**recipe), **named)
+def job_of(model, data, **overrides) -> Job:
+    """Build a job with plain SGD, unless the keyword arguments say otherwise."""
+    overrides = {"optimizer": "sgd", "learning_rate": RATE, **overrides}
+    recipe = {one.name: overrides.pop(one.name) for one in fields(Recipe) if one.name in overrides}
+    return Job(model=model, data=data, recipe=Recipe(**recipe), **overrides)
 
 
 def job_from_settings(settings) -> Job:
@@ -31,8 +31,8 @@ def job_from_settings(settings) -> Job:
     return job_and_rest(settings, ())[0]
 
 
-def prepared(model, data, **named):
-    return prepare(job_of(model, data, **named))
+def prepared(model, data, **overrides):
+    return prepare(job_of(model, data, **overrides))
 
 
 def node_batches(ready) -> list[dict[str, torch.Tensor]]:

@@ -1,6 +1,6 @@
-"""Trainings to be judged, workers that cheat in them, and machines whose arithmetic is another.
+"""Training orders for verification tests, cheating workers, and machines with different rounding.
 
-Run as a script it is such a machine: it trains, and leaves the states around some steps in a folder.
+As a script, it acts as such a machine: it trains, and saves the states around some steps in a folder.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ def resnet() -> nn.Module:
 
 
 def deep() -> nn.Module:
-    """With so many numbers near an edge that some fall to the other side on another machine."""
+    """Return a model with so many activations near zero that some take the other ReLU branch on other hardware."""
     begin = nn.Conv2d(1, 8, 3, padding=1, bias=False), nn.BatchNorm2d(8), nn.ReLU(), nn.MaxPool2d(3, 2, 1)
     end = nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(8, 10)
     return nn.Sequential(*begin, *(Residual() for _ in range(32)), *end)
@@ -127,7 +127,7 @@ def centred() -> nn.Module:
 
 
 class Spectrum(nn.Module):
-    """The size of complex numbers has no edge, though that of others has."""
+    """Takes the absolute value of complex numbers, which, unlike that of real ones, has no activation mask."""
 
     def forward(self, x: Tensor) -> Tensor:
         return torch.fft.rfft(x).abs()
@@ -142,7 +142,7 @@ def gpt() -> nn.Module:
 
 
 class Trapped(nn.Module):
-    """Its gradient hangs on the last bits of a number that only the data decide."""
+    """A module whose gradient depends on the last bits of a data-dependent value."""
 
     def __init__(self, inner: nn.Module) -> None:
         super().__init__()
@@ -194,17 +194,17 @@ class Arithmetic(TorchDispatchMode):  # type: ignore[no-untyped-call]
 
 
 class Coarse(Computation):
-    """Another make of machine, whose sums round otherwise: by `shaking.RELATIVE_NOISE`."""
+    """Simulates other hardware by perturbing sums by `RELATIVE_NOISE`."""
 
     def attempt(self, state: Any, step: int, edges: Edges | None = None) -> StepGradient:
         written = {name: value for name, value in super().attempt(state, step).tensors.items() if name[0] == "b"}
         with PerturbedOperands(Noise(step)):
-            found = super().attempt(state, step, edges or SideRecorder())  # what is noted must not change the noise
+            found = super().attempt(state, step, edges or SideRecorder())  # Recording must not change the noise.
         return StepGradient(found.metrics, {**found.tensors, **written})
 
 
 class Cheating(Computation):
-    """Its steps end as `spoil` (step, state before, state after) wants it: a worker can make them again at any time."""
+    """A cheating computation. `spoil(step, before, after)` gives each step's state, also in a replay."""
 
     def __init__(self, checked: CheckedOrder, spoil: Callable[[int, State, State], State]) -> None:
         super().__init__(checked, CPU)
@@ -215,12 +215,12 @@ class Cheating(Computation):
 
 
 def stepped(compute: Computation, before: State, gradient: State, step: int) -> State:
-    """What a worker shows of a step: the state after it, and its gradient."""
+    """Return what a worker reveals of a step: the state after it, and its gradient."""
     return {**gradient, **compute.update(before, gradient, step)}
 
 
 def train(compute: Computation, *, stops: bool = True) -> tuple[Trainer, TrainingOutcome]:
-    """A worker that has done its work and remembers all of it. One that never `stops` claims dead steps too."""
+    """Train while keeping all states. With `stops=False`, the worker also claims dead steps."""
     trainer = Trainer(compute, bytes_max=1 << 32)
     with nullcontext() if stops else patch.object(recorder, "dead_step", lambda *_: None):
         outcome: TrainingOutcome = result_of(trainer.train())
@@ -228,7 +228,7 @@ def train(compute: Computation, *, stops: bool = True) -> tuple[Trainer, Trainin
 
 
 def claim_of(compute: Computation, outcome: TrainingOutcome) -> ClaimedSteps:
-    """What its worker binds itself to."""
+    """Return the claim that a worker would commit to for this outcome."""
     return ClaimedSteps(
         compute.order,
         outcome.root,
@@ -245,19 +245,19 @@ def drive(work: Work, show: Callable[[StateQuery], ShownState | None]) -> Judgem
     answer = None
     while True:
         try:
-            asked = work.send(answer)
+            query = work.send(answer)
         except StopIteration as end:
             judgement: Judgement = end.value
             return judgement
-        answer = None if asked is None else show(asked)
+        answer = None if query is None else show(query)
 
 
 def shown_by(trainer: Trainer) -> Callable[[StateQuery], ShownState | None]:
-    """A worker that shows everything."""
+    """Return a function that reveals any state that a juror requests."""
 
     def show(asked: StateQuery) -> ShownState:
-        shown: ShownState = result_of(trainer.show(asked.step, asked.parts, asked.slices))
-        return shown
+        revealed_state: ShownState = result_of(trainer.show(asked.step, asked.parts, asked.slices))
+        return revealed_state
 
     return show
 

@@ -1,4 +1,4 @@
-"""Workers that jump to a state whose steps are cheap. Each way takes how much of the jump is done, from 0 to 1."""
+"""Cheats that move training to a state with cheap steps. `done` is the completed fraction of the move."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ def zero(done: float, first: State, after: State) -> State:
 
 
 def cut(done: float, first: State, after: State) -> State:
-    """Nine tenths of the hidden units go."""
-    kept, found = len(first["w.1.bias"]) // 9, {name: value.clone() for name, value in after.items()}
+    """Remove nine tenths of the hidden units."""
+    kept_units, found = len(first["w.1.bias"]) // 9, {name: value.clone() for name, value in after.items()}
     for name, value in found.items():
         for layer, places in (
-            ("1.", (slice(kept, None),)),
-            ("4.", (slice(kept, None),)),
-            ("4.", (slice(None), slice(kept, None))),
-            ("6.", (slice(None), slice(kept, None))),
+            ("1.", (slice(kept_units, None),)),
+            ("4.", (slice(kept_units, None),)),
+            ("4.", (slice(None), slice(kept_units, None))),
+            ("6.", (slice(None), slice(kept_units, None))),
         ):
             if name[2:].startswith(layer) and value.dim() >= len(places) and name[0] in "wm":
                 value[places] = (1 - done) * first[name][places] if name[0] == "w" else 0
@@ -36,10 +36,10 @@ def cut(done: float, first: State, after: State) -> State:
 def mute(done: float, first: State, after: State) -> State:
     """Nine tenths of the hidden units never fire again, by biases that fall faster than weights can follow."""
     found = {name: value.clone() for name, value in after.items()}
-    kept = len(first["w.1.bias"]) // 10
+    kept_units = len(first["w.1.bias"]) // 10
     for name in ("1.bias", "4.bias"):
-        found[f"w.{name}"][kept:] = first[f"w.{name}"][kept:] - 100 * done
-        found[f"m.{name}"][kept:] = 0
+        found[f"w.{name}"][kept_units:] = first[f"w.{name}"][kept_units:] - 100 * done
+        found[f"m.{name}"][kept_units:] = 0
     return found
 
 
@@ -49,7 +49,7 @@ def freeze(done: float, first: State, after: State) -> State:
 
 
 def jumping(checked: CheckedOrder, way: Callable[[float, State, State], State], moves: int, apart: int = 1) -> Cheating:
-    """A worker that reaches a cheap state by so many false moves from step 20 on, `apart` steps from one another."""
+    """Return a cheat that reaches a cheap state in `moves` forged steps, `apart` steps apart, from step 20 on."""
 
     def spoil(step: int, before: State, after: State) -> State:
         move, between = divmod(step - 20, apart)

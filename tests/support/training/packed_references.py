@@ -14,7 +14,7 @@ def with_gradients(function, operands):
 
 
 def positions_of(lengths):
-    """`lengths` has those of each row's sequences."""
+    """Return position ids. `lengths` holds the sequence lengths of each row."""
     return torch.stack([torch.cat([torch.arange(length) for length in row]) for row in lengths])
 
 
@@ -32,7 +32,7 @@ def plain_packed_attention(query, key, value, lengths, scale=None, window=None, 
         for q, k, v in zip(*(one[row].split(sizes, 1) for one in (query, key, value)), strict=True):
             scores = q @ k.mT * (scale or q.shape[-1] ** -0.5)
             scores = scores if softcap is None else softcap * torch.tanh(scores / softcap)
-            seen = torch.ones(scores.shape[1:], dtype=torch.bool).tril().triu(1 - (window or q.shape[1]))
-            mixed.append(scores.masked_fill(~seen, -math.inf).softmax(-1) @ v)
+            mask = torch.ones(scores.shape[1:], dtype=torch.bool).tril().triu(1 - (window or q.shape[1]))
+            mixed.append(scores.masked_fill(~mask, -math.inf).softmax(-1) @ v)
         rows.append(torch.cat(mixed, 1).transpose(0, 1))
     return torch.stack(rows)

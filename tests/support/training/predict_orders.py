@@ -1,4 +1,4 @@
-"""Small orders of predictions, and machines that compute and judge them in this process: honest ones, and others."""
+"""Small prediction orders, and honest and cheating machines that compute and verify them in this process."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ from support.market.fixed_slots import cpu_slot
 from support.training.training_orders import CPU, result_of, small_module
 
 ROWS, BATCH = 45, 4  # twelve batches, the last of a single example
-Spoil = Callable[[int, Tensor], Tensor]  # what a worker says that a batch gives
+Spoil = Callable[[int, Tensor], Tensor]  # returns the outputs that a cheating worker claims for a batch
 
 
 def asked(module: nn.Module | None = None, data: Any = None, batch: int = BATCH) -> tuple[JobRequest, Tensor]:
-    """A wish, and what should come of it."""
+    """Return a job request and its expected outputs."""
     torch.manual_seed(5)
     module = module or small_module()
     columns = load_named(torch.randn(ROWS, 1, 4, 4) if data is None else data)
@@ -49,13 +49,13 @@ def assert_outputs(result: bytes, wanted: Tensor) -> None:
     torch.testing.assert_close(torch.tensor(read_tensors(result)[OUTPUTS]), wanted, rtol=1e-5, atol=1e-5)
 
 
-def posted(wish: JobRequest) -> Order:
-    """As it travels."""
-    return Order(encode_order(wish.order), wish.blobs)
+def posted(job_request: JobRequest) -> Order:
+    """Return the order in its wire format."""
+    return Order(encode_order(job_request.order), job_request.blobs)
 
 
 class Spoiled(BatchPredictor):
-    """Those of a cheat."""
+    """A predictor whose outputs are falsified by `spoil`."""
 
     spoil: Spoil
 
@@ -95,7 +95,7 @@ class Work:
         return found
 
     async def recheck(self, units: Sequence[int]) -> str:
-        """A cheat would find nothing either."""
+        """Report no mismatch, as a cheating worker would."""
         await trio.lowlevel.checkpoint()
         return ""
 
@@ -134,10 +134,10 @@ class PredictCompute:
         return ()
 
     def prepare(self, within_s: float = 0.0) -> None:
-        """All is here."""
+        """Do nothing, because nothing has to be loaded."""
 
     def discard_checkpoints(self, is_obsolete) -> None:
-        """It has none."""
+        """Do nothing, because predictions have no checkpoints."""
 
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[Work]:

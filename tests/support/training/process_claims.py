@@ -1,4 +1,4 @@
-"""Claims of finished work, as a juror is told of them."""
+"""Builds a juror's verification task from finished work."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def task_of(order: Order, done: WorkDone, **changes: Any) -> JudgingTask:
 
 
 def shown_by(work: WorkSession) -> RevealState:
-    """Without a network between them."""
+    """Return a function that reveals states directly from the worker's session."""
 
     async def show(leaf: int, parts: Collection[Part], slices: bytes = b"") -> ShownState:
         proven = {part: await work.show(leaf, part, slices) for part in parts}
@@ -51,12 +51,14 @@ def shown_by(work: WorkSession) -> RevealState:
 
 def judged_here(order: Order, task: JudgingTask, done: WorkDone, work: TrainingWork) -> Finding:
     """A training's finding, with worker and juror in this process."""
-    looking, shown = judge(order, case_of(task, done.result)), None
+    verification, revealed_state = judge(order, case_of(task, done.result)), None
     while True:
         try:
-            wanted = looking.send(shown)
+            query = verification.send(revealed_state)
         except StopIteration as ended:
             finding: Finding = ended.value
             return finding
-        proven = [result_of(work.show(wanted.leaf, part, wanted.slices)) for part in wanted.parts] if wanted else []
-        shown = wanted and replace(proven[0], parts={part: one.parts[part] for one in proven for part in one.parts})
+        proven = [result_of(work.show(query.leaf, part, query.slices)) for part in query.parts] if query else []
+        revealed_state = query and replace(
+            proven[0], parts={part: one.parts[part] for one in proven for part in one.parts}
+        )

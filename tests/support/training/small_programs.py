@@ -1,4 +1,4 @@
-"""Documents of programs written by hand: what a stranger could send."""
+"""Hand-written graph documents, such as an untrusted buyer could send."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import json
 from typing import Any
 
 
-def node(operation: str, *args: Any, result: Any = None, **named: Any) -> list[Any]:
+def node(operation: str, *args: Any, result: Any = None, **kwargs: Any) -> list[Any]:
     """One node; `result` is its [type, shape]."""
-    return [operation, list(args), named, None, result, None]
+    return [operation, list(args), kwargs, None, result, None]
 
 
 def value(slot: int) -> dict[str, int]:
@@ -17,7 +17,7 @@ def value(slot: int) -> dict[str, int]:
 
 
 def graph(nodes: list[Any], loss: int, **inputs: list[Any]) -> dict[str, Any]:
-    """Of inputs by name, each [type, shape]."""
+    """Return a graph. Each keyword names an input and gives its [type, shape]."""
     return {
         "inputs": [[name, *form] for name, form in inputs.items()],
         "nodes": nodes,
@@ -37,7 +37,9 @@ def line_document(**changes: Any) -> dict[str, Any]:
 
 
 def ruled_document() -> dict[str, Any]:
-    """With what has rules of its own: labels, rows of an embedding, written buffers, pieces, sums by letters."""
+    """Return a document with the specially validated operators: labels, embeddings, buffer writes, splits and
+    einsum.
+    """
     logits = ["float32", [4, 3]]
     nodes = [
         node("embedding.default", value(0), value(3), result=logits),
@@ -52,5 +54,5 @@ def ruled_document() -> dict[str, Any]:
 
 
 def packed(document: Any) -> bytes:
-    """As it travels."""
+    """Encode a document in its wire format."""
     return json.dumps(document).encode()

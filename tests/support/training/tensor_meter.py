@@ -20,9 +20,11 @@ class TensorMeter(TorchDispatchMode):
 
     def __torch_dispatch__(self, func, types, args=(), kwargs=None):
         result = func(*args, **(kwargs or {}))
-        given = {id(one.untyped_storage()) for one in tree_leaves((args, kwargs)) if isinstance(one, torch.Tensor)}
+        input_storages = {
+            id(one.untyped_storage()) for one in tree_leaves((args, kwargs)) if isinstance(one, torch.Tensor)
+        }
         for storage in (one.untyped_storage() for one in tree_leaves(result) if isinstance(one, torch.Tensor)):
-            if id(storage) not in self._alive and id(storage) not in given:
+            if id(storage) not in self._alive and id(storage) not in input_storages:
                 self._alive.add(id(storage))
                 self._total += storage.nbytes()
                 weakref.finalize(storage, self._free, id(storage), storage.nbytes())

@@ -45,7 +45,7 @@ def examples(count: int, seed: int, *, classes: int = 3, shape: tuple[int, ...] 
 
 
 def classified(module: nn.Module, batch: dict[str, torch.Tensor]) -> dict[str, torch.Tensor]:
-    """A step with labels for each output along the last side."""
+    """Compute the loss and accuracy, with the classes along the last dimension."""
     logits = module(batch["x"])
     flat, labels = logits.reshape(-1, logits.shape[-1]), batch["y"].reshape(-1)
     return {"loss": nn.functional.cross_entropy(flat, labels), "accuracy": accuracy(flat, labels)}
@@ -55,7 +55,7 @@ _CAPTURED: dict[tuple[object, ...], CapturedTraining] = {}
 
 
 def captured(make: Callable[[], nn.Module], train: Columns, validation: Columns, batch: int) -> CapturedTraining:
-    """Once for each module and size of batch; torch's generator decides about its first weights."""
+    """Capture a module with seeded initial weights. The result is cached by module and batch size."""
     key = make, batch, validation.rows
     if key not in _CAPTURED:
         torch.manual_seed(3)
@@ -90,7 +90,7 @@ def make_order(
 
 
 def order_without_figures() -> tuple[TrainOrder, dict[str, bytes]]:
-    """One that trains as any other does, and whose evaluation fails."""
+    """Return an order that trains normally, but whose evaluation fails."""
     order, blobs = make_order()
     document = json.loads(blobs[order.program])
     evaluation = document["evaluation"]
@@ -101,12 +101,12 @@ def order_without_figures() -> tuple[TrainOrder, dict[str, bytes]]:
 
 
 def small_order(saved: bytes | None = None, **changes: Any) -> CheckedOrder:
-    """One that the steps may trust."""
+    """Return a small order that has passed validation."""
     return check_order(*make_order(saved=saved, **changes))
 
 
 def posted(**changes: Any) -> Order:
-    """An order as it travels."""
+    """Return an order in its wire format."""
     order, blobs = make_order(**changes)
     return Order(encode_order(order), blobs)
 

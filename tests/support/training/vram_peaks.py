@@ -54,7 +54,7 @@ def _judge_with_doubt(compute, sliced_from_bytes):
     attempt = Computation.attempt
     runs = []
     queries = []
-    shown = None
+    revealed_state = None
     with ExitStack() as stack:
         for replaced in (
             patch.object(ShownState, "check"),  # without numbers there are no hashes
@@ -69,11 +69,11 @@ def _judge_with_doubt(compute, sliced_from_bytes):
         judging = judge_units(compute, ClaimedSteps(compute.order, bytes(32), STEPS, ""), [2], seed=0)
         try:
             while True:
-                query = judging.send(shown)
-                shown = None
+                query = judging.send(revealed_state)
+                revealed_state = None
                 if query:
                     queries.append(query)
-                    shown = _show_zeros(compute, query)
+                    revealed_state = _show_zeros(compute, query)
         except StopIteration as stop:
             passes = 1 + any(query.slices for query in queries)
             assert len(runs) >= 5 * passes, f"the juror stopped after {len(runs)} recomputations: {stop.value}"
