@@ -64,7 +64,7 @@ def _with(step: Instruction, at: int, account: Pubkey, *, writable: bool = True)
 
 
 @pytest.mark.parametrize("name", STEPS)
-def test_an_unknown_account_in_each_place(name: str) -> None:
+def test_an_unknown_account_is_refused_in_each_position(name: str) -> None:
     """An unknown account is refused in each position, with that position's error code."""
     prepare, errors = STEPS[name]
     world = World(3)
@@ -91,8 +91,8 @@ def test_another_account_of_the_instruction_is_refused_in_each_position(name: st
 
 
 @pytest.mark.parametrize("name", STEPS)
-def test_what_is_written_must_be_writable(name: str) -> None:
-    """A written account must be writable. The signer is skipped, because the fee payer is always writable."""
+def test_a_written_account_must_be_writable(name: str) -> None:
+    """The signer is skipped, because the fee payer is always writable."""
     prepare, _ = STEPS[name]
     world = World(3)
     signer, (*before, step) = prepare(world)
@@ -182,8 +182,7 @@ def test_prefunded_addresses_do_not_block_account_creation() -> None:
     assert world.purse(world.buyer).lamports == before + 1_000_000, "the gift stays with the buyer"
 
 
-def test_lamports_sent_to_a_contract_that_ends_revive_nothing() -> None:
-    """Sending lamports to a released contract's address does not bring the contract back."""
+def test_lamports_sent_to_a_released_contract_do_not_revive_it() -> None:
     world = World()
     contract = world.closed()
     address = layout.contract_address(PROGRAM, contract.job)

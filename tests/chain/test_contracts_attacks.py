@@ -189,7 +189,7 @@ def test_a_whole_unverified_contract_fits_one_transaction() -> None:
     assert (world.contract().paid_units, world.contract().closed) == (4, True)
 
 
-def test_money_that_is_bound_does_not_leave() -> None:
+def test_locked_funds_cannot_be_withdrawn() -> None:
     """Locked funds cannot be withdrawn: a registration's stake, a claim's deposit and a contract's price."""
     world = World(1)
     juror = world.jurors[0]
@@ -208,7 +208,7 @@ def test_money_that_is_bound_does_not_leave() -> None:
     world.submit(world.buyer, ix.Withdraw(MicroCyx(950 * CYX), Lamports(0)))
 
 
-def test_a_roll_grows_to_its_last_place_and_all_of_it_is_drawn_from() -> None:
+def test_jury_selection_works_on_a_full_registry() -> None:
     """On a full registry, the jury equals the one computed off chain, within the default compute units."""
     world = World(1)
     address, (place,) = layout.registry_address(PROGRAM, POOL), world.roll().places

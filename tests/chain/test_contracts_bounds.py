@@ -41,7 +41,7 @@ def _founding(world: World, at: int, account: Pubkey, **changes: object) -> Inst
     return Instruction(PROGRAM, bytes(instruction.data), accounts)
 
 
-def test_founding_checks_every_account() -> None:
+def test_initialisation_checks_every_account() -> None:
     """Initialisation refuses a wrong account in each position, and accepts settings at their limits."""
     world = World(founded=False)
     for at, error in enumerate([0, 120, 128, 160, 122, 106, 107, 126]):
@@ -73,8 +73,7 @@ def test_the_authority_of_another_program_cannot_initialise() -> None:
 
 
 @pytest.mark.parametrize("change", ["owner", "length", "not initialised"])
-def test_what_only_looks_like_a_mint(change: str) -> None:
-    """Initialisation refuses a forged mint."""
+def test_a_forged_mint_is_refused(change: str) -> None:
     world = World(founded=False)
     real = world.svm.get_account(world.mint)
     assert real is not None
@@ -90,8 +89,7 @@ def test_what_only_looks_like_a_mint(change: str) -> None:
 
 
 @pytest.mark.parametrize("change", ["owner", "length"])
-def test_what_only_looks_like_a_token_account(change: str) -> None:
-    """A deposit refuses a forged token account."""
+def test_a_forged_token_account_is_refused(change: str) -> None:
     world = World()
     buyer = Pubkey(world.buyer.node_id)
     world.pay(buyer, CYX)
@@ -104,8 +102,7 @@ def test_what_only_looks_like_a_token_account(change: str) -> None:
         world.submit(world.buyer, ix.Deposit(MicroCyx(1), Lamports(0)))
 
 
-def test_the_last_token_and_the_last_lamport() -> None:
-    """The whole escrow balance can be withdrawn, in both CYX and SOL."""
+def test_the_whole_escrow_balance_can_be_withdrawn() -> None:
     world = World()
     world.pay(Pubkey(world.buyer.node_id), CYX)
     before = world.purse(world.buyer)
@@ -118,7 +115,7 @@ def test_the_last_token_and_the_last_lamport() -> None:
     world.submit(world.buyer, ix.Stake(0), ix.Withdraw(MicroCyx(0), Lamports(0)))
 
 
-def test_a_cluster_whose_rent_is_for_two_years() -> None:
+def test_accounts_are_created_with_a_two_year_rent_threshold() -> None:
     """Accounts are also created under the former rent exemption threshold of two years."""
     world = World(founded=False)
     world.svm.set_rent(Rent(3_480, 2.0, 50))
@@ -142,8 +139,7 @@ def test_a_rise_in_rent_blocks_only_the_withdrawal_of_lamports() -> None:
     assert world.tokens(Pubkey(world.buyer.node_id)) == before.balance > 0
 
 
-def test_terms_at_their_bounds() -> None:
-    """Terms exactly at their limits are accepted."""
+def test_terms_at_their_limits_are_accepted() -> None:
     world = World()
     terms = world.terms(
         judging_slots=6_480_000, price=1_000 * CYX, fee=AMOUNT_MAX, instalment=10, min_jury=7, last_slot=world.slot
@@ -157,8 +153,7 @@ def test_terms_at_their_bounds() -> None:
         world.submit(world.worker, world.award(world.terms(number=2, price=AMOUNT_MAX, fee=AMOUNT_MAX)))
 
 
-def test_numbers_in_any_order_each_once() -> None:
-    """Job numbers can be used out of order, but only once each."""
+def test_job_numbers_can_be_used_out_of_order_but_only_once() -> None:
     world = World()
     for number in (70, 7, 69, 133, 134):
         world.started(number=number, price=MicroCyx(1), fee=MicroCyx(0))
@@ -185,8 +180,7 @@ def test_the_largest_price_is_shared_out_exactly() -> None:
     assert world.claimed(contract, 1).spent == AMOUNT_MAX
 
 
-def test_a_registration_counts_from_the_slot_after_it_to_its_last() -> None:
-    """A registration is valid from the slot after its check-in through its last slot."""
+def test_a_registration_is_valid_from_the_next_slot_through_its_last() -> None:
     world = World(5)
     expiring, renewed, grown, *others = world.jurors
     since = world.roll().places[0].since
@@ -230,8 +224,7 @@ def test_expired_registrations_do_not_prevent_jury_selection() -> None:
     assert {juror.node_id for juror in world.jury(world.seated())} == {place.key for place in places}
 
 
-def test_a_place_is_free_in_the_slot_after_it_was_kept() -> None:
-    """Another key can take a registry entry one slot after its retention period ends."""
+def test_a_registry_entry_is_reusable_one_slot_after_its_retention_ends() -> None:
     world = World(1)
     (place,) = world.roll().places
     check_in = world.encode(world.worker, ix.CheckIn(POOL, 1))[0]
@@ -283,7 +276,7 @@ def test_an_old_quorum_lowers_the_approvals_and_never_raises_them(jurors, min_ju
     assert len(world.contract().signers) == needed
 
 
-def test_deadlines_to_the_slot() -> None:
+def test_a_buyer_can_close_exactly_at_each_deadline() -> None:
     """A buyer can close exactly at the deadline, which runs from the notice, a later payment or an open claim."""
     world = World(3)
     idle, paid, claimed = (world.started(number=number) for number in (1, 2, 3))

@@ -8,7 +8,7 @@ from cyxnode.protocol.contract import instructions as ix
 from support.chain.contract_world import PROGRAM, World, refused, signs
 
 
-def test_whichever_comes_first_uses_the_number_up():
+def test_a_start_or_a_cancellation_uses_up_the_job_number():
     """Either a start or a cancellation uses up the job number, and the other is then refused."""
     world = World()
     world.submit(world.buyer, ix.CancelAwards(2))

@@ -39,8 +39,9 @@ def gains(world: World) -> tuple[int, int, int, int, int]:
         (7, 6 * CYX, 0, -4_200_000, 24 * CYX, 200_000),  # even beyond its pay
     ],
 )
-def test_an_approved_claim(jurors: int, fee: int, worker: int, stake: int, fees: int, treasury: int) -> None:
-    """An approved claim's price is split between the worker, the jurors and the treasury."""
+def test_an_approved_claim_is_split_between_worker_jurors_and_treasury(
+    jurors: int, fee: int, worker: int, stake: int, fees: int, treasury: int
+) -> None:
     world = World(jurors)
     seated = world.seated(world.started(fee=fee))
     approval = world.approval(seated, world.jury(seated)[::-1][: jurors // 2 + 1])

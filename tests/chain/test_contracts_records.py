@@ -28,8 +28,7 @@ def test_the_track_record_grows_and_saturates() -> None:
     assert _done(world, 4) == 2**64 - 1
 
 
-def test_a_leap_of_sixty_four_numbers_forgets_those_before() -> None:
-    """A jump of 64 job numbers clears the bitmap of used numbers."""
+def test_a_jump_of_64_job_numbers_clears_the_used_number_bitmap() -> None:
     world = World()
     for number in (1, 2, 66, 65, 64):
         world.started(number=number, price=MicroCyx(1), fee=MicroCyx(0))
@@ -59,8 +58,7 @@ def test_the_lock_ends_three_days_after_the_last_check_out_that_ended_a_registra
     assert world.purse(juror).free_stake == 100 * CYX
 
 
-def test_the_next_number_is_a_new_place() -> None:
-    """A check-in at the index just past the last registry entry appends an entry."""
+def test_the_next_free_index_appends_a_registry_entry() -> None:
     world = World(1)
     instruction = world.encode(world.worker, ix.CheckIn(POOL, 1))[0]
     data = bytes(instruction.data[:4]) + b"\x01\0\0\0" + bytes(instruction.data[8:])
@@ -68,8 +66,7 @@ def test_the_next_number_is_a_new_place() -> None:
     assert [place.key for place in world.roll().places] == [world.jurors[0].node_id, world.worker.node_id]
 
 
-def test_the_last_lamport_pays_for_a_place_and_the_last_token_is_staked() -> None:
-    """Exactly enough CYX and SOL suffice to stake and to register as a juror."""
+def test_exact_funds_suffice_to_stake_and_register() -> None:
     world = World()
     poor = world.add("poor", balance=300 * CYX)
     world.submit(poor, ix.Stake(300 * CYX))
@@ -79,7 +76,7 @@ def test_the_last_lamport_pays_for_a_place_and_the_last_token_is_staked() -> Non
     assert world.lamports(Pubkey(poor.node_id)) == 0
 
 
-def test_the_last_lamport_makes_a_purse_and_fills_it() -> None:
+def test_exact_lamports_suffice_to_create_and_fund_an_escrow_account() -> None:
     """Exactly enough lamports create and fund an escrow account. Earlier transfers to it count towards its rent."""
     world = World()
     rent = world.svm.minimum_balance_for_rent_exemption(layout.PURSE_BYTES)
@@ -96,8 +93,7 @@ def test_the_last_lamport_makes_a_purse_and_fills_it() -> None:
         assert (world.lamports(wallet), world.purse(key).lamports) == (0, 7)
 
 
-def test_a_number_that_came_late_counts_once() -> None:
-    """A job number that is used out of order still cannot be used twice."""
+def test_an_out_of_order_job_number_is_used_only_once() -> None:
     world = World()
     for number in (6, 5):
         world.started(number=number, price=MicroCyx(1), fee=MicroCyx(0))

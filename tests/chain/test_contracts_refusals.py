@@ -27,7 +27,7 @@ SIGNED_ELSEWHERE = {103, 262, 263, 264}
     ("code", "jurors", "attempt"),
     [(code, jurors, attempt) for code, attempts in sorted(TABLE.items()) for jurors, attempt in attempts],
 )
-def test_refused(code: int, jurors: int, attempt: Attempt) -> None:
+def test_each_attempt_is_refused_with_its_code(code: int, jurors: int, attempt: Attempt) -> None:
     world = World(founded=False) if jurors < 0 else World(jurors)
     with refused(code):
         attempt(world)
@@ -49,8 +49,7 @@ def _every_instruction(world: World) -> list[tuple[KeyPair, list[Instruction]]]:
     return [(world.worker, world.encode(world.worker, instruction)) for instruction in instructions]
 
 
-def test_wrong_lengths_and_counts_of_every_instruction() -> None:
-    """Every instruction refuses a wrong data length and a wrong number of accounts."""
+def test_every_instruction_refuses_wrong_data_lengths_and_account_counts() -> None:
     world = World(7)
     transactions = _every_instruction(world)
     transactions.append((KeyPair(world.admin.secret()), [initialisation(world)]))

@@ -59,8 +59,7 @@ CHANGES: dict[str, Callable[[Contract], Contract]] = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_what_was_signed_of_something_else(world: World, change: str) -> None:
-    """An approval that was signed for another claim is refused."""
+def test_an_approval_of_another_claim_is_refused(world: World, change: str) -> None:
     contract = world.seated()
     with refused(264):
         _judge(world, contract, _signed(world, contract, world.message(CHANGES[change](contract))))
@@ -77,8 +76,7 @@ def test_an_approval_for_another_chain_program_or_statement_is_refused(world: Wo
             _judge(world, contract, _signed(world, contract, message))
 
 
-def test_terms_changed_after_the_award(world: World) -> None:
-    """A start is refused if any of its terms differs from the signed award."""
+def test_terms_changed_after_the_award_are_refused(world: World) -> None:
     terms = world.terms()
     award = world.award(terms)
     message = award_message(world.config.genesis, bytes(PROGRAM), world.buyer.node_id, world.worker.node_id, terms)
@@ -106,8 +104,7 @@ def test_an_award_to_another_worker_is_refused(world: World) -> None:
         world.send([signed, start], [signs(world.jurors[0])])
 
 
-def test_the_precompile_stands_right_before(world: World) -> None:
-    """The Ed25519 precompile instruction must directly precede the instruction that relies on it."""
+def test_the_precompile_must_directly_precede_the_instruction(world: World) -> None:
     contract = world.seated()
     signed = _signed(world, contract, world.message(contract))
     judge = world.encode(world.worker, world.approval(contract))[-1]
@@ -118,7 +115,7 @@ def test_the_precompile_stands_right_before(world: World) -> None:
 
 
 @pytest.mark.parametrize("following", range(4))
-def test_the_first_instruction_has_none_before_it(world: World, following: int) -> None:
+def test_a_first_instruction_is_refused_for_lack_of_a_precompile(world: World, following: int) -> None:
     """A Judge instruction at index 0 is refused, because no precompile precedes it.
 
     Where its predecessor's offset would be, the sysvar has the number of instructions, which the sender chooses.
@@ -131,7 +128,7 @@ def test_the_first_instruction_has_none_before_it(world: World, following: int) 
 
 
 @pytest.mark.parametrize("field", [1, 3, 6], ids=["signature", "key", "message"])
-def test_offsets_into_another_instruction(world: World, field: int) -> None:
+def test_precompile_offsets_into_another_instruction_are_refused(world: World, field: int) -> None:
     """Such offsets are refused, as the precompile would verify other bytes than the program reads."""
     contract = world.seated()
     honest = _signed(world, contract, world.message(contract))
@@ -143,8 +140,7 @@ def test_offsets_into_another_instruction(world: World, field: int) -> None:
 
 
 @pytest.mark.parametrize("length", [0, 39, 41])
-def test_messages_of_another_length(world: World, length: int) -> None:
-    """A signed message of the wrong length is refused."""
+def test_a_signed_message_of_another_length_is_refused(world: World, length: int) -> None:
     contract = world.seated()
     message = (world.message(contract) + b"!")[:length]
     with refused(262):
@@ -162,7 +158,7 @@ def test_the_message_may_be_at_any_offset_in_the_precompile(world: World) -> Non
     _judge(world, contract, Instruction(ED25519_PRECOMPILE, head + tail, []))
 
 
-def test_a_precompile_that_was_given_accounts(world: World) -> None:
+def test_a_precompile_instruction_with_accounts_is_accepted(world: World) -> None:
     """A precompile instruction with accounts is accepted, although they shift its data in the sysvar."""
     contract = world.seated()
     signed = _signed(world, contract, world.message(contract))
@@ -176,8 +172,7 @@ def test_a_precompile_without_signatures_is_refused(world: World) -> None:
         _judge(world, contract, Instruction(ED25519_PRECOMPILE, b"\0\0", []))
 
 
-def test_two_signatures_are_no_acceptance(world: World) -> None:
-    """An acceptance with more than one signature is refused."""
+def test_an_acceptance_with_two_signatures_is_refused(world: World) -> None:
     contract = world.started()
     message = acceptance_message(world.config.genesis, bytes(PROGRAM), contract, 10)
     accept = world.encode(world.worker, world.acceptance(contract))[-1]
