@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from ..datasets.cell_values import category_of
 from ..datasets.class_checks import first_date
 from ..datasets.preprocessing import CATEGORIES_MAX
-from ..readers.labels import MISSING, PLAIN_NUMBER
+from ..readers.labels import MISSING, PLAIN_NUMBER, is_quantity
 from .reports import ColumnRole
 
 ARRAY_CELL = "[…]"  # stands for an image or a list
@@ -39,9 +39,17 @@ def _values(cells: Sequence[str]) -> list[str]:
 
 
 def _are_numbers(values: Sequence[str]) -> bool:
-    """Return whether nearly all values are numbers. The reader then reports the others with their lines."""
-    numbers = sum(bool(PLAIN_NUMBER.fullmatch(value.replace(",", "."))) or value.lower() in MISSING for value in values)
-    return numbers >= (0.9 if len(set(values)) > _NUMBERED_CLASSES_MAX else 1) * len(values)
+    """Return whether nearly all values are numbers, in any format. The reader reports those that it cannot read."""
+    texts = [
+        value
+        for value in values
+        if not PLAIN_NUMBER.fullmatch(value.replace(",", ".").replace("\u2212", "-")) and value.lower() not in MISSING
+    ]
+    if len(set(values)) <= _NUMBERED_CLASSES_MAX:
+        return not texts
+    if not first_date(texts):
+        texts = [text for text in texts if not is_quantity(text)]
+    return len(texts) <= 0.1 * len(values)
 
 
 def _input_role(name: str, values: Sequence[str]) -> ColumnRole:

@@ -9,9 +9,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from ...executor.data.columns import Columns, split
+from ...executor.data.columns import Columns
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
+from ..datasets.distinct_split import split_distinct
 from ..datasets.encoding import are_pixels
 from ..datasets.preprocessed import array_preprocessing, fit_table, is_scalar_table
 from ..datasets.preprocessing import gaps_in
@@ -53,7 +54,9 @@ def describe_data(spec: GraphSpec) -> GraphData:
                 raise LocalError("no column is the target", fix="choose the column that the model should predict")
             _add_shapes(report, _read(content, spec, report), spec)
     except LocalError as error:
-        report.problem = valid_unicode(f"{error.message} (fix: {error.fix})")
+        is_inner_file = Path(str(spec.dataset_uri)) in Path(error.field).parents
+        place = f"{Path(error.field).name}: " if is_inner_file else ""
+        report.problem = valid_unicode(f"{place}{error.message} (fix: {error.fix})")
     return report
 
 
@@ -131,9 +134,10 @@ def _add_shapes(report: GraphData, columns: Columns, spec: GraphSpec) -> None:
     selection = (target, spec.value("inputs"), spec.categorical or ())
     if target in columns and is_scalar_table(columns):
         report.rows_without_target = int(gaps_in(columns, target).sum())
-        parts = list(filter(None, split(columns, spec.value("validation"))))
+        train, validation, notes = split_distinct(columns, spec.value("validation"), target, spec.value("inputs"))
+        parts = [train] if validation is None else [train, validation]
         table = fit_table(parts, *selection, spec.value("skip_invalid"))
-        report.notes = table.notes
+        report.notes = [*table.notes, *notes]
         examples = table.preprocessing.examples(table.parts[0].take(slice(1)))
     else:
         examples = select_columns(columns, *selection)

@@ -13,7 +13,7 @@ from ..readers.chat_records import read_records
 from ..readers.opening import opened
 from ..readers.record import ChatRecord
 from ..readers.record_decoding import decoded_record
-from ..readers.row_rules import RowRules
+from ..readers.row_rules import RowRules, null_cell_error
 from ..spec import FinetuneSpec
 from ..spec.column_roles import roles_of
 
@@ -56,7 +56,8 @@ def read_cases(source: Any, spec: FinetuneSpec, limit: int) -> tuple[list[EvalCa
                 samples[record.validation].add(case_of(record, rules))
                 rows += 1
             except ConversationError as error:
-                reject(LocatedError(record.place, error.problem, field=name, fix=error.fix))
+                cause = (None if rules.roles else null_cell_error(record.value)) or error
+                reject(LocatedError(record.place, cause.problem, field=name, fix=cause.fix))
     validation_cases = samples[True].cases()
     if not (cases := validation_cases or samples[False].cases()):
         raise LocalError("has no prompt with an answer", field=name, fix="give conversations, or prompts and answers")

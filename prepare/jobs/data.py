@@ -23,6 +23,7 @@ from ...executor.data.token_stream import TokenBatches
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...scheduler.buyer.terms import EPOCHS_MAX
+from ..datasets.distinct_split import split_distinct
 from ..datasets.encoding import are_pixels, encoded_like, text_columns
 from ..datasets.eval_cases import EvalCase
 from ..datasets.notes import summarize_names, warn, warn_of_joined_splits
@@ -292,6 +293,10 @@ def _read_examples(job: Job, share: float | None) -> tuple[EpochRecording, Colum
         train_rows, validation_rows = split_rows(columns.rows, share, groups=origins)
         train = columns.take(train_rows)
         validation_set = columns.take(validation_rows)
+    elif share and job.auto_preprocess:
+        inputs = _column_names("inputs", job.inputs)
+        train, validation_set, split_notes = split_distinct(columns, share, job.target, inputs)
+        notes += split_notes
     else:
         train, validation_set = split(columns, share or 0)
     if columns.held_out and not share:

@@ -9,11 +9,13 @@ import tempfile
 import zipfile
 from functools import cache
 from pathlib import Path, PurePosixPath
+from unicodedata import normalize
 
 from ...executor.data import scratch
 from ...executor.limits import DATASET_MAX_BYTES
 from ...protocol.errors import LocalError
 from .compression import expanded_bytes_max, reporting_damage
+from .pictures import SUFFIXES as PICTURE_SUFFIXES
 from .sources import data_suffix, format_suffix
 
 ENTRIES_MAX = 1_000_000
@@ -82,6 +84,8 @@ def _unpack(path: Path, version: object) -> Path:
         content = children[0]
     if is_archive(content):
         raise LocalError("holds another archive", field=str(path), fix="unpack it")
+    if format_suffix(content) in PICTURE_SUFFIXES and content.is_file():
+        return content.parent
     if content.is_dir() or data_suffix(content.name):
         return content
     return content.rename(content.with_suffix(".jsonl"))  # The gateway takes JSON lines under any name.
@@ -114,9 +118,9 @@ def _extract(archive: zipfile.ZipFile, entry: zipfile.ZipInfo, folder: Path) -> 
 
 
 def _name_of(entry: zipfile.ZipInfo) -> PurePosixPath:
-    """Return an entry's path. macOS writes UTF-8 without saying so, and PowerShell writes backslashes."""
+    """Return an entry's path. macOS writes decomposed UTF-8 without saying so, and PowerShell writes backslashes."""
     try:
         name = entry.filename if entry.flag_bits & _UTF8_FLAG else entry.filename.encode("cp437").decode()
     except UnicodeError:
         name = entry.filename
-    return PurePosixPath(name.replace("\\", "/"))
+    return PurePosixPath(normalize("NFC", name).replace("\\", "/"))

@@ -22,6 +22,7 @@ from .pictures import SUFFIXES, ImageReader, Size
 from .values import class_names
 
 _SYSTEM_FILES = frozenset({"thumbs.db", "desktop.ini", "__macosx"})
+_WRAPPERS_MAX = 4
 
 
 @dataclass(slots=True)
@@ -69,6 +70,15 @@ class _Listing:
             by_folder[str(folder)], inner = self.entries(folder)
             stack += reversed(inner)
         return [path for name in sorted(by_folder) for path in by_folder[name]]
+
+    def unwrapped(self, folder: Path, name: str | None = None) -> Path:
+        """Skip the lone folders that archives put around the class folders. With `name`, skip only those called so."""
+        for _ in range(_WRAPPERS_MAX):
+            images, folders = self.entries(folder)
+            if images or len(folders) != 1 or name not in (None, folders[0].name) or self.entries(folders[0])[0]:
+                break
+            folder = folders[0]
+        return folder
 
     def classes(self, folder: Path) -> dict[str, list[Path]]:
         """Return the images of each class. Without class folders, they are all listed under ""."""
@@ -123,8 +133,15 @@ def folder_pieces(folder: Path, size: Size | None = None) -> Iterator[Columns]:
 def _split_folders(folder: Path) -> tuple[Path, Path | None, list[str]]:
     """Return the training folder, the validation folder (if any), and a note about entries in neither."""
     listing = _Listing(folder)
+    folder = listing.unwrapped(folder)
     loose_images, folders = listing.entries(folder)
-    parts = {part: entry for entry in reversed(folders) for part, rest in [part_of(entry.name)] if part and not rest}
+    names = {entry: part_of(entry.name) for entry in reversed(folders)}
+    # Splits may share a word, as training_set/ and test_set/ do, if they hold class folders.
+    affixes = (rest for entry, (part, rest) in names.items() if part == "train" and not listing.entries(entry)[0])
+    affix = min(affixes, default="")
+    if sum(bool(part) and rest == affix for part, rest in names.values()) < 2 or ("train", "") in names.values():
+        affix = ""
+    parts = {part: entry for entry, (part, rest) in names.items() if part and rest == affix}
     # Next to bus/ and car/, a train/ folder that directly contains images is a class.
     if "train" not in parts or (len(parts) < len(folders) and listing.entries(parts["train"])[0]):
         return folder, None, []
@@ -134,7 +151,7 @@ def _split_folders(folder: Path) -> tuple[Path, Path | None, list[str]]:
         entry.name for entry in loose_images
     ]
     return (
-        train,
-        validation,
+        listing.unwrapped(train, train.name),
+        validation and listing.unwrapped(validation, validation.name),
         [f"{train.name}/ is the training set; left out: {summarize_names(others)}"] if others else [],
     )

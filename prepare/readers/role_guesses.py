@@ -100,21 +100,21 @@ def guess_roles(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:
     texts = sorted(cells, key=lambda name: all(re.fullmatch(r"[-+\d.,: ]*", str(cell)) for cell in cells[name]))
     if len(texts) < 2:
         return dict.fromkeys(texts, "text")
-    system = _named(texts, ["system"]) if len(texts) > 2 else None
-    answer = _named([name for name in texts if name != system], _ANSWER_WORDS)
+    system = _column_with_word(texts, ["system"]) if len(texts) > 2 else None
+    answer = _column_with_word([name for name in texts if name != system], _ANSWER_WORDS)
     candidates = [name for name in texts if name not in (system, answer)]
     longest = max(lengths[name] for name in candidates)
-    prompt = _named(candidates, _PROMPT_WORDS) or next(
+    prompt = _column_with_word(candidates, _PROMPT_WORDS) or next(
         name for name in candidates if lengths[name] > min(20, longest / 3)
     )
     candidates.remove(prompt)
     answer = answer or max(candidates, key=lengths.__getitem__)
-    contexts = [name for name in candidates if _named([name], _CONTEXT_WORDS)]
+    contexts = [name for name in candidates if _column_with_word([name], _CONTEXT_WORDS)]
     roles = {**dict.fromkeys([prompt, *contexts], "prompt"), answer: "answer", **({system: "system"} if system else {})}
     return {name: roles[name] for name in cells if name in roles}
 
 
-def _named(names: Sequence[str], words: Iterable[str]) -> str | None:
+def _column_with_word(names: Sequence[str], words: Iterable[str]) -> str | None:
     """Return the first column whose name has the earliest of `words`."""
     return next((name for word in words for name in names if {word, f"{word}s"} & _words(name)), None)
 

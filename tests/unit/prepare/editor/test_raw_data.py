@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from zipfile import ZipFile
 
 import numpy as np
 import pandas as pd
@@ -145,3 +146,72 @@ def test_a_zip_of_images_gives_its_classes_and_size(tmp_path, growth, shape):
 def test_a_damaged_record_is_refused():
     with pytest.raises(LocalError, match="is damaged"):
         recorded_preprocessing({RECORD: np.arange(9, dtype=np.float32)})
+
+
+def write_numbers(path, numbers):
+    path.write_text("id,cm,kind\n" + "".join(f"{row},{cm},{'ab'[row % 2]}\n" for row, cm in enumerate(numbers)))
+
+
+def split_inputs(path, auto_preprocess=True):
+    settings = {"dataset_uri": str(path), "target": "kind", "inputs": ["cm"], "auto_preprocess": auto_preprocess}
+    data = training_data(graph_job(GraphSpec(model_definition=linear_graph([1], 2), **settings))[0])
+    return list(data.train["x"].flat), list(data.held_out["x"].flat), " ".join(data.notes)
+
+
+def test_equal_inputs_stay_on_one_side_of_the_split(tmp_path):
+    write_numbers(path := tmp_path / "table.csv", 3 * [*range(100)])
+    train, validation, notes = split_inputs(path)
+    assert (len(train), len(validation), set(train) & set(validation)) == (240, 60, set())
+    assert "200 of 300 examples repeat" in notes
+    train, validation, _ = split_inputs(path, auto_preprocess=False)
+    assert set(train) & set(validation)
+
+
+def test_a_few_distinct_inputs_are_all_trained_on(tmp_path):
+    write_numbers(path := tmp_path / "table.csv", 20 * [*range(6)])
+    train, _, notes = split_inputs(path)
+    assert len(set(train)) == 6 and "only 6 inputs differ" in notes
+
+
+@pytest.mark.filterwarnings("ignore:.*train.csv")
+def test_duplicates_of_a_given_validation_split_are_left_out(tmp_path):
+    write_numbers(tmp_path / "train.csv", range(100))
+    write_numbers(tmp_path / "test.csv", range(90, 110))
+    train, validation, notes = split_inputs(tmp_path)
+    assert (len(train), len(validation), set(train) & set(validation)) == (90, 20, set())
+    assert "10 training examples are left out" in notes
+
+
+@pytest.mark.parametrize(
+    ("spelling", "is_input", "is_reported"),
+    [("\u2212{}.5", True, False), ("({})", True, True), ("${}", True, True), ("{:02}.01.2024", False, False)],
+)
+def test_a_column_of_formatted_numbers_is_read_or_reported_but_not_ignored(tmp_path, spelling, is_input, is_reported):
+    rows = "".join(f"{row},{spelling.format(row)},{'ab'[row % 2]}\n" for row in range(1, 21))
+    (path := tmp_path / "table.csv").write_text(f"age,cm,kind\n{rows}")
+    report = describe_data(GraphSpec(dataset_uri=str(path)))
+    assert ("cm" in report.guessed_settings.get("inputs", ())) == is_input
+    assert ("column 'cm' has numbers, but" in report.problem) == is_reported
+
+
+def test_a_problem_in_an_archive_names_its_file(tmp_path):
+    (folder := tmp_path / "splits").mkdir()
+    write_numbers(folder / "train.csv", range(20))
+    (folder / "test.csv").write_text("inches,kind\n1,a\n")
+    report = describe_data(GraphSpec(dataset_uri=shutil.make_archive(str(folder), "zip", folder)))
+    assert report.problem.startswith("test.csv: has no column 'cm'")
+
+
+@pytest.mark.parametrize(
+    "folders",
+    [["pets"], ["pets/train", "pets/val"], ["training_set", "test_set"], ["x_train/x_train", "x_test/x_test"]],
+)
+def test_the_folders_around_the_classes_are_not_taken_for_classes(tmp_path, folders):
+    with ZipFile(tmp_path / "pets.zip", "w") as archive:
+        archive.writestr("README.txt", "Pets")
+        for folder in folders:
+            for name in ("cat", "e\u0301lan"):
+                with archive.open(f"{folder}/{name}/1.png", "w") as file:
+                    Image.new("RGB", (2, 2)).save(file, "PNG")
+    report = describe_data(GraphSpec(dataset_uri=archive.filename))
+    assert (report.classes, report.examples) == (["cat", "\u00e9lan"], 2 * len(folders))
