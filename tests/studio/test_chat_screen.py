@@ -47,3 +47,33 @@ def test_replies_are_markdown_without_html_images_or_unsafe_links(studio, page):
     with page.expect_response(lambda response: response.request.method == "DELETE"):
         page.get_by_role("button", name="Delete", exact=True).click()
     assert studio.http.get(f"/v1/studio/chats/{chat.id}").status_code == 404
+
+
+MATHEMATICS = r"""It costs $5 and $10, or $5-$10. **So \(a_1 * b_1 * c\)** and $f'(x)$, but `$y$`, \$z\$ and $\frac{1$.
+
+\[
+\begin{aligned} x &= \boxed{\frac{1}{2}} \\
+- y &\in \mathbb{R} \pmb{v} \mathscr{L} \end{aligned}
+\]
+
+$$\sum_{i=1}^n \sqrt{i}$$ $\href{/v1/files}{x}$
+
+    echo $a$
+"""
+
+
+def test_formulas_are_typeset_and_prices_and_code_stay_text(studio, page):
+    replies = [Reply(model="tutor", text=f"{MATHEMATICS}\n${'x+' * 100}x$")]
+    exchange = Exchange(prompt="Why?", settings=ChatSettings(), replies=replies)
+    chat = Chat(id=f"chat-{24 * 'b'}", created_at=1, title="Sums", exchanges=[exchange])
+    RecordStore(studio.home / "requester/gateway-keys/own/chats", Chat, "chat_id").add(chat)
+    page.goto(studio.link(f"/chat/{chat.id}"))
+    text = page.locator(".chat-markdown")
+    text.locator("math").nth(4).wait_for()
+    counts = {"math": 5, "math[display=block]": 2, "strong msub": 2, "mtr": 2, "[href]": 0}
+    assert {selector: text.locator(selector).count() for selector in counts} == counts
+    for part in ("It costs $5 and $10, or $5-$10.", "but $y$, $z$ and", r"$\frac{1$", "echo $a$"):
+        assert part in text.text_content()
+    page.set_viewport_size({"width": 390, "height": 800})
+    assert_readable(page)
+    assert studio.http.delete(f"/v1/studio/chats/{chat.id}").is_success

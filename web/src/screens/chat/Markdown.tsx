@@ -1,33 +1,29 @@
 // Renders a model's Markdown. HTML in it stays text, an image becomes a link, and nothing is loaded.
 
-import { isValidElement, PureComponent, type ReactNode } from "react";
+import { isValidElement, lazy, PureComponent, type ReactNode, Suspense } from "react";
 import ReactMarkdown, { type Components, type Options } from "react-markdown";
 import remarkGfm from "remark-gfm";
 
 import { CodeBlock } from "../../ui";
+import { findFormulas, hasFormula } from "./findFormulas";
+import { rangeOf, type SyntaxNode } from "./syntax";
 
-const PLUGINS: Options["remarkPlugins"] = [[remarkGfm, { singleTilde: false }], keepOperators];
+const PLUGINS: Options["remarkPlugins"] = [[remarkGfm, { singleTilde: false }], findFormulas, keepOperators];
 /** Parsing can take quadratic time, so a longer text is shown as it is. */
 const MARKDOWN_MAX_CHARS = 50_000;
 /** Quotes or lists that are nested this deeply would be unreadable, and could crash the tab. */
 const DEEP_NESTING = /^(?:[ \t]*(?:>|(?:[-+*]|\d+[.)])[ \t])){24}/m;
 
-interface SyntaxNode {
-  type: string;
-  value?: string;
-  children?: SyntaxNode[];
-  position?: { start: { offset?: number }; end: { offset?: number } };
-}
+const Formula = lazy(() => import("./Formula"));
 
 /** Undoes emphasis that has an operand on both sides, so that `2*3*4` does not become 234. */
 function keepOperators() {
   return (tree: SyntaxNode, file: { toString: () => string }) => {
     const text = file.toString();
     const restore = (node: SyntaxNode): SyntaxNode => {
-      const start = node.position?.start.offset ?? 0;
-      const end = node.position?.end.offset ?? 0;
+      const [start, end] = rangeOf(node);
       const isBetweenOperands = /[\w)]/.test(text.charAt(start - 1)) && /[\w(]/.test(text.charAt(end));
-      if (isBetweenOperands && ["emphasis", "strong"].includes(node.type))
+      if (isBetweenOperands && ["emphasis", "strong"].includes(node.type) && !hasFormula(text.slice(start, end)))
         return { type: "text", value: text.slice(start, end) };
       if (node.children) node.children = node.children.map(restore);
       return node;
@@ -50,9 +46,7 @@ function SafeLink({ href = "", children }: { href?: string | undefined; children
   );
 }
 
-const COMPONENTS: Components = {
-  a: SafeLink,
-  img: ({ src, alt }) => <SafeLink href={src}>[image{alt && `: ${alt}`}]</SafeLink>,
+export const BLOCKS: Components = {
   pre: ({ children }) => {
     const code = isValidElement<{ children?: string }>(children) ? (children.props.children ?? "") : "";
     return <CodeBlock text={code.replace(/\n$/, "")} label="Code" />;
@@ -62,6 +56,18 @@ const COMPONENTS: Components = {
       <table>{children}</table>
     </div>
   ),
+};
+
+const COMPONENTS: Components = {
+  ...BLOCKS,
+  a: SafeLink,
+  img: ({ src, alt }) => <SafeLink href={src}>[image{alt && `: ${alt}`}]</SafeLink>,
+  var: ({ children }) =>
+    typeof children === "string" && (
+      <Suspense fallback={children}>
+        <Formula source={children} />
+      </Suspense>
+    ),
   h1: "h3",
   h2: "h3",
 };
