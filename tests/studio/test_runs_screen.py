@@ -65,6 +65,20 @@ def test_a_live_curve_follows_new_and_replaced_steps(studio, page):
             page.get_by_role("img", name=f"Training from {text}").wait_for()
 
 
+def test_the_step_time_follows_the_clock_and_leaves_validations_out(studio, page):
+    with recorded_runs(studio) as runs:
+        run_id, record = runs.add(is_active=True)
+        clock = {1: 5_500, 11: 8_500, 21: 15_500, 31: 90_000}
+        rows = [
+            {"step": step, "loss": 1, "total_time_ms": ms, "batch_time_ms": ms / step} for step, ms in clock.items()
+        ]
+        record.add_rows([*rows[:-1], rows[-1] | {"validation_loss": 1}])
+        page.goto(runs.link(f"/runs/{run_id}"))
+        chart = page.get_by_role("figure", name="Step time").get_by_role("img")
+        assert "Training from 300 to 700" in chart.get_attribute("aria-label")
+        assert page.get_by_role("figure").count() == 2
+
+
 def test_a_decision_is_sent_after_its_confirmation_and_a_refusal_is_shown(studio, page):
     """The wait is added to the response, since the shared juror must stay online. test_trainings.py has real waits."""
     with recorded_runs(studio) as runs:

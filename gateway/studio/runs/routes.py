@@ -49,7 +49,6 @@ from .outputs import find_output
 from .views import file_stem, run_detail, run_row, summaries_of
 
 RUNS_SHOWN = 50
-_CLOCK_METRICS = ("epoch", "total_time_ms")  # They only count upwards, so they get no chart.
 
 
 class RunDraftFields(msgspec.Struct, kw_only=True):
@@ -159,7 +158,7 @@ async def show_training_curves(screen: RunsScreen, request: Request, query: Curv
         points = {
             name: CurvePoints(steps=curve.steps, values=curve.values)
             for name, curve in curves.items()
-            if name not in _CLOCK_METRICS
+            if name != "epoch"  # It only counts upwards, so it gets no chart.
         }
         return CurvePage(
             curves=points,

@@ -2,6 +2,7 @@
 
 import type { Chart } from "../../charts/ChartGroup";
 import type { Line } from "../../charts/LineChart";
+import { stepTimes } from "./stepTimes";
 import type { ChartPoint, Job } from "./types";
 import type { Curves } from "./useCurves";
 
@@ -42,15 +43,18 @@ export function jobTrend(job: Job): [number, number][] {
 }
 
 function baseMetrics(curveSets: Curves[]): string[] {
-  const names = curveSets.flatMap(Object.keys).map((name) => name.replace(/^(validation|epoch)_/, ""));
+  const names = curveSets
+    .flatMap(Object.keys)
+    .filter((name) => name !== "total_time_ms")
+    .map((name) => name.replace(/^(validation|epoch)_/, ""));
   return [...new Set([...FIRST_METRICS, ...names.filter((name) => !LAST_METRICS.includes(name)), ...LAST_METRICS])];
 }
 
 function lineOf(curves: Curves, name: string, label: string, color: number): Line[] {
-  const curve = curves[name];
+  const curve = name === "batch_time_ms" ? (stepTimes(curves) ?? curves[name]) : curves[name];
   if (!curve) return [];
   if (name.startsWith(VALIDATION)) return [{ label, color, curve, style: "sparse" }];
-  // Workers report the step time as a mean, so it is not smoothed again.
+  // The step time is a mean over an interval, so it is not smoothed again.
   return [{ label, color, curve, style: LAST_METRICS.includes(name) ? "exact" : "noisy" }];
 }
 
@@ -59,7 +63,7 @@ export function chartsOfRun(curves: Curves): Chart[] {
     .map((name) => ({
       title: metricTitle(name),
       lines: [
-        ...lineOf(curves, name, name === "batch_time_ms" ? "Mean of recent steps" : "Training", 1),
+        ...lineOf(curves, name, name === "batch_time_ms" && !stepTimes(curves) ? "Running mean" : "Training", 1),
         ...lineOf(curves, VALIDATION + name, "Validation", 2),
       ],
     }))
