@@ -16,13 +16,18 @@ from reporting.command import parse_options, report_figures
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
-from studio_parts import curves, first_screen, preview
+from studio_parts import curves, first_screen, preview, requote
 
 from support.gateway.browsers import open_browser
 from support.gateway.studio_world import local_studio
 
-PARTS = {"first_screen": first_screen.measure, "preview": preview.measure, "curves": curves.measure}
-UPPER_LIMITS = {"first_screen_s": 1, "preview_s": 2, "curves_s": 1}
+PARTS = {
+    "first_screen": first_screen.measure,
+    "requote": requote.measure,
+    "preview": preview.measure,
+    "curves": curves.measure,
+}
+UPPER_LIMITS = {"first_screen_s": 1, "preview_s": 2, "curves_s": 1, "requote_s": 1}
 LOWER_LIMITS = {"spike_visible": 1}
 
 

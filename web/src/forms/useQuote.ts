@@ -4,8 +4,8 @@ import type { Schemas } from "../api";
 import { type Kind, type Problem, problemText, type Settings } from "./schema";
 import { type Task, useTask } from "./useTask";
 
+/** The quote waits for the check, so it needs no pause of its own. */
 const CHECK_DEBOUNCE_MS = 400;
-const QUOTE_DEBOUNCE_MS = 500;
 const PRICE_REFRESH_MS = 5000;
 
 export type Provider = Schemas["ProviderFit"];
@@ -33,7 +33,7 @@ export function useQuote(kind: Kind, settings: Settings, isReady: boolean): Quot
   const body = { kind, ...settings };
   const check: SettingsCheck = useTask("/v1/studio/settings", body, CHECK_DEBOUNCE_MS);
   const isQuoted = isReady && check.data?.errors.length === 0;
-  const task = useTask("/v1/studio/quotes", isQuoted ? body : null, QUOTE_DEBOUNCE_MS, PRICE_REFRESH_MS);
+  const task = useTask("/v1/studio/quotes", isQuoted ? body : null, 0, PRICE_REFRESH_MS);
   const refusal = task.data?.status === "ready" ? task.data.refusal : undefined;
   const isAboutSetting = (refusal?.field ?? "") in settings;
   const errors = errorsByField([isAboutSetting ? refusal : undefined, task.problem, ...(check.latest?.errors ?? [])]);
