@@ -15,7 +15,7 @@ from .openapi import build_openapi
 from .page import answers, metrics, network, page
 from .routes.declaration import declared_in, route
 from .runs import serving as runs
-from .studio import graph_data, graphs, group, hub, workspace
+from .studio import graph_data, graphs, group, hub, manual, workspace
 from .studio.chat import routes as chats
 from .studio.finetune import routes as forms
 from .studio.runs import routes as trainings
@@ -36,7 +36,7 @@ async def describe() -> dict[str, Any]:
 
 _COMPATIBLE_APIS = (openai, anthropic, ollama, files, batches, tunings)
 _JOBS_AND_RUNS = (submitting, looking, deciding, receipts, runs)
-_STUDIO = (workspace, forms, trainings, chats, graphs, graph_data, group, hub, setup)
+_STUDIO = (workspace, forms, trainings, chats, graphs, graph_data, group, hub, setup, manual)
 _DASHBOARD = (page, network, answers, metrics)
 DECLARATIONS = declared_in([*_COMPATIBLE_APIS, *_JOBS_AND_RUNS, *_STUDIO, *_DASHBOARD, sys.modules[__name__]])
 

@@ -50,7 +50,7 @@ async def serve(options: StudioOptions, budget: MicroCyx, stop: trio.Event) -> N
     async with plain_nursery() as nursery:
         server = _Server(options, budget, options.profile.identity()[1], nursery, nursery.cancel_scope)
         nursery.start_soon(server.stop_at, stop)
-        await server.run()
+        await server.run(stop)
         nursery.cancel_scope.cancel()
 
 
@@ -77,7 +77,7 @@ class _Server:
         self._is_stopping = True
         self.stop_scope.cancel()
 
-    async def run(self) -> None:
+    async def run(self, stop: trio.Event) -> None:
         record = ServerRecord(self.folder)
         while not record.claim():
             if url := record.url():
@@ -96,7 +96,7 @@ class _Server:
                 account = await stack.enter_async_context(open_local_network(self.options.profile, _report))
                 await self._serve_connected(account, trio.Event())
             else:
-                self._setup = HomeSetup(self.folder, self.nursery)
+                self._setup = HomeSetup(self.folder, self.nursery, stop)
                 stack.push_async_callback(self._setup.aclose)
                 await self._follow_home(self._setup)
 

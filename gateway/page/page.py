@@ -12,6 +12,7 @@ from starlette.responses import PlainTextResponse, Response
 from ...common.records import known_damage
 from ...protocol.problems import Problem, fixes_by_text
 from ...status.bought import bought_row
+from ...status.diagnosis import outages
 from ...status.earnings import now_ms
 from ...status.home import HomeReader
 from ...status.limits import JOBS_SHOWN, JOBS_SHOWN_MAX
@@ -27,6 +28,7 @@ from ...status.page.web import (
 from ...status.status import Status
 from ..jobs.looking import VisibleJobs
 from ..routes.declaration import route
+from ..studio.setup.home_setup import HomeSetup
 
 DAMAGE_NOTES_MAX = 5
 
@@ -59,12 +61,14 @@ async def show_licenses(request: Request) -> Response:
 
 
 @route("GET", STATUS_PATH, headers=HEADERS)
-async def status(reader: HomeReader, visible_jobs: VisibleJobs, query: StatusQuery) -> Status:
+async def status(reader: HomeReader, visible_jobs: VisibleJobs, setup: HomeSetup | None, query: StatusQuery) -> Status:
     """Return the dashboard's status report, restricted to what the request's API key may see."""
     name = visible_jobs.session.folder.name
     limit = query.limit
     if visible_jobs.key.sees_all:
         report = await reader.status(limit)
+        if setup is not None and setup.check_sharing_stopped():
+            report = _without_node_outage(report, is_fresh=reader.network is not None and reader.network.is_fresh)
         damage = known_damage(visible_jobs.session.folder) | known_damage(visible_jobs.keys.folder)
         return _with_damage(replace(report, gateway=name), list(damage.values()))
     damage = known_damage(visible_jobs.keys.folder_of(visible_jobs.key))
@@ -75,6 +79,19 @@ async def status(reader: HomeReader, visible_jobs: VisibleJobs, query: StatusQue
     report = _with_damage(report, [Problem.with_fix(path.stem, fix) for path in damage])
     # Omit the network's problems, because they may name the owner's endpoints.
     return replace(reader.with_network(report, []), network=None)
+
+
+def _without_node_outage(report: Status, *, is_fresh: bool) -> Status:
+    """Return the report of a home whose owner has stopped its default node on purpose."""
+    others = [identity for identity in report.identities if identity.name != "node"]
+    identities = tuple(
+        replace(identity, findings=tuple(finding for finding in identity.findings if finding.code != "not_running"))
+        if identity.name == "node"
+        else identity
+        for identity in report.identities
+    )
+    headlines = outages(others, report.network.problems if report.network else ())
+    return replace(report, identities=identities, outages=headlines, live=is_fresh and not headlines)
 
 
 def _with_damage(report: Status, damage: list[Problem]) -> Status:

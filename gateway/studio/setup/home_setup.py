@@ -34,6 +34,8 @@ _COMMANDS: dict[Role, tuple[str, ...]] = {  # in the order in which they start
     "node": ("up", "--name", "node"),  # Without --yes, it never stakes anything but a group's test money.
 }
 _ROLES_FILE = "studio-roles.json"
+_STOPPED_FILE = "studio-sharing-stopped"
+_QUIT_DELAY_S = 0.5  # A stop cancels all requests, so the one that asked for it is answered first.
 
 
 class HomeSetup:
@@ -43,7 +45,7 @@ class HomeSetup:
     and the page polls `activity` and `failure`. The studio's server keeps `has_network` and `is_removed` up to date.
     """
 
-    def __init__(self, folder: Path, nursery: trio.Nursery) -> None:
+    def __init__(self, folder: Path, nursery: trio.Nursery, stop: trio.Event) -> None:
         self.folder = folder.absolute()
         self.home = self.folder.parent
         self.activity = ""
@@ -55,6 +57,7 @@ class HomeSetup:
         # Between trials, their node is kept where the dashboard does not report it as down.
         self._idle_trial_node = self.folder / _TRIAL_NODE
         self._nursery = nursery
+        self._stop = stop
         self._children: dict[Role, tuple[ChildProcess, AsyncExitStack]] = {}
 
     @property
@@ -73,6 +76,13 @@ class HomeSetup:
     @property
     def has_ended_trial(self) -> bool:
         return self._idle_trial_node.exists()
+
+    def check_sharing_stopped(self) -> bool:
+        """Return whether the owner has stopped the node here. That is forgotten once it runs, whoever started it."""
+        marker = self.folder / _STOPPED_FILE
+        if marker.exists() and not self.activity and self.is_running("node"):
+            marker.unlink(missing_ok=True)
+        return marker.exists() and "node" not in self.roles
 
     def is_running(self, role: Role) -> bool:
         """Return whether any process has this role, also one that a terminal or systemd has started."""
@@ -96,6 +106,15 @@ class HomeSetup:
         self.activity = activity
         self._failure = ""
         self._nursery.start_soon(apply)
+
+    def quit(self) -> None:
+        """End the studio as Ctrl-C does, also during a change."""
+
+        async def stop_soon() -> None:
+            await trio.sleep(_QUIT_DELAY_S)
+            self._stop.set()
+
+        self._nursery.start_soon(stop_soon)
 
     def resume(self) -> None:
         """Start the processes that were chosen before the studio last stopped."""
@@ -136,6 +155,7 @@ class HomeSetup:
 
     async def stop_sharing(self) -> None:
         self._save(self.roles - {"node"})
+        write_atomically(self.folder / _STOPPED_FILE, b"")
         await self._run("down", "--name", "node")
         await self._end_child("node")
 

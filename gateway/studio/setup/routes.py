@@ -140,6 +140,12 @@ async def switch_menu_entry(setup: HomeSetup | None, request: Request) -> None:
     set_menu_entry(_require(setup).folder, enabled=fields.enabled)
 
 
+@route("POST", "/v1/studio/setup/quit", status=204, access=_OWNER, private=True)
+async def quit_studio(setup: HomeSetup | None) -> None:
+    """Begin to stop the studio and the processes that it has started."""
+    _require(setup, on_linux=False).quit()
+
+
 def _stage(setup: HomeSetup) -> Stage:
     if "trial" in setup.roles:
         return "trial"

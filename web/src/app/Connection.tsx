@@ -2,9 +2,10 @@
 
 import type { ReactNode } from "react";
 
-import { type Schemas, useAccess, useOnline, useStatus } from "../api";
+import { type Schemas, useAccess, useOnline, useShowsPrices, useStatus } from "../api";
 import { draftRefusal } from "../api/drafts";
 import { useStore } from "../api/store";
+import { hasQuit } from "../screens/setup/QuitButton";
 import { Badge, Button, ErrorNotice, formatTime, LinkButton, Notice, Prose } from "../ui";
 import { useRoute } from "./router";
 
@@ -41,7 +42,10 @@ export function Banners({ setup, showsFirstScreen }: { setup?: Schemas["SetupSta
   const { canChange, seesAll } = useAccess();
   const refusal = useStore(draftRefusal);
   const { screen } = useRoute();
+  const isQuit = useStore(hasQuit);
+  const showsTestMoney = useShowsPrices() && data?.shows_prices === false;
   if (!useOnline()) {
+    if (isQuit) return <Notice title="You have quit the studio">You can close this tab.</Notice>;
     return (
       <Notice
         tone="bad"
@@ -77,6 +81,7 @@ export function Banners({ setup, showsFirstScreen }: { setup?: Schemas["SetupSta
   return (
     <>
       {setupNotice}
+      {showsTestMoney && <Notice>CYX is test money in this group: it is free and has no value.</Notice>}
       {error && !error.offline && <ErrorNotice error={error} title="The network's state is unknown" />}
       {outages.length > 0 && (
         <Notice

@@ -1,4 +1,4 @@
-import { Coins, LogOut, Moon, Sun } from "lucide-react";
+import { BookOpen, Coins, LogOut, Moon, Sun } from "lucide-react";
 import { useEffect, useRef, useState } from "react";
 
 import { useAccess, useShowsPrices } from "../api";
@@ -8,13 +8,14 @@ import { StatusContext, type Status, useStatus, useStatusPoll } from "../api/sta
 import { useStore } from "../api/store";
 import { FirstScreen } from "../screens/setup/FirstScreen";
 import { SetupProgress } from "../screens/setup/parts";
+import { QuitButton } from "../screens/setup/QuitButton";
 import { useSetup } from "../screens/setup/useSetup";
 import { Button, ConfirmDialog, formatCount, formatCyx, IconButton, useTheme } from "../ui";
 import { toggleTheme } from "../ui/theme";
 import { toastText } from "../ui/toast";
 import { Brand } from "./Brand";
 import { Banners, ConnectionBadge } from "./Connection";
-import { useRoute } from "./router";
+import { navigate, useRoute } from "./router";
 import { findScreen, SCREENS } from "./screens";
 import { ScreenView } from "./ScreenView";
 
@@ -70,7 +71,7 @@ export function Frame() {
             </a>
           ))}
         </nav>
-        <Session isNew={stage === "new"} />
+        <Session isNew={stage === "new"} canQuit={setupProps !== null} />
         <div className="app-content">
           <Banners setup={setupProps?.setup} showsFirstScreen={showsFirstScreen} />
           {setupProps && <SetupProgress {...setupProps} />}
@@ -95,7 +96,7 @@ function earnedToday(report: Status | undefined): string {
   return `${formatCyx(report.earnings.today.earned_micro_cyx)} today`;
 }
 
-function Session({ isNew }: { isNew: boolean }) {
+function Session({ isNew, canQuit }: { isNew: boolean; canQuit: boolean }) {
   const showsPrices = useShowsPrices();
   const { isOwner, canChange, keyName } = useAccess();
   const isGroup = useStatus().data?.shows_prices === false;
@@ -111,6 +112,7 @@ function Session({ isNew }: { isNew: boolean }) {
         Licences
       </a>
       <span className="app-access muted small truncate">{isOwner ? "Owner" : keyName || keylessLabel}</span>
+      {canChange && <IconButton icon={BookOpen} label="Manual" onClick={() => navigate("/manual")} />}
       {isGroup && (
         <IconButton icon={Coins} label={showsPrices ? "Hide prices" : "Show prices"} onClick={togglePrices} />
       )}
@@ -128,6 +130,7 @@ function Session({ isNew }: { isNew: boolean }) {
           }}
         />
       )}
+      {canQuit && <QuitButton />}
       <ConfirmDialog
         open={isSigningOut}
         title="Sign out?"

@@ -1,4 +1,4 @@
-import { ChartLine, type LucideIcon, MessagesSquare, SlidersHorizontal, Users, Workflow } from "lucide-react";
+import { BookOpen, ChartLine, type LucideIcon, MessagesSquare, SlidersHorizontal, Users, Workflow } from "lucide-react";
 import type { ComponentType } from "react";
 
 import { Store } from "../api/store";
@@ -18,13 +18,15 @@ export const SCREENS: readonly Screen[] = [
   { name: "group", label: "Group", icon: Users, needsGateway: false },
 ];
 
+const MANUAL: Screen = { name: "manual", label: "Manual", icon: BookOpen, needsGateway: true };
+
 const importers = import.meta.glob<ComponentType>("../screens/*/index.tsx", { import: "default" });
 
 export const screenComponents = new Store<Record<string, ComponentType | "failed" | undefined>>({});
 
 export function findScreen(name: string, isReadOnly: boolean): Screen | undefined {
   const screenName = name || (isReadOnly ? "group" : "finetune");
-  return SCREENS.find((screen) => screen.name === screenName);
+  return [...SCREENS, MANUAL].find((screen) => screen.name === screenName);
 }
 
 export async function loadScreen({ name }: Screen): Promise<void> {

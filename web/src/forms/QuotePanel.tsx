@@ -3,7 +3,7 @@
 import { Play } from "lucide-react";
 import { useRef } from "react";
 
-import { api, ApiError, useAction, useOnline, useShowsPrices } from "../api";
+import { api, ApiError, useAction, useOnline, useShowsPrices, useStatus } from "../api";
 import { navigate } from "../app/router";
 import { Button, Card, ErrorNotice, formatCyx, Notice, Progress, Prose } from "../ui";
 import { CommandButton } from "./CommandButton";
@@ -23,6 +23,7 @@ export function QuotePanel({ quote, missing }: Props) {
   const isOnline = useOnline();
   const offer = isOnline && task.data?.status === "ready" ? task.data : undefined;
   const showsPrices = useShowsPrices() || Boolean(offer && !offer.estimate.reason && offer.estimate.shows_prices);
+  const isGroup = useStatus().data?.shows_prices === false;
   // A start whose response was lost may have bought the run, so the next click repeats that very request.
   const attempt = useRef<{ id: string; settings: string }>(undefined);
   const starting = useAction(async (id: string) => {
@@ -70,7 +71,7 @@ export function QuotePanel({ quote, missing }: Props) {
         <p className="muted small" role="status">
           {showsPrices &&
             !!offer?.limit_micro_cyx &&
-            `You pay at most ${formatCyx(offer.limit_micro_cyx)}, even if a provider fails and another takes over. `}
+            `You pay at most ${formatCyx(offer.limit_micro_cyx)}${isGroup ? " of test money" : ""}, even if a provider fails and another takes over. `}
           {offer?.limit_micro_cyx
             ? "The provider and the jurors can read your data."
             : `Nothing is ${showsPrices ? "paid or sent" : "sent"} to a provider until you start.`}

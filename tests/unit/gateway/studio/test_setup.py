@@ -5,8 +5,10 @@ import shlex
 import textwrap
 from contextlib import asynccontextmanager
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
+import trio
 from trio.testing import wait_all_tasks_blocked
 
 from cyxnode.client.network.invite import read_invite
@@ -46,14 +48,14 @@ async def test_choices_are_restored_in_order_until_they_are_ended(tmp_path, monk
     async def restart(previous):
         await previous.aclose()
         assert running == []
-        setup = home_setup.HomeSetup(previous.folder, nursery)
+        setup = home_setup.HomeSetup(previous.folder, nursery, trio.Event())
         setup.resume()
         await wait_all_tasks_blocked()
         return setup
 
     monkeypatch.setattr(home_setup, "open_child", open_child)
     (tmp_path / "buyer").mkdir()
-    setup = home_setup.HomeSetup(tmp_path / "buyer", nursery)
+    setup = home_setup.HomeSetup(tmp_path / "buyer", nursery, trio.Event())
     setup.begin("Starting", partial(setup.start, "trial"))
     with pytest.raises(LocalError, match="in progress"):
         setup.begin("Ending", setup.end_trial)
@@ -81,3 +83,15 @@ def test_the_menu_entry_opens_this_home(tmp_path, monkeypatch):
     assert command[-5:] == ["studio", "--home", f"{tmp_path}/100%% mine", "--name", "buyer"]
     set_menu_entry(tmp_path, enabled=False)
     assert not path.exists()
+
+
+async def test_an_intended_stop_is_remembered_until_the_node_runs_again(tmp_path, monkeypatch, nursery):
+    monkeypatch.setattr(home_setup.HomeSetup, "_run", AsyncMock())
+    (tmp_path / "buyer").mkdir()
+    setup, restarted = (home_setup.HomeSetup(tmp_path / "buyer", nursery, trio.Event()) for _ in range(2))
+    assert not setup.check_sharing_stopped()
+    await setup.stop_sharing()
+    assert restarted.check_sharing_stopped()
+    with home_setup.NodeProcess(tmp_path / "node").claimed():
+        assert not restarted.check_sharing_stopped()
+    assert not restarted.check_sharing_stopped()
