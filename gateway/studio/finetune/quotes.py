@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec import convert, structs
 
-from ....client.requester.estimate import Estimate, scale_estimate
+from ....client.requester.estimate import Estimate, estimate_of, scale_estimate
 from ....prepare.spec import JobSpec
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import CyxError, LocalError
@@ -57,7 +57,7 @@ class Offer:
     is_verified: bool
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Capture:
     """A captured run with its warnings, and the offers that were made for it, by their ids."""
 
@@ -65,6 +65,7 @@ class Capture:
     run: CapturedRun
     notes: list[str]
     offers: BoundedDict[str, Offer] = field(default_factory=lambda: BoundedDict(_OFFERS_PER_CAPTURE_MAX))
+    last_estimated: JobSpec | None = None
 
     @property
     def jobs(self) -> int:
@@ -144,7 +145,7 @@ class Quotes:
             raise Refused(404, "is unknown or has expired, and nothing was bought", field="quote", fix="get a new one")
         offer = capture.offers[quote_id]
         spec = offer.spec
-        request, estimate = await self._estimate(capture, spec)
+        request, estimate = await self._estimate(capture, spec, is_start=True)
         # Nothing is awaited from here on, so only the first of two concurrent requests creates the run.
         if (run := _run_of(runs, quote_id)) is not None:
             return run
@@ -167,15 +168,33 @@ class Quotes:
         capture.offers.pop(quote_id, None)
         return active_run.run
 
-    async def _estimate(self, capture: Capture, spec: JobSpec) -> tuple[JobRequest, Estimate]:
+    async def _estimate(
+        self, capture: Capture, spec: JobSpec, *, is_start: bool = False
+    ) -> tuple[JobRequest, Estimate]:
         """Return the run's first job with the jury that it would get, and the estimate of all its jobs."""
         service = self._session.service
         run = capture.for_spec(spec)
         request = run.first_round[0] if run.rounds else run.request
         request = await service.resolved(replace(request, terms=request.terms.restricted_to(self._runner.market.only)))
-        estimate = scale_estimate(await self._session.estimate(request), capture.jobs, run.rounds or 1)
+        # An edit uses the nodes that the last quote has waited for. Its refresh and its start wait again.
+        is_edit = capture.last_estimated not in (None, spec) and not is_start
+        capture.last_estimated = spec
+        estimate = await self._estimate_on_known_nodes(request) if is_edit else None
+        estimate = scale_estimate(estimate or await self._session.estimate(request), capture.jobs, run.rounds or 1)
         service.providers.remember()
         return (await service.with_jury(Quote.of(request))).request, estimate
+
+    async def _estimate_on_known_nodes(self, request: JobRequest) -> Estimate | None:
+        """Estimate a job without waiting for further nodes to appear. Returns None if no known node can run it."""
+        service = self._session.service
+        quote = await service.with_jury(Quote.of(request))
+        estimate = estimate_of(service, quote)
+        if estimate.reason:
+            return None
+        if service.party.policy.queues_jobs and service.providers.online(quote.request):
+            starts_in_s = await service.providers.starts_in_s(quote.request)
+            return replace(estimate, starts_in_s=starts_in_s, is_paused=starts_in_s is None)
+        return estimate
 
     def _offer(self, runs: KeyRuns, spec: JobSpec, request: JobRequest, estimate: Estimate) -> Offer:
         """Return the offer for a run at live prices. Raises LocalError if it could not be bought."""

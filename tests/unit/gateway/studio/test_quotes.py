@@ -161,3 +161,14 @@ async def test_forms_follow_the_rules_for_sources_and_name_every_error(tmp_path,
         command = (await http.post("/studio/command", json=settings)).json()
         assert command["line"] == 'cyxnode finetune me/Tiny "_my chats.jsonl" --validation "validation-_my chats.jsonl"'
         assert [file["id"] for file in command["downloads"]] == [settings["data"], settings["validation"]]
+
+
+async def test_an_edit_is_quoted_without_waiting_for_more_nodes(tmp_path, monkeypatch, autojump_clock):
+    async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
+        settings = {"model": "me/Tiny", "data": await upload(http)}
+        await quote_of(http, settings)
+        settings["learning_rate"] = 0.001
+        with monkeypatch.context() as patch:
+            patch.delattr(type(world.session), "estimate")
+            quote = await quote_of(http, settings)
+        assert quote == await quote_of(http, settings)
