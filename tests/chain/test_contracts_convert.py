@@ -125,6 +125,7 @@ def test_a_contract_is_converted_after_a_rise_in_rent_and_keeps_its_lamports() -
     assert world.purse(world.worker).lamports == lamports
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fee", [50_000, 2 * CYX])
 @pytest.mark.parametrize("name", PAID)
 def test_approved_work_is_paid_as_the_former_program_pays_it(name: str, fee: int) -> None:

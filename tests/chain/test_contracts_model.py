@@ -15,6 +15,7 @@ MOVES = {"Start", "Claim", "Seat", "Judge", "Accept", "Notice", "Close", "Releas
 LEAST_ACCEPTED, CODES_SEEN = 20, 22  # of each kind, and different refusals, in all games
 
 
+@pytest.mark.slow
 def test_the_program_does_what_the_model_says() -> None:
     assert play(3, TURNS).accepted.keys() >= MOVES
 

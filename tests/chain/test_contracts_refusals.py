@@ -23,6 +23,7 @@ SIGNED_ELSEWHERE = {103, 262, 263, 264}
 """Their tests are in this file below, and in test_contracts_signatures.py: one for each instruction or field."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "jurors", "attempt"),
     [(code, jurors, attempt) for code, attempts in sorted(TABLE.items()) for jurors, attempt in attempts],

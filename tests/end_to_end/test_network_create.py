@@ -148,6 +148,7 @@ def test_a_member_is_removed_while_the_network_runs_and_returns_with_its_money(t
     assert result == {"removed": "ann", "homes": ["founder", "Ann-2"], "invite": None, "running": False}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [

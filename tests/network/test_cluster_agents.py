@@ -133,6 +133,7 @@ async def test_a_job_moves_with_its_checkpoints_and_reveals_states_without_any_m
         assert not list((tmp_path / "node").iterdir())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changed", "environment", "reason"),
     [

@@ -46,6 +46,7 @@ async def trained(work):
     return await work.work(on_event), metrics
 
 
+@pytest.mark.slow
 async def test_three_ranks_compute_the_bits_of_one_device_and_a_juror_approves():
     recipe = Recipe(gpus=3, accumulation=2, clip=0.5, epochs=6)
     train_order, blobs = order_of(captured(small_module, TRAIN, HELD_OUT, 4), TRAIN, examples(100, 2), recipe)

@@ -58,6 +58,7 @@ async def test_only_modes_with_equal_bits_share_checkpoints(tmp_path):
         assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_jury", [True, False])
 async def test_a_full_disk_stops_new_work_and_keeps_finished_work(tmp_path, monkeypatch, has_jury):
     order = replace(posted(), job=b"job", has_jury=has_jury)

@@ -93,6 +93,7 @@ async def amounts(town: Town, owner: bytes) -> list[str]:
     return [one.text for entry in reversed(await town.history(owner)) for one in entry.moved if one.text]
 
 
+@pytest.mark.slow
 async def test_each_partys_history_shows_its_part_in_a_job(town: Town) -> None:
     contract = await town.ended_job()
     assert (
@@ -116,6 +117,7 @@ async def test_each_partys_history_shows_its_part_in_a_job(town: Town) -> None:
     await town.check_sums(BUYER.node_id, WORKER.node_id, contract.signers[0])
 
 
+@pytest.mark.slow
 async def test_acceptances_unverified_claims_and_shortfalls_add_up(town: Town) -> None:
     parties = await Parties.open(town.cluster, town.rpc)
     cheap, unverified = await parties.start(price=300_000), await parties.start(2, min_jury=0)
@@ -154,6 +156,7 @@ async def test_money_that_others_send_is_found_although_they_do_not_name_the_wal
     assert (sent.micro_cyx, sent.lamports) == (-CYX, -5_000)
 
 
+@pytest.mark.slow
 async def test_pages_join_without_gap_or_repetition(town: Town) -> None:
     contract = await town.ended_job()
     for address in (contract.requester, contract.signers[0]):

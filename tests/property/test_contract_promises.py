@@ -147,6 +147,7 @@ def violated_invariants(old: State, new: State, worker: str) -> list[str]:
     return [name for name, holds in promises.items() if not holds]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("worker", ["any", "honest", "prompt"])
 def test_no_order_of_events_violates_an_invariant(worker: str) -> None:
     queue = deque([started()])

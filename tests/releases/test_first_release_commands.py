@@ -63,6 +63,7 @@ def sh(tmp_path):
         yield Shell(tmp_path / "home", stack)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "hidden"),
     [

@@ -67,6 +67,7 @@ def test_the_upgraded_chain_runs_todays_code_at_once_and_keeps_its_money(open_ch
         assert (behaviour(cluster), money(cluster), cluster.transaction_count) == (behaviour(fresh), before, count)
 
 
+@pytest.mark.slow
 def test_an_upgrade_that_is_killed_after_every_transaction_still_completes(open_chain, monkeypatch):
     def kill(record):
         raise Killed

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 import trio
 from msgspec import structs
 
@@ -12,6 +13,7 @@ from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.world import REAL_BALANCE, open_world, stake_of
 
 
+@pytest.mark.slow
 async def test_the_buyer_sees_the_download_and_the_job_is_paid_at_its_first_claim(autojump_clock):
     machine = replace(A100, downlink_bytes_per_s=20 * MBIT)
     request = workload_request(structs.replace(GPU_WORKLOADS["lora-1b"], hub_mb=800, data_mb=3), 50)

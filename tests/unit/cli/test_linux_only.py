@@ -9,6 +9,7 @@ from support.processes.commands import assert_one_line, in_process
 SUBCOMMANDS = [f"{group} {name}" for group, names in LINUX_SUBCOMMANDS.items() for name in names]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", sorted(LINUX_COMMANDS) + SUBCOMMANDS)
 def test_it_says_that_it_needs_linux(command, tmp_path, monkeypatch):
     words = command.split()

@@ -113,6 +113,7 @@ def bare_writers(scope: ast.Module | ast.ClassDef):
             yield getattr(statement, "name", statement.lineno)
 
 
+@pytest.mark.slow
 def test_stored_files_are_written_through_common_files():
     writers = []
     for package in (ROOT / "src" / "cyxnode").iterdir():

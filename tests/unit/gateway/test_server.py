@@ -60,6 +60,7 @@ async def test_connection_close_still_delivers_the_whole_response(nursery: trio.
     nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_cannot_block_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cyxnode.gateway.server.SEND_TIMEOUT_S", 0.1)
 

@@ -104,6 +104,7 @@ def test_all_jobs_are_listed_newest_first(job: Command, journal: SqliteJournal) 
     assert "stopped" in lines[0] and "submit it again" in lines[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["status", "explain", "trace"])
 @pytest.mark.parametrize("state", STATES)
 def test_every_state_is_shown_while_submit_is_running(

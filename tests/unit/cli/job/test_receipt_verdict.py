@@ -125,6 +125,7 @@ def test_saved_answers_are_hashed(verify, tmp_path, parts):
     assert "does not have the hash" in verify(document).stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["145b2eb", "156f1690", "85a2388e", "a2ee86f7", "23177151"])
 def test_the_receipts_of_every_release_get_a_verdict_and_match_their_weights(release, tmp_path):
     with tarfile.open(Path(__file__).parents[3] / "releases" / release / "stored.tar.gz") as archive:

@@ -40,6 +40,7 @@ async def test_all_machines_of_a_home_are_excluded(autojump_clock):
             await for_other_providers(service, limited_request, {ann.node_id})
 
 
+@pytest.mark.slow
 async def test_a_handed_over_job_is_rerun_from_its_start_by_a_third_provider(autojump_clock, tmp_path):
     request = wish(1_200).with_terms(instalment_s=30)
     async with open_laptop(5) as laptop, plain_nursery() as nursery:

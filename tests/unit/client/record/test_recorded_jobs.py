@@ -56,6 +56,7 @@ async def open_buyer(folder):
         yield laptop, JobSession(laptop.peer.service, nursery, folder)
 
 
+@pytest.mark.slow
 async def test_a_detached_job_gets_every_step_from_its_worker(autojump_clock, tmp_path):
     async with open_buyer(tmp_path) as (laptop, session):
         job = await session.submit(REQUEST, detach=True)
@@ -82,6 +83,7 @@ async def test_a_detached_job_gets_every_step_from_its_worker(autojump_clock, tm
     assert not list(worker.journal.items(retention.METRICS_PAGES))
 
 
+@pytest.mark.slow
 async def test_a_second_worker_replaces_the_unpaid_steps_of_the_first(autojump_clock, tmp_path):
     async with open_buyer(tmp_path) as (laptop, session):
         job = await session.submit(REQUEST)
@@ -104,6 +106,7 @@ async def endless_log(records, peer, payload):
     return codec.encode(MetricsAnswer((codec.encode(MetricsPage(1_199, bytes(8), 0, ())),), has_more=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("serve", [no_log, endless_log])
 async def test_without_a_usable_log_the_claims_still_have_step_0(autojump_clock, tmp_path, monkeypatch, serve):
     monkeypatch.setattr("cyxnode.scheduler.worker.worker.serve_metrics", serve)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import struct
 
+import pytest
 import trio
 from msgspec.structs import replace
 
@@ -26,6 +27,7 @@ from support.network.sample_messages import CLAIM_FILE
 STEPS = 1_800  # three instalments
 
 
+@pytest.mark.slow
 async def test_it_follows_the_instalments_outlasts_a_failover_and_leaves_the_job_alone(autojump_clock):
     async with open_laptop(nodes=5) as laptop:
         laptop.submit(wish(STEPS))
@@ -45,6 +47,7 @@ async def test_it_follows_the_instalments_outlasts_a_failover_and_leaves_the_job
         assert (await laptop.result()).receipt["total"]["units"] == {"paid": STEPS, "all": STEPS}
 
 
+@pytest.mark.slow
 async def test_a_training_that_keeps_crashing_continues_elsewhere_from_the_checkpoint_that_is_shown(autojump_clock):
     async with open_laptop() as laptop:
         laptop.submit(wish(STEPS))

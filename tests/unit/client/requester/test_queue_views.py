@@ -3,6 +3,7 @@
 from contextlib import aclosing
 from types import SimpleNamespace
 
+import pytest
 import trio
 
 from cyxnode.cli.job.queue import queue_lines
@@ -38,6 +39,7 @@ async def states(session):
     return [summary.activity.state for summary in reversed(await session.summaries(9))]
 
 
+@pytest.mark.slow
 async def test_every_view_follows_detached_jobs_through_the_queue(autojump_clock, tmp_path):
     async with open_laptop(1, private=True) as laptop, plain_nursery() as nursery:
         world = laptop.world

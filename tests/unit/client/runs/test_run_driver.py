@@ -173,6 +173,7 @@ async def test_a_run_goes_on_without_a_job_that_stopped_after_a_failed_claim(aut
     )
 
 
+@pytest.mark.slow
 async def test_wait_limits_only_the_start_of_a_run_whose_jobs_share_one_queue(autojump_clock, tmp_path):
     request = wish(400).with_terms(wait_s=10)
     plan = plan_in_rounds([request, request], [request])
@@ -202,6 +203,7 @@ async def test_a_run_that_waits_for_a_provider_says_so_and_can_be_cancelled(auto
     assert stages == ["awaiting provider"]
 
 
+@pytest.mark.slow
 def test_the_driver_imports_no_torch():
     program = "import sys, cyxnode.client.runs.driver; sys.exit('torch' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0

@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 from support.processes.commands import environment
 
 REFUSALS = {
@@ -41,6 +43,7 @@ for call in sys.argv[1:]:
 """
 
 
+@pytest.mark.slow
 def test_refusals_need_neither_torch_nor_transformers(tmp_path):
     for name in ("chats.jsonl", "job.py"):
         (tmp_path / name).touch()

@@ -110,6 +110,7 @@ def wandb(tmp_path, monkeypatch):
     module.teardown()
 
 
+@pytest.mark.slow
 def test_an_offline_run_of_wandb_holds_the_curves(wandb, tmp_path, monkeypatch):
     from wandb.proto.wandb_internal_pb2 import Record
 

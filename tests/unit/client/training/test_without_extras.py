@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 from support.processes.commands import environment
 
 PROGRAM = """
@@ -24,6 +26,7 @@ loss = "mse"
 """
 
 
+@pytest.mark.slow
 def test_a_job_is_prepared_without_any_extra(tmp_path):
     (tmp_path / "job.py").write_text(JOB)
     command = [sys.executable, "-c", PROGRAM]

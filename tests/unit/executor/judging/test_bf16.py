@@ -75,6 +75,7 @@ def test_a_subset_of_the_calibration(family):
     assert outcomes["the gradient of another batch"] == "slashed"
 
 
+@pytest.mark.slow
 def test_just_beyond_the_limit_is_inconclusive_and_far_beyond_is_invalid(compute):
     exact, own = (one.gradient(compute.first, 0) for one in (compute.variant("float32"), compute))
 

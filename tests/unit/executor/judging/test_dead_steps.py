@@ -66,6 +66,7 @@ def test_both_counters_follow_the_definition():
     assert 100 <= count_active(gradients, enough=100) < expected
 
 
+@pytest.mark.slow
 def test_an_honest_worker_stops_before_the_first_dead_step_and_is_paid(each_size):
     worker = Computation(dying(), CPU)
     state, active = worker.first, []
@@ -103,6 +104,7 @@ def test_a_worker_may_not_call_a_healthy_step_dead():
     assert (found.verdict, found.reason) == (Verdict.FALSE, "step 8 does not fail, and the order is not at fault")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("drawn", [(3, 30, 9, 12), (3, 17, 9, 12)], ids=["drawn", "only the last"])
 @pytest.mark.parametrize("way", [zero, cut, mute])
 def test_dead_steps_after_a_false_one_are_rejected(way, drawn, each_size):
@@ -196,6 +198,7 @@ class Sparse(nn.Module):
         return rows[:, :10] + self.up(self.down(rows))
 
 
+@pytest.mark.slow
 def test_unused_rows_and_a_new_adapter_are_not_dead(each_size):
     torch.manual_seed(0)
     worker = Computation(order_with(Sparse(), epochs=2), CPU)

@@ -52,6 +52,7 @@ class Hiding(Computation):
         return {name: torch.full_like(one, sizes[name[0]]) if name[0] in sizes else one for name, one in after.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("drawn", [(3, 12, 50, 60), (9, 40, 55, 61)])
 @pytest.mark.parametrize("make", [Muting, Hiding])
 def test_a_jump_to_a_state_that_hides_gradients_is_rejected(

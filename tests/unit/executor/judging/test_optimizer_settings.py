@@ -111,6 +111,7 @@ class HalfBatch(Computation):
         return {name: torch.cat([column[::2]] * 2) for name, column in super()._batch(step, part).items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("optimizer", "extreme"),
     [
@@ -185,6 +186,7 @@ def test_a_learning_rate_that_is_a_thousandth_off_is_rejected(update, step):
         assert check_update(OneGroup(group), before, after | {"g.a": gradient}).invalid is invalid
 
 
+@pytest.mark.slow
 @settings(max_examples=400, derandomize=True)
 @given(groups(), st.integers(0, 2**32), st.sampled_from([own_update, cuda_update]))
 def test_the_formula_holds_for_numbers_of_any_size(group, seed, update):

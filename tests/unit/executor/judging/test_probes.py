@@ -57,6 +57,7 @@ def bf16_gpt():
     return check_order(ready.order, ready.blobs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["mlp", "resnet", "gpt", "bf16"])
 def test_another_machine_matches_and_no_guess_does(kind):
     compute = Computation(bf16_gpt() if kind == "bf16" else judged_order(kind, steps=16), CPU)

@@ -231,6 +231,7 @@ def test_an_order_on_which_machines_disagree_cannot_be_judged() -> None:
         assert result_of(can_be_judged(honest, 0, honest.first, 3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", ["w", "m", "v", "b", "g"])
 @pytest.mark.parametrize("value", [math.nan, math.inf, -math.inf, 3e38])
 def test_impossible_values_in_a_state_are_rejected(part: str, value: float) -> None:

@@ -65,6 +65,7 @@ class Tf32(Computation):
             return super().attempt(*args, **options)
 
 
+@pytest.mark.slow
 def test_cheaper_arithmetic_is_rejected_and_on_whole_states_only():
     found, queries, _ = judged(Tf32(judged_order("wide", steps=16), CPU))
     assert (found.verdict, found.unit) == (Verdict.FALSE, 3)
@@ -88,6 +89,7 @@ def pushed(step, before, after):
     return {**after, "w.4.weight": weight}
 
 
+@pytest.mark.slow
 def test_a_push_on_one_weight_escapes_the_sample_but_not_a_whole_check(monkeypatch):
     worker = Cheating(judged_order("wide", steps=16), pushed)
     assert judged(worker)[0].verdict is Verdict.RIGHT
@@ -131,6 +133,7 @@ class OtherMoments(Computation):
         return super().deliver({name: value * 2 if name[0] == "v" else value for name, value in state.items()})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("worker", "verdict"), [(Computation, Verdict.RIGHT), (OtherMoments, Verdict.FALSE)])
 def test_a_delivered_optimizer_state_is_verified(worker, verdict):
     found, _, _ = judged(worker(judged_order("wide", steps=16, also_deliver="optimizer_state"), CPU))

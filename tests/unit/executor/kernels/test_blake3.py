@@ -27,6 +27,7 @@ def digests(kernels, tensors):
     return [row.numpy().tobytes() for row in kernels.blake3(tensors)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offset", [0, 1, 4])
 def test_digests_match_at_every_boundary_and_alignment(kernels, offset):
     data = random_bytes(SIZES[-1] + 100)

@@ -169,6 +169,7 @@ class Given(nn.Module):
         return self.what(self, x)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("what", "said"),
     [

@@ -189,6 +189,7 @@ EVERY_KEY = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=400, deadline=None)
 def test_a_damaged_document_raises_only_local_errors(data: st.DataObject) -> None:

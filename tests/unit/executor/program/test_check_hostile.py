@@ -55,6 +55,7 @@ def argument(kind, tensor, number, filled):
     return {"T": tensor, "b": bool(number), "s": "a", "G": None, **tagged}.get(kind, number)
 
 
+@pytest.mark.slow
 def test_numbers_and_empty_lists_in_place_of_tensors_raise_only_local_errors():
     refused = 0
     for operation in operations().values():

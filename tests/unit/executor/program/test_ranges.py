@@ -31,6 +31,7 @@ class Homes(nn.Module):
         return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [np.int64, np.float32])
 @pytest.mark.parametrize(
     "apart",

@@ -119,6 +119,7 @@ def test_each_plans_estimate_bounds_its_peak_memory(build):
     assert peaks[2] < peaks[1] < peaks[0]
 
 
+@pytest.mark.slow
 def test_a_budget_gets_the_least_recomputation_that_fits():
     document, graph, *_ = captured(transformer)
     ample, none = (ActivationBudget(document, (), limit).plan(graph) for limit in (1e12, 0))
@@ -127,6 +128,7 @@ def test_a_budget_gets_the_least_recomputation_that_fits():
     assert 0 < between.groups[-1][-1].stop < 0.7 * len(graph.nodes)
 
 
+@pytest.mark.slow
 def test_activation_masks_are_noted_once_and_taken_alike():
     groups, noted = at_every_cut(convolutions, 5), [SideRecorder(), SideRecorder()]
     step(convolutions, (), noted[0])

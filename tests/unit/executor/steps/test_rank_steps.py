@@ -33,6 +33,7 @@ def test_an_order_for_one_device_does_not_name_gpus_and_others_must_divide_their
             decode_order(msgspec.msgpack.encode(msgspec.msgpack.decode(encode_order(order)) | {"gpus": gpus}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("changes", [{"gpus": 2}, {"gpus": 4, "accumulation": 2, "clip": 0.1, "epochs": 4}])
 @pytest.mark.parametrize("machine", [Computation, Coarse])
 def test_honest_steps_with_dropout_and_batch_norm_pass(machine, changes):

@@ -142,6 +142,7 @@ class Chance(nn.Module):
         return self.head(x * torch.bernoulli(torch.full_like(x, 0.9)))  # type: ignore[no-any-return]
 
 
+@pytest.mark.slow
 def test_torchs_global_rng_does_not_affect_the_result() -> None:
     x = np.random.Generator(np.random.Philox(key=1)).integers(0, 12, (64, 16))
     data = Columns({"x": x, "y": x[:, 0] % 3}, as_tuple=True)

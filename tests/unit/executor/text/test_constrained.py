@@ -92,6 +92,7 @@ def test_a_forbidden_token_is_found() -> None:
     assert not last(check(make_generator(), replace(response, tokens=lie, text=text))).ok
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("law", INVARIANTS)
 @pytest.mark.parametrize("form", [json.dumps(SCHEMA), ""])
 def test_penalties_change_a_response_and_are_verified(law: dict[str, int], form: str) -> None:

@@ -9,6 +9,7 @@ from cyxnode.executor.text.sampling import SamplingParameters, choose, gaps
 SETTINGS = [(0.7, 3, 1.0, 0.0), (0.7, 40, 0.9, 0.0), (1.3, 300, 1.0, 0.2), (1.0, 200, 0.9, 0.02), (0.05, 40, 0.5, 0.1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", SETTINGS)
 @pytest.mark.parametrize("error", [0.05, 0.5])
 def test_an_honest_gap_is_at_most_twice_the_error_of_the_logits(settings, error):

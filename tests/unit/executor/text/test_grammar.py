@@ -77,6 +77,7 @@ def requiring(name):
     return {"properties": {name: {"type": "integer"}}, "required": [name]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("schema", "accepted", "rejected"),
     [

@@ -84,6 +84,7 @@ def test_sampling_matches_the_reference_implementation(
     assert gap(row, sampling, position, token) == 0.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("top_k", [1, 40, 256])
 @pytest.mark.parametrize("kind", ["distinct", "tied", "masked"])
 def test_the_shortcuts_for_a_large_vocabulary_choose_the_same(kind: str, top_k: int) -> None:

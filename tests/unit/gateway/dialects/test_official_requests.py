@@ -79,6 +79,7 @@ async def outcome(endpoint: Any, body: dict[str, Any]) -> str | LocalError:
     return repr(worker.asked.task)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("endpoint", "name", "dialogue"),
     [
@@ -133,6 +134,7 @@ def optional_fields(kind: Any, depth: int) -> Iterator[tuple[str, Any, list[Any]
             yield path, [without], [[value] for value in values]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("endpoint", "name", "base", "inert_fields"),
     [

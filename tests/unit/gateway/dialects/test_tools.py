@@ -62,6 +62,7 @@ async def test_ollama_gets_a_call() -> None:
     assert b"<tool" not in b"".join(lines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [

@@ -218,6 +218,7 @@ async def test_checks_run_one_at_a_time(home, client, monkeypatch):
     assert checked_names == ["node"]
 
 
+@pytest.mark.slow
 def test_a_laptop_without_linux_sees_its_group_without_torch(home, network):
     script = """
 import pathlib, sys

@@ -163,6 +163,7 @@ async def test_one_answer_from_another_chain_does_not_block_reads(network, autoj
 # slot time ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("actual_ms", "measured_ms"), [(200, 200), (250, 250), (400, 400), (600, 400)])
 @pytest.mark.parametrize("samples", [True, False])
 async def test_slot_time_is_measured(actual_ms, measured_ms, samples, network, autojump_clock):

@@ -64,6 +64,7 @@ async def test_a_deployment_that_is_killed_again_and_again_with_transactions_in_
         await assert_deployed_once(endpoint, result)
 
 
+@pytest.mark.slow
 async def test_an_outage_is_waited_out_and_an_endless_one_is_reported(autojump_clock):
     async with public_chain("commitment", funded_cluster()) as endpoint:
         warnings = []

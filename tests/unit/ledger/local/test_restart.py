@@ -60,6 +60,7 @@ def spend_until_killed(path: Path, transactions: int) -> list[tuple[str, bytes, 
     return [(signature, bytes.fromhex(raw), int(lamports)) for signature, raw, lamports in parsed]
 
 
+@pytest.mark.slow
 def test_kill_9_loses_no_accepted_transaction_and_none_can_be_replayed(tmp_path: Path) -> None:
     reported = spend_until_killed(tmp_path, 25)
     assert len(reported) >= 25

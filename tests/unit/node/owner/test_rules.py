@@ -165,6 +165,7 @@ def test_only_the_machines_own_battery_stops_work_and_only_without_a_charger(tmp
     assert not stopped()
 
 
+@pytest.mark.slow
 def test_memory_counts_what_the_processes_really_use():
     gc.collect()  # Garbage of earlier tests could otherwise be freed between the readings.
     used = family_memory_bytes()

@@ -220,6 +220,7 @@ def _train(module: nn.Module, loss: Callable[..., Any], batch: Any, steps: int =
         optimizer.step()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_a_captured_graph_trains_like_its_module(name: str) -> None:
     torch.manual_seed(1)
@@ -248,6 +249,7 @@ def _document(name: str) -> ProgramDocument:
     return decode_document(capture(*CASES[name]()).document)
 
 
+@pytest.mark.slow
 def test_tensors_are_classified_as_trained_written_or_fixed() -> None:
     kinds = {tensor_spec.name: tensor_spec.kind for tensor_spec in _document("pictures").tensors}
     assert kinds["layers.0.weight"] == "trained"
@@ -262,6 +264,7 @@ def test_tensors_are_classified_as_trained_written_or_fixed() -> None:
     assert _document("words").aliases == {"head.weight": "embed.weight"}
 
 
+@pytest.mark.slow
 def test_parameters_with_zero_gradient_are_identified() -> None:
     assert [(still.name, still.first, still.end) for still in _document("pictures").still] == [("layers.0.bias", 0, 4)]
     # the keys' third of an attention's bias

@@ -86,6 +86,7 @@ RULES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 @settings(max_examples=8, deadline=None, derandomize=True)
 @given(rule=st.sampled_from(sorted(RULES)), at=st.integers(2, 3_000))

@@ -47,6 +47,7 @@ def assert_same(name, *args, results=1, **kwargs):
     close(*(torch.autograd.grad(one[0], leaves, seed, materialize_grads=True) for one in (found, expected)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dense", [True, False])
 @pytest.mark.parametrize("name", [name for name in BACKWARD if "upsample" in name])
 def test_interpolation(name, dense, monkeypatch):

@@ -38,6 +38,7 @@ def checked_operations(model, forward, precision="float32"):
     return [node.operation.partition(".")[0] for node in document.training.nodes]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("precision", "dtype"), [("float32", torch.float32), ("bf16", torch.bfloat16)])
 @pytest.mark.parametrize("norm", [LlamaRMSNorm, Gemma2RMSNorm, Olmo2RMSNorm])
 def test_lora_and_rms_norm_become_one_operator_each(norm, precision, dtype):
@@ -85,6 +86,7 @@ LOOKALIKES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LOOKALIKES)
 def test_a_similar_computation_is_left_alone(name):
     assert not {"rms_norm", "addmm"} & set(checked_operations(nn.Linear(WIDTH, WIDTH), LOOKALIKES[name]))

@@ -143,6 +143,7 @@ REFUSED: dict[Callable[..., Any], tuple[str, str, str]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", REFUSED, ids=lambda loss: loss.__name__)
 def test_a_step_is_refused_with_its_line(loss: Callable[..., Any]) -> None:
     text, message, fix = REFUSED[loss]

@@ -76,6 +76,7 @@ def test_an_epoch_and_the_validation_have_every_token_once(lengths, config):
     assert config is RECURRENT or all(batch[0, -1] for batch in batches_of(job))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lengths",
     [long_tailed(1_000, 89, 1_024), long_tailed(1_000, 397, 8_192), [1_100] * 50, [64] * 999 + [4_096]],
@@ -105,6 +106,7 @@ MODES = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.slow
 @MODES
 @pytest.mark.parametrize("class_lengths", [(40, 40, 40, 40), (30, 41, 52, 63)], ids=str)
 def test_each_step_of_a_sorted_file_is_a_random_sample_by_seed_and_epoch(options, class_lengths):

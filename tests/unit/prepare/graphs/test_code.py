@@ -85,6 +85,7 @@ def assert_same_model(graph):
         torch.testing.assert_close(exported.train(is_training)(batch), expected, rtol=0, atol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_options", [False, True])
 @pytest.mark.parametrize("op", OPS)
 def test_every_operation_gives_the_same_outputs(op, with_options):

@@ -133,6 +133,7 @@ def test_any_drawing_gets_the_parsers_verdict_and_survives_as_a_draft(data):
             parse_graph(json.dumps(report.model_definition))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("template", TEMPLATES, ids=lambda template: template.title)
 def test_a_saved_template_learns_its_example(template, tmp_path):
     if generate := EXAMPLES[template.example].generate:

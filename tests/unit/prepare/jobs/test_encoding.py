@@ -174,6 +174,7 @@ class Tagger(nn.Module):
         return self.table(x).movedim(-1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ignored", "loss"),
     [

@@ -36,6 +36,7 @@ def weights(**settings):
     return outcome.units, {name: torch.tensor(array) for name, array in read_tensors(outcome.weights).items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [

@@ -63,6 +63,7 @@ def assert_alike(kind="AutoModelForCausalLM", **arguments):
     return found, reference
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("saved", "arguments"),
     [
@@ -162,6 +163,7 @@ def prepared(model, **columns):
     return prepare(job_from_settings({"model": model, "data": data, "validation": 0}))
 
 
+@pytest.mark.slow
 def test_an_adapter_of_hub_embeddings_is_saved_as_the_warning_says_and_names_the_commit(hub, tmp_path):
     publish(hub)
     base = cyxnode.from_hub("me/model", transformers.AutoModelForCausalLM)
@@ -178,6 +180,7 @@ def test_an_adapter_of_hub_embeddings_is_saved_as_the_warning_says_and_names_the
     assert all(torch.equal(loaded.get_parameter(name), torch.tensor(one)) for name, one in weights.items())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("saved", [[], ["pooler"]])
 def test_random_frozen_weights_that_peft_would_lose_are_named(hub, saved, recwarn):
     publish(hub, "BertForMaskedLM", ENCODER)

@@ -93,6 +93,7 @@ def drawn(data, **kwargs) -> list[list[list]]:
     return [[part.tolist() for part in found.plan.batch(found.train, entry).values()] for entry in entries]
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(
     rows=st.integers(12, 40),
@@ -139,6 +140,7 @@ LOADERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("make_model", "make_loader"), LOADERS.values(), ids=LOADERS)
 def test_it_trains_to_the_weights_of_the_plain_loop(make_model, make_loader) -> None:
     model = make_model()
@@ -151,6 +153,7 @@ def test_it_trains_to_the_weights_of_the_plain_loop(make_model, make_loader) -> 
         torch.testing.assert_close(value, expected[name], atol=2e-5, rtol=1e-4)
 
 
+@pytest.mark.slow
 def test_workers_draw_what_they_draw_in_the_loop() -> None:
     loader = DataLoader(Numbered(noise="torch"), 4, shuffle=True, num_workers=1, multiprocessing_context="fork")
     with warnings.catch_warnings(action="ignore"):  # Python warns of fork in a process with threads
@@ -279,6 +282,7 @@ def test_too_many_shapes_are_refused_with_advice_that_works() -> None:
     assert len(drawn(DataLoader(range(1, 300), collate_fn=collate(16)), validation=0)) == 299
 
 
+@pytest.mark.slow
 def test_trimmed_batches_train_a_causal_model_to_the_same_weights() -> None:
     class Causal(nn.Module):
         def __init__(self) -> None:

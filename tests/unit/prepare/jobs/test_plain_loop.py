@@ -142,6 +142,7 @@ def test_any_optimizer_with_any_scheduler(make, schedule, interval, max_steps, c
     assert_same(trained(checked), model)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interval", ["step", "epoch"])
 def test_a_loader_with_a_short_last_batch(interval):
     loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(X, Y), batch_size=7)
@@ -171,6 +172,7 @@ def test_parameters_outside_of_the_optimizer_stay():
     assert_same(weights, model)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "make"),
     [
@@ -187,6 +189,7 @@ def test_an_optimizer_by_name_with_a_function_for_its_scheduler(names, make):
     assert_same(trained(checked), model)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["linear", "cosine", "constant_with_warmup", "polynomial", "inverse_sqrt"])
 @pytest.mark.parametrize("warmup", [{"warmup_steps": 3}, {"warmup_ratio": 0.2}])
 def test_the_schedules_of_trainer(kind, warmup):
@@ -264,6 +267,7 @@ class OfABatch(nn.Module):
         return functional.cross_entropy(model(batch[0]), batch[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("loss", "y"),
     [
@@ -285,6 +289,7 @@ def test_a_loss_that_is_a_module(loss, y):
     assert_same(trained(checked), model)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("affine", [False, True])
 def test_the_buffers_of_a_module_that_the_loss_uses_are_loaded_and_saved(tmp_path, affine):
     from safetensors.torch import load_file
@@ -352,6 +357,7 @@ def own_mean(model, batch):
     return {"loss": each.sum() / mask.sum().clamp(min=1), "num_items_in_batch": mask.sum()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("loss", "ignored"),
     [
@@ -382,6 +388,7 @@ def test_a_batch_without_labels_does_not_end_the_training():
     assert_same(trained(checked), model)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [{}, {"precision": "bf16"}, {"batch_size": 2, "gpus": 2}], ids=str)
 def test_a_step_without_labels_is_not_dead_for_worker_or_juror(names):
     labels = TAGS.masked_fill(torch.arange(24)[:, None] % 3 == 1, -100)
@@ -404,6 +411,7 @@ def test_validation_is_a_mean_over_tokens():
     assert [value / 1e6 for value in outcome.metrics_micro] == pytest.approx(expected, abs=1e-5)
 
 
+@pytest.mark.slow
 def test_a_language_model_with_its_own_loss_is_weighted_by_the_tokens_that_it_predicts():
     transformers = pytest.importorskip("transformers")
     torch.manual_seed(0)
@@ -416,6 +424,7 @@ def test_a_language_model_with_its_own_loss_is_weighted_by_the_tokens_that_it_pr
     assert_same(weights, model)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("precision", ["float32", "bf16"])
 def test_jurors_check_the_weights_of_accumulated_batches(precision):
     checked = ordered(Tagger(), (TOKENS, padded(-100)), batch_size=2, accumulation=3, precision=precision)
@@ -438,6 +447,7 @@ def with_scheduler(make, **names):
     return lambda model: {"scheduler": make(optim.SGD(model.parameters(), 0.1)), **names}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "said"),
     [

@@ -54,6 +54,7 @@ def test_train_and_predict_order_bf16_for_a_model_with_frozen_bf16_weights():
         predict(module, x, precision="bf16")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "flag", "wanted"),
     [

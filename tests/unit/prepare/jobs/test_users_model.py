@@ -99,6 +99,7 @@ def test_torch_compile_changes_nothing():
     torch.testing.assert_close(model[0].forward(X), expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", [nn.Dropout(0.5), nn.Dropout(0.0), nn.BatchNorm1d(2), nn.Tanh()], ids=repr)
 def test_a_part_in_eval_mode_is_named_if_that_matters(part):
     matters = not torch.equal(copy.deepcopy(part).train()(X[:, :2]), part.eval()(X[:, :2]))
@@ -158,6 +159,7 @@ def trained_file(folder, features):
     return run_of(ready).load_into(ready.model)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "features",
     [

@@ -48,6 +48,7 @@ def test_ordinary_records_are_not_reported(family):
     assert audit_notes(records, tokenizer_of(family)) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", ["qwen2_5", "qwen3", "qwen3_5_think", "glm4moe", "gptoss"])
 @pytest.mark.parametrize("encode", [dict, json.dumps])
 def test_ordinary_tool_calls_are_not_reported(family, encode):

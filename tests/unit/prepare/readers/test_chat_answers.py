@@ -73,6 +73,7 @@ def is_supported(tokenizer, record):
     return all(word.strip('"') in text for word in words if word in json.dumps(record))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(path.stem for path in TEMPLATES.glob("*.jinja")))
 def test_answers_follow_their_prompts_and_stop(name):
     tokenizer = trl_tokenizer(name)

@@ -110,6 +110,7 @@ SOURCES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", SOURCES)
 def test_all_forms_give_the_templates_tokens(source, tmp_path):
     tokenizer = tokenizer_of("qwen2_5")

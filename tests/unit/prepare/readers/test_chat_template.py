@@ -50,6 +50,7 @@ def call(arguments):
     return {"id": "call00001", "type": "function", "function": {"name": "tide", "arguments": arguments}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", FAMILIES)
 @settings(max_examples=25, deadline=None, derandomize=True)
 @given(turns=TURNS, system=st.booleans())
@@ -99,6 +100,7 @@ def test_reasoning_that_the_template_removes_later_gets_an_example_of_its_own(fa
         assert f"R{row + 1}" in text and f"A{row + 1}" in text and "Q" not in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", ["qwen2_5", "qwen3", "qwen3_5_think", "gptoss", "glm4moe"])
 @pytest.mark.parametrize("arguments", [{"port": "north"}, '{"port": "north"}'], ids=["object", "text"])
 @pytest.mark.parametrize("content", [None, ""])

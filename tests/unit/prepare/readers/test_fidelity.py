@@ -51,6 +51,7 @@ ROWS = st.tuples(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", SOURCES)
 @settings(max_examples=12)
 @given(rows=st.lists(ROWS, min_size=1, max_size=12), piece=st.integers(1, 5))

@@ -49,6 +49,7 @@ def test_a_missing_or_invalid_text_file_is_refused(tmp_path: Path, content: byte
     assert (caught.value.field, bool(caught.value.fix)) == (str(path), True)
 
 
+@pytest.mark.slow
 def test_a_text_that_would_become_too_large_is_refused_unread(tmp_path: Path) -> None:
     path = tmp_path / "large.txt"
     path.write_bytes(b"")

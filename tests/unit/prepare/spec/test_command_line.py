@@ -40,6 +40,7 @@ CASES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", CASES, ids=lambda settings: "-".join(settings))
 def test_the_command_gives_the_same_spec(settings, tmp_path, monkeypatch):
     spec = FinetuneSpec.parse({"model": "me/tiny", "data": "my chats.jsonl", **settings})

@@ -67,6 +67,7 @@ def example_of(kind, key):
     return values
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", sorted(FinetuneSpec.names()))
 def test_a_fine_tuning_has_the_same_spec_from_every_entry_point(key):
     values = example_of(FinetuneSpec, key)
@@ -79,6 +80,7 @@ def test_a_fine_tuning_has_the_same_spec_from_every_entry_point(key):
     assert spec_of_request(body | {"hyperparameters": values}) == spec
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", TrainSpec.settings())
 def test_submit_train_has_the_same_spec_from_flags_and_a_file(key):
     values = example_of(TrainSpec, key)
@@ -109,6 +111,7 @@ def test_the_budget_of_a_first_release_order_is_its_default_cost_limit():
     assert spec_of_command("submit", "train", "order.toml", *as_config({"max_cost": 3})).max_cost == "3"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "message"),
     [

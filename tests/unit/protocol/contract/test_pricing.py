@@ -74,6 +74,7 @@ def test_a_juror_computes_the_fee_that_was_signed(offer):
     assert min_fee(terms) == terms.fee
 
 
+@pytest.mark.slow
 @examples
 @given(offers().filter(lambda offer: offer[0].kind == "infer"))
 def test_a_juror_computes_the_fee_that_was_signed_for_inference(offer):

@@ -50,6 +50,7 @@ OWN_RANGES = {
 }
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(
     varied(Announce, kind=KINDS, pool=POOLS, slot_ms=st.just(UNSET) | st.integers(50, 399), **OWN_RANGES), varied(Bid)

@@ -157,6 +157,7 @@ def test_a_forged_receipt_fails_even_with_the_buyers_signature(forgery):
         verify_receipt(sign_receipt(forged, KEY))
 
 
+@pytest.mark.slow
 def test_the_longest_training_in_the_most_instalments_fits():
     sample = awarded(
         structs.replace(ORDER, steps=STEPS_MAX), instalments=2 * INSTALMENTS_MAX, price=10**10, price_limit=10**10

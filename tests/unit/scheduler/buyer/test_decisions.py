@@ -53,6 +53,7 @@ def reports(laptop):
     return summarise(laptop.told, running=True).reason, f"{explanation.why} {explanation.advice}", progress.status(0)
 
 
+@pytest.mark.slow
 async def test_a_worker_that_closes_while_the_juror_is_away_is_not_paid_unverified(autojump_clock):
     job = wish(1_200)
     async with open_laptop(2, private=True) as laptop:
@@ -118,6 +119,7 @@ async def test_only_the_accepted_instalment_is_unverified_even_if_its_history_is
         assert result.verification == laptop.told.verification == assess(result.receipt).verification
 
 
+@pytest.mark.slow
 async def test_a_worker_without_jurors_gets_no_notice_and_all_its_work_can_be_accepted(autojump_clock, monkeypatch):
     monkeypatch.setattr(limits, "ABANDONED_TIMES", 0)
     job = wish(1_200)
@@ -149,6 +151,7 @@ async def test_a_refusal_is_shown_in_the_jurors_words_and_can_be_accepted(autoju
         assert (verification.verdict, verification.failed_claims) == ("not verified", ())
 
 
+@pytest.mark.slow
 async def test_a_failed_claim_excludes_a_whole_home_and_the_second_stops_the_job(autojump_clock):
     job = wish()
     async with open_laptop(1, private=True) as laptop:

@@ -7,6 +7,7 @@ from support.market.laptop_world import PRICE_PER_STEP, open_laptop
 from support.market.node_world import wish
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "is_away"), [(2, False), (4, True)])
 async def test_the_fees_equal_what_the_chain_paid_the_jurors(nodes, is_away, autojump_clock):
     async with open_laptop(nodes, min_jurors=0) as laptop:

@@ -33,6 +33,7 @@ def winners(laptop):
     return {detail[:8] for detail in laptop.heard("awarded")}
 
 
+@pytest.mark.slow
 async def test_only_named_nodes_win_after_the_buyer_restarts_and_the_worker_dies(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         named_nodes = await add_expensive_nodes(laptop, 2)
@@ -45,6 +46,7 @@ async def test_only_named_nodes_win_after_the_buyer_restarts_and_the_worker_dies
         assert winners(laptop) == {base58(node)[:8] for node in named_nodes}
 
 
+@pytest.mark.slow
 async def test_the_only_juror_does_not_inherit_the_job_of_a_named_node_that_died(autojump_clock):
     async with open_laptop(1, min_jurors=0) as laptop:
         (named_node,) = await add_expensive_nodes(laptop, 1)

@@ -97,6 +97,7 @@ async def test_a_buyer_waits_for_a_silent_worker_that_nobody_could_replace(autoj
         assert world["buyer"].reached("waiting for worker") and not world.sent(Notice)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("after_s", "paid"), [(0.5, 1), (4.5, 5), (16, None), (40, 20)])
 async def test_after_notice_finished_work_is_paid_up_to_two_instalments(autojump_clock, after_s, paid):
     async with open_deals(juror=lambda: SimulatedCompute(judge_s=60)) as world:

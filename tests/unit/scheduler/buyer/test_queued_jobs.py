@@ -81,6 +81,7 @@ async def test_a_detached_job_reports_its_place_and_runs_without_its_buyer(autoj
         assert (result.phase, result.delay) == (JobPhase.SETTLED, None)
 
 
+@pytest.mark.slow
 async def test_twenty_concurrent_jobs_spread_over_two_nodes_in_their_order(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         await add_nodes(laptop.world, 1, replace(MACHINE, rate=2 * MACHINE.rate))
@@ -123,6 +124,7 @@ async def test_a_queued_job_outlives_more_than_64_later_jobs(autojump_clock):
         assert result.money.cost_micro_cyx == read_job_log(laptop.peer.journal, 1).bound.price
 
 
+@pytest.mark.slow
 async def test_a_queued_or_paused_job_is_never_called_silent_or_late(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         (peer,) = laptop.world.peers
@@ -155,6 +157,7 @@ async def test_a_followed_job_moves_to_a_node_that_is_free(autojump_clock, monke
         assert result.money.cost_micro_cyx == laptop.told.bound.price
 
 
+@pytest.mark.slow
 async def test_a_silent_worker_gets_notice_only_once_another_can_start(autojump_clock):
     async with open_laptop(2, private=True) as laptop:
         first, second = laptop.world.peers
@@ -188,6 +191,7 @@ async def test_cancelling_a_queued_job_is_immediate_and_free(autojump_clock, is_
         assert await laptop.spent() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ending", "code"), [("order", "ORDER"), ("gated", "GATED"), ("evicted", "PASSED OVER")])
 async def test_a_returning_buyer_learns_why_its_queued_job_was_closed(autojump_clock, ending, code):
     async with open_laptop(1, private=True) as laptop:
@@ -204,6 +208,7 @@ async def test_a_returning_buyer_learns_why_its_queued_job_was_closed(autojump_c
         assert await laptop.spent() == 0
 
 
+@pytest.mark.slow
 async def test_wait_cancels_a_queued_job_and_spares_one_that_runs(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         await detach(laptop, job(60))
@@ -251,6 +256,7 @@ async def test_a_job_waits_for_a_provider_that_has_just_lost_power(autojump_cloc
         assert (await laptop.result()).phase is JobPhase.RUNNING
 
 
+@pytest.mark.slow
 async def test_a_job_fails_at_once_only_if_it_fits_no_member(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         await add_nodes(laptop.world, 1, replace(MACHINE, memory_mb=64_000))
@@ -321,6 +327,7 @@ async def test_a_silent_worker_keeps_a_job_whose_claim_is_open(autojump_clock):
         assert not laptop.heard("notice")
 
 
+@pytest.mark.slow
 async def test_a_worker_with_slow_steps_is_not_replaced(autojump_clock, monkeypatch):
     compute = SimulatedWork._compute
 

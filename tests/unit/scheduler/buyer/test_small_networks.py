@@ -69,6 +69,7 @@ async def test_one_provider_sells_unverified_and_the_buyer_is_told_first(autojum
         assert not estimate.fees_micro_cyx and "not verified: no capable juror is online" in str(estimate)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "signers"), [(2, 1), (3, 2)])
 async def test_one_or_two_other_providers_are_the_jury(autojump_clock, nodes, signers):
     async with open_laptop(nodes, min_jurors=0) as laptop:
@@ -76,6 +77,7 @@ async def test_one_or_two_other_providers_are_the_jury(autojump_clock, nodes, si
         assert verify_receipt(receipt) and len(receipt["verified_by"]) == signers and not laptop.heard("not verified")
 
 
+@pytest.mark.slow
 async def test_min_jurors_refuses_before_anything_is_paid(autojump_clock):
     async with open_laptop(2, min_jurors=0) as laptop:
         refusal = await run_job(laptop, JOB.with_terms(min_jurors=3))
@@ -108,6 +110,7 @@ def _ignore_records_of(presence):
     return lambda self, *arguments: self is not presence and apply_record(self, *arguments)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("off", "after_s", "signers"), [(1, 0, 2), (2, 0, 1), (2, 120, 1), (3, 0, 0)])
 async def test_providers_that_are_switched_off_delay_the_next_job_only_until_their_registrations_expire(
     autojump_clock, off, after_s, signers

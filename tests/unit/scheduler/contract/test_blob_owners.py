@@ -62,6 +62,7 @@ async def reboot(world, name):
     await trio.sleep(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", ["train", "validation", "fixed"])
 @pytest.mark.parametrize("provider", ["worker", "juror0"])
 async def test_a_provider_neither_uses_nor_serves_the_blobs_of_another_buyer(autojump_clock, provider, field):

@@ -165,6 +165,7 @@ async def test_a_juror_waits_while_a_state_is_rebuilt(autojump_clock) -> None:
     assert await fetch_as_juror({Part.WEIGHTS: proven(4)}, rebuilt_s=900) == proven(4)
 
 
+@pytest.mark.slow
 async def test_a_large_part_is_mapped_from_a_file_that_is_freed_with_it(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(state_transfer, "IN_MEMORY_MAX_BYTES", 100)
     store = file_store(tmp_path, 10_000, VirtualClock())

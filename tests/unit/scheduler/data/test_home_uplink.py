@@ -6,6 +6,7 @@ from collections import Counter
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
+import pytest
 import trio
 
 from cyxnode.executor.inprocess.simulated import simulated_order
@@ -32,6 +33,7 @@ async def buyer_at(world: World, mbit: float, name: str = "buyer") -> Peer:
     return buyer
 
 
+@pytest.mark.slow
 async def test_a_job_with_50_mb_is_uploaded_once_at_2_mbit_and_verified(autojump_clock):
     async with open_world(PLAN) as world:
         nodes, buyer, sent_bytes = await add_nodes(world, 4), await buyer_at(world, 2), Counter[bytes]()
@@ -68,6 +70,7 @@ async def one_seller():
         yield world, seller
 
 
+@pytest.mark.slow
 async def test_a_slow_upload_holds_the_slot_no_longer_than_a_fast_one_may(autojump_clock):
     async with one_seller() as (world, seller):
         slow, quick = await buyer_at(world, 1, "slow"), await buyer_at(world, 100, "quick")
@@ -86,6 +89,7 @@ async def test_a_slow_upload_holds_the_slot_no_longer_than_a_fast_one_may(autoju
         assert outcomes == [("quick", JobPhase.SETTLED), ("slow", JobPhase.SETTLED)]
 
 
+@pytest.mark.slow
 async def test_a_job_whose_slot_was_sold_during_the_upload_runs_afterwards(autojump_clock):
     async with one_seller() as (world, seller):
         slow, other = await buyer_at(world, 1, "slow"), await buyer_at(world, 100, "other")
@@ -101,6 +105,7 @@ async def test_a_job_whose_slot_was_sold_during_the_upload_runs_afterwards(autoj
         assert any(announcement.busy_awards for announcement in seller.bidder.announces.values())
 
 
+@pytest.mark.slow
 async def test_a_worker_waits_for_only_a_few_slow_uploads(autojump_clock):
     async with one_seller() as (world, _):
         buyers = [await buyer_at(world, 1, f"slow{number}") for number in range(SLOW_UPLOADS_MAX + 1)]

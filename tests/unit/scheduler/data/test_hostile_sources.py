@@ -106,6 +106,7 @@ LIES: dict[str, tuple[Lie, FetchCause]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lie", "cause"), LIES.values(), ids=LIES)
 async def test_a_bad_source_fails_in_time_with_its_cause_and_an_honest_one_takes_over(
     autojump_clock: MockClock, lie: Lie, cause: FetchCause

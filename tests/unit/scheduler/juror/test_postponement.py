@@ -64,6 +64,7 @@ async def start_judging(world):
     return deal
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("take_gpu", [pause, play, run_own_job])
 @pytest.mark.parametrize("jurors", [1, 2])
 async def test_a_claim_waits_beyond_its_judging_time_for_a_taken_gpu(autojump_clock, take_gpu, jurors):
@@ -102,6 +103,7 @@ async def test_no_claim_is_made_while_the_only_juror_has_no_gpu(autojump_clock, 
         assert (await deal.closed()).paid_units == UNITS
 
 
+@pytest.mark.slow
 async def test_a_cpu_that_is_too_slow_leaves_the_verdict_to_the_gpu(autojump_clock):
     async with open_deals(1, GamingPc) as world:
         world["juror0"].compute.cpu_mb = 8_000

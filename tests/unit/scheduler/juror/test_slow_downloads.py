@@ -68,6 +68,7 @@ async def test_public_and_large_networks_download_nothing_early(autojump_clock, 
         assert not hub.sent_chunks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_members", [True, False])
 async def test_a_claim_outlasts_a_slow_download_and_the_jurors_restart(autojump_clock, has_members):
     async with training(has_members=has_members, chunk_s=200) as (deal, hub, _):
@@ -100,6 +101,7 @@ async def test_a_contract_keeps_its_weights_over_a_restart_until_it_closes(autoj
         assert not weights.reserved_bytes
 
 
+@pytest.mark.slow
 async def test_two_nodes_that_verify_each_other_finish_with_room_for_one_model_each(autojump_clock, monkeypatch):
     monkeypatch.setattr("cyxnode.protocol.limits.data.JUROR_DISK_WAIT_S", 60)
     monkeypatch.setattr("cyxnode.protocol.limits.deal.JUROR_DISK_MIN_BYTES", 0)

@@ -39,6 +39,7 @@ def test_gossip_topics_include_the_protocol_version():
     assert {topic(bytes(32)).split("/")[1] for topic in (presence_topic, trade_topic, job_topic)} == {f"{NEXT - 1}"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [1, NEXT])
 async def test_a_node_that_is_asked_in_another_version_explains_it_and_bans_nobody(version, autojump_clock):
     async with open_world(PLAN) as world:

@@ -14,6 +14,7 @@ from cyxnode.scheduler.worker.training.drawn_states import PREFIX
 from support.market.deal_world import FEE, PAY, PRICE, deposit_of, is_seated, open_deals, sample_order
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("instalments", "jurors", "signers"), [(1, 3, 2), (3, 9, 4)])
 async def test_a_contract_is_paid_and_only_a_majority_computes(autojump_clock, instalments, jurors, signers):
     async with open_deals(jurors) as world:
@@ -145,6 +146,7 @@ async def test_no_claim_is_made_without_sol_and_earnings_stand_in_for_stake(auto
         assert world.gains("worker") == (PAY,) and purse.stake == deposit_of(PRICE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("away_s", "claims"), [(100, 1), (400, 1), (None, 2)], ids=["in time", "late", "repeated"])
 async def test_absent_jurors_are_awaited_until_another_jury_would_do_better(autojump_clock, away_s, claims):
     async with open_deals() as world:

@@ -90,6 +90,7 @@ async def test_a_day_long_gpu_job_runs_to_its_end(autojump_clock):
     assert receipt["verification"] == "approved by jurors" and receipt["completed_in_ms"] > 1_000 * DAY_S
 
 
+@pytest.mark.slow
 async def test_a_node_stakes_its_wallet_for_a_deposit_where_the_faucet_gives_no_more(autojump_clock):
     async with private_network(A100, A100, limits=ONCE, stake=200 * CYX) as (world, buyer):
         with pytest.raises(LocalError, match=r"cyxnode network grant.*500 CYX per key"):
@@ -112,6 +113,7 @@ async def without_faucet(*machines):
         yield world
 
 
+@pytest.mark.slow
 async def test_without_a_faucet_a_node_stakes_nothing_unasked(autojump_clock):
     async with without_faucet(A100) as world:
         [peer] = world.peers

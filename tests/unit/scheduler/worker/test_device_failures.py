@@ -25,6 +25,7 @@ async def test_a_device_failure_is_retried_and_costs_no_deposit_if_permanent(aut
         assert world.gains("worker") == (PAY * paid // 30,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(("for_s", "gain"), [(0, PAY), (200, PAY), (math.inf, -deposit_of(PRICE))])
 async def test_a_device_has_the_judging_time_to_recover(autojump_clock, for_s, gain, restarts):

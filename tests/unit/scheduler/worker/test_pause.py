@@ -49,6 +49,7 @@ async def assert_undisturbed(deal):
     assert deal.world.gains("worker") == (PAY * len(deal.world.deals),)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("terms", [{}, NO_JURY])
 @pytest.mark.parametrize("after_s", [0, 5.5, 14.9, 15.01, 15.5, 16.5, 19, 25, 33, 36])
 async def test_a_pause_at_any_moment_frees_the_device_and_changes_no_result(autojump_clock, after_s, terms):
@@ -228,6 +229,7 @@ async def test_a_paused_job_and_its_result_each_survive_30_days(autojump_clock, 
         assert deal.saved == [deal.weights()] and worker.compute.worked_s == UNITS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["computing", "paused", "no jurors", "absent jury", "refused"])
 async def test_down_keeps_a_members_contract_and_does_not_wait_for_it(autojump_clock, state):
     async with open_deals() as world:

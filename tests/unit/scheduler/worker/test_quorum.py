@@ -42,6 +42,7 @@ def test_a_juror_without_a_verdict_is_retried_with_backoff():
     assert asked_at == [0, 1, 3, 7]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lazy", "fees"), [(3, 0), (5, 2)])
 async def test_lazy_jurors_are_paid_only_if_the_majority_needs_them(autojump_clock, lazy, fees):
     """Lazy jurors approve immediately, without verifying."""
@@ -52,6 +53,7 @@ async def test_lazy_jurors_are_paid_only_if_the_majority_needs_them(autojump_clo
         assert sum(world.gains(*computes)) == 2 * fees * FEE and world.gains("worker") == (PAY,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["refuses", "never ends", "is absent"])
 async def test_three_bad_jurors_of_seven_keep_nobody_from_being_paid(autojump_clock, how):
     async with open_deals(7) as world:

@@ -54,6 +54,7 @@ async def trained(steps, worker, bid_mbit, workload=RESNET18, gpu_jurors=0):
         return trio.current_time() - start_s, sum(juror.judged for juror in jurors.values())
 
 
+@pytest.mark.slow
 async def test_half_an_hour_of_a_resnet18_is_paid(autojump_clock):
     """With the smallest disk that bids, one state takes minutes to rebuild."""
     worker = machine(disk_mb=4_100, uplink_bytes_per_s=100 * MBIT)
@@ -61,6 +62,7 @@ async def test_half_an_hour_of_a_resnet18_is_paid(autojump_clock):
     assert jurors == 4 and 0 < worker.replayed_s <= 0.25 * 1_800
 
 
+@pytest.mark.slow
 async def test_a_worker_with_an_uplink_of_10_mbit_is_paid(autojump_clock):
     """This holds even if it bid with a faster uplink. It summons no extra jurors, which would share the uplink."""
     worker = machine(uplink_bytes_per_s=10 * MBIT)

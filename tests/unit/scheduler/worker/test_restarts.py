@@ -28,6 +28,7 @@ async def about_to_send(world, kind, count=1):
     ledger.before = before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("phase", "number"),
     [("computed", 1), ("approved", 3)]
@@ -81,6 +82,7 @@ async def gain_with_a_night_off(name, after_s, *, clean):
         return world.gains("worker")[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "after_s", "clean", "cut"),
     [("worker", 5, 0, 0), ("worker", 20, PAY // 2, -deposit_of(PRICE // 2)), ("juror0", 5, PAY, PAY)],
@@ -91,6 +93,7 @@ async def test_a_clean_shutdown_costs_no_more_than_a_power_cut(autojump_clock, n
     assert await gain_with_a_night_off(name, after_s, clean=False) == cut
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=SOAK) for seed in range(2, 60))])
 async def test_short_crashes_of_anybody_cost_nothing(autojump_clock, seed):
     rng = random.Random(seed)

@@ -69,6 +69,7 @@ async def start_refused(world):
     return deal
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after_seat", [False, True])
 @pytest.mark.parametrize("is_private", [False, True])
 async def test_only_with_a_faucet_does_the_worker_compute_on_without_jurors(autojump_clock, is_private, after_seat):
@@ -105,6 +106,7 @@ async def test_when_jurors_return_the_worker_claims_before_its_next_instalment(a
         assert deal.saved == [deal.weights()] and world.gains("worker") == (PAY,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["the disk has no room", "--max-disk", "1 instalments wait"])
 async def test_the_backlog_is_bounded(autojump_clock, monkeypatch, limit):
     async with open_deals() as world:

@@ -29,6 +29,7 @@ def judged(odds: TokenLogprobs, tokens: NDArray[np.int64], temperature: float) -
     return excess(top_logprobs, np.take_along_axis(odds, tokens[:, None], 1)[:, 0], temperature, VOCABULARY)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("temperature", [0.0, 0.3, 0.7, 1.0, 1.5])
 def test_the_models_own_samples_pass_and_another_models_fail(temperature: float) -> None:
     rng = np.random.default_rng(7)

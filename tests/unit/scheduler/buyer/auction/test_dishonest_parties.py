@@ -377,6 +377,7 @@ async def test_an_award_with_a_copied_or_malformed_bid_is_ignored(autojump_clock
         assert (len(seller.engaged), seller.compute.opened) == (engaged, opened) == (1, 1)
 
 
+@pytest.mark.slow
 async def test_only_a_sample_of_nodes_sends_decline_reasons(autojump_clock: object) -> None:
     async with world() as market:
         for judge in range(1_000, 1_253):

@@ -171,6 +171,7 @@ def test_a_record_with_an_oversized_field_counts_as_damaged() -> None:
     assert job_log is not None and job_log.damaged == 1
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=40), st.binary(max_size=40), st.binary(max_size=40))
 def test_a_damaged_index_raises_nothing(last: bytes, key: bytes, value: bytes) -> None:
     journal = MemoryJournal()
