@@ -32,6 +32,7 @@ HERE = Path(__file__).resolve().parent
 PYTHON_MIN = (3, 11)
 PYTHONS = ("3.11", "3.12", "3.13", "3.14")  # the tested versions of all packages have wheels for these
 SKIPPED_REQUIREMENTS = ("coincurve", "fastecdsa", "miniupnpc")  # of py-libp2p; see p2p/patches/unused_modules.py
+DEVELOPER_EXTRAS = ("dev", "fuzz", "references")
 TORCH_INDEX = "https://download.pytorch.org/whl"
 PYPI_TORCH_BUILD = "cu130"  # what PyPI serves for Linux at the version of constraints.txt
 LLAMA_INDEX = "https://xorbitsai.github.io/xllamacpp/whl"
