@@ -2,8 +2,10 @@
 
     python3 install.py [SOURCE]    installs a checkout (default: this one), a wheel or a git URL into ./.venv
     python -m cyxnode.install      completes or repairs the environment that cyxnode is already in
+    either one with --update       updates the installation, and restarts its services
+    either one with --uninstall    removes the installation and its services, and keeps the home
 
-pip alone can do neither. py-libp2p requires compiled packages that lack wheels, for features that cyxnode does not use,
+pip alone is not enough. py-libp2p requires compiled packages that lack wheels, for features that cyxnode does not use,
 and pip cannot skip a requirement of a dependency. So py-libp2p is installed without its requirements, and then all of
 them but those. Nor can a requirement depend on the GPU driver.
 
@@ -14,6 +16,7 @@ from __future__ import annotations
 
 import argparse
 import ctypes
+import operator
 import os
 import re
 import shlex
@@ -54,6 +57,14 @@ ELF_DYNAMIC_SECTION = 6
 INDEX_TIMEOUT_S = 10
 PROBE_TIMEOUT_S = 30
 FAILURE_LINES = 30
+ENVIRONMENT_MARKER = "cyxnode-environment.txt"
+# Runs `cyxnode.installation` from the files beside this one, whichever release the interpreter has installed.
+HANDOVER_PROGRAM = """
+import importlib.util, runpy, sys
+spec = importlib.util.spec_from_file_location("cyxnode", sys.argv.pop(1))
+sys.modules["cyxnode"] = importlib.util.module_from_spec(spec)
+runpy.run_module("cyxnode.installation", run_name="__main__")
+"""
 
 
 class InstallError(Exception):
@@ -97,6 +108,26 @@ def pinned_versions(constraints: Path = HERE / "constraints.txt") -> dict[str, s
     return {package_name(pin[1]): pin[2] for pin in pins if pin}
 
 
+def installed_versions() -> dict[str, str]:
+    """Return the version of each installed package, by normalized name. The first one on the path counts."""
+    invalidate_caches()
+    headers = reversed([package.metadata for package in metadata.distributions()])
+    return {package_name(header["Name"]): header["Version"] for header in headers if "Name" in header}
+
+
+def release_numbers(version: str) -> tuple[int, ...]:
+    """Return the leading numbers of a version without trailing zeros, such as (2, 13) for `2.13.0+cpu`."""
+    release = re.split(r"\.?[^\d.]", version, maxsplit=1)[0]
+    return tuple(map(int, re.findall(r"\d+", re.sub(r"(\.0+)+$", "", release))))
+
+
+def satisfies(version: str, requirement: str) -> bool:
+    """Return whether a version is within the bounds of a requirement. Only `>=`, `<` and `==` are understood."""
+    comparisons = {">=": operator.ge, "<": operator.lt, "==": operator.eq}
+    bounds = re.findall(r"(>=|<|==)\s*([\d.]+)", requirement.partition(";")[0])
+    return all(comparisons[sign](release_numbers(version), release_numbers(bound)) for sign, bound in bounds)
+
+
 def shell_line(*words: str) -> str:
     """Join and quote a command for this system's shell."""
     return subprocess.list2cmdline(words) if sys.platform == "win32" else shlex.join(words)
@@ -122,7 +153,7 @@ def _output(command: Sequence[str]) -> str | None:
     return process.stdout if process.returncode == 0 else None
 
 
-def _pip_install(*arguments: str, python: str = sys.executable, quiet: bool = False) -> bool:
+def pip_install(*arguments: str, python: str = sys.executable, quiet: bool = False) -> bool:
     """Run `pip install` and return whether it succeeded.
 
     Only the lines that announce a slow step are shown. If pip fails, its last lines are shown too, unless `quiet` is
@@ -221,10 +252,11 @@ def torch_sources(build: str, version: str, index: str) -> list[list[str]]:
     return [configured, [exact, "--index-url", f"{index}/{build}", "--retries", "0", "--timeout", str(INDEX_TIMEOUT_S)]]
 
 
-def install_torch(choice: str, version: str, index: str, *, exact: bool) -> None:
+def install_torch(choice: str, version: str, index: str, *, exact: bool, must_replace: bool = False) -> None:
     """Install PyTorch without its dependencies.
 
-    An installation of the right build is kept, unless `exact` is set and its version differs.
+    An installation of the right build is kept, unless `exact` is set and its version differs. `must_replace` says that
+    the installed version is not supported, so it is no fallback either.
     """
     installed_build = installed_torch_build()
     if choice == "auto" and sys.platform != "linux":
@@ -233,15 +265,16 @@ def install_torch(choice: str, version: str, index: str, *, exact: bool) -> None
     else:
         build, reason = resolve_torch_choice(choice, find_nvidia_gpus(), installed_build)
     print(f"PyTorch: the {build} build ({reason}).", flush=True)
-    if installed_build == build and (not exact or metadata.version("torch").partition("+")[0] == version):
+    may_stay = installed_build == build and not must_replace
+    if may_stay and (not exact or metadata.version("torch").partition("+")[0] == version):
         return
     sources = torch_sources(build, version, index)
     for source in sources:
         has_fallback = choice == "auto" or source is not sources[-1]
-        if _pip_install("--no-deps", *source, quiet=has_fallback):
+        if pip_install("--no-deps", *source, quiet=has_fallback):
             return
     problem = f"the {build} build of PyTorch {version} is not available from pip's index or from {index}"
-    if choice != "auto":
+    if choice != "auto" or must_replace:
         raise InstallError(problem, fix="choose another --torch, or give a mirror with --torch-index URL")
     fallback = (
         f"the installed {installed_build} build stays"
@@ -350,13 +383,12 @@ def _install_llama_build(build: str, version: str, index: str, *, quiet: bool = 
     if build != "cpu":
         arguments += ["--index-url", f"{index}/{build}", "--retries", "1", "--timeout", str(INDEX_TIMEOUT_S)]
     # An extra index in pip's configuration may supply the CPU build in place of a GPU build.
-    return _pip_install(*arguments, quiet=quiet) and installed_llama_build() == build
+    return pip_install(*arguments, quiet=quiet) and installed_llama_build() == build
 
 
 def _has_cuda_packages(build: str) -> bool:
     """Return whether the libraries of a CUDA build are installed, as they are with a PyTorch of the same CUDA major."""
-    installed = {package_name(package.metadata["Name"] or "") for package in metadata.distributions()}
-    return installed >= set(map(package_name, CUDA_PACKAGES[build]))
+    return installed_versions().keys() >= set(map(package_name, CUDA_PACKAGES[build]))
 
 
 def install_llama(choice: str, version: str, index: str) -> None:
@@ -377,7 +409,7 @@ def install_llama(choice: str, version: str, index: str) -> None:
     if _install_llama_build(build, version, index, quiet=has_fallback):
         import_error = llama_import_error()
         if build in CUDA_PACKAGES and import_error and not _has_cuda_packages(build):
-            _pip_install("--no-deps", "--only-binary", ":all:", *CUDA_PACKAGES[build])
+            pip_install("--no-deps", "--only-binary", ":all:", *CUDA_PACKAGES[build])
             import_error = llama_import_error()
         if not import_error:
             return
@@ -416,38 +448,61 @@ def wants_llama(options: argparse.Namespace) -> bool:
 # Completing the current environment
 
 
-def complete_environment(options: argparse.Namespace) -> None:
-    """Install the dependencies of the installed cyxnode. Missing packages get their tested versions."""
-    valid_extras = metadata.metadata("cyxnode").get_all("Provides-Extra") or []
-    if unknown := [extra for extra in options.extras if extra not in valid_extras]:
+def check_extras(extras: Sequence[str], valid_extras: Sequence[str]) -> None:
+    if unknown := [extra for extra in extras if extra not in valid_extras]:
         raise InstallError(f"--extras: there is no extra {unknown[0]!r}", fix=f"choose from {', '.join(valid_extras)}")
+
+
+def ensure_pip() -> None:
     if util.find_spec("pip") is None and _output([sys.executable, "-m", "ensurepip"]) is None:
         raise InstallError("this environment has no pip", fix=f"uv pip install --python {sys.executable} pip")
+
+
+def unsupported_packages(dependencies: Sequence[str]) -> dict[str, str]:
+    """Describe each installed package that is outside the bounds of a requirement, by normalized name."""
+    versions = installed_versions()
+    return {
+        name: f"{name} {versions[name]} is installed, but cyxnode needs {text.partition(';')[0]}"
+        for text in dependencies
+        if (name := package_name(text)) in versions and not satisfies(versions[name], text)
+    }
+
+
+def complete_environment(options: argparse.Namespace) -> None:
+    """Install the dependencies of the installed cyxnode. Missing and unsupported ones get their tested versions."""
+    check_extras(options.extras, metadata.metadata("cyxnode").get_all("Provides-Extra") or [])
+    ensure_pip()
     dependencies = [text for extra in ("", *options.extras) for text in requirements("cyxnode", extra)]
     pins = pinned_versions()
+    unsupported = unsupported_packages(dependencies)
+    if "torch" in unsupported and options.torch == "none":
+        raise InstallError(f"--torch none: {unsupported['torch']}", fix="leave out --torch none to replace it")
+    for problem in unsupported.values():
+        print(f"{problem}, so it will be replaced.", flush=True)
     if options.torch == "none":
         dependencies = [text for text in dependencies if package_name(text) != "torch"]
     else:
-        install_torch(options.torch, pins["torch"], options.torch_index.rstrip("/"), exact=options.exact)
+        index = options.torch_index.rstrip("/")
+        install_torch(options.torch, pins["torch"], index, exact=options.exact, must_replace="torch" in unsupported)
     llama_version = pins["xllamacpp"] if wants_llama(options) else ""
     if llama_version:
         dependencies += requirements("cyxnode", "llama")
         dependencies = [text for text in dependencies if package_name(text) != "xllamacpp"]
     if not options.exact:
-        for installed in metadata.distributions():
-            pins.pop(package_name(installed.metadata["Name"] or ""), None)
+        for name in installed_versions().keys() - unsupported.keys():
+            pins.pop(name, None)
     print("Installing the dependencies. The first time, this takes a few minutes.", flush=True)
     libp2p = [text for text in dependencies if package_name(text) == "libp2p"]
     with tempfile.TemporaryDirectory() as folder:
         constraints = Path(folder) / "constraints.txt"
         constraints.write_text("".join(f"{name}=={version}\n" for name, version in pins.items()))
         common = ("--constraint", str(constraints), "--no-warn-conflicts", "--no-warn-script-location")
-        if not _pip_install(*common, "--no-deps", *libp2p):
+        if not pip_install(*common, "--no-deps", *libp2p):
             raise InstallError("pip could not install py-libp2p", fix="see its message above")
         invalidate_caches()
         rest = [text for text in dependencies if text not in libp2p]
         rest += [text for text in requirements("libp2p") if package_name(text) not in SKIPPED_REQUIREMENTS]
-        if not _pip_install(*common, *rest):
+        if not pip_install(*common, *rest):
             raise InstallError("pip could not install the dependencies", fix="see its message above")
     if llama_version:  # This comes last, because a CUDA build loads only with PyTorch's dependencies.
         install_llama(options.llama, llama_version, options.llama_index.rstrip("/"))
@@ -456,7 +511,7 @@ def complete_environment(options: argparse.Namespace) -> None:
 def prepare_page() -> None:
     """Build the web page of a checkout, or check that a wheel brought it. All else works without it, so this warns."""
     if (HERE / "web").is_dir() and util.find_spec("deno") is None:
-        _pip_install("--only-binary", ":all:", f"deno=={pinned_versions()['deno']}", quiet=True)
+        pip_install("--only-binary", ":all:", f"deno=={pinned_versions()['deno']}", quiet=True)
     command = [sys.executable, "-P", "-m", "cyxnode.status.page.bundle"]
     process = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
     if process.returncode:
@@ -493,16 +548,25 @@ def choose_python(chosen: str | None) -> str:
     raise InstallError(f"Python {version} {problem}: cyxnode needs a standard build of {supported}", fix=fix)
 
 
+def _interpreter_of(folder: Path) -> str:
+    return str(folder.absolute() / ("Scripts/python.exe" if sys.platform == "win32" else "bin/python"))
+
+
+def mark_environment(folder: Path) -> None:
+    (folder / ENVIRONMENT_MARKER).write_text("cyxnode's installer created this environment. --uninstall deletes it.\n")
+
+
 def create_environment(folder: Path, chosen: str | None) -> str:
     """Create the virtual environment in `folder` if necessary, and return the path of its interpreter."""
-    interpreter = str(folder.absolute() / ("Scripts/python.exe" if sys.platform == "win32" else "bin/python"))
+    interpreter = _interpreter_of(folder)
     if _output([interpreter, "-m", "pip", "--version"]) is not None:
         if chosen and _version(choose_python(chosen)) != _version(interpreter):
             raise InstallError(
                 f"--python: {folder} has Python {_version(interpreter)}", fix="delete it, or give --venv NEW"
             )
         return interpreter
-    if folder.exists() and not (folder / "pyvenv.cfg").exists() and (folder.is_file() or any(folder.iterdir())):
+    is_new = not (folder / "pyvenv.cfg").exists()
+    if is_new and folder.exists() and (folder.is_file() or any(folder.iterdir())):
         raise InstallError(f"--venv: {folder} is not a virtual environment", fix="give a new or empty folder")
     python = choose_python(chosen)
     has_ensurepip = _output([python, "-c", "import ensurepip"]) is not None
@@ -515,6 +579,8 @@ def create_environment(folder: Path, chosen: str | None) -> str:
     venv_options = [] if has_ensurepip else ["--without-pip"]
     if subprocess.run([python, "-m", "venv", *venv_options, str(folder)], check=False).returncode:
         raise InstallError(f"--venv: {folder} could not be created", fix="give a folder that you can write to")
+    if is_new:
+        mark_environment(folder)
     install_pip = [
         sys.executable,
         "-m",
@@ -549,13 +615,27 @@ def install_source(options: argparse.Namespace) -> None:
     python = create_environment(options.venv or Path(".venv"), options.python)
     print("Installing cyxnode.", flush=True)
     editable = ["--editable"] if options.editable else []
-    if not _pip_install("--no-deps", "--force-reinstall", *editable, source, python=python):
+    if not pip_install("--no-deps", "--force-reinstall", *editable, source, python=python):
         raise InstallError(f"pip could not install {source}", fix="see its message above")
     arguments = ["--torch", options.torch, "--torch-index", options.torch_index, "--extras", ",".join(options.extras)]
     if (options.llama, options.llama_index) != ("auto", LLAMA_INDEX):  # the installers of older releases lack these
         arguments += ["--llama", options.llama, "--llama-index", options.llama_index]
     command = [python, "-P", "-m", "cyxnode.install", *arguments, *(["--exact"] if options.exact else [])]
     sys.exit(subprocess.run(command, check=False).returncode)
+
+
+def hand_over(options: argparse.Namespace) -> None:
+    """Continue an update or a removal in `cyxnode.installation`, under the interpreter of the installation."""
+    python = sys.executable if __package__ and not options.venv else _interpreter_of(options.venv or Path(".venv"))
+    if not os.path.exists(python):
+        raise InstallError(f"--venv: {python} does not exist", fix="give the environment that cyxnode is installed in")
+    if not (HERE / "installation").is_dir():
+        fix = f"run install.py of a clone, or {shell_line(python, '-m', 'cyxnode.install', *sys.argv[1:])}"
+        raise InstallError("this file alone can only install", fix=fix)
+    command = [python, "-P", "-c", HANDOVER_PROGRAM, str(HERE / "__init__.py"), *sys.argv[1:]]
+    if sys.platform == "win32":  # There, the shell would not wait for a process that replaces this one.
+        sys.exit(subprocess.run(command, check=False).returncode)
+    os.execv(python, command)
 
 
 def _torch_choice(text: str) -> str:
@@ -578,13 +658,29 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespac
     add("--llama-index", default=LLAMA_INDEX, metavar="URL", help="a mirror of xllamacpp's index of GPU builds")
     add("--editable", action="store_true", help="run the checkout's files in place")
     add("--exact", action="store_true", help="also move packages that are already installed to the tested versions")
-    return parser.parse_args(arguments)
+    add("--update", action="store_true", help="update from SOURCE, or from where the installation came")
+    add(
+        "--uninstall", action="store_true", help="remove cyxnode, its services, and an environment that was made for it"
+    )
+    add("--purge", action="store_true", help="with --uninstall: also delete the home, with its keys and their money")
+    add("--yes", action="store_true", help="with --purge: do not ask")
+    add("--staged", action="store_true", help=argparse.SUPPRESS)  # The --update of earlier releases passes it.
+    options = parser.parse_args(arguments)
+    if options.purge and not options.uninstall:
+        parser.error("--purge needs --uninstall")
+    if options.uninstall and (options.update or options.source or options.extras):
+        parser.error("--uninstall removes all of cyxnode, and takes no SOURCE, --extras or --update")
+    if (options.update or options.uninstall) and (options.python or options.editable):
+        parser.error("--python and --editable are only for a new installation")
+    return options
 
 
 def main() -> None:
     """Run the installer. An error that the user can correct prints one line and exits with code 2."""
     options = parse_arguments()
     try:
+        if options.update or options.uninstall:
+            hand_over(options)
         if options.source or not __package__:
             install_source(options)
         if options.venv or options.python or options.editable:
@@ -596,6 +692,8 @@ def main() -> None:
         sys.exit(2)
     except KeyboardInterrupt:
         sys.exit(130)
+    if options.staged:  # An update has yet to install cyxnode itself.
+        return
     if sys.platform == "linux" and not shutil.which("bwrap"):
         print(f"To sell compute, install the sandbox for jobs: {system_install_command('bubblewrap')}")
     program = shell_line(str(Path(sys.executable).with_name("cyxnode")))

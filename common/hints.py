@@ -29,14 +29,8 @@ def installer_command(*arguments: str) -> str:
 
 
 def extra_command(extra: str) -> str:
-    """Return a command that installs one of the extras in pyproject.toml."""
-    if extra == "llama":  # pip alone would install the CPU build
-        return installer_command("--extras", extra)
-    try:
-        packages = requirements("cyxnode", extra)
-    except metadata.PackageNotFoundError:
-        packages = []
-    return pip_command(*packages) if packages else installer_command("--extras", extra)
+    """Return a command that installs the tested versions of an extra, and leaves the build of PyTorch as it is."""
+    return installer_command("--torch", "none", "--extras", extra)
 
 
 def pinned_command(package: str) -> str:

@@ -215,17 +215,36 @@ def _manager_problem() -> str | None:
 
 
 def _systemctl(*arguments: str, check: bool = True) -> str:
-    command = ["systemctl", "--user", *arguments]
+    return systemctl("--user", *arguments, check=check)
+
+
+def systemctl(scope: str, *arguments: str, check: bool = True) -> str:
+    """Run systemctl for the manager `--user` or `--system`, and return its output. Raises LocalError."""
+    command = ["systemctl", scope, *arguments]
     try:
         process = subprocess.run(command, capture_output=True, text=True, timeout=SYSTEMCTL_TIMEOUT_S, check=False)
     except FileNotFoundError:
         raise LocalError("systemctl is not installed", field="service", fix="run without --service") from None
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise LocalError(str(error), field="service", fix="see `systemctl --user status`") from None
+        raise LocalError(str(error), field="service", fix=f"see `systemctl {scope} status`") from None
     if check and process.returncode:
         message = " ".join(process.stderr.split()) or f"systemctl exited with {process.returncode}"
-        raise LocalError(shortened(message, 300), field="service", fix="see `systemctl --user status`")
+        raise LocalError(shortened(message, 300), field="service", fix=f"see `systemctl {scope} status`")
     return process.stdout
+
+
+def unit_command(text: str) -> list[str]:
+    """Return the words of the command in a unit file, whether `UserUnit.text` wrote it or a person."""
+
+    def unescape(match: re.Match[str]) -> str:
+        if match[0] == "%h":
+            return str(Path.home())
+        return chr(int(match[0][2:], 16)) if len(match[0]) > 2 else match[0][1]
+
+    line = re.search(r"^ExecStart=(.+)", text.replace("\\\n", " "), re.MULTILINE)
+    words = re.findall(r'"((?:\\.|[^"\\])*)"|(\S+)', line[1] if line else "")
+    command = [re.sub(r"\\x[0-9a-f]{2}|\\.|%[%h]", unescape, quoted or bare) for quoted, bare in words]
+    return command[:1] + [argument.replace("$$", "$") for argument in command[1:]]
 
 
 def _quote(word: str) -> str:

@@ -7,6 +7,7 @@ tests can replace.
 from __future__ import annotations
 
 import ipaddress
+import re
 import shutil
 import socket
 import subprocess
@@ -23,11 +24,11 @@ from packaging.requirements import Requirement
 from ...client.profile import load_key
 from ...common import wsl
 from ...common.commands import cyxnode_command
-from ...common.hints import bubblewrap_fix, installer_command, pip_command
+from ...common.hints import bubblewrap_fix, extra_command, installer_command, pip_command
 from ...common.records import read_json
 from ...executor.sandbox import landlock
 from ...executor.sandbox.sandbox import NO_SANDBOX, choose_sandbox
-from ...install import HERE, PYTHON_MIN, package_name, pinned_versions
+from ...install import DEVELOPER_EXTRAS, HERE, PYTHON_MIN, package_name, pinned_versions
 from ...ledger.identity_journal import open_node_journal
 from ...ledger.journal import JournalInUse
 from ...protocol.errors import DamagedRecord, LocalError
@@ -56,9 +57,12 @@ def check_packages(
     pins = pinned_versions(constraints) if constraints else {}
     results: list[CheckResult] = []
     count = 0
+    optional: dict[str, CheckResult] = {}
     for text in required if required is not None else metadata.requires("cyxnode") or ():
         requirement = Requirement(text)
         if requirement.marker is not None and not requirement.marker.evaluate({"extra": ""}):
+            if result := _check_optional_package(requirement, installed):
+                optional.setdefault(requirement.name, result)
             continue
         count += 1
         try:
@@ -69,12 +73,31 @@ def check_packages(
         pin = pins.get(package_name(requirement.name), version)
         if not requirement.specifier.contains(version, prereleases=True):
             results.append(
-                failure(f"{requirement.name} {version} is not a supported version", _install_command(str(requirement)))
+                failure(_outside_bounds(requirement, version, "cyxnode"), _install_command(str(requirement)))
             )
         elif version.partition("+")[0] != pin.partition("+")[0]:
             fix = _install_command(f"{requirement.name}=={pin}")
             results.append(warning(f"{requirement.name} {version} is not the tested {pin}", fix))
+    results += optional.values()
     return results or [success(f"{count} packages are compatible{' and are the tested versions' if pins else ''}")]
+
+
+def _check_optional_package(requirement: Requirement, installed: Callable[[str], str]) -> CheckResult | None:
+    """Return a warning if a package of an extra is installed in a version that the extra does not support."""
+    extra = re.search(r'extra == "([^"]+)"', str(requirement.marker))
+    if extra is None or extra[1] in DEVELOPER_EXTRAS:
+        return None
+    try:
+        version = installed(requirement.name)
+    except metadata.PackageNotFoundError:
+        return None
+    if requirement.specifier.contains(version, prereleases=True):
+        return None
+    return warning(_outside_bounds(requirement, version, f"the extra {extra[1]}"), extra_command(extra[1]))
+
+
+def _outside_bounds(requirement: Requirement, version: str, needed_by: str) -> str:
+    return f"{requirement.name} {version} is not a supported version: {needed_by} needs {requirement.specifier}"
 
 
 def _install_command(requirement: str) -> str:

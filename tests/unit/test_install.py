@@ -237,7 +237,7 @@ def test_pip_shows_its_long_steps_and_why_it_failed(tmp_path, capfd, code):
         "The conflict is caused by:",
     ]
     program(tmp_path, "python", "".join(f"echo '{line}'\n" for line in said) + f"exit {code}")
-    assert install._pip_install("cudnn", python=str(tmp_path / "python")) == (not code)
+    assert install.pip_install("cudnn", python=str(tmp_path / "python")) == (not code)
     shown = ["  Downloading cudnn-9.whl (706.8 MB)", "  Installing 2 packages"]
     assert capfd.readouterr().out.splitlines() == shown + [said[1], said[4]] * code
 

@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 from pathlib import Path
 
+from ....common.desktop_entry import entry_path, quote_argument
 from ....common.files import write_atomically
 from ....protocol.errors import LocalError
-
-
-def entry_path() -> Path:
-    data_home = os.environ.get("XDG_DATA_HOME") or os.path.expanduser("~/.local/share")
-    return Path(data_home, "applications", "cyxnode-studio.desktop")
 
 
 def set_menu_entry(folder: Path, *, enabled: bool) -> None:
     """Add or remove the entry that opens the studio of the identity in `folder`. Raises LocalError."""
     options = ("--home", str(folder.parent), "--name", folder.name)
-    command = " ".join(map(_quote, (sys.executable, "-P", "-m", "cyxnode.cli.main", "studio", *options)))
+    command = " ".join(map(quote_argument, (sys.executable, "-P", "-m", "cyxnode.cli.main", "studio", *options)))
     entry = (
         "[Desktop Entry]\nType=Application\nName=cyxnode studio\nComment=Fine-tune models on your group's GPUs\n"
         f"Exec={command}\nIcon=applications-science\nTerminal=false\nCategories=Science;\n"
@@ -33,9 +28,3 @@ def set_menu_entry(folder: Path, *, enabled: bool) -> None:
             path.unlink(missing_ok=True)
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}", field="menu", fix="check the folder's owner and mode") from None
-
-
-def _quote(argument: str) -> str:
-    """Escape an argument twice, as desktop entries require: for the command line, and then as a string value."""
-    escaped = re.sub(r'["`$\\]', r"\\\g<0>", argument)
-    return '"' + escaped.replace("\\", "\\\\").replace("\n", "\\n").replace("%", "%%") + '"'

@@ -12,6 +12,7 @@ from starlette.requests import Request
 
 from ....client.config import load_config
 from ....client.network.invite import INVITE_MAX_BYTES, check_name
+from ....common.desktop_entry import entry_path
 from ....common.platforms import is_linux, needs_linux
 from ....ledger.client.routes import token_of
 from ....node.network.overview import is_founder
@@ -20,7 +21,7 @@ from ...refusals import Refused
 from ...routes.body import Body
 from ...routes.declaration import OwnerOnly, route
 from .home_setup import HomeSetup
-from .menu import entry_path, set_menu_entry
+from .menu import set_menu_entry
 from .pasted_invite import read_pasted_invite
 
 Stage = Literal["unavailable", "new", "trial", "member", "founder", "removed"]

@@ -111,5 +111,5 @@ def test_what_is_no_picture_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyP
     with pytest.raises(LocalError, match=r"owl/1\.png cannot be read: Image size"):
         load(tmp_path)
     monkeypatch.setitem(sys.modules, "PIL", None)
-    with pytest.raises(LocalError, match=r"-m pip install .*pillow"):
+    with pytest.raises(LocalError, match=r"-m cyxnode\.install .*--extras data"):
         load(tmp_path)

@@ -158,5 +158,5 @@ def test_damaged_files_and_missing_packages(tmp_path: Path, monkeypatch: pytest.
     with pytest.raises(LocalError, match="does not exist"):
         load(tmp_path / "b.parquet")
     monkeypatch.setitem(__import__("sys").modules, "pyarrow", None)
-    with pytest.raises(LocalError, match=r"-m pip install .*pyarrow"):
+    with pytest.raises(LocalError, match=r"-m cyxnode\.install .*--extras data"):
         load(tmp_path / "a.parquet")

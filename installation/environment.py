@@ -1,0 +1,60 @@
+"""Reads what this Python environment holds, and who created it."""
+
+from __future__ import annotations
+
+import sys
+import sysconfig
+from importlib import metadata
+from pathlib import Path
+
+from ..install import ENVIRONMENT_MARKER, installed_versions, package_name, release_numbers, requirements, satisfies
+from .origin import read_origin
+
+FIRST_MARKING_RELEASE = (0, 6)
+
+
+def is_uv_tool() -> bool:
+    return Path(sys.prefix, "uv-receipt.toml").exists()
+
+
+def holds_program(program: str | Path) -> bool:
+    """Return whether a program is this environment's. Only its folder is resolved, since `python` links outside."""
+    folders = (Path(sys.executable).parent, Path(sysconfig.get_path("scripts")))
+    return Path(program).is_absolute() and Path(program).parent.resolve() in [folder.resolve() for folder in folders]
+
+
+def is_made_by_installer() -> bool:
+    """Return whether the installer created this environment, and so may change and delete all of it.
+
+    Releases before 0.6.0 left no marker. Their environment is recognized if it is the `.venv` of the checkout that was
+    installed, and nobody has added a package to it.
+    """
+    if Path(sys.prefix, ENVIRONMENT_MARKER).exists():
+        return True
+    versions = installed_versions()
+    if "cyxnode" not in versions or release_numbers(versions["cyxnode"]) >= FIRST_MARKING_RELEASE:
+        return False
+    origin = read_origin()
+    if origin is None or origin.folder is None or origin.folder.resolve() / ".venv" != Path(sys.prefix).resolve():
+        return False
+    expected = {"cyxnode", "pip", "setuptools"}
+    for package in versions.keys() & {"cyxnode", "libp2p"}:
+        expected.update(map(package_name, metadata.requires(package) or ()))
+    others = [name for name in versions.keys() - expected if not name.startswith("nvidia-")]
+    return all(metadata.distribution(name).read_text("REQUESTED") is None for name in others)
+
+
+def installed_extras() -> list[str]:
+    """Return the extras whose packages are all installed in supported versions. pip keeps no record of extras."""
+    versions = installed_versions()
+
+    def is_met(requirement: str) -> bool:
+        version = versions.get(package_name(requirement))
+        return version is not None and satisfies(version, requirement)
+
+    extras = []
+    for extra in metadata.metadata("cyxnode").get_all("Provides-Extra") or ():
+        on_every_platform = [text for text in requirements("cyxnode", extra) if ";" not in text]
+        if on_every_platform and all(map(is_met, on_every_platform)):
+            extras.append(extra)
+    return extras
