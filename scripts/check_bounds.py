@@ -42,11 +42,11 @@ TESTS = (
     "tests/unit/prepare/readers/test_tables.py",
 )
 IMPORT_EVERY_MODULE = """
-import importlib, pkgutil, cyxnode
-# The first needs a developer tool, and the second a package that only Python 3.14 gets.
-left_out = ("ledger.program.build", "p2p.upnp_fallback", "__main__")
+import importlib, pkgutil, re, cyxnode
+# `ledger.program` holds the Solana program and its build tools. Only Python 3.14 has the package of `upnp_fallback`.
+left_out = re.compile("ledger.program|upnp_fallback|examples|__main__")
 names = [module.name for module in pkgutil.walk_packages(cyxnode.__path__, "cyxnode.")]
-print(len([importlib.import_module(name) for name in names if not name.endswith(left_out)]), "modules were imported")
+print(len([importlib.import_module(name) for name in names if not left_out.search(name)]), "modules were imported")
 """
 
 

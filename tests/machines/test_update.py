@@ -18,7 +18,8 @@ from support.network.nat_world import NatWorld
 HOME = on_host("/home/friend")
 JOURNAL = "journalctl --quiet --output=cat _UID=$(id -u friend)"
 CYXNODE = "CYXNODE_UPNP=0 clone/.venv/bin/cyxnode"
-# The PC has no route out. So the host installs the release, and leaves the packages that a build needs.
+# The PC has no route out. So the host installs the release, and leaves the packages that a build needs. Those of
+# npm are missing, so the update leaves out the web page.
 INSTALL_SCRIPT = f"""
 git clone --quiet --bare --no-hardlinks '{CHECKOUT}' '{HOME}/origin.git'
 '{sys.executable}' -m pip download --quiet --dest '{HOME}/wheels' --constraint '{CHECKOUT}/constraints.txt' \\
@@ -28,7 +29,7 @@ cd /home/friend
 git clone --quiet origin.git clone
 cd clone
 git reset --quiet --hard 23177151
-env -u PYTHONPATH DENO_DIR=/home/friend/.cache/deno PIP_COMPILE=0 '{INTERPRETER}' install.py "$@"
+env -u PYTHONPATH PIP_COMPILE=0 '{INTERPRETER}' install.py "$@"
 chown -R --reference=/home/friend /home/friend
 """
 OFFLINE = "PIP_NO_INDEX=1 PIP_FIND_LINKS=/home/friend/wheels"

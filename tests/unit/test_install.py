@@ -13,11 +13,13 @@ from types import SimpleNamespace
 
 import pip
 import pytest
+from packaging.requirements import Requirement
 
 from cyxnode import install
 from cyxnode.common import hints
 from cyxnode.install import InstallError, NvidiaGpus
 from support.harness.patience import HANG_S
+from support.programs.stand_in_installation import StandInInstallation, write_wheel
 
 
 def program(folder, name, script):
@@ -321,10 +323,38 @@ def test_system_packages_are_installed_with_the_manager_that_is_here(tmp_path, m
     assert install.system_install_command("a", "b") == command
 
 
-def test_the_hint_for_an_extra_names_this_interpreter_and_the_real_packages():
-    words = shlex.split(hints.extra_command("data"))
-    assert words[:4] == [sys.executable, "-m", "pip", "install"]
-    assert [install.package_name(word) for word in words[4:9]] == ["chardet", "openpyxl", "pandas", "pillow", "pyarrow"]
+def test_the_hint_for_an_extra_runs_this_installer_and_leaves_pytorch_alone():
+    words = shlex.split(hints.extra_command("llama"))
+    assert words[:3] == [sys.executable, "-m", "cyxnode.install"]
+    options = install.parse_arguments(words[3:])
+    assert (options.extras, options.torch) == (["llama"], "none") and install.wants_llama(options)
+
+
+@pytest.mark.parametrize("version", ["2.7.1", "2.12", "2.12.0+cpu", "2.13.0.dev20260101", "2.20.0", "3.0.0"])
+def test_bounds_are_read_as_pip_reads_them(version):
+    for text in "a>=2.12", "a<3,>=2.12.0", "a==2.12", "a>=2.8; python_version < '2'":
+        assert install.satisfies(version, text) == Requirement(text).specifier.contains(version, prereleases=True)
+
+
+@pytest.mark.slow
+def test_a_pytorch_that_is_too_old_is_replaced_by_the_tested_one_or_the_installer_fails(tmp_path):
+    installation = StandInInstallation(tmp_path)
+    files = {"torch/version.py": "cuda = '12.6'"}
+    installation.unpack(write_wheel(tmp_path, "torch", "2.7.1+cu126", files))
+    write_wheel(tmp_path / "index", "torch", "2.16.0")
+    assert "cyxnode needs torch>=2.12" in installation.run("--torch", "none", code=2)
+    assert "choose another --torch" in installation.run("--torch-index", tmp_path.as_uri(), code=2)
+    write_wheel(tmp_path / "index", "torch", "2.13.0+cu126", files)
+    installation.run("--torch-index", tmp_path.as_uri(), "--llama", "none")
+    assert installation.versions()["torch"] == "2.13.0+cu126"
+
+
+@pytest.mark.parametrize(
+    "line", ["--purge", "--uninstall --update", "--uninstall --extras data", "--update --editable"]
+)
+def test_options_that_contradict_each_other_are_refused(line):
+    with pytest.raises(SystemExit, match="2"):
+        install.parse_arguments(line.split())
 
 
 def test_markers_of_an_extra_survive():
@@ -344,6 +374,7 @@ def test_an_environment_gets_pip_without_ensurepip(tmp_path, monkeypatch):
         monkeypatch.setenv(name, str(value))
     python = install.create_environment(tmp_path / "env", None)
     assert subprocess.check_output([python, "-m", "pip"], text=True) == "pip 99\n"
+    assert (tmp_path / "env" / install.ENVIRONMENT_MARKER).exists()
 
     (tmp_path / "pip.py").write_text("raise ImportError")
     with pytest.raises(InstallError, match="cannot create virtual environments"):

@@ -11,7 +11,7 @@ import pytest
 from hatchling.builders.wheel import WheelBuilder
 from packaging.specifiers import SpecifierSet
 
-from cyxnode.install import PYTHONS, SKIPPED_REQUIREMENTS, package_name, pinned_versions
+from cyxnode.install import PYTHONS, SKIPPED_REQUIREMENTS, package_name, pinned_versions, satisfies
 
 ROOT = Path(__file__).resolve().parents[3]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -69,6 +69,13 @@ def test_every_required_package_has_a_tested_version():
     assert all(re.fullmatch(r"[\w.]+", version) for version in pins.values())
 
 
+def test_every_tested_version_is_within_its_bounds():
+    pins = pinned_versions()
+    for texts in PROJECT["dependencies"], *PROJECT["optional-dependencies"].values():
+        pinned = [text for text in texts if package_name(text) in pins]
+        assert [text for text in pinned if not satisfies(pins[package_name(text)], text)] == []
+
+
 def test_uv_and_the_installer_agree_on_skipped_packages_and_pythons():
     _comment, *overrides = (ROOT / "packaging" / "uv-overrides.txt").read_text().splitlines()
     assert tuple(map(package_name, overrides)) == SKIPPED_REQUIREMENTS
@@ -77,7 +84,7 @@ def test_uv_and_the_installer_agree_on_skipped_packages_and_pythons():
 
 
 def test_nothing_tells_users_to_download_cyxnode_by_name():
-    """It is not on PyPI. `cyxnode.common.hints.extra_command` names the packages of an extra."""
+    """It is not on PyPI. `cyxnode.common.hints.extra_command` gives the command for an extra."""
     by_name = re.compile(r"""cyxnode\[[a-z,]+\]|pipx? install (-\S+ )*['"]?cyxnode(?![-\w./])""")
     shipped = [Path(file.path) for file in WheelBuilder(str(ROOT)).recurse_included_files()]
     others = [path for folder in ("docs", "packaging", "benchmarks", "scripts") for path in (ROOT / folder).rglob("*")]

@@ -23,6 +23,7 @@ def test_paths_are_quoted_and_only_known_variables_are_passed(service, tmp_path)
     assert [line for line in text.splitlines() if "Environment" in line] == [
         'Environment="HTTPS_PROXY=http://a%%20b@proxy"'
     ]
+    assert systemd.unit_command(text)[4:] == service.arguments
     assert "--yes" not in text and STOP_TIMEOUT_S > LEAVING_S
     assert service.unit != UserService(tmp_path, "gpu 1").unit
 

@@ -110,6 +110,13 @@ def test_packages_that_are_missing_do_not_fit_or_are_not_the_tested_ones(tmp_pat
         assert packages(name, folder=tmp_path)[0].fix.endswith(" -m cyxnode.install --exact")
 
 
+def test_a_package_of_an_extra_is_named_only_if_it_is_installed_outside_its_bounds(tmp_path: Path) -> None:
+    harmless = ("gamma>=1; extra == 'data'", "beta>=3; extra == 'data'", "beta>=4; extra == 'dev'")
+    (result,) = packages("alpha>=2; extra == 'data'", *harmless, folder=tmp_path)
+    assert result.text == "alpha 1.5 is not a supported version: the extra data needs >=2"
+    assert result.level is WARNING and result.fix.endswith("--extras data")
+
+
 def test_the_packages_here_fit() -> None:
     assert levels(machine.check_packages()) == [OK]
 
