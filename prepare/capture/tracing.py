@@ -20,6 +20,7 @@ from typing import Any, TextIO, cast
 import torch
 from torch import Tensor, fx
 from torch._decomp import decomposition_table
+from torch._export.utils import _compiling_state_context
 from torch.distributions import Distribution
 from torch.func import functional_call
 from torch.fx import traceback as fx_traceback
@@ -129,20 +130,18 @@ def quietly_exporting() -> Iterator[None]:
     Distribution.set_default_validate_args(False)
     was_collecting = gc.isenabled()
     omitted_stack_traces = fx.config.do_not_emit_stack_traces
-    flags = torch.compiler._is_compiling_flag, torch.compiler._is_exporting_flag
     gc.disable()  # Garbage collection would take a quarter of the tracing time and find nothing.
     # Stack traces would take a third of the time, and our annotations are more useful.
     fx.config.do_not_emit_stack_traces = True
-    # These flags make libraries choose their traceable code paths.
-    torch.compiler._is_compiling_flag = torch.compiler._is_exporting_flag = True
+    # In this state, libraries choose their traceable code paths.
+    exporting = cast(Any, _compiling_state_context)()
     try:
-        with warnings.catch_warnings(), redirect_stderr(cast(Any, _ThreadMutedStream(sys.stderr))):
+        with exporting, warnings.catch_warnings(), redirect_stderr(cast(Any, _ThreadMutedStream(sys.stderr))):
             warnings.simplefilter("ignore")
             yield
     finally:
         logging.disable(previous_log_level)
         Distribution.set_default_validate_args(was_validating)
         fx.config.do_not_emit_stack_traces = omitted_stack_traces
-        torch.compiler._is_compiling_flag, torch.compiler._is_exporting_flag = flags
         if was_collecting:
             gc.enable()
