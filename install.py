@@ -26,7 +26,7 @@ import subprocess
 import sys
 import tempfile
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib import invalidate_caches, metadata, util
 from pathlib import Path
 from typing import NamedTuple
@@ -123,7 +123,7 @@ def release_numbers(version: str) -> tuple[int, ...]:
 
 def satisfies(version: str, requirement: str) -> bool:
     """Return whether a version is within the bounds of a requirement. Only `>=`, `<` and `==` are understood."""
-    comparisons = {">=": operator.ge, "<": operator.lt, "==": operator.eq}
+    comparisons: dict[str, Callable[..., bool]] = {">=": operator.ge, "<": operator.lt, "==": operator.eq}
     bounds = re.findall(r"(>=|<|==)\s*([\d.]+)", requirement.partition(";")[0])
     return all(comparisons[sign](release_numbers(version), release_numbers(bound)) for sign, bound in bounds)
 
@@ -229,7 +229,7 @@ def resolve_torch_choice(choice: str, gpus: NvidiaGpus | None, installed_build: 
 
     `auto` keeps an installed GPU build, whereas `cuda` may replace it.
     """
-    if choice == "auto" and installed_build not in (None, "cpu"):
+    if choice == installed_build or (choice == "auto" and installed_build not in (None, "cpu")):
         return str(installed_build), "it is installed"
     if choice == "auto" or (choice == "cuda" and gpus is not None):
         build, reason = choose_torch_build(gpus)
@@ -399,7 +399,7 @@ def install_llama(choice: str, version: str, index: str) -> None:
     """
     previous_build = installed_llama_build()
     if choice != "auto":
-        build, reason = choice, "chosen with --llama"
+        build, reason = choice, "it is installed" if choice == previous_build else "chosen with --llama"
     elif previous_build in LLAMA_GPU_LIBRARIES:
         build, reason = str(previous_build), "it is installed"
     else:

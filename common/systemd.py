@@ -31,6 +31,7 @@ PASSED_VARIABLES = re.compile(
 set options are saved with the other settings instead."""
 
 READY_POLL_S = 0.25
+POLKIT_RULE_PATH = "/etc/polkit-1/rules.d/50-cyxnode.rules"  # lets a service keep the machine awake
 
 
 class UserUnit(ABC):

@@ -66,6 +66,8 @@ class Service:
     def remove(self) -> None:
         if self.is_running():
             self.control("stop")
+        with suppress(LocalError):  # Without a running systemd, deleting the links does the same.
+            self.control("disable")
         for path in (*self.path.parent.glob(f"*.wants/{self.unit}"), self.path):
             path.unlink(missing_ok=True)
         with suppress(LocalError):  # systemd may not be running, and it has forgotten a unit that did not fail.

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from ..common.desktop_entry import entry_path, entry_program
 from ..common.files import default_home
+from ..common.systemd import POLKIT_RULE_PATH
 from ..install import ENVIRONMENT_MARKER, InstallError, ensure_pip
 from .environment import holds_program, is_made_by_installer, is_uv_tool
 from .home import confirm_purge, delete_home, require_home
@@ -22,7 +23,6 @@ from .services import Service, commands_outside, find_services, require_permissi
 
 # What venv, pip and make put into an environment. Anything else in its folder is the user's.
 ENVIRONMENT_ENTRIES = ("bin", "etc", "include", "lib64", "lib", "share", ".*ready", ".gitignore", "pyvenv.cfg")
-POLKIT_RULE = "/etc/polkit-1/rules.d/50-cyxnode.rules"
 
 
 def uninstall(*, purge: bool, confirmed: bool) -> None:
@@ -104,6 +104,6 @@ def _report_what_stays(homes: Iterable[Path], origin: Origin | None) -> None:
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     for variable, name in ("HF_HOME", "huggingface"), ("PIP_CACHE_DIR", "pip"), ("DENO_DIR", "deno"):
         remains[os.environ.get(variable) or str(caches / name)] = "a cache that other programs may share"
-    remains[POLKIT_RULE] = "the rule that let a node delay sleep"
+    remains[POLKIT_RULE_PATH] = "the rule that let a node keep the machine awake"
     if lines := [f"  {path}: {purpose}" for path, purpose in remains.items() if os.path.exists(path)]:
         print("These stay:", *lines, sep="\n")

@@ -14,12 +14,12 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import structlog
 import trio
 
+from ...common.systemd import POLKIT_RULE_PATH
 from ...common.ticks import next_tick
 from .bus import RETRY_S, BusError, BusRefusal, open_bus
 
 WORK_POLL_S = 2.0
 CHECK_TIMEOUT_S = 5.0  # A bus that hangs must not hold up the start.
-POLKIT_RULE_PATH = "/etc/polkit-1/rules.d/50-cyxnode.rules"
 log = structlog.get_logger()
 
 
