@@ -33,7 +33,7 @@ marked = $(sort $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests))
 # Tests start many processes, and without cached bytecode each would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-tests page demo studio test test-long test-gpu test-machines mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
+.PHONY: help setup setup-tests page demo studio test test-long test-gpu test-machines test-bounds mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
 	web-formatted web-linted web-typed mutate-program fuzz clean distclean
 
 help:
@@ -44,6 +44,7 @@ help:
 	@echo 'make test-long  the slow and long tests: real trainings, networks of real processes, third-party programs, and larger sweeps'
 	@echo 'make test-gpu   the GPU tests, on the CUDA build of PyTorch and a mock driver (make mock-cuda only builds .venv/cuda: 5 GB)'
 	@echo 'make test-machines  real systemd, a Windows buyer under Wine, and miniupnpd; needs root (see docs/internals/testing.md)'
+	@echo 'make test-bounds  a short real test with the oldest and the newest allowed dependencies (13 GB)'
 	@echo 'make test-cluster RPC=URL  deploy to a Solana test cluster and run real nodes on it (KEY=FILE pays instead of the faucet)'
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
 	@echo 'make format     rewrite the code in the checked format'
@@ -136,6 +137,9 @@ endif
 
 test-machines: $(READY) $(FINETUNE_READY)
 	$(BIN)/python -m pytest $(ARGS) tests/machines tests/network/test_upnp.py
+
+test-bounds: $(READY)
+	$(BIN)/python scripts/check_bounds.py $(ARGS)
 
 test-cluster: $(READY)
 	@$(BIN)/python scripts/check_cluster.py --rpc "$(RPC)" $(if $(KEY),--key "$(KEY)") $(ARGS)

@@ -52,6 +52,7 @@ TABLES = {
         Figure("From the page's request to a usable first screen", "studio", "first_screen_s", "{:.2f} s", at_most=1),
         Figure("Until the preview of 100,000 chats begins", "studio", "preview_s", "{:.2f} s", at_most=2),
         Figure("Drawing five runs of 100,000 steps", "studio", "curves_s", "{:.2f} s", at_most=1),
+        Figure("A new quote after another learning rate or epoch count", "studio", "requote_s", "{:.2f} s", at_most=1),
     ],
     "editor": [
         Figure(

@@ -22,7 +22,7 @@ PAGES = sorted((ROOT / "docs").rglob("*.md"))
 DOCUMENTS = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "CONTRIBUTING.md", *PAGES]
 FOLDERS = (
     "common|prepare|node|protocol|scheduler|p2p|executor|ledger|bootstrap|client|gateway|cli|simulation|status|"
-    "scripts|benchmarks|examples|tests|docs|packaging|web/src"
+    "installation|scripts|benchmarks|examples|tests|docs|packaging|web/src"
 )
 
 

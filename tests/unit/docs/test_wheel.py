@@ -27,6 +27,7 @@ NEEDED = (
     "executor/kernels/kernels.cu",
     "constraints.txt",
     "install.py",
+    "docs/guides/studio.md",
     "cli/main.py",
 )
 
@@ -54,7 +55,7 @@ def test_the_wheel_holds_every_file_of_the_package(wheel: set[str]) -> None:
 
 
 def test_the_wheel_holds_no_tests_and_no_tools(wheel: set[str]) -> None:
-    for folder in ("tests", "benchmarks", "scripts", "docs", "src", ".ci", "web"):
+    for folder in ("tests", "benchmarks", "scripts", "docs/internals", "docs/pictures", "src", ".ci", "web"):
         assert not [path for path in wheel if path.startswith(f"{folder}/")]
 
 
