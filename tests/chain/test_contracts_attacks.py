@@ -83,7 +83,8 @@ def test_a_key_gets_no_second_registration_in_a_pool() -> None:
 
 
 def test_a_key_with_two_registrations_of_an_earlier_release_has_one_seat() -> None:
-    world, address = World(8), layout.registry_address(PROGRAM, POOL)
+    world = World(8)
+    address = layout.registry_address(PROGRAM, POOL)
     data = world.data(address)
     world.set_data(address, data[:4] + (16).to_bytes(4, "little") + data[8:] + data[40:])
     world.advance()
@@ -123,7 +124,8 @@ def test_nobody_can_start_a_contract_in_a_workers_name() -> None:
 @pytest.mark.parametrize("paid", [True, False])
 def test_a_contracts_rent_returns_to_the_buyer(paid: bool) -> None:
     world = World()
-    before, worker = world.purse(world.buyer).lamports, world.purse(world.worker).lamports
+    before = world.purse(world.buyer).lamports
+    worker = world.purse(world.worker).lamports
     contract = world.started()
     if paid:
         world.submit(world.worker, world.acceptance(contract, 1))
@@ -138,7 +140,8 @@ def test_an_award_number_can_be_used_only_once() -> None:
     """Of two workers with awards of the same number, only the first starts. The number stays used after the release."""
     world = World(2)
     terms = world.terms()
-    first, second = world.award(terms), world.award(terms, world.jurors[0])
+    first = world.award(terms)
+    second = world.award(terms, world.jurors[0])
     world.submit(world.worker, first)
     with refused(202):
         world.submit(world.jurors[0], second)
@@ -174,7 +177,8 @@ def test_replayed_contract_instructions_are_refused() -> None:
 def test_the_last_payment_and_the_close_fit_one_transaction() -> None:
     """The transaction has four approvals and both compute budget instructions."""
     world = World(7)
-    approved_contract, accepted_contract = world.seated(), world.seated(world.started(number=2))
+    approved_contract = world.seated()
+    accepted_contract = world.seated(world.started(number=2))
     for payment in world.approval(approved_contract), world.acceptance(accepted_contract):
         encoded = world.encode(world.worker, payment, ix.Close(payment.job))
         world.send([*set_budget(10_000, 1), *encoded], [signs(world.worker)])

@@ -63,7 +63,8 @@ def test_initialisation_checks_every_account() -> None:
 def test_the_authority_of_another_program_cannot_initialise() -> None:
     """A thief deploys a program of its own and shows that one's data."""
     world = World(founded=False)
-    thief, other = world.wallet("thief"), Pubkey.new_unique()
+    thief = world.wallet("thief")
+    other = Pubkey.new_unique()
     data = b"\x03\0\0\0" + bytes(8) + b"\x01" + bytes(thief.pubkey())
     world.svm.set_account(program_data_address(other), Account(SOL, data, LOADER_PROGRAM))
     instruction = initialise(PROGRAM, thief.pubkey(), world.config)
@@ -77,7 +78,8 @@ def test_a_forged_mint_is_refused(change: str) -> None:
     world = World(founded=False)
     real = world.svm.get_account(world.mint)
     assert real is not None
-    data, owner = bytes(real.data), real.owner
+    data = bytes(real.data)
+    owner = real.owner
     forged = {
         "owner": (data, Pubkey.new_unique()), "length": (data + bytes(83), owner),
         "not initialised": (data[:45] + b"\0" + data[46:], owner),
@@ -173,7 +175,8 @@ def test_a_claim_may_lock_all_free_stake_and_the_last_units() -> None:
 
 
 def test_the_largest_price_is_shared_out_exactly() -> None:
-    world, units = World(3), 2**32 - 1
+    world = World(3)
+    units = 2**32 - 1
     world.patch(layout.purse_address(PROGRAM, world.buyer.node_id), 40, AMOUNT_MAX.to_bytes(8, "little"))
     contract = world.started(price=AMOUNT_MAX, units=units, instalment=units, min_jury=0)
     assert world.claimed(contract, units - 1).spent == AMOUNT_MAX * (units - 1) // units
@@ -214,7 +217,8 @@ def test_a_claim_can_be_seated_for_512_slots_and_then_only_closed() -> None:
 def test_expired_registrations_do_not_prevent_jury_selection() -> None:
     """A registry never shrinks, and an entry costs little more than its rent."""
     world = World(5)
-    address, places = layout.registry_address(PROGRAM, POOL), world.roll().places
+    address = layout.registry_address(PROGRAM, POOL)
+    places = world.roll().places
     data = world.data(address)
     assert data is not None
     expired_entries = b"".join(

@@ -61,7 +61,8 @@ def test_structs_of_the_idl_have_the_sizes_of_the_layout() -> None:
 
 def _sent(world: World) -> dict[str, Instruction]:
     """Every instruction as the production encoder sends it."""
-    contract, former = world.seated(), FormerWorld()
+    contract = world.seated()
+    former = FormerWorld()
     for step in former.old_claim, former.old_seat, former.old_judge:
         step()
     job = contract.job
@@ -91,7 +92,8 @@ def test_the_account_table_is_what_the_encoder_sends() -> None:
     for name, entries in program_accounts.ACCOUNTS.items():
         table = [entry.partition(" ")[::2] for entry in entries]
         assert encoded[name].data[0] == getattr(instructions, name.upper())
-        metas, more = encoded[name].accounts[: len(table)], encoded[name].accounts[len(table) :]
+        metas = encoded[name].accounts[: len(table)]
+        more = encoded[name].accounts[len(table) :]
         assert bool(more) == (name in program_accounts.REMAINING_ACCOUNTS)
         for meta, (account, flags) in zip(metas, table, strict=True):
             assert (meta.is_signer, meta.is_writable) == ("s" in flags, "w" in flags), f"{name}: {account}"

@@ -10,7 +10,8 @@ import pytest
 
 from contract_model.twins import play
 
-TURNS, GAMES = 400, 15
+TURNS = 400
+GAMES = 15
 MOVES = {"Start", "Claim", "Seat", "Judge", "Accept", "Notice", "Close", "Release", "CheckIn", "Stake"}
 LEAST_ACCEPTED, CODES_SEEN = 20, 22  # of each kind, and different refusals, in all games
 
@@ -24,7 +25,8 @@ def test_the_program_does_what_the_model_says() -> None:
 def test_more_random_sequences_match_the_model_and_cover_all_moves() -> None:
     """The seeds are fixed in CI, and random elsewhere."""
     first = 100 if os.environ.get("CI") else random.SystemRandom().getrandbits(48)
-    accepted, refused = Counter[str](), Counter[int | None]()
+    accepted = Counter[str]()
+    refused = Counter[int | None]()
     for seed in range(first, first + GAMES):
         twins = play(seed, TURNS)
         accepted += twins.accepted

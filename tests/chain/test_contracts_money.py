@@ -20,7 +20,8 @@ def gains(world: World) -> tuple[int, int, int, int, int]:
     """Return the gains of the buyer, the worker's balance, its stake, all jurors and the treasury, which sum to
     zero.
     """
-    buyer, worker = world.purse(world.buyer), world.purse(world.worker)
+    buyer = world.purse(world.buyer)
+    worker = world.purse(world.worker)
     jurors = sum(world.purse(juror).balance - 1_000 * CYX for juror in world.jurors)
     assert worker.at_risk == 0 and all(world.purse(juror).stake == 300 * CYX for juror in world.jurors)
     worker_gains = worker.balance - 1_000 * CYX, worker.stake - 2_000 * CYX

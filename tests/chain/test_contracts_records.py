@@ -47,7 +47,8 @@ def test_a_check_out_ends_a_registration_and_never_extends_it() -> None:
 
 def test_the_lock_ends_three_days_after_the_last_check_out_that_ended_a_registration() -> None:
     world = World()
-    juror, text = world.add("juror", stake=100 * CYX), pool_id("text")
+    juror = world.add("juror", stake=100 * CYX)
+    text = pool_id("text")
     world.submit(juror, ix.CheckIn(POOL, 1))
     world.advance(slots=HOUR)
     world.submit(juror, ix.CheckIn(text, 1), ix.CheckIn(POOL, 0))
@@ -82,7 +83,8 @@ def test_exact_lamports_suffice_to_create_and_fund_an_escrow_account() -> None:
     rent = world.svm.minimum_balance_for_rent_exemption(layout.PURSE_BYTES)
     for name, gift in (("new", 0), ("given", 900_000)):
         key = keys(name)
-        wallet, purse = Pubkey(key.node_id), layout.purse_address(PROGRAM, key.node_id)
+        wallet = Pubkey(key.node_id)
+        purse = layout.purse_address(PROGRAM, key.node_id)
         if gift:
             world.svm.airdrop(purse, gift)
         world.svm.set_account(wallet, Account(rent - gift + 5_000, b"", Pubkey.default()))

@@ -63,7 +63,8 @@ def test_every_instruction_refuses_wrong_data_lengths_and_account_counts() -> No
         *range(17, 26),
     ]
     for signer, (*before, instruction) in transactions:
-        data, accounts = bytes(instruction.data), instruction.accounts
+        data = bytes(instruction.data)
+        accounts = instruction.accounts
         for wrong in (data + b"\0", data[:-1]):
             with refused(101):
                 send(world, signer, *before, Instruction(PROGRAM, wrong, accounts))

@@ -66,8 +66,10 @@ def test_an_approval_of_another_claim_is_refused(world: World, change: str) -> N
 
 
 def test_an_approval_for_another_chain_program_or_statement_is_refused(world: World) -> None:
-    contract, genesis = world.seated(), world.config.genesis
-    right, claim_fields = world.message(contract), (1, 4, contract.claim.digest)
+    contract = world.seated()
+    genesis = world.config.genesis
+    right = world.message(contract)
+    claim_fields = (1, 4, contract.claim.digest)
     for message in (
         approval_message(bytes(32), bytes(PROGRAM), contract, *claim_fields), b"CYX2" + right[4:],
         approval_message(genesis, bytes(32), contract, *claim_fields), right[:4] + b"\x03" + right[5:],
@@ -150,7 +152,9 @@ def test_a_signed_message_of_another_length_is_refused(world: World, length: int
 def test_the_message_may_be_at_any_offset_in_the_precompile(world: World) -> None:
     """A separate copy of the message for each signature is as valid as a shared one."""
     contract = world.seated()
-    message, tail, head = world.message(contract), b"", b"\x03\x00"
+    message = world.message(contract)
+    tail = b""
+    head = b"\x03\x00"
     for juror in world.jury(contract)[:3]:
         at = 2 + 3 * 14 + len(tail)
         head += struct.pack("<7H", at, 0xFFFF, at + 104, 0xFFFF, at + 64, 40, 0xFFFF)  # the key ends where the data end

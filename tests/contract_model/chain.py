@@ -53,7 +53,8 @@ class ModelLedger:
     def program(self) -> bytes:
         return self.chain.program.program
 
-    slot_ms, poll_s = round(1_000 * SLOT_S), 0.0
+    slot_ms = round(1_000 * SLOT_S)
+    poll_s = 0.0
 
     async def resume(self, journal) -> None:
         """Do nothing, because the model never lags."""

@@ -26,7 +26,8 @@ class Game:
     """One chain, and the keys that send random instructions to it."""
 
     def __init__(self, seed: int, program: Program | None = None) -> None:
-        self.dice, self.program = random.Random(seed), program or Program(CONFIG)
+        self.dice = random.Random(seed)
+        self.program = program or Program(CONFIG)
         self.keys = [KeyPair(bytes([seed % 256, at]) * 16) for at in range((11, 6, 4)[seed % 3])]
         self.network = self.program.config.genesis, self.program.program
         self.sent: list[tuple[KeyPair, ix.Instruction]] = []  # accepted or not
@@ -45,7 +46,8 @@ class Game:
 
     def start(self) -> tuple[KeyPair, ix.Instruction]:
         buyer, worker, dice = *self.dice.choices(self.keys, k=2), self.dice
-        units, price = dice.choice((1, 7, 7, 1000)), dice.choice((0, 7, *dice.choices(range(190 * CYX), k=4)))
+        units = dice.choice((1, 7, 7, 1000))
+        price = dice.choice((0, 7, *dice.choices(range(190 * CYX), k=4)))
         terms = Terms(
             number=max(1, self.program.purses[buyer.node_id].newest + dice.choice((1, 1, 1, 2, 70, 0, -1, -64))),
             pool=dice.choice(POOLS), spec_hash=b"s" * 32, price=MicroCyx(price),
@@ -63,7 +65,9 @@ class Game:
         """Return a random instruction for a contract, usually one that fits its state and comes from the right
         party.
         """
-        dice, job, claim = self.dice, contract.job, contract.claim
+        dice = self.dice
+        job = contract.job
+        claim = contract.claim
         likely = "release" if contract.closed else "claim" if claim is None else "judge" if claim.jury else "seat"
         kinds = ("claim", "claim", "seat", "judge", "accept", "notice", "close", "leave", "leave", "release")
         kind = dice.choice((*kinds, *[likely] * 9))
@@ -88,7 +92,8 @@ class Game:
 
     def approval(self, contract: Contract) -> ix.Judge:
         """Return an approval, usually by a majority, and sometimes with a wrong count, a duplicate or a non-juror."""
-        dice, claim = self.dice, contract.claim
+        dice = self.dice
+        claim = contract.claim
         jury = [self.key_of(juror) for juror in claim.jury] if claim and claim.jury else self.keys[:1]
         needed = approvals_needed(len(jury), contract.terms.quorum)
         count = min(len(jury), needed + dice.choice((0, 0, 0, 0, 0, 0, 1, -1)))
@@ -100,8 +105,10 @@ class Game:
         return ix.Judge(contract.job, tuple((signer.node_id, signer.sign(message)) for signer in signers))
 
     def move(self) -> tuple[KeyPair, ix.Instruction]:
-        dice, contracts = self.dice, list(self.program.contracts.values())
-        sender, chance = dice.choice(self.keys), dice.random()
+        dice = self.dice
+        contracts = list(self.program.contracts.values())
+        sender = dice.choice(self.keys)
+        chance = dice.random()
         if chance < 0.06 and self.sent:
             return dice.choice(self.sent[-12:])
         if chance < 0.09:
@@ -112,7 +119,8 @@ class Game:
 
     def wait(self) -> None:
         """Advance by a few slots, or occasionally to within one slot of a deadline."""
-        dice, program = self.dice, self.program
+        dice = self.dice
+        program = self.program
         step = dice.choice((0, 1, 1, 2, 30))
         if dice.random() < 0.06 and program.contracts:
             contract = dice.choice(list(program.contracts.values()))
@@ -162,7 +170,9 @@ class Game:
 
     def expected(self, before: Contract, move: ix.Instruction, wealth: Counter[NodeId]) -> Counter[NodeId]:
         """What everybody owns after a move, according to `protocol/contract/money.py`."""
-        config, terms, claim = self.program.config, before.terms, before.claim
+        config = self.program.config
+        terms = before.terms
+        claim = before.claim
         after = self.program.contracts.get(before.job, before)
         if claim is not None and isinstance(move, ix.Claim | ix.Close):
             lost = money.deposit(terms, money.claim_price(terms, before.paid_units, claim.units), config)
@@ -181,7 +191,8 @@ class Game:
     def end(self) -> None:
         """Have each buyer close and release its contracts alone, and check the final invariants."""
         for contract in list(self.program.contracts.values()):
-            buyer, job = self.key_of(contract.requester), contract.job
+            buyer = self.key_of(contract.requester)
+            job = contract.job
             if not contract.closed:
                 if not contract.notice_slot:
                     self.execute(buyer, [ix.Notice(job)])

@@ -19,9 +19,13 @@ from cyxnode.protocol.contract.statements import acceptance_message, approval_me
 from cyxnode.protocol.envelope.identity import verify
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 
-SLOT_HASHES, SEED_BYTES = 512, 16
-ROLL_MAX, JURORS_MAX, SIGNERS_MAX = 4_096, 7, 4
-SLOTS_MAX, AMOUNT_MAX = 6_480_000, 2**63 // 10_000
+SLOT_HASHES = 512
+SEED_BYTES = 16
+ROLL_MAX = 4_096
+JURORS_MAX = 7
+SIGNERS_MAX = 4
+SLOTS_MAX = 6_480_000
+AMOUNT_MAX = 2**63 // 10_000
 
 
 class Refused(Exception):
@@ -72,7 +76,8 @@ class Program:
         """One transaction: all or nothing."""
         purses = {key: copy(own) for key, own in self.purses.items()}
         rolls = {pool: list(roll) for pool, roll in self.rolls.items()}
-        contracts, released = dict(self.contracts), dict(self.released)
+        contracts = dict(self.contracts)
+        released = dict(self.released)
         try:
             for instruction in wished:
                 self._one(signer, instruction)
@@ -81,7 +86,9 @@ class Program:
                 del self.purses[key]
             for key, own in purses.items():
                 vars(self.purses[key]).update(vars(own))
-            self.rolls, self.contracts, self.released = defaultdict(list, rolls), contracts, released
+            self.rolls = defaultdict(list, rolls)
+            self.contracts = contracts
+            self.released = released
             raise
 
     def _one(self, signer: NodeId, one: ix.Instruction) -> None:
@@ -130,7 +137,9 @@ class Program:
         purse.stake += amount
 
     def check_in(self, signer: NodeId, one: ix.CheckIn) -> None:
-        roll, purse, retention_slots = self.rolls[one.pool], self.purses[signer], self.config.waits.place_kept
+        roll = self.rolls[one.pool]
+        purse = self.purses[signer]
+        retention_slots = self.config.waits.place_kept
         own = next((at for at, place in enumerate(roll) if place.key == signer), None)
         free = next((at for at, place in enumerate(roll) if place.until + retention_slots < self.now), None)
         at = own if own is not None else free if free is not None else len(roll)
@@ -151,7 +160,8 @@ class Program:
 
     def start(self, signer: NodeId, one: ix.Start) -> None:
         need(signer in self.purses and one.requester in self.purses, "no purse")
-        terms, buyer = one.terms, self.purses[one.requester]
+        terms = one.terms
+        buyer = self.purses[one.requester]
         need(signer != one.requester and self.config.treasury not in (signer, one.requester), "parties")
         need(self.now <= terms.last_slot and 0 < terms.judging_slots <= SLOTS_MAX, "time")
         need(terms.units > 0 and terms.memory_mb > 0 and terms.number > 0, "terms")
@@ -186,7 +196,8 @@ class Program:
 
     def claim(self, signer: NodeId, one: ix.Claim) -> None:
         contract = self._open(one.job)
-        terms, late = contract.terms, contract.late_claims
+        terms = contract.terms
+        late = contract.late_claims
         need(signer == contract.worker, "worker")
         need(one.number == contract.claims + 1, "claim number")
         need(1 <= one.units <= terms.instalment and contract.paid_units + one.units <= terms.units, "units")
@@ -242,7 +253,8 @@ class Program:
 
     def accept(self, signer: NodeId, one: ix.Accept) -> None:
         contract = self._open(one.job)
-        claim, units = contract.claim, one.units - contract.paid_units
+        claim = contract.claim
+        units = one.units - contract.paid_units
         need(signer == contract.worker, "worker")
         need(units >= (claim.units if claim else 1) and one.units <= contract.terms.units, "units")
         message = acceptance_message(self.config.genesis, self.program, contract, one.units)
@@ -289,7 +301,8 @@ class Program:
     def _forfeit(self, contract: Contract) -> Contract:
         if contract.claim is None:
             return contract
-        worker, lost = self.purses[contract.worker], self.deposit(contract)
+        worker = self.purses[contract.worker]
+        lost = self.deposit(contract)
         worker.at_risk -= lost
         worker.stake -= lost
         worker.failed += _price(contract, contract.claim.units)
@@ -297,7 +310,9 @@ class Program:
         return replace(contract, claim=None)
 
     def _pay(self, contract: Contract, units: int, fees_to: Sequence[NodeId]) -> Contract:
-        worker, price, fee = self.purses[contract.worker], _price(contract, units), contract.terms.fee
+        worker = self.purses[contract.worker]
+        price = _price(contract, units)
+        fee = contract.terms.fee
         worker.at_risk -= self.deposit(contract)
         treasury = max(price // 100, price // 10 - fee * len(fees_to))
         self.purses[self.config.treasury].balance += treasury
@@ -335,7 +350,9 @@ class Program:
 
 def _price(contract: Contract, units: int) -> int:
     """Return the price of the next `units` units."""
-    price, paid, whole = contract.terms.price, contract.paid_units, contract.terms.units
+    price = contract.terms.price
+    paid = contract.paid_units
+    whole = contract.terms.units
     return price * (paid + units) // whole - price * paid // whole
 
 

@@ -20,7 +20,8 @@ class Twins(Game):
     def __init__(self, seed: int) -> None:
         self.world = World()
         self.elsewhere = self.world.vault()
-        self.accepted, self.refused = Counter[str](), Counter[int | None]()
+        self.accepted = Counter[str]()
+        self.refused = Counter[int | None]()
         super().__init__(seed, Program(self.world.config, bytes(PROGRAM), self.world.slot))
 
     def execute(self, sender: KeyPair, moves: Sequence[ix.Instruction]) -> None:

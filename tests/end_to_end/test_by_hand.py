@@ -124,7 +124,8 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
     assert network.run("chain", "airdrop", "--name", "alice", "--cyx", "50").returncode == 0
     order = str(job_file(tmp_path, epochs="2"))
     arguments = ("submit", "train", order, "--name", "alice", "--rpc", network.rpc, "--wait", "--json")
-    gates, log = network.gates, tmp_path / "submit.log"
+    gates = network.gates
+    log = tmp_path / "submit.log"
     with gates.closed(Gate.CLAIM), gates.closed(Gate.VERDICT), started(network.home, *arguments, log=log) as submit:
         _, job = until(network.working, "somebody works")[-1]
         why = json.loads(network.look("explain", job[:12], "--name", "alice").stdout)
@@ -167,7 +168,8 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
 
 def test_a_cancelled_job_costs_what_was_done(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "dora", "--cyx", "50")
-    earlier_contracts, order = len(network.working()), str(job_file(tmp_path, epochs="200"))
+    earlier_contracts = len(network.working())
+    order = str(job_file(tmp_path, epochs="200"))
     arguments = ("submit", "train", order, "--name", "dora", "--rpc", network.rpc, "--json")
     with started(network.home, *arguments, log=tmp_path / "submit.log") as submit:
         _, job = until(lambda: network.working()[earlier_contracts:], "somebody works")[-1]
@@ -183,7 +185,8 @@ def test_a_cancelled_job_costs_what_was_done(network: Network, tmp_path: Path) -
 
 def test_the_result_of_a_killed_submit_can_be_fetched_later(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "carol", "--cyx", "50")
-    earlier_contracts, order = len(network.working()), str(job_file(tmp_path, epochs="2"))
+    earlier_contracts = len(network.working())
+    order = str(job_file(tmp_path, epochs="2"))
     arguments = ("submit", "train", order, "--name", "carol", "--rpc", network.rpc)
     with network.gates.closed(Gate.CLAIM), started(network.home, *arguments) as submit:
         _, job = until(lambda: network.working()[earlier_contracts:], "somebody works")[-1]
@@ -204,7 +207,8 @@ def assert_all_views_agree(network: Network, end: dict[str, Any]) -> None:
     }
     status = json.loads(in_process(network.home, "status", "--json").stdout)
     for one in (one for one in status["identities"] if one["is_node"]):
-        sums, wallet = one["earnings"]["lifetime"], wallets[one["name"]]
+        sums = one["earnings"]["lifetime"]
+        wallet = wallets[one["name"]]
         assert sums["earned_micro_cyx"] == wallet["purse"]["balance_micro_cyx"]
         assert sums == wallet["earnings"]["lifetime"] and one["running"] and one["running"]["slots"]
         metrics = httpx2.get(f"{node_url(network.home / one['name'])}/metrics", trust_env=False, timeout=HANG_S).text
@@ -228,7 +232,8 @@ def test_status_wallet_metrics_and_the_page_agree_with_the_chain(network: Networ
     eventually(lambda: assert_all_views_agree(network, end))
 
     with started(network.home, "dashboard", "--port", "0", "--json") as process, open_browser() as browser:
-        url, wrong = ready_line(process)["url"], list[str]()
+        url = ready_line(process)["url"]
+        wrong = list[str]()
         for scheme, width, served_by in (("light", 1_280, url), ("dark", 360, node_url(network.home / "a"))):
             page = browser.new_page(color_scheme=scheme, viewport={"width": width, "height": 800})
             page.set_default_timeout(HANG_S * 1_000)
@@ -374,7 +379,9 @@ def test_an_unknown_job_cannot_be_watched(network: Network) -> None:
 def test_another_worker_takes_the_place_of_a_killed_one(quick_network: Network, tmp_path: Path) -> None:
     network = quick_network
     network.run("chain", "airdrop", "--name", "bob", "--cyx", "50")
-    earlier_contracts, order, log = len(network.working()), job_file(tmp_path, epochs="12"), tmp_path / "submit.log"
+    earlier_contracts = len(network.working())
+    order = job_file(tmp_path, epochs="12")
+    log = tmp_path / "submit.log"
     arguments = (
         "submit",
         "train",
@@ -406,7 +413,8 @@ def test_adding_and_removing_a_model_updates_the_market(network: Network) -> Non
     listing = network.run("market", "models", "--wait", "60")
     assert listing.returncode == 0, listing.stderr
     assert listing.stdout.startswith("no node serves a model: "), listing.stdout
-    weights, log = network.home / "weights", network.log("server")
+    weights = network.home / "weights"
+    log = network.log("server")
     weights.write_bytes(write_tensors({}))  # The model keeps its untrained weights.
     files = (str(EXAMPLES / "tiny_lm.py"), str(weights))
     prices = ("--price", "0.002")

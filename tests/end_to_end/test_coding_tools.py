@@ -25,7 +25,8 @@ from support.serving.model_server import CONTEXT, MODEL, model_server
 
 PACKAGES = Path(__file__).parent / "coding_tools"
 MODULES = PACKAGES / "node_modules"
-QUESTION, WORD = "What is in word.txt?", "pomegranate"
+QUESTION = "What is in word.txt?"
+WORD = "pomegranate"
 SHELLS = ("Bash", "bash", "exec_command", "shell", "shell_command")  # what the tools call it
 REASONING = "I should read the file."
 NOWHERE = "http://127.0.0.1:9"

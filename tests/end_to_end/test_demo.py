@@ -65,7 +65,9 @@ def test_the_demo_prints_one_object_with_everything(demo: tuple[Path, dict[str, 
 
 def test_the_money_adds_up_over_all_parties(demo: tuple[Path, dict[str, Any]]) -> None:
     _, end = demo
-    before, after, paid = end["balances_before"], end["balances_after"], end["paid"]
+    before = end["balances_before"]
+    after = end["balances_after"]
+    paid = end["paid"]
     change = {name: after[name]["micro_cyx"] - before[name]["micro_cyx"] for name in before}
     assert sum(change.values()) == 0
     assert -change.pop("requester") == end["cost_micro_cyx"] == paid["worker"] + paid["jurors"] + paid["treasury"]

@@ -60,7 +60,8 @@ def bare(tmp_path: Path) -> Iterator[Bare]:
 def chunks_written(process: Popen[bytes], at_least: int) -> None:
     """Returns once a deployment has reported so many chunks."""
     assert process.stderr is not None
-    output, deadline = "", time.monotonic() + HANG_S
+    output = ""
+    deadline = time.monotonic() + HANG_S
     while not any(int(done) >= at_least for done in re.findall(r"(\d+) of \d+ chunks", output)):
         readable, _, _ = select.select([process.stderr], [], [], max(0.0, deadline - time.monotonic()))
         chunk = os.read(process.stderr.fileno(), 4096) if readable else b""

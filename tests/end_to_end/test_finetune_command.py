@@ -36,7 +36,8 @@ def test_smollm2_learns_in_nf4_and_has_the_reported_loss_in_peft(network, tmp_pa
         read_index(SMOLLM2)
     except TransientError as error:
         pytest.skip(f"NO HUB HERE: {error}")
-    data, adapter = tmp_path / "chats.jsonl", tmp_path / "adapter"
+    data = tmp_path / "chats.jsonl"
+    adapter = tmp_path / "adapter"
     data.write_text("\n".join((EXAMPLES / "lora.jsonl").read_text().splitlines()[:2]))
     options = f"--rank 2 --epochs 4 --lr 0.002 --max-cost 100 --rpc {network.rpc} --faucet --json --output {adapter}"
     options += f" --quantize nf4 --validation {data}"
@@ -60,7 +61,8 @@ def test_a_folder_is_fine_tuned_from_python(network, tmp_path):
     from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
     from transformers import AutoModelForCausalLM
 
-    folder, chats = save_tiny_model(tmp_path / "tiny"), list(map(json.loads, conversations(10).splitlines()))
+    folder = save_tiny_model(tmp_path / "tiny")
+    chats = list(map(json.loads, conversations(10).splitlines()))
     settings = {"validation": 0.2, "num_train_epochs": 2, "learning_rate": 0.01, "dropout": 0.1}
     estimate = cyxnode.estimate(folder, chats, **settings)
     run = cyxnode.finetune(folder, chats, report_to="tensorboard", tensorboard=tmp_path / "curves", **settings)
@@ -68,7 +70,8 @@ def test_a_folder_is_fine_tuned_from_python(network, tmp_path):
     curve = EventAccumulator(str(tmp_path / "curves")).Reload().Scalars("eval/loss")
     assert (curve[-1].step, curve[-1].value) == (4, pytest.approx(run.metrics[-1]["validation_loss"]))
     assert run.status == "settled" and run.metrics[-1]["step"] == 4 and "validation_loss" in run.metrics[-1]
-    tokens, base = torch.arange(8)[None], AutoModelForCausalLM.from_pretrained(folder)
+    tokens = torch.arange(8)[None]
+    base = AutoModelForCausalLM.from_pretrained(folder)
     before = base(tokens).logits
     after = peft.PeftModel.from_pretrained(base, run.adapter)(tokens).logits
     with run.trained() as model:
@@ -81,7 +84,9 @@ def test_the_best_checkpoint_is_the_adapter_and_has_the_reported_loss(network, t
 
     from cyxnode.prepare.jobs.job import load_named
 
-    folder, data, adapter = save_tiny_model(tmp_path / "tiny"), tmp_path / "chats.jsonl", tmp_path / "adapter"
+    folder = save_tiny_model(tmp_path / "tiny")
+    data = tmp_path / "chats.jsonl"
+    adapter = tmp_path / "adapter"
     data.write_bytes(conversations(4))
     (held_out := tmp_path / "held_out.jsonl").write_text('{"prompt": "Say 1", "completion": "2 or QRS"}')
     options = f"--rank 2 --lr 0.05 --max-steps 7 --validation {held_out} --eval-steps 1 --save-steps 2 --best"
@@ -168,7 +173,9 @@ def test_a_module_comes_back_from_python_with_its_best_weights(network):
 def test_job_result_writes_the_adapter_from_the_journal(network, tmp_path):
     from transformers import AutoModelForCausalLM
 
-    folder, data, adapter = save_tiny_model(tmp_path / "tiny"), tmp_path / "chats.jsonl", tmp_path / "adapter"
+    folder = save_tiny_model(tmp_path / "tiny")
+    data = tmp_path / "chats.jsonl"
+    adapter = tmp_path / "adapter"
     data.write_bytes(conversations(4))
     options = f"--rank 3 --lr 0.01 --rpc {network.rpc} --faucet --json --output {adapter} --detach"
     ordered = in_process(network.home, "finetune", str(folder), str(data), *options.split())
@@ -176,8 +183,10 @@ def test_job_result_writes_the_adapter_from_the_journal(network, tmp_path):
     assert not list(adapter.glob("adapter_*"))
     command = ("job", "result", json.loads(ordered.stdout)["job_id"], "--rpc", network.rpc, "--json")
     assert json.loads(in_process(network.home, *command).stdout)["adapter"] == str(adapter)
-    tokens, base = torch.arange(8)[None], AutoModelForCausalLM.from_pretrained(folder)
-    before, model = base(tokens).logits, peft.PeftModel.from_pretrained(base, adapter)
+    tokens = torch.arange(8)[None]
+    base = AutoModelForCausalLM.from_pretrained(folder)
+    before = base(tokens).logits
+    model = peft.PeftModel.from_pretrained(base, adapter)
     assert model.peft_config["default"].r == 3 and not torch.allclose(model(tokens).logits, before, atol=1e-3)
 
 

@@ -49,7 +49,8 @@ def margins(*adapters):
     """For each adapter in PEFT: the log-probability of the chosen answer, minus that of the rejected one."""
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
-    pair, tokenizer = first_record("preferences.jsonl"), AutoTokenizer.from_pretrained(REPOSITORY)
+    pair = first_record("preferences.jsonl")
+    tokenizer = AutoTokenizer.from_pretrained(REPOSITORY)
 
     @torch.no_grad()
     def likelihood(model, answer):
@@ -75,7 +76,8 @@ def margins(*adapters):
 def test_a_model_learns_and_answers_in_chat_and_ollama(tmp_path, monkeypatch, all_cores, with_dpo):
     """Without DPO, the model learns only the chat that is asked. test_gateway.py has DPO too, with a tiny model."""
     small_gguf(), installed_program("ollama")  # each skips the test where it cannot be had
-    home, work = tmp_path / "home", tmp_path / "work"
+    home = tmp_path / "home"
+    work = tmp_path / "work"
     work.mkdir()
     if with_dpo:
         (work / "examples").symlink_to(EXAMPLES)

@@ -44,7 +44,8 @@ def sumprod(one: list[float], other: list[float]) -> float:
 def gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
     """Start a gateway and yield its ready line. Each model is named after its file."""
     home = tmp_path_factory.mktemp("gateway")
-    log, places = home / "gateway.log", list[str]()
+    log = home / "gateway.log"
+    places = list[str]()
     for name, file in (("SmolLM2", small_gguf()), ("MiniLM", small_gguf("F16", EMBEDDER))):
         (home / f"{name}.gguf").symlink_to(file)
         places += ["--from", str(home / f"{name}.gguf")]
@@ -165,7 +166,8 @@ def test_a_model_is_fine_tuned_and_improved_by_dpo_by_openais_client(gateway: di
     from cyxnode.prepare.jobs.job import load_named
     from support.models.tiny_model import conversations, save_tiny_model
 
-    base, messages = str(save_tiny_model(tmp_path / "tiny")), [{"role": "user", "content": "Say 3"}]
+    base = str(save_tiny_model(tmp_path / "tiny"))
+    messages = [{"role": "user", "content": "Say 3"}]
     held_out = {"prompt": "Say 1", "completion": 20 * "x"}  # its loss is lowest after step 4
     batch = {name: torch.tensor(one) for name, one in load_named([held_out], tokenizer=base).items()}
     answers = {"preferred_output": "3", "non_preferred_output": "none"}
@@ -179,7 +181,8 @@ def test_a_model_is_fine_tuned_and_improved_by_dpo_by_openais_client(gateway: di
         def tuned(precision: str, **request: Any) -> Any:
             job = jobs.create(**request)
             until(lambda: jobs.retrieve(job.id).status in ("succeeded", "failed"), "trained")
-            done, diagnostics = jobs.retrieve(job.id), jobs.list_events(job.id, limit=100).data
+            done = jobs.retrieve(job.id)
+            diagnostics = jobs.list_events(job.id, limit=100).data
             assert done.status == "succeeded", done.error
             receipt: Any = client.get(f"/jobs/{done.to_dict()['contract']}/receipt", cast_to=object)
             assert receipt["precision"] == done.to_dict()["precision"] == precision
@@ -254,7 +257,8 @@ def browser() -> Iterator[Any]:
 
 def test_the_dashboard_is_used_by_keyboard(gateway: dict[str, Any], browser: Any) -> None:
     """The path leads from entering the API key to downloading a receipt."""
-    page, errors = browser.new_page(), list[str]()
+    page = browser.new_page()
+    errors = list[str]()
     page.set_default_timeout(HANG_S * 1_000)
     page.on("console", lambda message: errors.append(message.text) if message.type == "error" else None)
     page.on("pageerror", lambda error: errors.append(str(error)))

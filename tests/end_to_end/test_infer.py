@@ -24,9 +24,12 @@ class Network:
     """A demo network that keeps running after its own job."""
 
     def __init__(self, demo: subprocess.Popen[bytes], log: Path, end: dict[str, Any]) -> None:
-        self.demo, self.log, self.end = demo, log, end
+        self.demo = demo
+        self.log = log
+        self.end = end
         words = log.read_text().split("CYXNODE_HOME=")[1].split()
-        self.home, self.rpc = Path(words[0]), words[1].removeprefix("CYXNODE_RPC=")
+        self.home = Path(words[0])
+        self.rpc = words[1].removeprefix("CYXNODE_RPC=")
 
     def loaded_copies(self, model: str) -> int:
         """Return how many nodes announce that they have loaded a model."""
@@ -104,7 +107,8 @@ def test_a_real_model_in_llama_cpp_knows_the_capital_of_france(network: Network)
 
 
 def test_a_conversation_is_one_contract_and_outlives_ctrl_c(network: Network, tmp_path: Path) -> None:
-    command, log = ("chat", "--model", "tiny-lm", "--rpc", network.rpc, "--num-predict", "40"), tmp_path / "chat.log"
+    command = ("chat", "--model", "tiny-lm", "--rpc", network.rpc, "--num-predict", "40")
+    log = tmp_path / "chat.log"
     with started(network.home, *command, log=log) as process:
         assert process.stdin is not None and process.stdout is not None
         process.stdin.write(f"{PROMPT}\n".encode())

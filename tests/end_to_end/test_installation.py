@@ -26,7 +26,8 @@ class BareMachine:
     """A virtual environment, a PATH without compilers or Node, and no cache of wheels that were built earlier."""
 
     def __init__(self, folder):
-        self.folder, self.venv = folder, folder / "venv"
+        self.folder = folder
+        self.venv = folder / "venv"
         self.python = self.venv / "bin" / "python"
         self.packages = Path(sysconfig.get_path("purelib", vars={"base": str(self.venv)}))
         (folder / "bin").mkdir()
@@ -43,7 +44,8 @@ class BareMachine:
         """PyTorch is too large to download for a test. test_install.py covers how its build is chosen."""
         torch = metadata.distribution("torch")
         for file in torch.files:
-            source, target = Path(torch.locate_file(file)), self.packages / file
+            source = Path(torch.locate_file(file))
+            target = self.packages / file
             if ".." not in file.parts and source.exists():
                 target.parent.mkdir(parents=True, exist_ok=True)
                 try:

@@ -158,7 +158,8 @@ def test_a_job_of_instalments_without_its_buyer_and_with_a_killed_worker_gives_t
     assert set(run(network, "job", "status", job)["verified_by"]) == set(receipt["verified_by"])
 
     # The undisturbed run is one instalment. Its buyer sleeps through it, and does not buy again when it wakes.
-    earlier_starts, log = len(logged(network, "started")), tmp_path / "submit.log"
+    earlier_starts = len(logged(network, "started"))
+    log = tmp_path / "submit.log"
     with started(network.home, "submit", "train", str(order), *network.buyer, "--json", log=log) as submit:
         until(lambda: "  started " in log.read_text(), "a worker is bound")
         submit.send_signal(signal.SIGSTOP)

@@ -16,7 +16,9 @@ from support.processes.commands import environment
 from support.training.data_jobs import RATE, plain_loop
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-ROWS, FEATURES, EPOCHS = 203, 4_096, 3
+ROWS = 203
+FEATURES = 4_096
+EPOCHS = 3
 
 
 class MeanOverTime(nn.Linear):

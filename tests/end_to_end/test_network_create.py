@@ -54,7 +54,9 @@ def stopped(process):
 
 @pytest.mark.long
 def test_a_private_network_from_creation_to_a_revoked_invite(tmp_path):
-    operator, buyer, old = tmp_path / "operator", tmp_path / "buyer", tmp_path / "old.invite"
+    operator = tmp_path / "operator"
+    buyer = tmp_path / "buyer"
+    old = tmp_path / "old.invite"
     operator.mkdir()
     create = ("network", "create", "--name", "Our lab", "--faucet-per-key", "500", "--json")
     with started(operator, *create, *restartable_loopback(), "--rpc-port", str(spare_port())) as network:
@@ -104,7 +106,9 @@ def test_a_private_network_from_creation_to_a_revoked_invite(tmp_path):
 
 @pytest.mark.long
 def test_an_open_network_on_a_private_chain_is_joined_by_address_also_after_a_restore(tmp_path):
-    operator, heir, backup = tmp_path / "operator", tmp_path / "heir", str(tmp_path / "backup.zip")
+    operator = tmp_path / "operator"
+    heir = tmp_path / "heir"
+    backup = str(tmp_path / "backup.zip")
     operator.mkdir()
     with started(operator, "network", "create", "--open", *LOOPBACK, "--rpc-port", "0", "--json") as network:
         report = ready_line(network)
@@ -211,11 +215,14 @@ def test_members_of_a_closed_network_on_a_cluster_find_each_other_without_the_fo
 
 @pytest.mark.long
 def test_on_a_public_endpoint_it_names_the_cost_and_resumes_with_one_mint(tmp_path):
-    operator, payer, log = tmp_path / "operator", tmp_path / "payer.json", tmp_path / "create.log"
+    operator = tmp_path / "operator"
+    payer = tmp_path / "payer.json"
+    log = tmp_path / "create.log"
     operator.mkdir()
     behavior = parse_behavior("public,rate-limit=400")
     with served(partial(serve_chain, "127.0.0.1", 0, None, bare=True, behavior=behavior)) as url:
-        create, address = ("network", "create", "--rpc", url, *restartable_loopback()), base58(make_key(payer).node_id)
+        create = ("network", "create", "--rpc", url, *restartable_loopback())
+        address = base58(make_key(payer).node_id)
         assert "run the same command again, or add --payer" in fails(operator, *create)
         create = (*create, "--payer", str(payer))
         assert f"send that to {address}" in fails(operator, *create)

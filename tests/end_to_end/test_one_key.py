@@ -16,7 +16,8 @@ pytestmark = pytest.mark.long
 
 
 def test_the_later_of_two_nodes_with_one_key_stops(tmp_path: Path) -> None:
-    home, copied = tmp_path / "home", tmp_path / "copied"
+    home = tmp_path / "home"
+    copied = tmp_path / "copied"
     with processes(home) as start:
         rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0"))["url"]
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0")

@@ -41,7 +41,8 @@ def test_three_programs_buy_at_once_and_outlive_each_other(tmp_path, monkeypatch
 
         gateway = start("gateway", "gateway", "--listen", "127.0.0.1:0", "--no-key", *buyer)
         url = ready_line(gateway)["url"]
-        endless, short = submit("endless", 1_000), submit("short", 2)
+        endless = submit("endless", 1_000)
+        short = submit("short", 2)
         with Client(home=home, rpc=rpc) as client:
             (tmp_path / "python").mkdir()
             own = client.submit(job_file(tmp_path / "python", epochs="2"))

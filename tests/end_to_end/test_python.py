@@ -24,7 +24,8 @@ PAGE = Path(__file__).parents[2] / "docs/reference/python.md"
 @pytest.fixture(scope="module")
 def program(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
     """Run the page's code and yield its global variables."""
-    home, names = tmp_path_factory.mktemp("python"), dict[str, Any]()
+    home = tmp_path_factory.mktemp("python")
+    names = dict[str, Any]()
     with pytest.MonkeyPatch.context() as patched:
         for name, value in environment(home).items():
             patched.setenv(name, value)
@@ -38,7 +39,8 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
 def test_a_module_comes_back_trained(program: dict[str, Any]) -> None:
     from sklearn.datasets import load_digits
 
-    run, model = program["run"], program["model"]
+    run = program["run"]
+    model = program["model"]
     assert run.status == "settled"
     assert run.metrics[-1]["validation_accuracy"] > 0.9
     assert all(torch.equal(value, run.state_dict()[name]) for name, value in model.state_dict().items())
@@ -51,7 +53,8 @@ def test_a_module_comes_back_trained(program: dict[str, Any]) -> None:
 
 
 def test_remote_predictions_equal_local_ones(program: dict[str, Any]) -> None:
-    bought, here = program["bought"], program["fitted"].predict(program["many"])
+    bought = program["bought"]
+    here = program["fitted"].predict(program["many"])
     assert bought.status == "settled" and bought.outputs.shape == (10_000, 1)
     assert torch.allclose(bought.outputs, here, rtol=1e-5, atol=1e-6)
     assert verify_receipt(bought.receipt)

@@ -85,7 +85,11 @@ def test_a_job_runs_on_a_machine_of_the_cluster_and_is_paid(cluster) -> None:
 
 @pytest.mark.soak  # network/test_cluster_agents.py moves a job without Ray
 def test_jobs_are_placed_cancelled_and_survive_the_loss_of_a_machine(cluster) -> None:
-    world, home, slot, submit, told = cluster.world, cluster.home, cluster.slot, cluster.submit, cluster.told
+    world = cluster.world
+    home = cluster.home
+    slot = cluster.slot
+    submit = cluster.submit
+    told = cluster.told
     log = home / "node.log"
     world.start_machine(3)  # it joins a running node
     until(lambda: len(told(" adds ")) == 2, "both machines have a slot")

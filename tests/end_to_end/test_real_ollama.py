@@ -33,7 +33,8 @@ FRANCE = "Capital of France?"
 @pytest.fixture(scope="module")
 def ollama(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The URL of a server that has `smol:latest` and `mini:latest`, made from local files."""
-    home, files = tmp_path_factory.mktemp("ollama"), {"smol": small_gguf(), "mini": small_gguf("F16", EMBEDDER)}
+    home = tmp_path_factory.mktemp("ollama")
+    files = {"smol": small_gguf(), "mini": small_gguf("F16", EMBEDDER)}
     # Ollama sometimes loses a slot when a client closes a stream early, and by default it has only one.
     with ollama_server(home, OLLAMA_CONTEXT_LENGTH=str(CONTEXT), OLLAMA_NUM_PARALLEL="4") as url:
         for name, file in files.items():

@@ -30,7 +30,8 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
     with processes(home, *LOGGED) as start:
         (home / "network.toml").write_text("min_jurors = 0\n")
         rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0"))["url"]
-        common, buyer = ("--rpc", rpc, "--listen", "127.0.0.1:0"), ("--name", "requester", "--rpc", rpc)
+        common = ("--rpc", rpc, "--listen", "127.0.0.1:0")
+        buyer = ("--name", "requester", "--rpc", rpc)
         ready_line(start("bootstrap", "bootstrap", "run", *common))
         run = ("run", *common, "--min-jurors", "0", "--no-models", "--faucet")
         owned = (*run, "--slots", "2", "--threads", "1", "--rate", "0.05", "--max-memory", "5G", "--max-disk", "2G")
@@ -41,7 +42,8 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
         other_gates = Gates(tmp_path)
         with other_gates.installed():
             other = start("other", *run, "--name", "other", "--rate", "0.5")
-        ready, spare = ready_line(node), ready_line(other)
+        ready = ready_line(node)
+        spare = ready_line(other)
         assert [slot["name"] for slot in ready["slots"]] == ["cpu0", "cpu1"]
         assert in_process(home, "chain", "airdrop", "--cyx", "500", *buyer).returncode == 0
         assert_one_line(in_process(home, *run, "--name", "greedy", "--slots", "1000"), "slots", 2)

@@ -33,7 +33,8 @@ class Chain:
     """A chain process, and the commands that talk to it."""
 
     def __init__(self, home: Path, rpc: str) -> None:
-        self.home, self.rpc = home, rpc
+        self.home = home
+        self.rpc = rpc
 
     def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         return in_process(self.home, *arguments, "--rpc", self.rpc)
@@ -102,7 +103,8 @@ def test_money_is_received_sent_and_listed_in_the_history(chain: Chain) -> None:
 
 
 def test_invalid_transfers_are_refused_before_sending(chain: Chain) -> None:
-    bob, before = chain.address("bob"), chain.wallet("balance")
+    bob = chain.address("bob")
+    before = chain.wallet("balance")
     for field, amount in (("amount", "7.500001"), ("amount", "0")):
         chain.refused(field, "wallet", "send", bob, amount)
     assert "own address" in chain.refused("address", "wallet", "send", before["address"], "1")
@@ -124,7 +126,8 @@ def on_terminal(chain: Chain, answer: str, *arguments: str) -> int:
 
 
 def test_send_asks_for_confirmation_on_a_terminal(chain: Chain) -> None:
-    bob, before = chain.address("bob"), chain.wallet("balance")["micro_cyx"]
+    bob = chain.address("bob")
+    before = chain.wallet("balance")["micro_cyx"]
     assert on_terminal(chain, "n\n", "wallet", "send", bob, "1") == 130
     assert chain.wallet("balance")["micro_cyx"] == before
     assert on_terminal(chain, "y\n", "wallet", "send", bob, "1") == 0

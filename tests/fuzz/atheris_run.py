@@ -38,10 +38,12 @@ def main() -> None:
     parser.add_argument("seconds", type=int)
     parser.add_argument("--found", type=Path)
     options = parser.parse_args()
-    fuzzed, committed = TARGETS[options.target], CORPUS / options.target
+    fuzzed = TARGETS[options.target]
+    committed = CORPUS / options.target
     found: Path = options.found or FOUND / options.target
     with tempfile.TemporaryDirectory() as folder:
-        seeds, words = Path(folder, "seeds"), Path(folder, "words")
+        seeds = Path(folder, "seeds")
+        words = Path(folder, "words")
         for one in (seeds, committed, found):
             one.mkdir(parents=True, exist_ok=True)
         for seed in fuzzed.seeds:

@@ -63,7 +63,8 @@ def refused(decode: Callable[[], Any], *errors: type[Exception]) -> Any:
 
 def message(data: bytes) -> None:
     """The first byte selects a message kind. The rest is refused, or decodes and encodes back to the same bytes."""
-    kind, rest = DECODED[data[0] % len(DECODED)] if data else DECODED[0], data[1:]
+    kind = DECODED[data[0] % len(DECODED)] if data else DECODED[0]
+    rest = data[1:]
     decoded = refused(lambda: codec.decode(rest, kind, max_bytes=RESPONSE_MAX_BYTES), RemoteError)
     assert decoded is None or codec.encode(decoded) == rest
 
@@ -91,7 +92,8 @@ def _cut(data: bytes, size: int) -> tuple[list[bytes | Signal], int, bool]:
     """Feed `size` bytes at a time. Return the frames, the count of leftover bytes, and whether the stream was
     refused.
     """
-    cutter, decoded = FrameCutter(), list[bytes | Signal]()
+    cutter = FrameCutter()
+    decoded = list[bytes | Signal]()
     for start in range(0, len(data), size):
         cutter.add(data[start : start + size])
         try:
@@ -104,7 +106,8 @@ def _cut(data: bytes, size: int) -> tuple[list[bytes | Signal], int, bool]:
 
 def frames(data: bytes) -> None:
     """Frames do not depend on the read size, which the first byte selects, and encode back to the same bytes."""
-    size, data = (data[0] + 1 if data else 1), data[1:]
+    size = data[0] + 1 if data else 1
+    data = data[1:]
     decoded, leftover_bytes, given_up = _cut(data, size)
     whole, whole_left, whole_given_up = _cut(data, max(1, len(data)))
     assert decoded == whole and given_up == whole_given_up
@@ -115,7 +118,8 @@ def frames(data: bytes) -> None:
 
 def seeds(data: bytes) -> None:
     """A seed list is refused or has a bounded number of addresses. An odd first byte disables the signature check."""
-    odd, raw = bool(data) and data[0] % 2 == 1, data[1:]
+    odd = bool(data) and data[0] % 2 == 1
+    raw = data[1:]
     with mock.patch.object(seed_list, "verify", lambda *_: True) if odd else nullcontext():
         decoded = refused(lambda: open_seed_list(raw, KEY.node_id, NOW_S), LocalError)
     assert decoded is None or (isinstance(decoded, SeedList) and 0 < len(decoded.addresses) <= SEEDS_MAX)
@@ -138,7 +142,8 @@ def dns(data: bytes) -> None:
     """With the input's lines as every name's TXT records, resolution ends within its limits in addresses or an
     error.
     """
-    records, queries = data.decode(errors="replace").split("\n"), list[str]()
+    records = data.decode(errors="replace").split("\n")
+    queries = list[str]()
 
     def resolver(host: str) -> Iterable[str]:
         queries.append(host)
@@ -163,7 +168,8 @@ def address(data: bytes) -> None:
 
 def receipt(data: bytes) -> None:
     """A receipt verifies or raises LocalError. An odd first byte disables the digest and signature checks."""
-    odd, raw = bool(data) and data[0] % 2 == 1, data[1:]
+    odd = bool(data) and data[0] % 2 == 1
+    raw = data[1:]
     decoded = refused(lambda: receipts.load_receipt(raw), LocalError)
     if decoded is not None:
         with ExitStack() as patches:

@@ -29,7 +29,8 @@ def before_load_schema(_: Any, raw_schema: dict[str, Any]) -> None:
     schemas |= {name: without_tuples(schemas[name]) for name in schemas if name not in requests}
     for name in requests:
         schema = schemas[name]
-        fields, required_fields = schema["properties"], schema["required"]
+        fields = schema["properties"]
+        required_fields = schema["required"]
         chat_fields = {} if fields is chat else chat
         fuzzed_fields = {
             field: one

@@ -66,10 +66,12 @@ class Script:
     broken = False
 
     def __init__(self, data: bytes, size: int) -> None:
-        self._data, self._size = data, size
+        self._data = data
+        self._size = size
 
     async def read(self, count: int) -> bytes:
-        chunk, self._data = self._data[: min(count, self._size)], self._data[min(count, self._size) :]
+        chunk = self._data[: min(count, self._size)]
+        self._data = self._data[min(count, self._size) :]
         return chunk
 
     async def write(self, data: bytes) -> None:
@@ -122,7 +124,9 @@ def question(data: bytes) -> None:
     assert all(size <= REQUEST_MAX_BYTES for size in sizes)
 
 
-BLOB, JOB, HONEST = b"four" * 3, JobId(bytes([7]) * 32), key(6).node_id
+BLOB = b"four" * 3
+JOB = JobId(bytes([7]) * 32)
+HONEST = key(6).node_id
 CID = cid_of(BLOB)
 _LATER_MS = 2**50
 
@@ -143,7 +147,8 @@ def blob(data: bytes) -> None:
         """Skip peer discovery."""
 
     async def fetch() -> bytes:
-        transport, clock = SimpleNamespace(open_stream=opened), VirtualClock()
+        transport = SimpleNamespace(open_stream=opened)
+        clock = VirtualClock()
         wire: Any = SimpleNamespace(transport=transport, me=key(1).node_id, clock=clock, find=find)
         wire.policy = NetworkPolicy()
         service = DataService(wire, memory_store(1 << 20, clock))
@@ -222,7 +227,9 @@ class _Muxed:
     """The part of a yamux stream that FrameReader uses. It enforces the receive window as our libp2p patch does."""
 
     def __init__(self, stream_id: int) -> None:
-        self.stream_id, self.send_window, self._left = stream_id, 1 << 18, 1 << 18
+        self.stream_id = stream_id
+        self.send_window = 1 << 18
+        self._left = 1 << 18
 
     @property
     def recv_window(self) -> int:
@@ -237,7 +244,8 @@ class _Muxed:
 
 def frame_reader(data: bytes) -> None:
     """Plain yamux frames go to their streams and others to the library, with bounded buffers at any read size."""
-    size, data = (data[0] + 1 if data else 1), data[1:]
+    size = data[0] + 1 if data else 1
+    data = data[1:]
     connection: Any = SimpleNamespace(
         streams={number: _Muxed(number) for number in (1, 2, 3)},
         stream_buffers={number: bytearray() for number in (1, 2)},

@@ -58,7 +58,8 @@ def document_of(name: str, args: Any, named: Any, rng: random.Random | None = No
     rng = rng or random.Random(0)
     tensors: list[Any] = []
     writes = operations()[name].family == "write" or name in ("batch_norm.default", "instance_norm.default")
-    args, named = _placed(rng, args, tensors, writes), _placed(rng, named, tensors, writes)
+    args = _placed(rng, args, tensors, writes)
+    named = _placed(rng, named, tensors, writes)
     call_node = node(name, *args, result=["float32", []], **named)
     one = graph([call_node], len(tensors) + 1, x=["float32", [1]])
     return {"version": 1, "torch": "2.13", "tensors": tensors, "evaluation": one}

@@ -84,8 +84,10 @@ def attempt(name: str, seeds: Iterable[int], reports: int) -> None:
 
 def fuzz(name: str, first: int, count: int) -> tuple[dict[str, int], dict[int, str]]:
     """Return the counts of an operation's outcomes, and its findings by seed."""
-    ends, findings = dict.fromkeys(("refused", "raised", "done"), 0), dict[int, str]()
-    last, seed = first + count, first
+    ends = dict.fromkeys(("refused", "raised", "done"), 0)
+    findings = dict[int, str]()
+    last = first + count
+    seed = first
     while seed < last and len(findings) < FINDINGS_MAX:
         reader, writer = os.pipe()
         child = os.fork()

@@ -48,11 +48,14 @@ class SampleContract:
 
     def paid(self, claim: ClaimFile = CLAIM_FILE, jurors: list[KeyPair] = JURORS, **changes: Any) -> SampleContract:
         """Return the contract after one more paid claim, of a whole instalment unless `changes` say otherwise."""
-        contract, terms = self.contract, self.contract.terms
-        units, previous = min(terms.instalment, terms.units - contract.paid_units), contract.result
+        contract = self.contract
+        terms = self.contract.terms
+        units = min(terms.instalment, terms.units - contract.paid_units)
+        previous = contract.result
         fields = {"spec_hash": terms.spec_hash, "units": units, "charged": units}
         claim = structs.replace(claim, **fields | {"previous": previous if self.claims else UNSET} | changes)
-        file, number = codec.encode(claim), contract.claims + 1
+        file = codec.encode(claim)
+        number = contract.claims + 1
         message = approval_message(*WHERE, contract, number, claim.charged, sha256(file).digest())
         approvals = tuple(Approval(juror=key.node_id, signature=key.sign(message)) for key in jurors)
         contract = replace(

@@ -87,9 +87,11 @@ async def create_resources(gateway: Gateway) -> dict[str, str]:
 
 
 async def test_the_gateway_conforms_to_its_openapi_description(tmp_path: Path, autojump_clock: MockClock) -> None:
-    inbox, log_path = Inbox(), tmp_path / "said.txt"
+    inbox = Inbox()
+    log_path = tmp_path / "said.txt"
     async with opened(tmp_path, MODEL, EMBEDDER) as gateway:
-        port, variables = int(gateway.url.rpartition(":")[2]), await create_resources(gateway)
+        port = int(gateway.url.rpartition(":")[2])
+        variables = await create_resources(gateway)
         with relayed(inbox) as url, schemathesis(url, variables, inbox, log_path) as process:
             while (exchange := inbox.get()) is not None:  # everything waits here, and so does the clock
                 request, reply = exchange

@@ -64,7 +64,9 @@ class Tagger(nn.Module):
 
     def __init__(self, width=8):
         super().__init__()
-        self.into, self.out, self.dropout = nn.Linear(4, width), nn.Linear(width, 2), nn.Dropout(0.3)
+        self.into = nn.Linear(4, width)
+        self.out = nn.Linear(width, 2)
+        self.dropout = nn.Dropout(0.3)
 
     def forward(self, x):
         x = self.dropout(self.into(x)).unsqueeze(1)
@@ -103,7 +105,8 @@ def test_graphs_give_the_bits_of_eager_launches(device, opened, name):
 def test_a_packed_qlora_that_recomputes_is_replayed_with_the_bits_of_an_eager_one_that_does_not(
     device, opened, tmp_path, monkeypatch, attention_dropout, dpo
 ):
-    folder, chats = save_tiny_model(tmp_path / "me/tiny"), list(map(json.loads, conversations(16).splitlines()))
+    folder = save_tiny_model(tmp_path / "me/tiny")
+    chats = list(map(json.loads, conversations(16).splitlines()))
     if dpo:
         wrong = {"role": "assistant", "content": "No."}
         chats = [{"chosen": one["messages"], "rejected": [one["messages"][0], wrong]} for one in chats]
@@ -115,7 +118,9 @@ def test_a_packed_qlora_that_recomputes_is_replayed_with_the_bits_of_an_eager_on
         ready = prepare(lora_job("me/tiny", chats, FinetuneSpec(quantize="nf4", dropout=0.2), training)[0])
     weights = {ready.order.hub_files[0].cid: (folder / "model.safetensors").read_bytes()}
     checked = check_order(ready.order, {**ready.blobs, **weights})
-    expected, recomputed, recompute = eager_root(checked, device), [], _Segment.recompute
+    expected = eager_root(checked, device)
+    recomputed = []
+    recompute = _Segment.recompute
     monkeypatch.setattr(_Segment, "recompute", lambda segment: recomputed.append(recompute(segment)))
     monkeypatch.setattr(computation, "activation_budget", lambda checked, *_, **__: activation_budget(checked, 0))
     assert root(checked, device) == expected

@@ -28,7 +28,9 @@ class Unaligned(nn.Module):
 
     def __init__(self):
         super().__init__()
-        self.odd, self.bias, self.out = nn.Parameter(torch.ones(3)), nn.Parameter(torch.rand(8, 8)), nn.Linear(64, 3)
+        self.odd = nn.Parameter(torch.ones(3))
+        self.bias = nn.Parameter(torch.rand(8, 8))
+        self.out = nn.Linear(64, 3)
         self.register_buffer("count", torch.zeros(1))
         self.register_buffer("fading", torch.rand(8, 8))
 
@@ -57,7 +59,8 @@ class Integers(nn.Module):
 @pytest.mark.parametrize("module", [Unaligned, Integers])
 def test_a_gpu_gives_the_gradient_and_the_evaluation_of_the_cpu(device, module):
     checked = check_order(*make_order(module, epochs=1))
-    gpu, cpu = Computation(checked, device), Computation(checked, CPU)
+    gpu = Computation(checked, device)
+    cpu = Computation(checked, CPU)
     torch.testing.assert_close(gpu.gradient(gpu.first, 0), cpu.gradient(cpu.first, 0), check_device=False)
     assert batch_metrics(gpu, gpu.first, 0) == pytest.approx(batch_metrics(cpu, cpu.first, 0))
     outcome = finished(checked, device=device)[2]
@@ -99,7 +102,8 @@ def test_the_owners_signal_stops_a_backward_pass(device):
             os.kill(os.getpid(), interruption.SIGNAL)
         done.append(True)
 
-    watching, done = Interruption(), []
+    watching = Interruption()
+    done = []
     x = leaf = torch.ones(4, device=device, requires_grad=True)
     for _ in range(1_000):
         (x := x.neg()).register_hook(passed)

@@ -22,7 +22,8 @@ def leave_free(count):
 @pytest.mark.parametrize(("backward", "side"), [(False, 37), (True, 41)])  # PyTorch remembers an engine for each shape
 def test_a_workspace_that_does_not_fit_is_a_failure_of_the_device(device, backward, side):
     mock_cuda.configure(convolution_workspace_bytes=WORKSPACE_BYTES)
-    x, weight = torch.ones(1, 2, side, side, device=device, requires_grad=True), torch.ones(2, 2, 3, 3, device=device)
+    x = torch.ones(1, 2, side, side, device=device, requires_grad=True)
+    weight = torch.ones(2, 2, 3, 3, device=device)
     total = functional.conv2d(x, weight).sum() if backward else None
 
     def compute():

@@ -32,7 +32,8 @@ def test_it_counts_launches_waits_and_bytes(device):
 
 
 def test_a_download_arrives_only_when_the_host_has_waited_for_it(device):
-    pinned, event = torch.empty(4, pin_memory=True), torch.cuda.Event()
+    pinned = torch.empty(4, pin_memory=True)
+    event = torch.cuda.Event()
     pinned.copy_(torch.ones(4, device=device), non_blocking=True)
     event.record()
     assert not event.query() and pinned.isnan().all()
@@ -42,7 +43,8 @@ def test_a_download_arrives_only_when_the_host_has_waited_for_it(device):
 
 @pytest.mark.parametrize("waits", [True, False])
 def test_two_streams_race_unless_one_waits(device, waits):
-    x, other = torch.ones(4, device=device), torch.cuda.Stream()
+    x = torch.ones(4, device=device)
+    other = torch.cuda.Stream()
     if waits:
         other.wait_stream(torch.cuda.current_stream())
     with torch.cuda.stream(other):

@@ -27,7 +27,8 @@ def assert_paid(network, output, *command):
 
 
 def assert_qlora_paid(network, model, folder, options):
-    data, adapter = folder / "chats.jsonl", folder / "adapter"
+    data = folder / "chats.jsonl"
+    adapter = folder / "adapter"
     data.write_text("\n".join((EXAMPLES / "lora.jsonl").read_text().splitlines()[:2]))
     options += " --quantize nf4 --required-device cuda --rank 2 --lr 0.002"
     assert_paid(network, adapter, "finetune", model, data, *options.split())

@@ -52,7 +52,9 @@ def write(path: Path, content: bytes) -> None:
 def compile_library(name: str, arguments: list[str | Path], inputs: list[Path]) -> None:
     """Unless `inputs` and this script are what they were the last time."""
     digest = sha256(b"".join(path.read_bytes() for path in [Path(__file__), *inputs])).digest()
-    library, stamp, new = TARGET / name, TARGET / f"{name}.sha256", TARGET / f"{name}.partial"
+    library = TARGET / name
+    stamp = TARGET / f"{name}.sha256"
+    new = TARGET / f"{name}.partial"
     if not (library.exists() and stamp.exists() and stamp.read_bytes() == digest):
         print(f"compiling {name}", flush=True)
         subprocess.run([*COMPILE, f"-Wl,-soname,{name}", *arguments, "-o", new], check=True)

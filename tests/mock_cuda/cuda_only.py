@@ -26,7 +26,8 @@ def numbers_of(name):
     """Decorates a function that takes the operator's arguments by name, on the host, and returns its first results."""
 
     def register(function):
-        real, schema = torch.library.get_kernel(f"aten::{name}", "CUDA"), getattr(aten, name).default._schema
+        real = torch.library.get_kernel(f"aten::{name}", "CUDA")
+        schema = getattr(aten, name).default._schema
         defaults = {argument.name: argument.default_value for argument in schema.arguments}
 
         def kernel(keys, *args, **named):
@@ -94,7 +95,8 @@ def _log_sigmoid_backward(grad_output, self, **_):
 @numbers_of("_fused_rms_norm_backward")
 def _rms_norm_backward(grad_out, input, normalized_shape, rstd, weight, **_):
     dims = tuple(range(-len(normalized_shape), 0))
-    normed, of_normed = input.float() * rstd, grad_out.float() * (1 if weight is None else weight.float())
+    normed = input.float() * rstd
+    of_normed = grad_out.float() * (1 if weight is None else weight.float())
     return (of_normed - normed * (of_normed * normed).mean(dims, keepdim=True)) * rstd, grad_out.float() * normed
 
 
@@ -102,7 +104,8 @@ class _Attention:
     """Operands in float32, with a key and a value for each head of the query, and the attention weights."""
 
     def __init__(self, query, key, value, bias, is_causal, scale):
-        self.dtype, heads = query.dtype, query.shape[1]
+        self.dtype = query.dtype
+        heads = query.shape[1]
         self.query, self.key, self.value = (
             one.float().repeat_interleave(heads // one.shape[1], 1) for one in (query, key, value)
         )
@@ -176,7 +179,10 @@ def _biased(gates, bias):
 @numbers_of("_thnn_fused_lstm_cell")
 def _lstm_cell(input_gates, hidden_gates, cx, input_bias, hidden_bias):
     i, f, g, o = (_biased(input_gates, input_bias) + _biased(hidden_gates, hidden_bias)).chunk(4, 1)
-    i, f, g, o = i.sigmoid(), f.sigmoid(), g.tanh(), o.sigmoid()
+    i = i.sigmoid()
+    f = f.sigmoid()
+    g = g.tanh()
+    o = o.sigmoid()
     cy = f * cx + i * g
     return o * cy.tanh(), cy, torch.cat([i, f, g, o], 1)
 
@@ -198,8 +204,10 @@ def _lstm_cell_backward(grad_hy, grad_cy, cx, cy, workspace, **_):
 
 @numbers_of("_thnn_fused_gru_cell")
 def _gru_cell(input_gates, hidden_gates, hx, input_bias, hidden_bias):
-    given, own = _biased(input_gates, input_bias).chunk(3, 1), _biased(hidden_gates, hidden_bias).chunk(3, 1)
-    r, z = torch.sigmoid(given[0] + own[0]), torch.sigmoid(given[1] + own[1])
+    given = _biased(input_gates, input_bias).chunk(3, 1)
+    own = _biased(hidden_gates, hidden_bias).chunk(3, 1)
+    r = torch.sigmoid(given[0] + own[0])
+    z = torch.sigmoid(given[1] + own[1])
     n = torch.tanh(given[2] + r * own[2])
     return n + z * (hx - n), torch.cat([r, z, n, hx, own[2]], 1)
 
@@ -208,8 +216,10 @@ def _gru_cell(input_gates, hidden_gates, hx, input_bias, hidden_bias):
 def _gru_cell_backward(grad_hy, workspace, **_):
     r, z, n, hx, own = workspace.chunk(5, 1)
     of_n = grad_hy * (1 - z) * (1 - n * n)
-    of_r, of_z = of_n * own * r * (1 - r), grad_hy * (hx - n) * z * (1 - z)
-    of_input, of_hidden = torch.cat([of_r, of_z, of_n], 1), torch.cat([of_r, of_z, of_n * r], 1)
+    of_r = of_n * own * r * (1 - r)
+    of_z = grad_hy * (hx - n) * z * (1 - z)
+    of_input = torch.cat([of_r, of_z, of_n], 1)
+    of_hidden = torch.cat([of_r, of_z, of_n * r], 1)
     return of_input, of_hidden, grad_hy * z, of_input, of_hidden
 
 

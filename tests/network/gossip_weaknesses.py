@@ -134,7 +134,8 @@ async def burst_of_gossip(victim: Any, stranger: Any) -> None:
 async def records_in_messages(victim: Any, stranger: Any) -> None:
     from libp2p.pubsub import utils
 
-    verified, original = 0, utils.consume_envelope
+    verified = 0
+    original = utils.consume_envelope
 
     def counted(*arguments: Any) -> Any:
         nonlocal verified

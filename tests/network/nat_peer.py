@@ -27,7 +27,8 @@ from cyxnode.protocol.units import NodeId
 
 PORT = 4001
 HANG_S = 120.0
-ECHO, TOPIC = "/cyx/1/echo", "cyx/1/jobs/nat"
+ECHO = "/cyx/1/echo"
+TOPIC = "cyx/1/jobs/nat"
 
 
 def node(number: int) -> NodeId:
@@ -42,7 +43,9 @@ class Peer:
     """The commands that a test can send."""
 
     def __init__(self, transport: Libp2pTransport) -> None:
-        self.transport, self.heard, self.stack = transport, 0, AsyncExitStack()
+        self.transport = transport
+        self.heard = 0
+        self.stack = AsyncExitStack()
 
     async def addresses(self) -> list[str]:
         return list(self.transport.addresses())

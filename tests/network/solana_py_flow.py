@@ -26,7 +26,9 @@ SOL = 10**9
 
 async def main(url: str, websocket: str, program: str) -> dict[str, Any]:
     """Subscribe, send a payment, and return the notifications."""
-    alice, bob, found = Keypair(), Keypair().pubkey(), dict[str, Any]()
+    alice = Keypair()
+    bob = Keypair().pubkey()
+    found = dict[str, Any]()
     async with AsyncClient(url, commitment=Confirmed) as client, SolanaWsClient(websocket) as socket:
         await client.request_airdrop(alice.pubkey(), 2 * SOL)
         blockhash = (await client.get_latest_blockhash()).value.blockhash

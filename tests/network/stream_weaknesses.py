@@ -81,7 +81,8 @@ async def reader_pauses(victim: Any, stranger: Any) -> None:
 
 @scenario("window_updates")
 async def many_small_reads(victim: Any, stranger: Any) -> None:
-    read, written = 0, 0
+    read = 0
+    written = 0
 
     async def drain(stream: Stream) -> None:
         nonlocal read

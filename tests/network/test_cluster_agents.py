@@ -47,7 +47,8 @@ async def run_machine(slots, folder, host, task_status):
             socket.send_fds(actor, [b"s"], [theirs.fileno()])
         return ours
 
-    link, plan = MachineLink(host, connect, slots.update, folder / "node"), SlotPlan("cpu", scratch=folder / host)
+    link = MachineLink(host, connect, slots.update, folder / "node")
+    plan = SlotPlan("cpu", scratch=folder / host)
     with actor, control:
         async with open_local_slots(plan) as (own, _), trio.open_nursery() as nursery:
             nursery.start_soon(MachineAgent(own, plan.scratch, BlobCache(folder / f"{host}-blobs")).serve, control)
@@ -67,7 +68,8 @@ async def cluster(folder):
 
 def partial_data(order, path):
     """Return an order with a juror's partial dataset, and the set of requested chunks."""
-    train_order, fetched_chunks = decode_order(order.encoded), set()
+    train_order = decode_order(order.encoded)
+    fetched_chunks = set()
     data = order.blobs[train_order.train]
     path.write_bytes(data[:CHUNK_BYTES])
     os.truncate(path, len(data))
@@ -85,7 +87,8 @@ def partial_data(order, path):
 @pytest.mark.slow
 async def test_a_job_moves_with_its_checkpoints_and_reveals_states_without_any_machine(tmp_path, monkeypatch):
     monkeypatch.setattr("cyxnode.executor.ray_cluster.mirror.MIRROR_PAUSE_MIN_S", 0)
-    order, steps = replace(posted(train=examples(40_000, 5), epochs=1), job=JOB), []
+    order = replace(posted(train=examples(40_000, 5), epochs=1), job=JOB)
+    steps = []
 
     def on(slot):
         return replace(order, placement=Placement((slot,), fingerprint))

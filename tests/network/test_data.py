@@ -58,7 +58,8 @@ async def test_a_blob_is_fetched_from_two_hosts_and_refused_to_an_outsider(tmp_p
 async def test_a_peer_that_reads_nothing_costs_little_memory(tmp_path: Path) -> None:
     """The peer sends 32 concurrent requests for a blob so large that a few copies would exceed the memory limit."""
     async with libp2p_world(fast=True) as world:
-        far, greedy = await started(world, 1, tmp_path), await world.start(2)
+        far = await started(world, 1, tmp_path)
+        greedy = await world.start(2)
         greedy.learn(far.wire.me, far.wire.transport.addresses())
         cid = await far.store.put((bytes(MIB) for _ in range(300)), until_ms=LATER_MS)
         far.grant(cid, {greedy.node_id}, job=JOB, until_ms=LATER_MS)

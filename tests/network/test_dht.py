@@ -40,7 +40,8 @@ async def test_lookups_succeed_with_partial_routing_tables() -> None:
         hops = []
         for number in range(6):
             key = sha256(bytes([number])).digest()
-            asker, truth = hosts[-1 - number], [host.node for host in nearest(hosts, key)[: WIDTH + 1]]
+            asker = hosts[-1 - number]
+            truth = [host.node for host in nearest(hosts, key)[: WIDTH + 1]]
             reached: list[NodeId] = []
             with trio.fail_after(HANG_S):
                 while not reached or reached[0] not in truth:  # on a busy machine some answer too late
@@ -73,7 +74,8 @@ async def test_lookups_succeed_with_partial_routing_tables() -> None:
 
 async def test_connections_opened_for_a_lookup_are_closed_afterwards() -> None:
     async with network(8, width=8, linger_s=0.1) as hosts:
-        first, last = hosts[0], hosts[-1]
+        first = hosts[0]
+        last = hosts[-1]
         before = last.transport.connected()
         found = await last.dht.find_closest(b"anything at all")
         assert found.lookup.asked > len(before)

@@ -34,7 +34,8 @@ with warnings.catch_warnings():
     from cyxnode.p2p.transport import Libp2pTransport
 
 pytestmark = pytest.mark.slow
-HERE, THERE = b"h" * 32, b"t" * 32
+HERE = b"h" * 32
+THERE = b"t" * 32
 
 
 @pytest.fixture(autouse=True)

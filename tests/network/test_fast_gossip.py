@@ -33,7 +33,8 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize("fast_dials", [True, False])
 async def test_the_fast_path_and_the_library_path_gossip_both_ways(fast_dials: bool) -> None:
     async with village() as place:
-        fast, other = await place.member(1), await place.member(2, fast=False)
+        fast = await place.member(1)
+        other = await place.member(2, fast=False)
         assert isinstance(fast.pubsub, FastPubsub)
         assert not isinstance(other.pubsub, FastPubsub)
         await place.meet(*((other, fast) if fast_dials else (fast, other)))
@@ -62,7 +63,8 @@ async def test_a_fast_node_forwards_between_two_library_nodes() -> None:
 
 async def test_a_cancelled_publication_is_not_sent_and_breaks_nothing() -> None:
     async with village() as place:
-        near, far = await place.member(1), await place.member(2)
+        near = await place.member(1)
+        far = await place.member(2)
         await place.meet(near, far)
         for number in range(20):
             with trio.CancelScope() as scope:
@@ -77,7 +79,8 @@ async def test_a_cancelled_publication_is_not_sent_and_breaks_nothing() -> None:
 async def test_publishers_that_are_cancelled_at_any_time_leave_whole_messages() -> None:
     chance = random.Random(3)
     async with village() as place:
-        near, far = await place.member(1), await place.member(2)
+        near = await place.member(1)
+        far = await place.member(2)
         await place.meet(near, far)
         messages = set()
 
@@ -103,7 +106,8 @@ async def test_publishers_that_are_cancelled_at_any_time_leave_whole_messages() 
 async def test_publishing_restores_subscriptions_that_a_peer_has_forgotten() -> None:
     """A peer forgets them when an older connection of the same key ends after the newer one has opened."""
     async with village() as place:
-        asks, answers = await place.member(1), await place.member(2)
+        asks = await place.member(1)
+        answers = await place.member(2)
         await place.meet(asks, answers)
         answers.pubsub._forget_all_subscriptions(libp2p_id(asks.node.node_id))
         await asks.node.publish(TOPIC, b"who sells?")
@@ -115,8 +119,10 @@ async def test_publishing_restores_subscriptions_that_a_peer_has_forgotten() -> 
 async def test_a_topic_joined_during_the_hello_packet_is_not_missed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(router, "GOSSIP_RESUBSCRIBE_S", 1e9)
     async with village() as place:
-        joins, other = await place.member(1), await place.member(2)
-        greetings, hello = [rpc_pb2.RPC()], joins.pubsub.get_hello_packet
+        joins = await place.member(1)
+        other = await place.member(2)
+        greetings = [rpc_pb2.RPC()]
+        hello = joins.pubsub.get_hello_packet
         monkeypatch.setattr(joins.pubsub, "get_hello_packet", lambda: greetings.pop() if greetings else hello())
         await place.meet(joins, other)
         await other.node.publish(TOPIC, b"welcome")
@@ -143,7 +149,8 @@ async def test_a_node_that_returns_under_its_key_gossips_again() -> None:
 
 async def test_two_nodes_that_dial_each_other_at_once_gossip() -> None:
     async with village() as place:
-        near, far = await place.member(1), await place.member(2)
+        near = await place.member(1)
+        far = await place.member(2)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(near.node.connect, far.node.addresses()[0])
             nursery.start_soon(far.node.connect, near.node.addresses()[0])
@@ -198,7 +205,8 @@ async def test_a_connection_that_breaks_mid_packet_counts_as_a_disconnect(cut_af
 
 async def test_gossip_arrives_over_a_link_that_passes_three_bytes_at_a_time() -> None:
     async with village() as place, trio.open_nursery() as nursery:
-        near, far = await place.member(1), await place.member(2)
+        near = await place.member(1)
+        far = await place.member(2)
         address = await nursery.start(Wire(near.node.addresses()[0], lambda _passed: 3).serve)
         await far.node.connect(address)
         await until(lambda: TOPIC in near.pubsub.peer_topics and TOPIC in far.pubsub.peer_topics)

@@ -50,7 +50,8 @@ AUTHOR = key(77)
 
 async def three(place: Village) -> tuple[Member, Member, Member]:
     """Return a victim and a friend on the fast path, and an attacker on the library's path."""
-    victim, friend = await place.member(1), await place.member(2)
+    victim = await place.member(1)
+    friend = await place.member(2)
     attacker = await place.member(3, fast=False)
     await place.meet(victim, friend, attacker)
     return victim, friend, attacker
@@ -175,7 +176,8 @@ async def test_a_flood_of_valid_messages_is_delivered_and_others_are_served() ->
         flood = [publishing(signed(authors[number // 1_000], b"%d" % number, number)) for number in range(3_000)]
         stream = await gossip_stream(attacker, victim)
 
-        in_one_turn, take_rpc = [0], victim.pubsub.take_rpc
+        in_one_turn = [0]
+        take_rpc = victim.pubsub.take_rpc
 
         def counted(*arguments: object) -> None:
             in_one_turn[-1] += 1
@@ -224,7 +226,8 @@ async def test_a_flood_of_control_messages_leaves_no_trace() -> None:
             await stream.write(frame(rpc))
         await stream.write(publishing(signed(AUTHOR, b"the last", 1)))
         await until(lambda: b"the last" in victim.data)
-        router, peer = victim.node._gossip._router, libp2p_id(attacker.node.node_id)
+        router = victim.node._gossip._router
+        peer = libp2p_id(attacker.node.node_id)
         assert set(router.back_off) | set(router.graft_flood_tracking[peer]) | set(
             router.ihave_message_limits[peer]
         ) <= {TOPIC}
@@ -236,7 +239,8 @@ async def test_a_flood_of_control_messages_leaves_no_trace() -> None:
 async def test_replays_for_repeated_subscriptions_are_rate_limited() -> None:
     async with village() as place:
         victim, friend, attacker = await three(place)
-        replays, replay = [], victim.pubsub._replay_recent_messages
+        replays = []
+        replay = victim.pubsub._replay_recent_messages
 
         async def counted(peer: object, topic: str) -> None:
             replays.append(peer)
@@ -258,11 +262,9 @@ async def test_replays_for_repeated_subscriptions_are_rate_limited() -> None:
 
 
 async def test_forged_and_oversized_messages_are_dropped_and_the_genuine_one_is_delivered() -> None:
-    forged, ballast, unsigned = (
-        signed(AUTHOR, b"forged", 1),
-        signed(AUTHOR, b"heavy", 2),
-        signed(AUTHOR, b"unsigned", 3),
-    )
+    forged = signed(AUTHOR, b"forged", 1)
+    ballast = signed(AUTHOR, b"heavy", 2)
+    unsigned = signed(AUTHOR, b"unsigned", 3)
     forged.data = b"forgery"
     ballast.key = bytes(GOSSIP_ENVELOPE_MAX_BYTES)
     unsigned.signature = b""

@@ -76,7 +76,8 @@ async def test_no_operator_of_a_gpu_worker_needs_a_compiler():
 @pytest.mark.gpu
 async def test_a_gpu_juror_accepts_an_honest_cpu_worker_and_rejects_a_cheat(monkeypatch, gpu_processes):
     gpu_processes(rounding=1e-7, loads_modules=False)
-    order, started = posted(epochs=1), []
+    order = posted(epochs=1)
+    started = []
     start = launch.start_worker
     async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu:
         assert "hashed on the CPU, which is slower: CUDA error" in slot_lines([gpu.slot], gpu.description)[2]
@@ -106,7 +107,8 @@ def launches_of_a_start(device):
 @pytest.mark.gpu
 async def test_a_gpu_that_fails_or_miscomputes_rejects_nobody_and_blames_no_order(device, gpu_processes):
     gpu_processes(rounding=1e-3)
-    order, _ = posted(epochs=1), kernels_for(device)
+    order = posted(epochs=1)
+    _ = kernels_for(device)
     async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu, cpu.work(order) as work:
         done = await work.work(ignore)
         assert await judged(gpu, order, work, done) is ClaimStatus.VALID, "the CPU does not confirm it"

@@ -122,7 +122,8 @@ async def test_plaintext_connections_are_refused() -> None:
     pair = create_new_key_pair(b"\5" * 32)
     outsider = new_host(key_pair=pair, sec_opt={TProtocol(PLAINTEXT_PROTOCOL_ID): InsecureTransport(pair)})
     listen = [Multiaddr("/ip4/127.0.0.1/tcp/0")]
-    victim, friend = Libp2pTransport(KeyPair(b"\1" * 32)), Libp2pTransport(KeyPair(b"\2" * 32))
+    victim = Libp2pTransport(KeyPair(b"\1" * 32))
+    friend = Libp2pTransport(KeyPair(b"\2" * 32))
     victim.serve("/echo", echo)
     async with victim.run(), friend.run(), outsider.run(listen_addrs=listen):
         with pytest.raises(Exception, match="unable to connect"), trio.fail_after(HANG_S):
@@ -147,7 +148,8 @@ async def test_a_peer_with_another_kind_of_key_is_refused(kind: str, monkeypatch
     async def echo(_peer: NodeId, payload: bytes) -> bytes:
         return payload
 
-    victim, friend = Libp2pTransport(KeyPair(b"\1" * 32)), Libp2pTransport(KeyPair(b"\2" * 32))
+    victim = Libp2pTransport(KeyPair(b"\1" * 32))
+    friend = Libp2pTransport(KeyPair(b"\2" * 32))
     victim.serve("/echo", echo)
     pair = rsa.create_new_key_pair()
     # The library needs coincurve or fastecdsa to make the other kinds. Their handshake ends at the key's type.
@@ -199,7 +201,8 @@ async def test_garbage_on_the_port_does_no_harm() -> None:
     async def echo(_peer: NodeId, payload: bytes) -> bytes:
         return payload
 
-    victim, friend = Libp2pTransport(KeyPair(b"\1" * 32)), Libp2pTransport(KeyPair(b"\2" * 32))
+    victim = Libp2pTransport(KeyPair(b"\1" * 32))
+    friend = Libp2pTransport(KeyPair(b"\2" * 32))
     victim.serve("/echo", echo)
     async with victim.run(), friend.run():
         port = int(victim.addresses()[0].split("/")[4])

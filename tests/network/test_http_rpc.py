@@ -20,7 +20,8 @@ from cyxnode.protocol.errors import ChainUnreachable, LocalError
 from support.chain.ledger_world import SOL, wallet
 from support.harness.patience import HANG_S
 
-ALICE, BOB = wallet("alice"), wallet("bob").pubkey()
+ALICE = wallet("alice")
+BOB = wallet("bob").pubkey()
 
 
 @pytest.fixture(autouse=True)

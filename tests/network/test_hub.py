@@ -71,7 +71,8 @@ def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingHT
 def test_a_file_is_downloaded_once_and_its_size_is_announced(
     hub: ThreadingHTTPServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    messages, before = list[str](), Hub.downloads
+    messages = list[str]()
+    before = Hub.downloads
     for _ in range(2):
         assert gguf_file("me/plain/small.gguf", tmp_path, messages.append).read_bytes() == FILE
     assert Hub.downloads == before + 1

@@ -137,7 +137,8 @@ def test_an_order_cannot_name_another_place(changes) -> None:
 
 async def test_when_the_hub_fails_a_peer_that_lies_is_passed_over_for_an_honest_one(hub) -> None:
     async with data_world() as world:
-        juror, worker = await node_with(world, 1, hub.url), await node_with(world, 2, hub.url)
+        juror = await node_with(world, 1, hub.url)
+        worker = await node_with(world, 2, hub.url)
         liar = await world.node(3)
         await worker.lend_hub_file(FILE, (), job=JOB)
         liar.store._inventory.link(FILE.cid, await liar.store.put(noise(len(DATA), seed=2), until_ms=LATER_MS))
@@ -153,7 +154,8 @@ async def test_when_the_hub_fails_a_peer_that_lies_is_passed_over_for_an_honest_
 
 async def test_no_more_is_downloaded_than_was_announced(hub) -> None:
     async with data_world() as world:
-        node, buyer = await node_with(world, 1, hub.url), await world.node(2)
+        node = await node_with(world, 1, hub.url)
+        buyer = await world.node(2)
         cid = await holding(buyer, noise(100), node.wire.me)
         encoded = encode_order(PredictOrder(program=cid, data=cid, batches=1, secret=bytes(32), hub=(FILE,)))
         with pytest.raises(RemoteError, match="bytes on a hub"):
@@ -177,7 +179,8 @@ async def node_with_token(world, number, monkeypatch, *urls):
 async def test_a_gated_file_needs_the_operators_consent_and_is_never_taken_for_a_public_one(hub, monkeypatch) -> None:
     hub.gated["me/model"] = "granted"
     async with data_world() as world:
-        node, unwilling = await node_with_token(world, 1, monkeypatch, hub.url), await node_with(world, 2, hub.url)
+        node = await node_with_token(world, 1, monkeypatch, hub.url)
+        unwilling = await node_with(world, 2, hub.url)
         with pytest.raises(HubFailed, match="HTTP 401"):
             await unwilling.lend_hub_file(GATED, (), job=JOB)
         assert await node.lend_hub_file(GATED, (), job=JOB) == DATA
@@ -279,7 +282,8 @@ async def test_a_download_continues_at_any_byte(hub, faults) -> None:
 
 async def test_a_busy_hub_is_waited_for_only_if_no_peer_has_the_file(hub, pauses) -> None:
     async with data_world() as world:
-        juror, worker = await node_with(world, 1, hub.url), await node_with(world, 2, hub.url)
+        juror = await node_with(world, 1, hub.url)
+        worker = await node_with(world, 2, hub.url)
         hub.faults = ["429"] * 2
         assert await worker.lend_hub_file(FILE, (), job=JOB) == DATA
         worker.grant(FILE.cid, {juror.wire.me}, job=JOB, until_ms=LATER_MS)

@@ -83,15 +83,14 @@ async def test_hung_connections_time_out_and_are_reopened() -> None:
     with peer(2) as (frozen_pid, frozen_at), peer(3) as (_, swallowed_at), peer(4) as (_, healthy_at):
         async with Libp2pTransport(KeyPair(b"\1" * 32)).run() as me, trio.open_nursery() as nursery:
             wire = Wire(swallowed_at, lambda _passed: 65536)
-            frozen, healthy = await me.connect(frozen_at), await me.connect(healthy_at)
+            frozen = await me.connect(frozen_at)
+            healthy = await me.connect(healthy_at)
             swallowed = await me.connect(await nursery.start(wire.serve))
             for node in (frozen, swallowed, healthy):
                 assert await remote_connection_count(me, node) == 1
             steady = me._network.connections[libp2p_id(healthy)]
-            original_connections, open_streams = (
-                list(steady),
-                [await me.open_stream(node, "/hold") for node in (frozen, swallowed)],
-            )
+            original_connections = list(steady)
+            open_streams = [await me.open_stream(node, "/hold") for node in (frozen, swallowed)]
             assert [await stream.receive() for stream in open_streams] == [b"first", b"first"]
 
             os.kill(frozen_pid, signal.SIGSTOP)

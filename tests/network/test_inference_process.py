@@ -19,7 +19,8 @@ pytestmark = pytest.mark.slow
 
 
 async def test_two_processes_generate_and_check() -> None:
-    model, task = random_model(), ask("Hello", "Good day", temperature_micro=800_000, logprobs=1)
+    model = random_model()
+    task = ask("Hello", "Good day", temperature_micro=800_000, logprobs=1)
     async with open_runner(device="cpu", warm=0) as runner:
         collector = Heard()
         async with runner.inference_session(model, task) as session:

@@ -21,7 +21,8 @@ from support.network.gossip_world import key
 
 pytestmark = pytest.mark.slow
 FOLDER = Path(__file__).with_name("js_libp2p")
-TOPIC, GENESIS = "cyx/1/presence/0000000000000000", bytes(range(32))
+TOPIC = "cyx/1/presence/0000000000000000"
+GENESIS = bytes(range(32))
 HEARTBEAT = Heartbeat(
     sequence=2**40 + 1,
     sent_at_ms=1_800_000_000_000,

@@ -50,7 +50,8 @@ async def test_a_state_above_64_mb_crosses_the_pipes_in_pieces_and_is_judged_on_
         )
 
     train_order, blobs = make_order(large, epochs=1, learning_rate=1e-4)
-    order, fetched = Order(encode_order(train_order), blobs), []
+    order = Order(encode_order(train_order), blobs)
+    fetched = []
     async with runner_without_leaks(scratch=tmp_path / "scratch") as runner, runner.work(order) as work:
 
         async def show(*query):
@@ -77,14 +78,18 @@ async def test_a_juror_needs_nothing_but_the_stored_copies_of_the_drawn_states(t
         )
 
     train_order, blobs = make_order(large, train=examples(16, 5), epochs=1, learning_rate=1e-4)
-    order, clock, sliced = Order(encode_order(train_order), blobs), VirtualClock(), []
+    order = Order(encode_order(train_order), blobs)
+    clock = VirtualClock()
+    sliced = []
     store = memory_store(10**9, clock)
-    journal, job = MemoryJournal(), bytes(32)
+    journal = MemoryJournal()
+    job = bytes(32)
     async with runner_without_leaks(scratch=tmp_path / "scratch") as runner:
         async with runner.work(order) as work:
             done = await work.work(ignore)
             task = task_of(order, done)
-            copies, room = DrawnStates(journal, store, job, bytes(32)), store.room()
+            copies = DrawnStates(journal, store, job, bytes(32))
+            room = store.room()
             await copies.save(drawn_parts(task.drawn, done.units), work.copy, clock.unix_ms() + 10**9)
 
         async def show(leaf, parts, slices=b""):
@@ -98,7 +103,9 @@ async def test_a_juror_needs_nothing_but_the_stored_copies_of_the_drawn_states(t
 
 async def test_a_juror_fetches_only_the_examples_that_it_needs(tmp_path: Path) -> None:
     order, blobs = make_order(train=examples(100_000, 5), epochs=1)
-    data, place, here = blobs[order.train], tmp_path / "part", set[int]()
+    data = blobs[order.train]
+    place = tmp_path / "part"
+    here = set[int]()
     place.touch()
     os.truncate(place, len(data))
 
@@ -143,7 +150,8 @@ def trapped() -> Order:
 
 
 async def test_hardware_dependent_results_are_not_rejected() -> None:
-    order, ours = trapped(), CpuSettings()
+    order = trapped()
+    ours = CpuSettings()
 
     async def train_and_verify(arithmetic: CpuSettings, unit: int) -> WorkDone:
         """Train, and have a juror with other CPU settings verify `unit`, or the last unit if it is 0."""

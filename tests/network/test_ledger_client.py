@@ -17,12 +17,14 @@ POOL = pool_id("float32")
 
 @pytest.mark.slow
 async def test_a_contract_without_jurors(url: str) -> None:
-    buyer, worker = BUYER, WORKER
+    buyer = BUYER
+    worker = WORKER
     async with open_http_rpc(url) as rpc:
         buying = await open_ledger(rpc, buyer)
         working = await open_ledger(rpc, worker, stake=300 * CYX, pools=(POOL,))
         assert [place.key for place in (await buying.roll(POOL)).places] == [worker.node_id]
-        genesis, job = (await buying.config()).genesis, job_id(buyer.node_id, 1)
+        genesis = (await buying.config()).genesis
+        job = job_id(buyer.node_id, 1)
         await working.submit(start(genesis, min_jury=0), ix.Claim(job, 1, 4, b"d" * 32), ix.Close(job))
         (contract,) = await buying.contracts(worker.node_id)
         assert (contract.job, contract.paid_units, contract.closed) == (job, 4, True)

@@ -76,7 +76,8 @@ async def test_a_server_that_speaks_openais_api_is_served() -> None:
         assert (draft.record.server_model, manifest.kind, manifest.context_length) == ("smollm2", "server", 512)
         assert "".join(pieces) and draft.record.tokens_per_s_micro > 0
         async with open_server(url) as backend:
-            files, model_files = ModelFiles(msgspec.structs.replace(manifest, name="smollm2")), Heard()
+            files = ModelFiles(msgspec.structs.replace(manifest, name="smollm2"))
+            model_files = Heard()
             task = ask("What is the capital of France?", begun="The capital of", num_predict=4, logprobs=2)
             async with backend.inference_session(files, task) as session:
                 (claim,) = await session.generate(model_files)
@@ -91,7 +92,8 @@ async def test_a_server_that_speaks_openais_api_is_served() -> None:
 
 
 async def test_a_servers_embeddings_match_those_of_the_gguf_file() -> None:
-    port, file = spare_port(), small_gguf("F16", EMBEDDER)
+    port = spare_port()
+    file = small_gguf("F16", EMBEDDER)
     with running([sys.executable, "-c", LLAMA, str(file), str(port), "embedding"]):
         await answers_at(f"http://127.0.0.1:{port}/health")
         draft = await try_draft(await draft_server("mine", f"http://127.0.0.1:{port}/v1", 4), SERVED, print)

@@ -28,7 +28,8 @@ from cyxnode.protocol.units import base58
 from support.chain.ledger_world import SOL, wallet
 from support.harness.patience import HANG_S
 
-ALICE, BOB = wallet("alice"), wallet("bob").pubkey()
+ALICE = wallet("alice")
+BOB = wallet("bob").pubkey()
 
 
 @pytest.fixture

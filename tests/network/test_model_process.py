@@ -28,12 +28,14 @@ from support.models.small_model import small_model
 from support.processes.worker_processes import descendants, gone, only_worker, running
 
 pytestmark = pytest.mark.long
-SHORT, LONG = ask("What is the capital of France?", num_predict=8), ask("Tell me a long story.", num_predict=200)
+SHORT = ask("What is the capital of France?", num_predict=8)
+LONG = ask("Tell me a long story.", num_predict=200)
 
 
 async def test_a_process_crash_fails_only_the_request_in_flight() -> None:
     model = await LlamaInference().load(small_model(256), options=LoadOptions(sequences=1))
-    answers, killed = list[Generated](), list[psutil.Process]()
+    answers = list[Generated]()
+    killed = list[psutil.Process]()
 
     async def answer(task: InferTask = SHORT) -> None:
         async with model.session(task) as session:
@@ -79,7 +81,8 @@ async def test_a_cancelled_request_does_not_block_the_next_one() -> None:
 
 
 def test_a_file_that_aborts_llama_cpp_does_not_crash_the_node(tmp_path: Path) -> None:
-    good, key = small_model(256, "Q4_0"), b"llama.block_count"
+    good = small_model(256, "Q4_0")
+    key = b"llama.block_count"
     data = bytearray(Path(good.path).read_bytes())
     struct.pack_into("<I", data, data.index(key) + len(key) + 4, 0)
     (tmp_path / "bad.gguf").write_bytes(data)

@@ -9,7 +9,11 @@ import pytest
 from support.network.nat_world import NatWorld, peers, why_not
 
 pytestmark = pytest.mark.long
-RELAY, OTHER_RELAY, PUBLIC, HOME, FAR_HOME = 1, 2, 3, 4, 5
+RELAY = 1
+OTHER_RELAY = 2
+PUBLIC = 3
+HOME = 4
+FAR_HOME = 5
 RELAYS = {
     "relay": ("relay", "11.0.0.1", RELAY, True),
     "other_relay": ("other", "11.0.0.2", OTHER_RELAY, True),
@@ -46,7 +50,8 @@ async def join(found: dict[str, object], *names: str) -> None:
 async def test_a_node_behind_a_nat_is_reached_through_a_relay_and_then_directly(world: NatWorld) -> None:
     async with peers(world, **RELAYS, home=AT_HOME, public=IN_PUBLIC) as found:
         await join(found, "home", "public")
-        home, public = found["home"], found["public"]
+        home = found["home"]
+        public = found["public"]
         assert await public.until("verdict", "reachable")
         assert await home.until("verdict", "unreachable")
         assert (await home("standing"))["seen_as"] == ["11.0.0.10"]
@@ -75,7 +80,8 @@ async def test_an_advertised_private_address_does_not_delay_dialling(world: NatW
     world.home("far", "11.0.0.20", "10.2.0", mapping="fully-random")
     async with peers(world, **RELAYS, home=AT_HOME, far=FAR) as found:
         await join(found, "home", "far")
-        home, far = found["home"], found["far"]
+        home = found["home"]
+        far = found["far"]
         await home.until("relays", 2)
         inside_first = sorted(await home("addresses"), key=lambda one: "/p2p-circuit/" in one)
         assert inside_first[0].startswith("/ip4/10.1.0.2/")
@@ -88,7 +94,8 @@ async def test_hole_punching_connects_two_nodes_behind_port_preserving_nats(worl
     world.home("far", "11.0.0.20", "10.2.0")
     async with peers(world, **RELAYS, home=AT_HOME, far=FAR) as found:
         await join(found, "home", "far")
-        home, far = found["home"], found["far"]
+        home = found["home"]
+        far = found["far"]
         await home.until("relays", 2)
         await far.until("relays", 2)
         await far("learn", HOME, [one for one in await home("addresses") if "/p2p-circuit/" in one])
@@ -102,7 +109,8 @@ async def test_the_connection_stays_relayed_behind_a_nat_that_changes_ports(worl
     world.home("far", "11.0.0.20", "10.2.0", mapping="fully-random")
     async with peers(world, **RELAYS, home=AT_HOME, far=FAR) as found:
         await join(found, "home", "far")
-        home, far = found["home"], found["far"]
+        home = found["home"]
+        far = found["far"]
         await home.until("relays", 2)
         await far.until("relays", 2)
         await far.until("verdict", "unreachable")
@@ -125,7 +133,8 @@ async def test_a_forwarded_port_is_noticed(world: NatWorld) -> None:
 async def test_all_interfaces_means_ipv6_too_where_the_machine_has_it(world: NatWorld) -> None:
     for name, address in ("relay", "2a00::1"), ("relay", "2a00::11"), ("public", "2a00::3"), ("other", None):
         world.ipv6(name, address)
-    both, caller = ("relay", "0.0.0.0", RELAY, True), ("public", "::", PUBLIC, False)
+    both = ("relay", "0.0.0.0", RELAY, True)
+    caller = ("public", "::", PUBLIC, False)
     async with peers(world, both=both, caller=caller, old=("other", "0.0.0.0", OTHER_RELAY, False)) as found:
         addresses_by_peer = {name: await peer("addresses") for name, peer in found.items()}
         hosts = {name: [one.split("/")[2] for one in addresses] for name, addresses in addresses_by_peer.items()}

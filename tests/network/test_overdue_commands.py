@@ -39,9 +39,12 @@ async def test_a_later_command_shows_what_is_locked_and_takes_the_refund(nursery
     cluster = await founded(waits=Waits(notice=5))
     listeners, port = await open_rpc_listeners("127.0.0.1", 0)
     nursery.start_soon(serve_rpc, RpcMethods(cluster).call, listeners)
-    url, rpc = f"http://127.0.0.1:{port}", DirectRpc(cluster)
-    buyer, worker = await open_ledger(rpc, BUYER), await open_ledger(rpc, WORKER, stake=300 * CYX)
-    genesis, job = (await buyer.config()).genesis, job_id(BUYER.node_id, 1)
+    url = f"http://127.0.0.1:{port}"
+    rpc = DirectRpc(cluster)
+    buyer = await open_ledger(rpc, BUYER)
+    worker = await open_ledger(rpc, WORKER, stake=300 * CYX)
+    genesis = (await buyer.config()).genesis
+    job = job_id(BUYER.node_id, 1)
     save_key(tmp_path / "requester" / "key.json", BUYER)
     with closing(
         open_buyer_journal(tmp_path / "requester" / "journal")

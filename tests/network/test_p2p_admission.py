@@ -126,7 +126,8 @@ async def test_a_draining_node_finishes_open_requests_and_refuses_connections() 
             return payload
 
         server.serve("/slow", slow)
-        node, answers = await near.connect(server.addresses()[0]), []
+        node = await near.connect(server.addresses()[0])
+        answers = []
 
         async def ask() -> None:
             answers.append(await near.request(node, "/slow", b"x", timeout_s=HANG_S))
@@ -207,7 +208,8 @@ def test_hosts_are_counted_by_address_or_by_their_network(remote: tuple[str, int
 
 
 async def test_a_banned_peer_has_no_connection_until_its_ban_ends() -> None:
-    now_ms, rogue = [1_000_000_000_000], KeyPair(bytes([2]) * 32).node_id
+    now_ms = [1_000_000_000_000]
+    rogue = KeyPair(bytes([2]) * 32).node_id
     ban_list = bans.Bans(None, lambda: now_ms[0])
     async with Libp2pTransport(SERVER, bans=ban_list).run() as server, client(2).run() as near:
         node = await near.connect(server.addresses()[0])

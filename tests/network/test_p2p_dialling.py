@@ -32,7 +32,8 @@ async def test_dialling_another_node_than_the_address_names_fails(world: World) 
 
 
 async def test_learning_drops_hostile_addresses_and_a_later_good_one_works(world: World) -> None:
-    near, far = await world.start(1), await world.start(2)
+    near = await world.start(1)
+    far = await world.start(2)
     good = far.addresses()[0]
     hostile = ["", "/ip4/127.0.0.1/udp/1/quic-v1", "/ip4/1.2.3.4/tcp/99999/p2p/x", good + "/p2p-circuit", "x" * 10_000]
     near.learn(far.node_id, hostile)

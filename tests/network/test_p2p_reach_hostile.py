@@ -77,7 +77,8 @@ class Knocks:
     """A listener that counts connections and never responds."""
 
     def __init__(self) -> None:
-        self.count, self.port = 0, 0
+        self.count = 0
+        self.port = 0
 
     async def run(self, host: str, *, task_status: Any) -> None:
         async def knock(stream: trio.SocketStream) -> None:
@@ -96,7 +97,8 @@ class Knocks:
 async def test_a_dial_back_goes_only_to_the_requesters_host(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial_back, "DIAL_BACK_TIMEOUT_S", 0.5)
     async with reach_world(relays=2, public=1, joined=False) as (relays, (asker,), _), trio.open_nursery() as nursery:
-        victim, silent = Knocks(), Knocks()
+        victim = Knocks()
+        silent = Knocks()
         await nursery.start(victim.run, "127.0.0.9")
         await nursery.start(silent.run, "127.0.0.1")
         await asker.connect(relays[0].addresses()[0])

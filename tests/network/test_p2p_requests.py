@@ -119,7 +119,8 @@ async def test_many_requests_at_once_are_all_answered(world: World) -> None:
 
 async def test_a_peer_may_not_open_more_streams_than_its_share(world: World) -> None:
     near, far = await pair(world)
-    served, refused = list[Stream](), list[Stream]()
+    served = list[Stream]()
+    refused = list[Stream]()
 
     async def hold(stream: Stream) -> None:
         served.append(stream)

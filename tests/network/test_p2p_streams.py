@@ -100,7 +100,8 @@ async def test_oversized_frame_is_refused_before_it_is_sent(world: World) -> Non
 
 async def test_a_slow_reader_applies_back_pressure(world: World) -> None:
     near, far = await pair(world)
-    read_on, total = trio.Event(), 0
+    read_on = trio.Event()
+    total = 0
 
     async def serve(stream: Stream) -> None:
         nonlocal total

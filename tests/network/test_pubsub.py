@@ -40,7 +40,10 @@ class Chain:
     """A cluster whose slots the test ticks, its subscriptions, and the URLs of both ports."""
 
     def __init__(self, cluster: LocalChain, subscriptions: Subscriptions, url: str, rpc_url: str) -> None:
-        self.cluster, self.subscriptions, self.url, self.rpc_url = cluster, subscriptions, url, rpc_url
+        self.cluster = cluster
+        self.subscriptions = subscriptions
+        self.url = url
+        self.rpc_url = rpc_url
 
     async def forgotten(self) -> None:
         """Wait until the server has dropped all subscriptions."""

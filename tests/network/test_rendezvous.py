@@ -36,7 +36,8 @@ with warnings.catch_warnings():
     from cyxnode.p2p.host.host import libp2p_id
 
 pytestmark = pytest.mark.slow
-HERE, THERE = class_namespace(GENESIS, b"h" * 32), class_namespace(GENESIS, b"t" * 32)
+HERE = class_namespace(GENESIS, b"h" * 32)
+THERE = class_namespace(GENESIS, b"t" * 32)
 
 
 @asynccontextmanager
@@ -117,7 +118,8 @@ async def test_a_full_point_refuses_registrations_and_limits_its_responses(monke
             peer: RegistrationRecord(peer, [address], HERE, RENDEZVOUS_TTL_S) for peer in crowd[:200]
         }
         await node.transport.connect(bootstrap.address)
-        first, second = await found(node, bootstrap), await found(node, bootstrap)
+        first = await found(node, bootstrap)
+        second = await found(node, bootstrap)
         assert len(first) == len(second) == RENDEZVOUS_SENT_MAX and first != second
         monkeypatch.setattr(rendezvous, "RENDEZVOUS_PER_NAMESPACE_MAX", 200)
         with pytest.raises(PeerUnreachable):

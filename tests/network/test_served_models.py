@@ -52,7 +52,8 @@ def opened(folder: Path, sources: Mapping[ModelKind, ModelSource], budget: int =
 
 @pytest.mark.long
 async def test_weights_of_a_job_are_served_as_they_are(tmp_path: Path) -> None:
-    model, pieces = trained_model(), list[str]()
+    model = trained_model()
+    pieces = list[str]()
     draft = draft_torch("tiny-lm", model.program, model.weights, PRICE)
     async with open_runner(device="cpu", warm=0) as runner:
         source = TorchSource(runner)
@@ -110,7 +111,8 @@ def gguf() -> Path:
 
 @pytest.mark.slow
 async def test_a_gguf_file_stays_loaded_between_sessions(gguf: Path, tmp_path: Path) -> None:
-    draft, source = draft_gguf("smollm2", gguf, PRICE, context=256), LlamaSource()
+    draft = draft_gguf("smollm2", gguf, PRICE, context=256)
+    source = LlamaSource()
     assert draft.record.manifest.quantisation == "Q8_0"
     registered = stored(tmp_path, draft)
     size = (await source.probe(registered)).size
@@ -192,7 +194,8 @@ def test_a_header_of_empty_strings_is_refused_early(count: int, reason: str, tmp
 
 
 def test_a_damaged_header_is_read_or_refused(tmp_path: Path) -> None:
-    header, path = b"GGUF" + struct.pack("<IQQQ1sIIQQ1s", 3, 0, 1, 1, b"a", 9, 8, 1, 1, b"b"), tmp_path / "x.gguf"
+    header = b"GGUF" + struct.pack("<IQQQ1sIIQQ1s", 3, 0, 1, 1, b"a", 9, 8, 1, 1, b"b")
+    path = tmp_path / "x.gguf"
     for place in range(len(header)):
         path.write_bytes(header[:place])
         with pytest.raises(LocalError, match="is not a GGUF file"):
@@ -212,7 +215,8 @@ def test_a_file_that_ends_in_its_last_array_is_refused(tmp_path: Path) -> None:
 
 
 async def test_offers_follow_a_model_server_through_outages_and_changes(tmp_path: Path) -> None:
-    server, task = Server(), ask("Hello")
+    server = Server()
+    task = ask("Hello")
     async with server.listening() as url:
         draft = await try_draft(await draft_ollama("mine", url, "tiny", PRICE), OllamaSource(), lambda text: None)
         manifest = draft.record.manifest
@@ -261,7 +265,8 @@ async def test_offers_follow_a_model_server_through_outages_and_changes(tmp_path
 
 
 async def test_an_unloaded_model_is_loaded_once_and_is_cold_until_then(tmp_path: Path) -> None:
-    server, task = Server(), ask("Hello")
+    server = Server()
+    task = ask("Hello")
     async with server.listening() as url:
         stored(tmp_path, await draft_ollama("mine", url, "tiny", PRICE))
         async with opened(tmp_path, {"ollama": OllamaSource()}) as registry:

@@ -19,7 +19,9 @@ from cyxnode.protocol.ports.transport import GossipVerdict
 from support.harness.patience import HANG_S
 
 pytestmark = pytest.mark.slow
-WHO, ECHO, TOPIC = "/test/who", "/test/echo", "test-topic"
+WHO = "/test/who"
+ECHO = "/test/echo"
+TOPIC = "test-topic"
 KEY = KeyPair.generate()
 NUMBERS = count()
 
@@ -62,7 +64,8 @@ async def run_until(shared, stop, exit_event, task_status):
 
 async def start(nursery, shared):
     """Returns a function that ends the program."""
-    stop, exit_event = trio.Event(), trio.Event()
+    stop = trio.Event()
+    exit_event = trio.Event()
     await nursery.start(run_until, shared, stop, exit_event)
 
     async def end():
@@ -175,7 +178,9 @@ async def test_guests_go_on_at_the_same_address_when_the_host_ends(folder, peer,
     monkeypatch.setattr("cyxnode.p2p.sharing.transport.HANDOVER_TIMEOUT_S", 0.0)
     first, second, third = (program(folder, name) for name in "abc")
     end_first, end_second, end_third = [await start(nursery, one) for one in (first, second, third)]
-    address, heard_second, heard_third = first.addresses(), [], []
+    address = first.addresses()
+    heard_second = []
+    heard_third = []
     await second.connect(peer.addresses()[0])
     peer.learn(KEY.node_id, address)
     async with second.subscribe(TOPIC, collector(heard_second)), third.subscribe(TOPIC, collector(heard_third)):

@@ -40,7 +40,9 @@ def workers():
 
 @two_cores
 async def test_two_slots_are_pinned_share_the_memory_and_stop_separately():
-    order, done, steps = posted(epochs=10_000), {}, {"cpu0": 0, "cpu1": 0}
+    order = posted(epochs=10_000)
+    done = {}
+    steps = {"cpu0": 0, "cpu1": 0}
     async with (
         open_local_slots(SlotPlan("cpu", 2, threads=1, memory_bytes=4 * GB)) as (slots, _),
         slots.work(on(order, "cpu0")) as first,
@@ -89,10 +91,13 @@ async def test_slots_that_could_take_no_job_are_refused(plan, said):
 @pytest.mark.gpu
 @two_cores
 async def test_a_replay_has_the_cpu_settings_of_its_contract_after_a_restart_with_other_slots(tmp_path, monkeypatch):
-    order, started, start = replace(posted(epochs=1), job=b"job"), [], launch.start_worker
+    order = replace(posted(epochs=1), job=b"job")
+    started = []
+    start = launch.start_worker
     first_plan = SlotPlan("cpu", threads=2, instructions=supported_instructions()[-2], scratch=tmp_path)
     async with open_local_slots(first_plan) as (slots, _), slots.work(order) as work:
-        done, fingerprint = await work.work(ignore), slots.slots[0].fingerprint
+        done = await work.work(ignore)
+        fingerprint = slots.slots[0].fingerprint
     stored_files = list(tmp_path.iterdir())
     monkeypatch.setattr(launch, "start_worker", lambda path: started.append(path) or start(path))
     for plan in (SlotPlan("cpu", 2, threads=1, scratch=tmp_path), SlotPlan("cuda", scratch=tmp_path)):
@@ -110,7 +115,8 @@ async def test_a_replay_has_the_cpu_settings_of_its_contract_after_a_restart_wit
 
 @pytest.mark.gpu
 async def test_each_gpu_is_a_slot_and_one_that_fails_takes_only_its_own_out(monkeypatch):
-    broken, start = {"GPU-b"}, launch.start_worker
+    broken = {"GPU-b"}
+    start = launch.start_worker
 
     async def start_unless_broken(settings):
         if settings.gpu in broken:

@@ -14,7 +14,8 @@ from support.network.nat_world import NatWorld, peers, why_not
 from support.programs.upnp_router import is_forwarded, miniupnpd
 
 pytestmark = [pytest.mark.long, pytest.mark.soak]
-PUBLIC, HOME = 3, 4
+PUBLIC = 3
+HOME = 4
 
 
 @pytest.fixture(autouse=True, params=["default", "upnpclient"])
@@ -39,7 +40,8 @@ async def test_a_port_is_opened_announced_restored_after_a_reboot_and_closed(wor
     world.public("public", "11.0.0.3")
     world.home("home", "11.0.0.10", "10.1.0")
     async with peers(world, home=("home", "0.0.0.0", HOME, False), far=("public", "0.0.0.0", PUBLIC, False)) as found:
-        home, far = found["home"], found["far"]
+        home = found["home"]
+        far = found["far"]
         with miniupnpd(world, tmp_path):
             assert (await home("forward")).startswith("the router forwards 11.0.0.10:4001 to this machine")
             address = (await home("addresses"))[0]

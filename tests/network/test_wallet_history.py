@@ -37,7 +37,8 @@ class Town:
     """A local chain with an HTTP client."""
 
     def __init__(self, cluster: LocalChain, rpc: JsonRpc) -> None:
-        self.cluster, self.rpc = cluster, rpc
+        self.cluster = cluster
+        self.rpc = rpc
         self.reader = LedgerClient(rpc, BUYER, LOCAL_PROGRAM_ID)
 
     async def history(self, address: bytes, **page: Any) -> list[HistoryEntry]:
@@ -59,7 +60,8 @@ class Town:
 
     async def check_sums(self, *owners: bytes) -> None:
         for owner in (*owners, (await self.reader.config()).treasury):
-            purse, entries = await self.reader.purse(owner), await self.history(owner)
+            purse = await self.reader.purse(owner)
+            entries = await self.history(owner)
             moved = [one for entry in entries for one in entry.moved]
             assert (sum(one.purse for one in moved), sum(one.stake for one in moved)) == (purse.balance, purse.stake)
             assert sum(entry.lamports for entry in entries) == (await self.reader.wallet(owner)).lamports
@@ -120,7 +122,8 @@ async def test_each_partys_history_shows_its_part_in_a_job(town: Town) -> None:
 @pytest.mark.slow
 async def test_acceptances_unverified_claims_and_shortfalls_add_up(town: Town) -> None:
     parties = await Parties.open(town.cluster, town.rpc)
-    cheap, unverified = await parties.start(price=300_000), await parties.start(2, min_jury=0)
+    cheap = await parties.start(price=300_000)
+    unverified = await parties.start(2, min_jury=0)
     await parties.judge(await parties.claim(cheap.job, 1))
     await parties.accept(await parties.claim(cheap.job, seat=False), 6)
     await parties.accept(cheap, 7)
@@ -142,7 +145,8 @@ async def test_escrow_balance_and_wallet_are_distinguished(town: Town) -> None:
 
 
 async def test_money_that_others_send_is_found_although_they_do_not_name_the_wallet(town: Town) -> None:
-    payer, receiver = WORKER, BUYER.node_id
+    payer = WORKER
+    receiver = BUYER.node_id
     await open_ledger(town.rpc, payer)
     await request_tokens(town.rpc, payer.node_id, 10 * CYX)
     for reference in "ab":
@@ -170,7 +174,8 @@ async def test_pages_join_without_gap_or_repetition(town: Town) -> None:
 
 async def test_a_failed_transaction_says_why(town: Town) -> None:
     await open_ledger(town.rpc, BUYER)
-    signer, program = Keypair.from_seed(BUYER.seed), Pubkey.from_bytes(LOCAL_PROGRAM_ID)
+    signer = Keypair.from_seed(BUYER.seed)
+    program = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
     encoder = InstructionEncoder(program, BUYER.node_id, await town.reader.config())
     gift = transfer(TransferParams(from_pubkey=signer.pubkey(), to_pubkey=program, lamports=99 * SOL))
     for instructions in (encoder.encode([ix.Stake(-CYX)]), [gift]):

@@ -61,7 +61,8 @@ def long_order() -> Order:
 async def test_fresh_processes_compute_the_same_bits() -> None:
     order = posted()
     async with runner_without_leaks(warm=1) as runner:
-        first, second = await worked(runner, order), await worked(runner, order)
+        first = await worked(runner, order)
+        second = await worked(runner, order)
     assert first == second
     assert (first.units, first.ended, first.fault) == (24, "", False)
     assert runner.description["workers"] == "forked"

@@ -241,7 +241,8 @@ for path, mode in ((model, "r+"), (key, "r")):
     ],
 )
 def test_bubblewrap_and_landlock_each_allow_reading_only_the_model(landlocked: str, tmp_path: Path) -> None:
-    model, key = tmp_path / "model.gguf", tmp_path / "key.json"
+    model = tmp_path / "model.gguf"
+    key = tmp_path / "key.json"
     model.write_text("weights")
     key.write_text("secret")
     command = [sys.executable, "-s", "-B", "-c", READER, str(model), str(key), landlocked]

@@ -27,7 +27,8 @@ def scenario(patch_name: str) -> Callable[[Scenario], Scenario]:
 
     def register(run: Scenario) -> Scenario:
         async def with_hosts() -> None:
-            victim, attacker = Libp2pTransport(KeyPair(b"\1" * 32)), Libp2pTransport(KeyPair(b"\2" * 32))
+            victim = Libp2pTransport(KeyPair(b"\1" * 32))
+            attacker = Libp2pTransport(KeyPair(b"\2" * 32))
             victim.serve(ECHO, echo)
             async with victim.run(), attacker.run():
                 await attacker.connect(victim.addresses()[0])

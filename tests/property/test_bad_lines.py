@@ -36,7 +36,9 @@ class FaultyLine(DirectRpc):
 
     def __init__(self, cluster: LocalChain, nursery: trio.Nursery, draw: random.Random) -> None:
         super().__init__(cluster)
-        self.cluster, self._nursery, self._draw = cluster, nursery, draw
+        self.cluster = cluster
+        self._nursery = nursery
+        self._draw = draw
         self._loss = draw.choice([0.0, 0.1, 0.4])
         self._late = draw.choice([0.05, 0.3])
         self._lag_slots = draw.choice([0, 20, 100])
@@ -91,7 +93,8 @@ async def fast_slots(cluster: LocalChain) -> None:
 
 async def pay_once(seed: int) -> tuple[str, int, int]:
     """Return the sender's reported outcome, the number of payments that landed, and that of signed transactions."""
-    cluster, outcome = make_cluster(seed=seed), "landed"
+    cluster = make_cluster(seed=seed)
+    outcome = "landed"
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fast_slots, cluster)
         line = FaultyLine(cluster, nursery, random.Random(seed))

@@ -19,9 +19,17 @@ from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Contract, Terms, Waits
 from cyxnode.protocol.contract.statements import job_id
 
-UNITS, INSTALMENT, UNIT_PRICE, FEE = 5, 2, 300, 40
-TICK, JUDGING_TICKS = 10, 3
-BUYER, WORKER, JUROR, TREASURY, POOL = b"B" * 32, b"W" * 32, b"J" * 32, CONFIG.treasury, b"P" * 32
+UNITS = 5
+INSTALMENT = 2
+UNIT_PRICE = 300
+FEE = 40
+TICK = 10
+JUDGING_TICKS = 3
+BUYER = b"B" * 32
+WORKER = b"W" * 32
+JUROR = b"J" * 32
+TREASURY = CONFIG.treasury
+POOL = b"P" * 32
 JOB = job_id(BUYER, 1)
 
 
@@ -40,7 +48,8 @@ class State:
     @property
     def key(self) -> tuple[object, ...]:
         """The parts of the state that determine which events can follow."""
-        contract, now = self.contract, self.program.now
+        contract = self.contract
+        now = self.program.now
         claim = contract.claim and (
             contract.claim.units,
             bool(contract.claim.seed),
@@ -95,8 +104,10 @@ def started() -> State:
 def events(state: State, worker: str) -> Iterator[State]:
     """An "honest" worker claims only what it has computed, and stops computing at the notice. A "prompt" one also
     claims in time, and its jury approves in time. The buyer is never restricted."""
-    contract, prompt = state.contract, worker == "prompt"
-    paid, claimed = contract.paid_units, contract.claim.units if contract.claim else 0
+    contract = state.contract
+    prompt = worker == "prompt"
+    paid = contract.paid_units
+    claimed = contract.claim.units if contract.claim else 0
     if worker != "any" and state.noticed is None and state.done < min(UNITS, paid + claimed + INSTALMENT):
         yield from state.after("work", WORKER, done=state.done + 1)
     most = UNITS - paid if worker == "any" else min(INSTALMENT, state.done - paid)
@@ -120,13 +131,16 @@ def events(state: State, worker: str) -> Iterator[State]:
 
 def violated_invariants(old: State, new: State, worker: str) -> list[str]:
     """Return the invariants that the transition from `old` to `new` violates."""
-    before, after, event = old.contract, new.contract, new.history[-1]
+    before = old.contract
+    after = new.contract
+    event = new.history[-1]
     gain = {key: new.owns(key) - old.owns(key) for key in (BUYER, WORKER, JUROR, TREASURY)}
     failed = before.claim is not None and event in ("claim", "close")
     deposit = 4 * FEE + before.claim.units * UNIT_PRICE // 3 if failed else 0
     unpaid = new.done - after.paid_units if after.closed else 0
     newly_paid = after.paid_units - before.paid_units
-    first, second = before.claim, after.claim
+    first = before.claim
+    second = after.claim
     is_same_claim = not (first and second) or (first.units, first.digest) == (second.units, second.digest)
     is_same_draw = not (first and second) or (second.seed == first.seed if first.seed else second.slot == first.slot)
     promises = {
@@ -151,7 +165,8 @@ def violated_invariants(old: State, new: State, worker: str) -> list[str]:
 @pytest.mark.parametrize("worker", ["any", "honest", "prompt"])
 def test_no_order_of_events_violates_an_invariant(worker: str) -> None:
     queue = deque([started()])
-    visited_keys, longest_wait = {queue[0].key}, 0
+    visited_keys = {queue[0].key}
+    longest_wait = 0
     while queue:
         old = queue.popleft()
         for new in events(old, worker):

@@ -17,7 +17,8 @@ from support.network.sample_messages import MESSAGES
 NODES = [NodeId(bytes([n]) * 32) for n in range(1, 5)]
 OFFER = next(message for message in MESSAGES if isinstance(message, Capability))
 BEAT = next(message for message in MESSAGES if isinstance(message, Heartbeat))
-nodes, sequences = st.sampled_from(NODES), st.integers(0, 6)
+nodes = st.sampled_from(NODES)
+sequences = st.integers(0, 6)
 silences = st.sampled_from([0, 0, 5_000, 25_000, 29_999, 30_000, 50_000])
 pytestmark = pytest.mark.slow
 
@@ -27,7 +28,8 @@ class Members(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.now, self.state = 0, Presence()
+        self.now = 0
+        self.state = Presence()
         self.newest: dict[tuple[str, NodeId], int] = {}
         self.spoke: dict[NodeId, int] = {}
 

@@ -75,7 +75,8 @@ class SaleMachine(RuleBasedStateMachine):
         assert not self.state.cancelled and self.state.open_awards <= OPEN_AWARDS_MAX
         order = ranked(JOB, announce(), award.bids)
         assert tuple(order) == award.bids and order[award.turn].sender == award.worker
-        bid, purse = order[award.turn].message, self.purses[award.worker]
+        bid = order[award.turn].message
+        purse = self.purses[award.worker]
         assert purse is not None and purse.done >= bid.done
         assert purse.free_stake >= min_deposit("train", award.terms, CONFIG)
         assert award.terms == terms_of(announce(), bid, self.state.slot)

@@ -21,8 +21,11 @@ from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.presence.split import PartitionDetector
 
 NODES = [NodeId(bytes([number]) * 32) for number in range(1, 25)]
-ME, MATES, COMING = NODES[0], NODES[1:12], NODES[12:]
-BEAT, ROUND = HEARTBEAT_INTERVAL_MS, int(EXCHANGE_INTERVAL_S * 1000)
+ME = NODES[0]
+MATES = NODES[1:12]
+COMING = NODES[12:]
+BEAT = HEARTBEAT_INTERVAL_MS
+ROUND = int(EXCHANGE_INTERVAL_S * 1000)
 NOTICED_MS = ROUND + SPLIT_PERSISTS_MS + 2 * BEAT  # from the first forwarded heartbeat of the other part
 pytestmark = pytest.mark.slow
 
@@ -37,13 +40,16 @@ def test_membership_changes_seen_late_raise_no_digest_alarm(
     gaps: list[int], lags: list[int], order: list[NodeId]
 ) -> None:
     """Nodes join and leave one at a time. Each peer sees a change `lag` after us, and some heartbeats are lost."""
-    present, times, views = set(MATES), [0, *accumulate(gaps)], [frozenset((ME, *MATES))]
+    present = set(MATES)
+    times = [0, *accumulate(gaps)]
+    views = [frozenset((ME, *MATES))]
     changes: list[tuple[int, NodeId, bool]] = []
     for at, node in zip(times[1:], cycle(order), strict=False):
         changes.append((at, node, node not in present))
         present ^= {node}
         views.append(frozenset((ME, *present)))
-    state, alarms = PartitionDetector(ME), set[str]()
+    state = PartitionDetector(ME)
+    alarms = set[str]()
 
     def view_at(moment: int) -> frozenset[NodeId]:
         return views[sum(at <= moment for at, _, _ in changes)]
@@ -80,11 +86,16 @@ def test_both_sides_of_a_partition_raise_the_alarm_in_time_and_clear_it(
         forwarded_count = min(is_forwarded, len(other))
         if forwarded_count * SPLIT_SHARE < len(part) - 1 + forwarded_count:
             continue  # fewer than a SPLIT_SHARE-th are not missed
-        state, alarms, raised_at = PartitionDetector(part[0]), [""], 0
-        split_beats, beats = 6 + quiet_beats + NOTICED_MS // BEAT + 1, 0
+        state = PartitionDetector(part[0])
+        alarms = [""]
+        raised_at = 0
+        split_beats = 6 + quiet_beats + NOTICED_MS // BEAT + 1
+        beats = 0
         healed_beats = (SPLIT_EVIDENCE_MS + SPLIT_CLEARS_MS + DEAD_AFTER_MS) // BEAT + 2
         for beat in range(split_beats + healed_beats):
-            beats, now, whole = beat, beat * BEAT, beat >= split_beats
+            beats = beat
+            now = beat * BEAT
+            whole = beat >= split_beats
             senders, view = (NODES, NODES) if whole else (part, part)
             for node in senders:
                 if node != part[0]:

@@ -23,7 +23,8 @@ def _(world: World) -> None:
 
 @refuses(141)
 def _(world: World) -> None:
-    buyer, foreign = Pubkey(world.buyer.node_id), world.new_mint("foreign")
+    buyer = Pubkey(world.buyer.node_id)
+    foreign = world.new_mint("foreign")
     world.pay(buyer, CYX, foreign)
     send(world, world.buyer, other(own(world, DEPOSIT), 3, world.ata(buyer, foreign)))
 
@@ -165,7 +166,8 @@ def _(world: World) -> None:
     address = layout.registry_address(PROGRAM, POOL)
     account = world.svm.get_account(address)
     assert account is not None
-    head, place = bytes(account.data[:40]), bytes(account.data[40:])
+    head = bytes(account.data[:40])
+    place = bytes(account.data[40:])
     full = head[:4] + (4_096).to_bytes(4, "little") + head[8:] + place * 4_096
     world.set_data(address, full)
     world.submit(world.worker, ix.CheckIn(POOL, 1))

@@ -36,10 +36,8 @@ def other(
     """Return the instruction with another key, or other signer and writable flags, for the account at index `at`."""
     accounts = list(instruction.accounts)
     old = accounts[at]
-    signs_too, written = (
-        (old.is_signer if signer is None else signer),
-        old.is_writable if writable is None else writable,
-    )
+    signs_too = old.is_signer if signer is None else signer
+    written = old.is_writable if writable is None else writable
     accounts[at] = AccountMeta(key or old.pubkey, signs_too, written)
     return Instruction(instruction.program_id, bytes(instruction.data), accounts)
 

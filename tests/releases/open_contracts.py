@@ -43,7 +43,8 @@ async def stored_world(folder, *, fund):
         async with open_world(PLAN) as world:
             stack.callback(world.cluster.close)
             peers = [world.new_peer(name, MACHINE, micro_cyx=STAKE * fund) for name in NODES]
-            buyer, shelves = world.new_peer("buyer", micro_cyx=BALANCE * fund), {}
+            buyer = world.new_peer("buyer", micro_cyx=BALANCE * fund)
+            shelves = {}
             for peer in (*peers, buyer):
                 storage = shelves[peer.name] = MemoryStorage()
                 for path in (folder / peer.name / "blobs").glob("*"):

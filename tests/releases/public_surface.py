@@ -103,7 +103,8 @@ class Surface(dict):
 
     def _add_members(self, name, cls):
         for attribute in _attributes(cls):
-            member, entry = getattr(cls, attribute, None), f"{name} > {attribute}"
+            member = getattr(cls, attribute, None)
+            entry = f"{name} > {attribute}"
             if entry in INTERNAL:
                 continue
             if inspect.isroutine(member):
@@ -159,7 +160,8 @@ def _default(value):
 
 def _click_properties(parameter):
     info = parameter.to_info_dict()
-    kind, variables = info["type"]["param_type"].removesuffix("Range"), parameter.envvar
+    kind = info["type"]["param_type"].removesuffix("Range")
+    variables = parameter.envvar
     found = {"required": parameter.required, "values": 0 if info.get("is_flag") else parameter.nargs, "type": kind}
     optional = {
         "choices": sorted(map(str, info["type"].get("choices", []))),

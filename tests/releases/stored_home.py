@@ -55,8 +55,12 @@ class StoredHome:
     """An unpacked copy in the working directory, and the processes that serve it."""
 
     def __init__(self, folder, gateway_key, stack, isolated):
-        self.folder, self.home, self.gateway_key, self.stack = folder, folder / "home", gateway_key, stack
-        self.urls, self.isolated = {}, isolated
+        self.folder = folder
+        self.home = folder / "home"
+        self.gateway_key = gateway_key
+        self.stack = stack
+        self.urls = {}
+        self.isolated = isolated
         self._plain_environment = commands.environment
         stack.enter_context(patch.object(commands, "environment", self._environment))
 
@@ -168,7 +172,8 @@ def _outcomes_here(release, checks, folder):
 
 def expected_outputs(release):
     """By check: what the release gave, with the changes that its `upgrade.json` lists."""
-    stages, upgrade = json.loads((release / "checks.json").read_text())["stages"], release / "upgrade.json"
+    stages = json.loads((release / "checks.json").read_text())["stages"]
+    upgrade = release / "upgrade.json"
     expected = {check["what"]: check["gives"] for stage in stages for check in stage}
     for what, change in (json.loads(upgrade.read_text()) if upgrade.exists() else {}).items():
         if "newest" in change:

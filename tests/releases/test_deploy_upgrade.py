@@ -42,7 +42,8 @@ from support.harness.archives import DATA_ONLY
 from support.processes.commands import in_process
 
 pytestmark = pytest.mark.slow
-HERE, PROGRAM = Path(__file__).parent, Pubkey.from_bytes(LOCAL_PROGRAM_ID)
+HERE = Path(__file__).parent
+PROGRAM = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
 APPROVED = 969_006  # nine of ten units, and three fees
 CONVERTED_COSTS = {
     "accept": 400_002,
@@ -83,7 +84,8 @@ def endings(tmp_path):
 
 
 async def check_converted(cluster, endings, before):
-    buyer, after = LedgerClient(DirectRpc(cluster), BUYER, LOCAL_PROGRAM_ID), await purses(cluster)
+    buyer = LedgerClient(DirectRpc(cluster), BUYER, LOCAL_PROGRAM_ID)
+    after = await purses(cluster)
     contracts = sorted(await buyer.contracts(BUYER.node_id), key=lambda one: one.terms.number)
     assert all(one.closed for one in contracts)
     assert {name: one.spent for name, one in zip(endings, contracts, strict=True) if one.spent} == CONVERTED_COSTS
@@ -120,7 +122,8 @@ async def test_releasing_converted_contracts_costs_their_buyer_no_sol(endings, t
         return sum(one.lamports for one in (*map(cluster.account, own), *lent))
 
     with open_chain(tmp_path) as cluster:
-        before, buyer = lamports(), LedgerClient(DirectRpc(cluster), BUYER, LOCAL_PROGRAM_ID)
+        before = lamports()
+        buyer = LedgerClient(DirectRpc(cluster), BUYER, LOCAL_PROGRAM_ID)
         await ensure_genesis(cluster)
         for contract in await buyer.contracts(BUYER.node_id):
             await buyer.submit(Release(contract.job))
@@ -131,17 +134,20 @@ async def test_every_ending_is_rebuilt_and_explained_from_the_history(endings, t
     with open_chain(tmp_path) as cluster:
         await ensure_genesis(cluster)
         rpc = DirectRpc(cluster)
-        buyer, history = LedgerClient(rpc, BUYER, LOCAL_PROGRAM_ID), ContractHistory(rpc, LOCAL_PROGRAM_ID)
+        buyer = LedgerClient(rpc, BUYER, LOCAL_PROGRAM_ID)
+        history = ContractHistory(rpc, LOCAL_PROGRAM_ID)
         jobs = {name: job_id(BUYER.node_id, number) for number, name in enumerate(endings, 1)}
         former = {name: await buyer.former_contract(job) for name, job in jobs.items()}
         assert {name: one.spent for name, one in former.items()} == endings
-        paid, refunded = former["claim RIGHT"], former["claim FALSE"]
+        paid = former["claim RIGHT"]
+        refunded = former["claim FALSE"]
         assert (paid.closed, paid.paid_units, paid.result, len(paid.signers)) == (True, 9, b"d" * 32, 3)
         assert (paid.terms.price, paid.terms.work_price, paid.worker) == (1_250_007, 1_000_007, WORKER.node_id)
         assert (refunded.paid_units, refunded.result, refunded.signers) == (0, bytes(32), ())
         assert await buyer.former_contract(job_id(BUYER.node_id, 99)) is None
         for owner, purse in (await purses(cluster)).items():
-            entries, total = await read_history(history, owner, await buyer.config(), limit=500), Counter()
+            entries = await read_history(history, owner, await buyer.config(), limit=500)
+            total = Counter()
             for moved in (one for entry in entries for one in entry.moved):
                 total.update(purse=moved.purse, stake=moved.stake, locked=moved.locked, unknown=not moved.known)
             assert total == Counter(purse=purse.balance, stake=purse.stake)
@@ -150,7 +156,8 @@ async def test_every_ending_is_rebuilt_and_explained_from_the_history(endings, t
 
 async def test_an_endpoint_that_lists_nothing_is_named_and_another_finishes_the_job(endings, tmp_path, autojump_clock):
     with open_chain(tmp_path) as cluster:
-        before, warnings = await purses(cluster), []
+        before = await purses(cluster)
+        warnings = []
         plan = DeploymentPlan(cluster.faucet, local_keypair("contracts"), program_elf(), upgrade=True)
         async with public_chain("commitment,no-program-accounts", cluster) as endpoint:
             await deploy_network(connect(endpoint), plan, warn=warnings.append)
@@ -163,7 +170,8 @@ async def test_an_endpoint_that_lists_nothing_is_named_and_another_finishes_the_
 async def test_a_private_chain_pays_its_approved_contract_when_it_restarts(tmp_path, autojump_clock):
     unpack("85a2388e/stored.tar.gz", tmp_path)
     folder = NetworkFolder.of(tmp_path / "home")
-    plan, program = deployment_plan(folder), folder.key("program").node_id
+    plan = deployment_plan(folder)
+    program = folder.key("program").node_id
     with open_chain(folder.path) as cluster:
         before = await purses(cluster, program)
         assert former_count(cluster, program) == 1

@@ -39,11 +39,13 @@ async def test_a_stored_record_equals_one_that_is_rebuilt_from_the_upgraded_chai
             nursery.cancel_scope.cancel()
         ledger = LedgerClient(rpc, KeyPair.generate(), bytes(plan.program.pubkey()))
         stored = EarningsRecord(tmp_path / "home" / "node")
-        account, found = stored.latest(), []
+        account = stored.latest()
+        found = []
         before = stored.earnings(account.id).lifetime
         for record in (stored, EarningsRecord(tmp_path)):
             await (sync := EarningsSync(record, ledger, rpc, account.owner)).update()
-            earnings, rows = await sync.earnings(), record.jobs(await sync.account(), "worked", 99)
+            earnings = await sync.earnings()
+            rows = record.jobs(await sync.account(), "worked", 99)
             assert earnings.complete and not [row for row in rows if row.status in OPEN_STATUSES]
             found.append((earnings.lifetime, {row.job_id: row.earned_micro_cyx for row in rows}))
         assert found[0] == found[1] and found[0][0].earned_micro_cyx >= before.earned_micro_cyx > 0

@@ -92,7 +92,8 @@ def test_every_job_is_listed_as_that_release_listed_it(home, expected):
 @pytest.mark.parametrize("stamp", [None, b"2"])
 @needs_plyvel
 def test_a_journal_that_a_later_release_has_added_to_keeps_the_jobs_of_both(home, stamp):
-    before, path = listed_in_a_copy(home), home / "requester" / "journal"
+    before = listed_in_a_copy(home)
+    path = home / "requester" / "journal"
     placement = facts.Placed(kind="train", what="work_seconds", price_limit=7, results="")
     with closing(plyvel.DB(str(path))) as database:
         database.put(journal_migration.record_key(9, 1), stored.encode(facts.Record(1, placement)))
@@ -108,7 +109,8 @@ def test_a_journal_that_a_later_release_has_added_to_keeps_the_jobs_of_both(home
 @needs_plyvel
 def test_a_migration_that_is_killed_loses_no_record_and_runs_again(home, monkeypatch):
     path = home / "requester" / "journal"
-    jobs, before = listed_in_a_copy(home), read_records(path)
+    jobs = listed_in_a_copy(home)
+    before = read_records(path)
     with monkeypatch.context() as patch:
         patch.setattr(journal_migration, "archived_record", lambda job: 1 / 0)
         with pytest.raises(ZeroDivisionError):
@@ -224,7 +226,8 @@ def test_a_chain_with_both_programs_keeps_its_supply_and_every_stake_can_be_with
         supply = int.from_bytes(cluster.account(LOCAL_MINT).data[36:44], "little")
         assert sum(one.amount for one in tokens if one) == supply
         for name, was in expected["wallets"].items():
-            client, node = ledger(cluster, name), was["node"] or {"stake_micro_cyx": 0, "earned_micro_cyx": 0}
+            client = ledger(cluster, name)
+            node = was["node"] or {"stake_micro_cyx": 0, "earned_micro_cyx": 0}
             owed = was["micro_cyx"] + node["stake_micro_cyx"] + node["earned_micro_cyx"]
             for buyer, escrow in expected["escrows"].items():
                 owed += escrow["shares"].get(name, 0)

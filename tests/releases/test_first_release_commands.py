@@ -35,7 +35,9 @@ class Shell:
     """Runs command lines in one home. `said` is the standard error of the last one."""
 
     def __init__(self, home, stack):
-        self.home, self.stack, self.said = home, stack, ""
+        self.home = home
+        self.stack = stack
+        self.said = ""
         home.mkdir(exist_ok=True)
 
     def __call__(self, line, *more, code=0):
@@ -209,7 +211,8 @@ def test_the_commands_of_the_first_releases_readme_work(sh):
     digits = sh.json("submit train --wait --faucet --allow-unsandboxed", commands.EXAMPLES / "digits.toml")
     assert digits.keys() >= JOB_KEYS and digits["validation_accuracy"] > 0.9
     assert sh.json("job status", digits["job_id"])["max_cost_micro_cyx"] == 5 * CYX
-    audit, buyer = sh.json("job audit", digits["job_id"]), sh.json("wallet balance")["address"]
+    audit = sh.json("job audit", digits["job_id"])
+    buyer = sh.json("wallet balance")["address"]
     assert audit == sh.json("job audit", digits["receipt"]) and audit["signed_by"] == [buyer]
     assert audit["ranking"][0]["estimated_ms"] > 0 and audit["price_is_limit"] is False
 

@@ -59,7 +59,8 @@ async def resume(folder, is_refunded):
 def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
     with tarfile.open(archive) as opened:
         opened.extractall(tmp_path, **DATA_ONLY)
-    expected, clock = json.loads((tmp_path / "expected.json").read_text()), MockClock(autojump_threshold=0)
+    expected = json.loads((tmp_path / "expected.json").read_text())
+    clock = MockClock(autojump_threshold=0)
     clock.jump(float((tmp_path / moment / "time_s").read_text()) + 20)
     is_refunded = archive.parent.name in REFUNDED_RELEASES
 
@@ -75,7 +76,8 @@ def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
     assert result.receipt["result"]["uri"] == expected["receipt"]["result"]["uri"]
     assert result.receipt["version"] == VERSION_5.version
     assert (result.receipt["job"] != expected["receipt"]["job"]) == is_refunded
-    found, paid = open_receipt(result.receipt), result.receipt["paid"]
+    found = open_receipt(result.receipt)
+    paid = result.receipt["paid"]
     assert gains[found.contract.worker] == paid["worker"] > 0
     assert min(gain for node, gain in gains.items() if node != found.contract.requester) == 0, "nobody is slashed"
     assert gains[found.contract.requester] == -(paid["worker"] + paid["jurors"] + paid["treasury"])

@@ -41,9 +41,11 @@ def money(cluster):
 
 def behaviour(cluster):
     """How the code that really runs refuses each instruction number without its accounts, and what that costs."""
-    found, payer = [], cluster.faucet
+    found = []
+    payer = cluster.faucet
     for number in range(20):
-        call, blockhash = [Instruction(PROGRAM, bytes([number]), [])], Hash(cluster.latest_blockhash()[0])
+        call = [Instruction(PROGRAM, bytes([number]), [])]
+        blockhash = Hash(cluster.latest_blockhash()[0])
         refusal = cluster.simulate(bytes(Transaction.new_signed_with_payer(call, payer.pubkey(), [payer], blockhash)))
         found.append(refusal.logs)
     return found
@@ -76,7 +78,8 @@ def test_an_upgrade_that_is_killed_after_every_transaction_still_completes(open_
     monkeypatch.setattr(founding, "program_elf", lambda: elf)
     monkeypatch.setattr("cyxnode.ledger.local.store.ChainStore.transactions", lambda store: [])  # loads quickly
     with open_chain() as cluster:
-        before, old = money(cluster), installed(cluster).code
+        before = money(cluster)
+        old = installed(cluster).code
     for _ in range(200):
         with open_chain() as cluster:
             assert money(cluster) == before

@@ -76,7 +76,8 @@ FALSE_WORK = {
 @pytest.mark.parametrize("cheat", FALSE_WORK)
 def test_an_invalid_result_loses_money_and_pays_only_with_blind_jurors(cheat, monkeypatch):
     scene = FALSE_WORK[cheat]
-    fair, caught = honest(scene).worker, run_without_violations(scene, n0=cheat)
+    fair = honest(scene).worker
+    caught = run_without_violations(scene, n0=cheat)
     assert caught.worker.lost_deposits_micro_cyx > 0 and caught.has_result
     assert caught.worker.profit_micro_cyx < fair.profit_micro_cyx
     if cheat == "overcharger":  # tokens are counted before a juror's model is asked
@@ -93,7 +94,8 @@ def test_a_jump_pays_if_dead_steps_count_as_work(monkeypatch):
 
 
 def test_a_colluding_majority_takes_the_price_and_no_more():
-    fair, robbed = honest(THREE), run_without_violations(THREE, n0="colluder", n1="colluder", n2="colluder")
+    fair = honest(THREE)
+    robbed = run_without_violations(THREE, n0="colluder", n1="colluder", n2="colluder")
     assert robbed.worker.profit_micro_cyx > fair.worker.profit_micro_cyx
     assert robbed.cost == fair.cost and robbed.run.nodes[3].earned_micro_cyx >= 0
 
@@ -112,7 +114,8 @@ def test_a_worker_that_leaves_earns_nothing_and_the_job_is_sold_again(cheat, mon
 
 
 def test_a_worker_that_never_claims_costs_its_buyer_only_time(monkeypatch):
-    fair, outcome = honest(ONE), run_without_violations(ONE, n0="absentee")
+    fair = honest(ONE)
+    outcome = run_without_violations(ONE, n0="absentee")
     assert outcome.worker.profit_micro_cyx < 0 and outcome.run.contracts[0].spent == 0
     assert outcome.has_result and outcome.seconds > fair.seconds
     monkeypatch.setattr(WorkerMonitor, "watch", lambda *_: trio.Event().wait())
@@ -122,7 +125,8 @@ def test_a_worker_that_never_claims_costs_its_buyer_only_time(monkeypatch):
 
 def test_a_worker_that_feigns_death_is_not_paid_for_the_same_steps_as_its_successor(monkeypatch):
     scene = Scene(seconds=120, instalment_s=30, replace_after_s=15)
-    fair, silent = honest(scene), run_without_violations(scene, n0="silent-worker")
+    fair = honest(scene)
+    silent = run_without_violations(scene, n0="silent-worker")
     assert len(silent.run.contracts) == 2 and paid_units(silent) == paid_units(fair)
     assert 0 < silent.worker.pay_micro_cyx < fair.worker.pay_micro_cyx
     monkeypatch.setattr(Quote, "remaining_after", lambda self, *_: self)
@@ -130,28 +134,33 @@ def test_a_worker_that_feigns_death_is_not_paid_for_the_same_steps_as_its_succes
 
 
 def test_jurors_deliver_what_a_worker_keeps_from_its_buyer(monkeypatch):
-    fair, hoarded = honest(ONE), run_without_violations(ONE, n0="hoarder")
+    fair = honest(ONE)
+    hoarded = run_without_violations(ONE, n0="hoarder")
     assert hoarded.has_result and (hoarded.cost, hoarded.worker.pay_micro_cyx) == (fair.cost, fair.worker.pay_micro_cyx)
     monkeypatch.setattr(checkpoints, "holders", lambda contract: (contract.worker,))
     assert 5 in ONE.play(n0="hoarder").broken
 
 
 def test_a_faked_track_record_costs_a_tenth_of_its_value():
-    fair, self_dealer = honest(THREE).worker, run_without_violations(THREE, n0="self-dealer").worker
+    fair = honest(THREE).worker
+    self_dealer = run_without_violations(THREE, n0="self-dealer").worker
     record = self_dealer.pay_micro_cyx - fair.pay_micro_cyx
     assert fair.profit_micro_cyx - self_dealer.profit_micro_cyx >= record // 10 > 0
 
 
 def test_stalled_claims_cost_deposits_and_block_no_juror(monkeypatch):
-    scene, blockers = Scene(nodes=6, seconds=40, instalment_s=40), {"n4": "jury-blocker", "n5": "jury-blocker"}
-    fair, blocked = honest(scene), run_without_violations(scene, **blockers)
+    scene = Scene(nodes=6, seconds=40, instalment_s=40)
+    blockers = {"n4": "jury-blocker", "n5": "jury-blocker"}
+    fair = honest(scene)
+    blocked = run_without_violations(scene, **blockers)
     assert blocked.seconds < fair.seconds + 15 and all(node.lost_deposits_micro_cyx for node in blocked.run.nodes[4:])
     monkeypatch.setattr(turns, "VERIFICATION_YIELD_S", math.inf)
     assert scene.play(**blockers).seconds > fair.seconds + 30
 
 
 def test_bids_of_keys_without_stake_delay_no_job(monkeypatch):
-    fair, flooded = honest(ONE), run_without_violations(ONE, n1="bid-flooder")
+    fair = honest(ONE)
+    flooded = run_without_violations(ONE, n1="bid-flooder")
     assert flooded.cost == fair.cost and flooded.seconds < fair.seconds + 15
     monkeypatch.setattr(bids, "_rejection_reason", lambda *_: "")
     unguarded = ONE.play(n1="bid-flooder")
@@ -178,7 +187,8 @@ EIGHT = Scene(seconds=80, instalment_s=10)  # so that each juror is asked, in al
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_a_juror_that_does_not_verify_earns_nothing_and_harms_nobody(cheat, guard, monkeypatch):
-    fair, cheated = honest(EIGHT), run_without_violations(EIGHT, n1=cheat)
+    fair = honest(EIGHT)
+    cheated = run_without_violations(EIGHT, n1=cheat)
     assert cheated.run.nodes[1].profit_micro_cyx == 0 < fair.run.nodes[1].profit_micro_cyx
     assert cheated.worker.earned_micro_cyx == fair.worker.earned_micro_cyx
     monkeypatch.setattr(*guard)
@@ -204,7 +214,8 @@ def test_a_refusing_majority_wins_nothing_of_the_deposits_that_it_destroys():
 
 
 def test_an_order_that_no_juror_reproduces_gains_nothing_and_costs_two_workers_one_deposit_each(monkeypatch):
-    fair, trapped = honest(ONE), run_without_violations(ONE, requester0="trapper")
+    fair = honest(ONE)
+    trapped = run_without_violations(ONE, requester0="trapper")
     assert not trapped.has_result and trapped.run.profits["trapper"][0] == 0
     assert 0 < -trapped.worker.earned_micro_cyx < fair.cost
     assert [contract.claims for contract in trapped.run.contracts] == [1, 1]
@@ -223,7 +234,8 @@ def test_no_worker_starts_an_order_that_is_not_as_announced(cheat, check, monkey
 
 def test_a_buyer_cannot_close_a_contract_while_a_claim_is_verified(monkeypatch):
     scene = replace(ONE, judge_s=30)
-    fair, early = honest(scene), run_without_violations(scene, requester0="early-closer")
+    fair = honest(scene)
+    early = run_without_violations(scene, requester0="early-closer")
     assert early.run.contracts[0].notice_slot and early.worker.earned_micro_cyx == fair.worker.earned_micro_cyx
     monkeypatch.setattr(world, "WAITS", Waits(notice=1, judging=1))
     assert scene.play(requester0="early-closer").worker.earned_micro_cyx < 0
@@ -239,7 +251,8 @@ def test_a_buyer_cannot_close_a_contract_while_a_claim_is_verified(monkeypatch):
 )
 def test_a_job_that_ends_early_pays_for_what_was_done(cheat, guard, monkeypatch):
     scene = Scene(seconds=30, instalment_s=30)
-    fair, outcome = honest(scene), run_without_violations(scene, requester0=cheat)
+    fair = honest(scene)
+    outcome = run_without_violations(scene, requester0=cheat)
     assert 0 < outcome.cost < fair.cost and outcome.worker.earned_micro_cyx >= 0 == lost_deposits(outcome)
     monkeypatch.setattr(*guard)
     assert scene.play(requester0=cheat).worker.earned_micro_cyx < 0
@@ -257,7 +270,8 @@ def test_a_buyer_that_serves_no_data_gets_no_contract():
 
 @pytest.mark.parametrize("cheat", ["two-faced", "penniless"])
 def test_awards_and_announcements_without_money_start_no_contract(cheat):
-    fair, cheated = honest(ONE), run_without_violations(ONE, requester0=cheat)
+    fair = honest(ONE)
+    cheated = run_without_violations(ONE, requester0=cheat)
     assert len(cheated.run.contracts) == 1 and cheated.seconds < fair.seconds + 15
     assert cheated.run.trace.by_topic["trade"] > fair.run.trace.by_topic["trade"]
     assert sum(node.worked_s for node in cheated.run.nodes) < sum(node.worked_s for node in fair.run.nodes) + 1
@@ -276,7 +290,8 @@ def test_a_clean_shutdown_costs_no_more_than_a_power_cut(node):
 
         return run_without_violations(replace(THREE, nodes=5 - node, replace_after_s=30, beside=switch))
 
-    clean, cut = night(is_clean=True), night(is_clean=False)
+    clean = night(is_clean=True)
+    cut = night(is_clean=False)
     assert clean.has_result and cut.has_result and lost_deposits(clean) == 0
     assert clean.worker.earned_micro_cyx >= cut.worker.earned_micro_cyx > 0
 

@@ -16,7 +16,8 @@ MIXED = {"peers": 8, "minutes": 1.0, "jobs": 3, "requesters": 3, "real_jobs": 1.
 @pytest.mark.parametrize(("name", "step_ms"), [("resnet50", 43), ("gpt2", 170), ("lora-1b", 100), ("lora-8b", 440)])
 def test_the_fees_of_a_full_jury_are_at_most_6_percent_of_half_an_hour_on_a_gpu(name, step_ms):
     """The GPU is priced at 20 CPU cores. `benchmarks/fees.py` runs the same jobs to their end."""
-    price, job = 720 * 10**6, workload_request(GPU_WORKLOADS[name], 1_800_000 // step_ms)
+    price = 720 * 10**6
+    job = workload_request(GPU_WORKLOADS[name], 1_800_000 // step_ms)
     assert SIGNERS_MAX * job.fee(price) <= 0.06 * price
 
 

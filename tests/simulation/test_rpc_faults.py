@@ -12,7 +12,8 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def endpoints(monkeypatch):
     """The endpoints that the test's simulation runs create."""
-    instances, real = [], rpc.PublicEndpoint
+    instances = []
+    real = rpc.PublicEndpoint
 
     def record(*arguments):
         instances.append(real(*arguments))
@@ -34,7 +35,8 @@ def test_every_job_is_paid_behind_an_endpoint_with_every_fault(endpoints):
 
 def test_the_fault_profiles_include_the_endpoint_and_a_seed_repeats_it(endpoints):
     plan = Plan(seed=2, peers=4, minutes=0.2, jobs=1, requesters=1, decoys=0, faults="default")
-    first, second = run_plan(plan), run_plan(plan)
+    first = run_plan(plan)
+    second = run_plan(plan)
     assert first.trace.events == second.trace.events
     assert endpoints[0].stats == endpoints[1].stats
     assert endpoints[0].stats.lagging_answers > 0

@@ -27,7 +27,8 @@ def test_replies_are_markdown_without_html_images_or_unsafe_links(studio, page):
     chat = Chat(id=f"chat-{24 * 'a'}", created_at=1, title=MARKUP, exchanges=[exchange])
     RecordStore(studio.home / "requester/gateway-keys/own/chats", Chat, "chat_id").add(chat)
     page.goto(studio.link(f"/chat/{chat.id}"))
-    text, deep_text = page.locator(".chat-markdown").first, page.locator(".chat-markdown").last
+    text = page.locator(".chat-markdown").first
+    deep_text = page.locator(".chat-markdown").last
     assert MARKUP in text.inner_text() and deep_text.inner_text().endswith(">>>end")
     assert text.locator("strong, th, pre").all_inner_texts() == ["Bold", "a", "b", 'print("<b>")']
     links = [link.get_attribute("href") for link in text.locator("a").all()]

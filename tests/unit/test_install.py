@@ -73,7 +73,8 @@ def test_cuda_is_refused_for_a_driver_that_no_build_supports():
 
 def write_torch_wheel(folder, version, cuda):
     folder.mkdir(parents=True, exist_ok=True)
-    name, info = f"torch-{version}-py3-none-any.whl", f"torch-{version}.dist-info"
+    name = f"torch-{version}-py3-none-any.whl"
+    info = f"torch-{version}.dist-info"
     with zipfile.ZipFile(folder / name, "w") as wheel:
         wheel.writestr("torch/version.py", f"cuda: Optional[str] = {cuda!r}\n")
         wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: torch\nVersion: {version}\n")

@@ -32,7 +32,9 @@ from support.chain.svm_world import Cluster, Rejected, refused
 
 __all__ = ["CYX", "HOUR", "POOL", "PROGRAM", "SOL", "Rejected", "World", "keys", "refused", "signs"]
 
-CYX, SOL, HOUR = 10**6, 10**9, 9_000
+CYX = 10**6
+SOL = 10**9
+HOUR = 9_000
 PROGRAM = Pubkey.from_string("CyxContracts1111111111111111111111111111111")
 PROGRAM_0_4_0 = lzma.decompress((Path(__file__).parents[2] / "chain" / "program-0.4.0.so.xz").read_bytes())
 POOL = pool_id("float32")
@@ -58,7 +60,8 @@ class World(Cluster):
         self.program = PROGRAM
         self.svm.add_program(PROGRAM, program or layout.PROGRAM_PATH.read_bytes())
         self.set_authority(self.admin.pubkey())
-        self.treasury, self.by_id = keys("treasury"), dict[NodeId, KeyPair]()
+        self.treasury = keys("treasury")
+        self.by_id = dict[NodeId, KeyPair]()
         self.config = Config(
             mint=bytes(self.mint), treasury=self.treasury.node_id, genesis=sha256(b"genesis").digest(),
             place_stake=MicroCyx(100 * CYX), waits=Waits(),
@@ -99,7 +102,8 @@ class World(Cluster):
         """Give the key SOL in its wallet, and SOL and CYX in its escrow account."""
         self.by_id[key.node_id] = key
         self.svm.airdrop(Pubkey(key.node_id), SOL)
-        gift, admin = ix.Deposit(MicroCyx(micro_cyx), Lamports(SOL // 10)), NodeId(bytes(self.admin.pubkey()))
+        gift = ix.Deposit(MicroCyx(micro_cyx), Lamports(SOL // 10))
+        admin = NodeId(bytes(self.admin.pubkey()))
         self.send([deposit(PROGRAM, admin, key.node_id, bytes(self.mint), gift)], [self.admin])
 
     # reading
@@ -158,7 +162,8 @@ class World(Cluster):
 
     def award(self, terms: Terms, worker: KeyPair | None = None, buyer: KeyPair | None = None) -> ix.Start:
         """Return a Start instruction with the buyer's signed award."""
-        buyer, worker = buyer or self.buyer, worker or self.worker
+        buyer = buyer or self.buyer
+        worker = worker or self.worker
         message = award_message(self.config.genesis, bytes(PROGRAM), buyer.node_id, worker.node_id, terms)
         return ix.Start(buyer.node_id, terms, buyer.sign(message))
 
@@ -209,7 +214,8 @@ class World(Cluster):
 
     def approval(self, contract: Contract, signers: Sequence[KeyPair] | None = None) -> ix.Judge:
         """Return a Judge instruction signed by `signers`, or by default by the smallest majority of the jury."""
-        jury, message = self.jury(contract), self.message(contract)
+        jury = self.jury(contract)
+        message = self.message(contract)
         signers = jury[: majority(len(jury))] if signers is None else signers
         return ix.Judge(contract.job, tuple((signer.node_id, signer.sign(message)) for signer in signers))
 

@@ -27,7 +27,8 @@ assert sha256(FORMER_PROGRAM).hexdigest() == "a7e121e38c7b2ecdde1ac8fb4f21e898eb
 WAITS = (1_500, 108_000, 216_000, 4_500, 216_000, 648_000)
 AWARD, RIGHT, FALSE, OVERLOOKED, INCONCLUSIVE = range(1, 6)
 DIGEST = b"d" * 32
-CONFIG, ROLL = meta(layout.config_address(PROGRAM)), meta(layout.registry_address(PROGRAM, POOL))
+CONFIG = meta(layout.config_address(PROGRAM))
+ROLL = meta(layout.registry_address(PROGRAM, POOL))
 SYSVAR = meta(INSTRUCTIONS_SYSVAR)
 
 

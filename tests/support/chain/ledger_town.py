@@ -30,7 +30,9 @@ def start(genesis, **changes):
 
 class Town:
     def __init__(self, cluster, ledgers):
-        self.cluster, self.ledgers, self.network = cluster, ledgers, (cluster.genesis_hash, LOCAL_PROGRAM_ID)
+        self.cluster = cluster
+        self.ledgers = ledgers
+        self.network = (cluster.genesis_hash, LOCAL_PROGRAM_ID)
         self.buyer, self.worker = ledgers[:2]
 
     @classmethod

@@ -26,7 +26,8 @@ from cyxnode.ledger.runtime import addresses
 from cyxnode.ledger.runtime.token import create_associated
 from cyxnode.protocol.units import NodeId
 
-START_SLOT, START_S = 1_000, 1_700_000_000
+START_SLOT = 1_000
+START_S = 1_700_000_000
 
 
 class Rejected(Exception):
@@ -71,7 +72,8 @@ class Cluster:
     def __init__(self) -> None:
         self.svm = LiteSVM().with_mainnet_features()
         self.admin = self.wallet("admin")
-        self.slot, self.unix_s = START_SLOT, START_S
+        self.slot = START_SLOT
+        self.unix_s = START_S
         self.hashes: dict[int, bytes] = {}
         self.largest: int = 0
         self.advance(slots=0)

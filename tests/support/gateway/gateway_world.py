@@ -44,7 +44,8 @@ async def opened(
     folder: Path, *models: ModelManifest, usd_per_cyx: float = 0.0, **network: Any
 ) -> AsyncIterator[Gateway]:
     async with talkers(*models, **network) as world, plain_nursery() as nursery:
-        market, keys = Market(world.service, usd_per_cyx=usd_per_cyx), Keys(folder / "keys")
+        market = Market(world.service, usd_per_cyx=usd_per_cyx)
+        keys = Keys(folder / "keys")
         context = GatewayContext(
             market,
             Router(world.service, market, nursery),

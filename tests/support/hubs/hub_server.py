@@ -56,7 +56,8 @@ class _Handler(BaseHTTPRequestHandler):
             return self._headers(int(self.fault), 0, request.get(self.fault, {}))
         if hub.status:
             return self._headers(hub.status, 0, {"X-Error-Code": "GatedRepo"} if hub.status == 401 else {})
-        repository, token = "/".join(self.path.split("/")[1:3]), self.headers.get("Authorization")
+        repository = "/".join(self.path.split("/")[1:3])
+        token = self.headers.get("Authorization")
         for tokens, code in (hub.gated, "GatedRepo"), (hub.private, "RepoNotFound"):
             if repository in tokens and token != f"Bearer {tokens[repository]}":
                 return self._headers(403 if token else 401, 0, {"X-Error-Code": code})
@@ -91,7 +92,8 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def _send(self, path: Path) -> None:
-        hub, size = self.server, path.stat().st_size
+        hub = self.server
+        size = path.stat().st_size
         part = re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", ""))
         part = None if self.fault == "whole" else part
         start, end = (int(part[1]), int(part[2] or size - 1) + 1) if part else (0, size)

@@ -24,7 +24,9 @@ from cyxnode.scheduler.contract.events import (
 from support.network.sample_messages import CLAIM_FILE, GENESIS, KEY, run
 
 AT_MS = 1_800_000_000_000  # when each order was placed; what follows comes a second apart
-JOB, WORKER, JURORS = JobId(run(1)), run(33), tuple(run(60 + number) for number in range(3))
+JOB = JobId(run(1))
+WORKER = run(33)
+JURORS = tuple(run(60 + number) for number in range(3))
 PLACED = Placed(kind="train", what="training of 64 steps", price_limit=5_000_000, results="")
 NAMED = Named(genesis=GENESIS, program=run(9), job=JOB)
 BOUND = Bound(worker=WORKER, price=1_200_000, deadline_ms=AT_MS + 600_000)

@@ -40,7 +40,8 @@ MODEL = ModelManifest(
 EMBEDDER = msgspec.structs.replace(MODEL, name=VECTORS, digest=b"v" * 32, context_length=64)
 CHEAPER = msgspec.structs.replace(MODEL, digest=b"c" * 32)
 ORDER = ConversationOrder(model=model_id(MODEL), secret=bytes(32))
-PRICE, UNITS = MicroCyx(10 * CYX), 100_000
+PRICE = MicroCyx(10 * CYX)
+UNITS = 100_000
 
 
 def serving(*manifests: ModelManifest, seconds_per_token: float = 0.05) -> SimulatedModels:
@@ -121,7 +122,8 @@ class ConversationWorld:
     ) -> Contract:
         """Put a contract on the chain, and let the worker serve it."""
         self.number += 1
-        program, config = self.chain.program, self.chain.program.config
+        program = self.chain.program
+        config = self.chain.program.config
         terms = Terms(
             number=self.number, pool=model_pool(order.model), spec_hash=order_hash(encode_order(order)), price=PRICE,
             fee=MicroCyx(0), units=units, instalment=0, memory_mb=100, min_jury=0, judging_slots=config.waits.judging,

@@ -42,10 +42,14 @@ from cyxnode.scheduler.node import Node, NodeSettings
 from cyxnode.scheduler.wire.supervision import plain_nursery, supervised
 from cyxnode.simulation.world.clock import SeededRandomness, VirtualClock
 
-PRICE, FEE, STAKE = MicroCyx(30 * CYX), MicroCyx(CYX // 10), 500 * CYX
+PRICE = MicroCyx(30 * CYX)
+FEE = MicroCyx(CYX // 10)
+STAKE = 500 * CYX
 SECOND_BUYER_KEY = NodeId(bytes([7]) * 32)
 PAY = PRICE * 9 // 10
-UNITS, HOUR, DISK_BYTES = 30, 3_600, 10**9
+UNITS = 30
+HOUR = 3_600
+DISK_BYTES = 10**9
 
 
 @dataclass
@@ -135,7 +139,8 @@ class Deal:
 
     def follow(self) -> None:
         """Have the buyer's current process supervise the contract."""
-        buyer, self._concluded = self.world[self.buyer], trio.Event()
+        buyer = self.world[self.buyer]
+        self._concluded = trio.Event()
 
         async def save(result: Any) -> None:
             await trio.lowlevel.checkpoint()
@@ -188,7 +193,8 @@ class DealWorld:
 
     async def _run(self, name: str, task_status: Any) -> None:
         machine = self[name]
-        transport, randomness = MemoryTransport(self.network, machine.me), SeededRandomness(random.Random(name))
+        transport = MemoryTransport(self.network, machine.me)
+        randomness = SeededRandomness(random.Random(name))
         ports = Ports(
             machine.key, transport, machine.ledger, machine.store, machine.journal, VirtualClock(), randomness
         )
@@ -235,7 +241,8 @@ class DealWorld:
         unit_s: float = 1.0, follow: bool = True, work: bool = True, **changes: Any,
     ) -> Deal:  # fmt: skip
         """Put a contract on the chain, with `changes` to its terms. `unit_s` is the time that was bid for a unit."""
-        number, program = len(self.deals) + 1, self.chain.program
+        number = len(self.deals) + 1
+        program = self.chain.program
         order, (buyer_machine, worker_machine) = order or sample_order(seed=number), (self[buyer], self[worker])
         for blob in order.blobs.values():
             for machine in (buyer_machine, worker_machine) if work else (buyer_machine,):

@@ -59,7 +59,9 @@ class Laptop:
         self._start(work)
 
     def _start(self, work):
-        self.done, self.outcome, self.scope = trio.Event(), None, trio.CancelScope()
+        self.done = trio.Event()
+        self.outcome = None
+        self.scope = trio.CancelScope()
         self.world.nursery.start_soon(self._live, work, self.scope, self.done)
 
     async def _live(self, work, scope, done):

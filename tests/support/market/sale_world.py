@@ -181,7 +181,9 @@ class World:
         has_hub_token: bool = False,
     ) -> Seller:
         """Add a seller with 1,000 MFLOP/s at `rate` micro-CYX per second. A silent one bids but ignores awards."""
-        party, compute, data = await self.party(), ModelCompute(pools=(pool,)), ModelData()
+        party = await self.party()
+        compute = ModelCompute(pools=(pool,))
+        data = ModelData()
         self.chain.fund(party.me, stake=stake, pools=(POOL,))
         offer = Offer(frozenset(["train"]), 8_000, 50_000, "", 1_000, rate, has_hub_token=has_hub_token)
         throughput = Throughput(party.journal, party.wire.clock, 1_000)

@@ -65,7 +65,8 @@ class Talkers:
         """Start a node, with the stored state of its previous process."""
         if name not in self.peers:
             self.peers[name] = self.world.new_peer(name, MACHINE, micro_cyx=STAKE)
-        peer, compute = self.peers[name], ModelCompute(self.serve(name) if self.serve else serving(*self.models))
+        peer = self.peers[name]
+        compute = ModelCompute(self.serve(name) if self.serve else serving(*self.models))
         self.computes[peer.node_id] = compute
         ports = self.world.ports(peer)
         with trio.CancelScope() as self.scopes[peer.node_id]:

@@ -35,12 +35,15 @@ class Talker(nn.Module):
 
     def __init__(self, context: int, width: int, blocks: int, heads: int) -> None:
         super().__init__()
-        self.tokens, self.places = nn.Embedding(VOCABULARY, width), nn.Parameter(0.02 * torch.randn(context, width))
+        self.tokens = nn.Embedding(VOCABULARY, width)
+        self.places = nn.Parameter(0.02 * torch.randn(context, width))
         layers = [nn.TransformerEncoderLayer(width, heads, 4 * width, 0.0, batch_first=True) for _ in range(blocks)]
-        self.blocks, self.head = nn.ModuleList(layers), nn.Linear(width, VOCABULARY)
+        self.blocks = nn.ModuleList(layers)
+        self.head = nn.Linear(width, VOCABULARY)
 
     def forward(self, tokens: Tensor) -> Tensor:
-        x, later = self.tokens(tokens) + self.places, torch.full((tokens.shape[1],) * 2, float("-inf")).triu(1)
+        x = self.tokens(tokens) + self.places
+        later = torch.full((tokens.shape[1],) * 2, float("-inf")).triu(1)
         for block in self.blocks:
             x = block(x, src_mask=later)
         return self.head(x)  # type: ignore[no-any-return]
@@ -76,7 +79,8 @@ def random_model(*, seed: int = 1, context: int = 32, width: int = 32, blocks: i
 @cache
 def trained_model() -> ModelFiles:
     """A model that knows examples/tiny_lm.txt by heart, trained by the executor itself."""
-    job, threads = EXAMPLES / "tiny_lm.py", torch.get_num_threads()
+    job = EXAMPLES / "tiny_lm.py"
+    threads = torch.get_num_threads()
     job_request = prepare_request(job)
     # as in a worker; several threads are many times slower on a model so small
     torch.set_num_threads(1)

@@ -45,7 +45,8 @@ def write_shapes(folder: Path, config: Any) -> None:
     config.save_pretrained(folder)
     with torch.device("meta"):
         model = AutoModelForCausalLM.from_config(config)
-    header, size = {}, 0
+    header = {}
+    size = 0
     for name, weight in model.named_parameters():
         tensors = {name: ("BF16", list(weight.shape))}
         if weight.dim() == 3 and getattr(config, "quantization_config", None) == {"quant_method": "mxfp4"}:

@@ -25,7 +25,8 @@ from cyxnode.protocol.ports.transport import GossipMessage
 from support.harness.patience import HANG_S, until
 from support.network.transport_world import ECHO, echo, hearing, key
 
-GOSSIP, TOPIC = "/meshsub/1.1.0", "t"
+GOSSIP = "/meshsub/1.1.0"
+TOPIC = "t"
 
 
 class Member:
@@ -35,7 +36,8 @@ class Member:
         self.node: Any = Libp2pTransport(key(number), fast_gossip=fast)
         self.node.serve(ECHO, echo)
         self.heard: list[GossipMessage] = []
-        self._stop, self._stopped = trio.Event(), trio.Event()
+        self._stop = trio.Event()
+        self._stopped = trio.Event()
 
     @property
     def pubsub(self) -> Any:
@@ -47,7 +49,8 @@ class Member:
 
     async def outbox(self, other: Member) -> Any:
         """Wait for a gossip stream to `other`, and return its outgoing queue."""
-        peer, queues = libp2p_id(other.node.node_id), self.pubsub.peer_queues
+        peer = libp2p_id(other.node.node_id)
+        queues = self.pubsub.peer_queues
         await until(lambda: isinstance(queues.get(peer), GossipOutbox))
         return queues[peer]
 
@@ -144,7 +147,8 @@ class Wire:
     """A TCP proxy to `target`. `pass_on(bytes_so_far)` returns how many bytes to forward next, or 0 to disconnect."""
 
     def __init__(self, target: str, pass_on: Callable[[int], int]) -> None:
-        self._port, self._pass_on = int(target.split("/")[4]), pass_on
+        self._port = int(target.split("/")[4])
+        self._pass_on = pass_on
         self._node = target.rsplit("/", 1)[1]
         self.hold = trio.Event()
         self.hold.set()

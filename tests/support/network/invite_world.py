@@ -53,7 +53,8 @@ def write_invite(path, invite, key=AUTHORITY, **changes):
 @contextmanager
 def served(serve):
     """Runs `serve`, which takes `task_status`, in a thread; yields what it starts with."""
-    started, stop = Future(), threading.Event()
+    started = Future()
+    stop = threading.Event()
 
     async def main():
         async with trio.open_nursery() as nursery:

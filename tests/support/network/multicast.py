@@ -8,7 +8,8 @@ import struct
 
 import pytest
 
-_GROUP, _PORT = "224.0.0.251", 5353
+_GROUP = "224.0.0.251"
+_PORT = 5353
 
 
 @functools.cache

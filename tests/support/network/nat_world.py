@@ -76,7 +76,9 @@ class NatWorld:
     """Namespaces that share a prefix, so that `close` finds all of them."""
 
     def __init__(self) -> None:
-        self._prefix, self._names, self._hosts = f"cyx{os.getpid()}", [], 0
+        self._prefix = f"cyx{os.getpid()}"
+        self._names = []
+        self._hosts = 0
         self._make("net")
         self._in("net", "ip link add hub type bridge")
         self._in("net", "ip link set hub up")
@@ -173,7 +175,9 @@ class NatPeer:
     def __init__(self, process: trio.Process) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
-        self._process, self._stdin, self._stdout = process, process.stdin, process.stdout
+        self._process = process
+        self._stdin = process.stdin
+        self._stdout = process.stdout
         self._buffer = b""
 
     async def __call__(self, name: str, *arguments: Any) -> Any:

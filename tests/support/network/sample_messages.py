@@ -21,7 +21,8 @@ def run(first: int, count: int = 32) -> bytes:
     return bytes((first + i) % 256 for i in range(count))
 
 
-JOB, NODE = run(1), run(33)
+JOB = run(1)
+NODE = run(33)
 
 OFFERED = ModelOffer(
     name="tiny-lm", kind="torch", model=run(28), backend=run(29), quantisation="float32", context_length=256,

@@ -17,7 +17,8 @@ from cyxnode.protocol.ports.transport import GossipMessage, GossipValidator, Gos
 from cyxnode.protocol.units import NodeId
 from support.harness.patience import until
 
-ECHO, SINK = "/cyx/1/echo", "/cyx/1/sink"
+ECHO = "/cyx/1/echo"
+SINK = "/cyx/1/sink"
 
 
 def key(number: int) -> KeyPair:
@@ -48,7 +49,8 @@ class World:
     """Starts transports of one kind, each in a task of its own. `stop` ends one of them alone, cleanly."""
 
     def __init__(self, make: Callable[..., Any], nursery: trio.Nursery) -> None:
-        self.make, self._nursery = make, nursery
+        self.make = make
+        self._nursery = nursery
         self._running: list[Any] = []
         self._stops: dict[NodeId, tuple[trio.Event, trio.Event]] = {}
 
@@ -118,7 +120,8 @@ async def libp2p_world(*, fast: bool) -> AsyncIterator[World]:
 
 
 async def pair(world: World) -> tuple[Any, Any]:
-    near, far = await world.start(1), await world.start(2)
+    near = await world.start(1)
+    far = await world.start(2)
     near.learn(far.node_id, far.addresses())
     return near, far
 

@@ -46,7 +46,8 @@ def in_process(home: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run a command in this process, which saves a second of imports."""
     from cyxnode.cli.main import main
 
-    out, err = StringIO(), StringIO()
+    out = StringIO()
+    err = StringIO()
     with (
         patch.dict(os.environ, environment(home), clear=True),
         patch.object(sys, "argv", ["cyxnode", *arguments]),
@@ -106,7 +107,8 @@ def processes(home: Path, *options: str) -> Iterator[Callable[..., subprocess.Po
 def ready_line(process: subprocess.Popen[bytes]) -> dict[str, Any]:
     """The JSON line with which a long-running command says that it is ready."""
     assert process.stdout is not None
-    line, deadline = b"", time.monotonic() + HANG_S
+    line = b""
+    deadline = time.monotonic() + HANG_S
     while not line.endswith(b"\n"):
         readable, _, _ = select.select([process.stdout], [], [], max(0.0, deadline - time.monotonic()))
         chunk = process.stdout.read(4096) if readable else b""

@@ -19,13 +19,15 @@ NODE_MAJOR_MIN = 20
 
 def node_with(folder: Path, untried: str) -> str:
     """Path of a Node that has the packages of `folder`; skips, saying what is `untried`, where there is none."""
-    found, npm = shutil.which("node"), shutil.which("npm")
+    found = shutil.which("node")
+    npm = shutil.which("npm")
     if not found or not npm:
         pytest.skip(f"SKIPPED, NOT PASSED: node and npm are not installed, so {untried}")
     version = subprocess.run([found, "--version"], capture_output=True, text=True, check=True).stdout.strip()
     if int(version.lstrip("v").split(".")[0]) < NODE_MAJOR_MIN:
         pytest.skip(f"SKIPPED, NOT PASSED: node {version} is older than v{NODE_MAJOR_MIN}, so {untried}")
-    lock, installed = folder / "package-lock.json", folder / "node_modules" / ".installed-lock.json"
+    lock = folder / "package-lock.json"
+    installed = folder / "node_modules" / ".installed-lock.json"
     if not installed.exists() or installed.read_bytes() != lock.read_bytes():
         try:
             subprocess.run([npm, "ci"], cwd=folder, capture_output=True, text=True, timeout=HANG_S, check=True)

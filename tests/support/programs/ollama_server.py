@@ -21,7 +21,8 @@ def environment(home: Path, url: str) -> dict[str, str]:
 
 
 def run_ollama(home: Path, url: str, *arguments: str) -> str:
-    command, how = [installed_program("ollama"), *arguments], {"env": environment(home, url), "timeout": HANG_S}
+    command = [installed_program("ollama"), *arguments]
+    how = {"env": environment(home, url), "timeout": HANG_S}
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, **how)
     assert done.returncode == 0, done.stderr
     return done.stdout

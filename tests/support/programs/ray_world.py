@@ -43,7 +43,9 @@ class RayWorld:
     """`prefix` runs a command in the namespace, with the cluster's token. The head is machine 1."""
 
     def __init__(self, prefix: list[str], folder: Path, hidden: Path | None) -> None:
-        self.prefix, self.folder, self._hidden = prefix, folder, hidden
+        self.prefix = prefix
+        self.folder = folder
+        self._hidden = hidden
         self.started = dict[int, subprocess.Popen[bytes]]()
 
     def start_head(self) -> None:

@@ -18,7 +18,8 @@ class TorchModels:
     """Serves one model. To simulate cheating, it computes with the model `really` instead."""
 
     def __init__(self, model: ModelFiles, really: ModelFiles | None = None) -> None:
-        self._model, self._really = model, really or model
+        self._model = model
+        self._really = really or model
         self._backend = InProcessInference()
 
     def offers(self) -> tuple[ModelOffer, ...]:

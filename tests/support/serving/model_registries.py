@@ -87,7 +87,8 @@ class CountingModel:
     """What a CountingSource has loaded."""
 
     def __init__(self, source: CountingSource, registered: RegisteredModel) -> None:
-        self._source, self._registered = source, registered
+        self._source = source
+        self._registered = registered
         self._name = registered.record.manifest.name
 
     def prepare(self) -> None:

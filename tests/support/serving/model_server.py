@@ -9,7 +9,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from typing import Any
 
-MODEL, CONTEXT = "scripted", 65_536
+MODEL = "scripted"
+CONTEXT = 65_536
 Script = Callable[[dict[str, Any]], dict[str, Any]]  # returns the only delta of the response to a request
 
 

@@ -37,12 +37,15 @@ class Server:
     """Speaks just enough HTTP. `script` writes the lines of an answer; `requests` are the bodies that came."""
 
     def __init__(self, script: Script = says_good_day, *, status: int = 200) -> None:
-        self.script, self.status = script, status
+        self.script = script
+        self.status = status
         self.requests: list[dict[str, Any]] = []
         self.capabilities = ["completion"]
         self.broken_off = trio.Event()
         self.disk = trio.Lock()  # a load waits while a test holds it
-        self.version, self.tells, self.loaded = "0.99", True, False
+        self.version = "0.99"
+        self.tells = True
+        self.loaded = False
         self.models = [{"model": "tiny:latest", "name": "tiny:latest", "digest": DIGEST.hex()}]
 
     async def serve(self, stream: trio.SocketStream) -> None:

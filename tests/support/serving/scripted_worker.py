@@ -75,7 +75,8 @@ async def ask(
     endpoint: Callable[..., Any], worker: Worker, body: dict[str, Any], headers: dict[str, str] | None = None
 ) -> bytes:
     """Return the body that a client gets, and add the response's headers to `headers`."""
-    data, sent = msgspec.json.encode(body), [b""]
+    data = msgspec.json.encode(body)
+    sent = [b""]
 
     async def receive() -> Any:
         return {"type": "http.request", "body": data}

@@ -43,7 +43,8 @@ class SimulatedInferenceSession:
         check_task(task)
         if task.dimensions != dimensions_of(model.manifest):
             raise LocalError("is asked of another kind of model", field="task.dimensions", fix="ask another one")
-        self._task, self._pace = task, seconds_per_token
+        self._task = task
+        self._pace = seconds_per_token
         self._context = model.manifest.context_length
         for index in range(0 if task.dimensions else len(task.prompts)):
             if self._prompt_tokens(index) >= self._context:
@@ -65,8 +66,10 @@ class SimulatedInferenceSession:
             while self._stop_reason(index, tokens) is None:
                 await trio.sleep(self._pace)
                 tokens.append(self._next(index, tokens))
-                stop, size = self._stop_reason(index, tokens), self._prompt_tokens(index)
-                text, last = _text(tokens[-1:]), stop is not None
+                stop = self._stop_reason(index, tokens)
+                size = self._prompt_tokens(index)
+                text = _text(tokens[-1:])
+                last = stop is not None
                 odds = self._odds(tokens[-1])
                 event = TokensGenerated(index, len(tokens) - 1, (tokens[-1],), text, last, size, stop, logprobs=odds)
                 await emit(event)
@@ -98,7 +101,8 @@ class SimulatedInferenceSession:
     async def check(self, generated: Generated) -> InferenceCheck:
         """Judge a claim token by token, each after the claimed ones before it."""
         await trio.sleep(self._pace * len(generated.tokens) / 20)
-        index, tokens = generated.prompt_index, list(generated.tokens)
+        index = generated.prompt_index
+        tokens = list(generated.tokens)
         if not 0 <= index < len(self._task.prompts):
             return InferenceCheck(False, 0, f"prompt_index: there is no prompt {index}", b"", EXCESS_MAX_PPM)
         if not all(0 <= token <= _END for token in tokens):
@@ -121,7 +125,8 @@ class SimulatedInferenceSession:
     def _claim(self, index: int, tokens: Sequence[int], elapsed_ms: int) -> Generated:
         stop = self._stop_reason(index, tokens)
         assert stop is not None
-        trace, size = self._trace(index, tokens), self._prompt_tokens(index)
+        trace = self._trace(index, tokens)
+        size = self._prompt_tokens(index)
         return Generated(index, _text(tokens), tuple(tokens), size, len(tokens), stop, elapsed_ms, trace)
 
     def _prompt_tokens(self, index: int) -> int:

@@ -59,8 +59,10 @@ class Attention(nn.Module):
 
     def __init__(self, width: int = 32) -> None:
         super().__init__()
-        self.norm1, self.norm2 = nn.LayerNorm(width), nn.LayerNorm(width)
-        self.qkv, self.out = nn.Linear(width, 3 * width), nn.Linear(width, width)
+        self.norm1 = nn.LayerNorm(width)
+        self.norm2 = nn.LayerNorm(width)
+        self.qkv = nn.Linear(width, 3 * width)
+        self.out = nn.Linear(width, width)
         self.feed = nn.Sequential(nn.Linear(width, 64), nn.GELU(), nn.Linear(64, width), nn.Dropout(0.1))
 
     def forward(self, x: Tensor) -> Tensor:
@@ -184,7 +186,8 @@ class Arithmetic(TorchDispatchMode):  # type: ignore[no-untyped-call]
     def _keep(self, value: object) -> object:
         if not isinstance(value, Tensor) or value.dtype != torch.float32:
             return value
-        raw, half = value.detach().contiguous().view(torch.int32), 1 << (self._dropped - 1)
+        raw = value.detach().contiguous().view(torch.int32)
+        half = 1 << (self._dropped - 1)
         return ((raw + half) >> self._dropped << self._dropped).view(torch.float32)
 
     def __torch_dispatch__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:

@@ -20,7 +20,8 @@ def zero(done: float, first: State, after: State) -> State:
 
 def cut(done: float, first: State, after: State) -> State:
     """Remove nine tenths of the hidden units."""
-    kept_units, found = len(first["w.1.bias"]) // 9, {name: value.clone() for name, value in after.items()}
+    kept_units = len(first["w.1.bias"]) // 9
+    found = {name: value.clone() for name, value in after.items()}
     for name, value in found.items():
         for layer, places in (
             ("1.", (slice(kept_units, None),)),

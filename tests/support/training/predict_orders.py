@@ -76,7 +76,8 @@ class Work:
         return found
 
     async def work(self, emit: Callable[[BatchDone], Awaitable[None]], units: int = 0) -> WorkDone:
-        working, done = self.inner.work(units), 0
+        working = self.inner.work(units)
+        done = 0
         while True:
             try:
                 event = next(working)

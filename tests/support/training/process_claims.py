@@ -51,7 +51,8 @@ def shown_by(work: WorkSession) -> RevealState:
 
 def judged_here(order: Order, task: JudgingTask, done: WorkDone, work: TrainingWork) -> Finding:
     """A training's finding, with worker and juror in this process."""
-    verification, revealed_state = judge(order, case_of(task, done.result)), None
+    verification = judge(order, case_of(task, done.result))
+    revealed_state = None
     while True:
         try:
             query = verification.send(revealed_state)

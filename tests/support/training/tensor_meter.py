@@ -12,7 +12,9 @@ class TensorMeter(TorchDispatchMode):
 
     def __init__(self):
         super().__init__()
-        self._alive, self._total, self.peak = set(), 0, 0
+        self._alive = set()
+        self._total = 0
+        self.peak = 0
 
     @classmethod
     def _should_skip_dynamo(cls):

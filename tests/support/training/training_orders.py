@@ -47,7 +47,8 @@ def examples(count: int, seed: int, *, classes: int = 3, shape: tuple[int, ...] 
 def classified(module: nn.Module, batch: dict[str, torch.Tensor]) -> dict[str, torch.Tensor]:
     """Compute the loss and accuracy, with the classes along the last dimension."""
     logits = module(batch["x"])
-    flat, labels = logits.reshape(-1, logits.shape[-1]), batch["y"].reshape(-1)
+    flat = logits.reshape(-1, logits.shape[-1])
+    labels = batch["y"].reshape(-1)
     return {"loss": nn.functional.cross_entropy(flat, labels), "accuracy": accuracy(flat, labels)}
 
 
@@ -65,7 +66,8 @@ def captured(make: Callable[[], nn.Module], train: Columns, validation: Columns,
     return _CAPTURED[key]
 
 
-TRAIN, HELD_OUT = examples(64, 1), examples(20, 2)
+TRAIN = examples(64, 1)
+HELD_OUT = examples(20, 2)
 _RECIPE = {field.name for field in fields(Recipe)}
 
 
@@ -116,7 +118,8 @@ def finished(
 ) -> tuple[Trainer, list[Any], Any]:
     """A trainer that has done its work, its events and its outcome."""
     trainer = Trainer(Computation(checked, device), bytes_max=bytes_max)
-    events, work = [], trainer.train()
+    events = []
+    work = trainer.train()
     while True:
         try:
             events.append(next(work))

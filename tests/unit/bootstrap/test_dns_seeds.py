@@ -15,7 +15,8 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError, TransientError
 
 ALICE, BOB = (peer_id_text(KeyPair(bytes([number]) * 32).node_id) for number in (1, 2))
-AT_ALICE, AT_BOB = f"/ip4/192.0.2.1/tcp/4001/p2p/{ALICE}", f"/dns4/b.example.org/tcp/4001/p2p/{BOB}"
+AT_ALICE = f"/ip4/192.0.2.1/tcp/4001/p2p/{ALICE}"
+AT_BOB = f"/dns4/b.example.org/tcp/4001/p2p/{BOB}"
 
 
 class Zone:
@@ -125,7 +126,8 @@ def name_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[dict[str,
             if not raw:
                 return
             question = dns.message.from_wire(raw)
-            answer, name = dns.message.make_response(question), question.question[0].name
+            answer = dns.message.make_response(question)
+            name = question.question[0].name
             answer.flags |= dns.flags.RA
             texts = zone.get(name.to_text(omit_final_dot=True))
             if texts is None:

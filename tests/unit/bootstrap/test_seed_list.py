@@ -14,9 +14,11 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import CyxError, LocalError
 from cyxnode.protocol.units import base58
 
-PUBLISHER, OTHER = KeyPair(b"\1" * 32), KeyPair(b"\2" * 32)
+PUBLISHER = KeyPair(b"\1" * 32)
+OTHER = KeyPair(b"\2" * 32)
 ADDRESSES = tuple(f"/ip4/192.0.2.1/tcp/{port}/p2p/{peer_id_text(OTHER.node_id)}" for port in (4001, 4002))
-NOW_S, DAY_S = 1_800_000_000, 86_400
+NOW_S = 1_800_000_000
+DAY_S = 86_400
 
 
 @pytest.fixture

@@ -184,7 +184,8 @@ def test_invalid_addresses_and_amounts_are_refused(command: Command, arguments: 
 def test_a_bad_key_is_reported_before_the_job_file_is_read(command: Command, tmp_path: Path) -> None:
     (tmp_path / "job.py").write_text("1 / 0")
     (tmp_path / "key.json").write_text("[]")
-    order, key = str(tmp_path / "job.py"), ("--key", str(tmp_path / "key.json"))
+    order = str(tmp_path / "job.py")
+    key = ("--key", str(tmp_path / "key.json"))
     refused(command("submit", "train", order, *key, *SOMEBODY), "key")
     refused(command("submit", "train", order, *key, "--dry-run"), f"{order}:1")
 

@@ -49,7 +49,8 @@ class ParsedError(Exception):
 
 def test_top_level_keys_reach_every_command_that_has_the_option(command, home, monkeypatch):
     (home / "config.toml").write_text(f'bootstrap = ["{BOOTSTRAP}"]\nrpc = "{RPC}"\n')
-    expected, reached = {"bootstrap": (BOOTSTRAP,), "rpc": RPC}, set()
+    expected = {"bootstrap": (BOOTSTRAP,), "rpc": RPC}
+    reached = set()
 
     def stop(**params):
         raise ParsedError(params)

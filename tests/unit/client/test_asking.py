@@ -52,7 +52,8 @@ def offer(name: str = "tiny", model: int = 1, **changes: Any) -> ModelOffer:
 
 def test_a_model_is_found_by_its_name_and_by_its_id() -> None:
     offers = nodes(node(offer(), offer("other", 2)), node(offer("renamed")), node())
-    by_name, by_id = model_named("tiny", offers), model_named("01" * 4, offers)
+    by_name = model_named("tiny", offers)
+    by_id = model_named("01" * 4, offers)
     assert by_name is not None and by_id is not None
     assert (by_name.model, len(by_name.nodes)) == (bytes([1]) * 32, 1)
     assert (by_id.model, len(by_id.nodes)) == (bytes([1]) * 32, 2)
@@ -101,7 +102,8 @@ def test_the_hint_for_an_unknown_model_lists_the_served_ones() -> None:
 
 
 def test_the_work_estimate_follows_the_slowest_node() -> None:
-    fast, slow = node(offer(tokens_per_s_micro=50 * MICRO)), node(offer(tokens_per_s_micro=10 * MICRO))
+    fast = node(offer(tokens_per_s_micro=50 * MICRO))
+    slow = node(offer(tokens_per_s_micro=10 * MICRO))
     unmeasured = node(offer())
     work = []
     for alive in ((fast,), (fast, slow), (fast, slow, unmeasured)):

@@ -72,7 +72,8 @@ def test_a_shared_resource_closes_with_its_last_user(tmp_path: object) -> None:
         events.append("closed")
 
     async def use() -> None:
-        one, two = await share("key", opened), await share("key", opened)
+        one = await share("key", opened)
+        two = await share("key", opened)
         assert one is two and one.value == 5
         await one.close()
         assert events == ["opened"]

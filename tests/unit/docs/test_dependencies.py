@@ -38,7 +38,8 @@ def importers():
     """For each third-party distribution, the files of the wheel that import it."""
     paths = [Path(file.path) for file in WheelBuilder(str(ROOT)).recurse_included_files() if file.path.endswith(".py")]
     own = {"cyxnode", *(path.stem for path in paths if path.parent.name == "examples")}
-    distributions, found = packages_distributions(), {}
+    distributions = packages_distributions()
+    found = {}
     for path in paths:
         for module in set(imports(ast.parse(path.read_text()))) - own - sys.stdlib_module_names:
             name = "protobuf" if module == "google" else distributions.get(module, [module])[0]

@@ -150,7 +150,8 @@ def test_command_lines_parse(line: str) -> None:
             break
         inner = found.get_command(click.Context(found), words[0])
         assert inner is not None, f"no command {words[0]!r}"
-        found, words = inner, words[1:]
+        found = inner
+        words = words[1:]
     found.make_context(line, words)
 
 

@@ -23,7 +23,8 @@ def parses(words: list[str]) -> None:
     while isinstance(found, click.Group):
         inner = found.get_command(click.Context(found), words[0])
         assert inner is not None, words
-        found, words = inner, words[1:]
+        found = inner
+        words = words[1:]
     found.make_context("cyxnode", list(words))
 
 

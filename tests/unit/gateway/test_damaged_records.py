@@ -41,7 +41,8 @@ def test_a_damaged_record_is_named_by_its_id_the_log_and_doctor(content, tmp_pat
 
 def test_damage_to_one_key_does_not_stop_the_gateway(tmp_path, logged):
     keys = keys_of(tmp_path, "requester")
-    laptop, phone = keys.add("laptop"), keys.add("phone")
+    laptop = keys.add("laptop")
+    phone = keys.add("phone")
     keys.write(f"{digest_of(laptop)}.json", b"")
     keys.write(f"{digest_of(phone)}.owed", b"")
     Orders(None, Budgets(keys)).resume()

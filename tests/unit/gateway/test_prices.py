@@ -24,7 +24,8 @@ async def test_prices_are_reported_in_dollars_at_the_owners_rate(tmp_path: Path,
         cost = float(response.headers["x-cyxnode-cost"])
         assert float(response.headers["x-cyxnode-usd"]) == pytest.approx(cost / 2)
         (card,) = (await client.get("/v1/models")).json()["data"]
-        usage, pricing = response.json()["usage"], {name: float(usd) for name, usd in card["pricing"].items()}
+        usage = response.json()["usage"]
+        pricing = {name: float(usd) for name, usd in card["pricing"].items()}
         whole = usage["prompt_tokens"] * pricing["prompt"] + usage["completion_tokens"] * pricing["completion"]
         assert whole == pytest.approx(cost / 2, abs=2 / MICRO)
         assert (await client.get("/v1/network")).json()["usd_per_cyx"] == 0.5

@@ -24,7 +24,8 @@ async def _answer(_: Request) -> PlainTextResponse:
 async def test_a_disconnect_after_a_response_leaks_no_task(nursery: trio.Nursery) -> None:
     url = await nursery.start(serve_app, Starlette(routes=[Route("/", _answer)]), "127.0.0.1", 0)
     tasks = trio.lowlevel.current_statistics().tasks_living
-    client, response = await trio.open_tcp_stream("127.0.0.1", int(url.rpartition(":")[2])), b""
+    client = await trio.open_tcp_stream("127.0.0.1", int(url.rpartition(":")[2]))
+    response = b""
     await client.send_all(b"GET / HTTP/1.1\r\nhost: here\r\n\r\n")
     while not response.endswith(b"well"):
         response += await client.receive_some()

@@ -94,7 +94,8 @@ KEYS = st.binary(max_size=6).filter(lambda key: key != FORMAT_KEY)  # the store'
 def test_all_journals_agree(
     tmp_path_factory: pytest.TempPathFactory, puts: list[tuple[bytes, bytes]], prefix: bytes
 ) -> None:
-    folder, memory = tmp_path_factory.mktemp("journals"), MemoryJournal()
+    folder = tmp_path_factory.mktemp("journals")
+    memory = MemoryJournal()
     with closing(open_node_journal(folder / "node")) as node, closing(open_buyer_journal(folder / "sqlite")) as sqlite:
         for key, value in puts:
             for journal in node, sqlite, memory:

@@ -12,7 +12,8 @@ pytestmark = pytest.mark.parametrize("kind", [PosixFileLock, SqliteFileLock])
 
 
 def test_a_lock_is_exclusive_and_can_remove_its_file(kind, tmp_path):
-    first, second = kind(tmp_path / "a.lock"), kind(tmp_path / "a.lock")
+    first = kind(tmp_path / "a.lock")
+    second = kind(tmp_path / "a.lock")
     assert not second.held_by_another() and not any(tmp_path.iterdir())
     assert first.acquire() and first.acquire() and not first.held_by_another()
     assert second.held_by_another() and not second.acquire()
@@ -24,7 +25,8 @@ def test_a_lock_is_exclusive_and_can_remove_its_file(kind, tmp_path):
 
 def test_a_lock_is_released_when_its_holder_is_killed(kind, tmp_path):
     code = f"import pathlib, cyxnode.ledger.locks as m; a = m.{kind.__name__}(pathlib.Path('a')); input(a.acquire())"
-    lock, pipe = kind(tmp_path / "a"), subprocess.PIPE
+    lock = kind(tmp_path / "a")
+    pipe = subprocess.PIPE
     with subprocess.Popen([sys.executable, "-c", code], cwd=tmp_path, stdin=pipe, stdout=pipe) as holder:
         assert holder.stdout.read(4) == b"True" and lock.held_by_another() and not lock.acquire()
         holder.kill()

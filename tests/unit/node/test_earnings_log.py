@@ -31,7 +31,8 @@ async def test_missed_earnings_and_the_reason_for_idling_are_logged_once(autojum
         juror = next(node for node in nodes if node is not worker and balances[node])
         for node, how, home in ((worker, "working", "a"), (juror, "judging", "b")):
             (tmp_path / home).mkdir()
-            paid, lines = format_cyx(balances[node]), []
+            paid = format_cyx(balances[node])
+            lines = []
             for seconds in (1, 30):  # the second time is a restart
                 async with observed(world, [node], tmp_path / home) as (observer,):
                     with trio.move_on_after(seconds):

@@ -44,7 +44,9 @@ class Figured:
     """A simulated node's transport, with the figures of a real one."""
 
     def __init__(self, transport: Transport, figures: TransportFigures = FIGURES) -> None:
-        self._transport, self._figures, self.draining = transport, figures, False
+        self._transport = transport
+        self._figures = figures
+        self.draining = False
         self.presence: PresenceService
 
     def figures(self) -> TransportFigures:
@@ -215,7 +217,8 @@ def test_verdicts_are_counted_by_the_kind_of_topic() -> None:
             raise ValueError("a defect")
         return GossipVerdict(message.data.decode())
 
-    topic, node = "cyx/1/trade/0123", NodeId(bytes(32))
+    topic = "cyx/1/trade/0123"
+    node = NodeId(bytes(32))
     validator = counted(topic, judge, counts)
     for verdict in ("accept", "accept", "ignore"):
         assert validator(GossipMessage(topic, node, node, verdict.encode())).value == verdict

@@ -18,7 +18,8 @@ async def test_only_down_hands_a_job_over(autojump_clock, drain_s):
     async with open_laptop() as laptop:
         laptop.submit(wish(600), detach=True)
         await laptop.result()
-        node, lines = laptop.worker().node, []
+        node = laptop.worker().node
+        lines = []
         await trio.sleep(15)
         await _leave(node, SimpleNamespace(enter=lambda phase: None, drain_s=lambda: drain_s), lines.append)
         await trio.sleep(0 if drain_s else 20)  # by then its work is done

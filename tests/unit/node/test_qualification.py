@@ -56,7 +56,10 @@ class Gpu:
     """Stands for the measuring process of a GPU node, whose comparison finds `problems`."""
 
     def __init__(self, monkeypatch, folder, **problems):
-        self.compared, self.said, self._folder, self._problems = [], [], folder, problems
+        self.compared = []
+        self.said = []
+        self._folder = folder
+        self._problems = problems
         monkeypatch.setattr(hardware, "_run", self._run)
 
     async def _run(self, task, kind, slot, arithmetic, precisions):

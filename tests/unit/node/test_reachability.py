@@ -15,7 +15,9 @@ from cyxnode.p2p.reach.figures import ReachReport
 from cyxnode.p2p.reach.reachability import NatMapping, ReachVerdict
 from cyxnode.protocol.units import NodeId
 
-YES, NO, MAYBE = ReachVerdict.REACHABLE, ReachVerdict.UNREACHABLE, ReachVerdict.UNKNOWN
+YES = ReachVerdict.REACHABLE
+NO = ReachVerdict.UNREACHABLE
+MAYBE = ReachVerdict.UNKNOWN
 RELAY = NodeId(b"\1" * 32)
 
 
@@ -51,7 +53,8 @@ class Changing:
     """A transport whose report a test changes."""
 
     def __init__(self) -> None:
-        self.reach_report, self.reach_changed = ReachReport(), trio.Event()
+        self.reach_report = ReachReport()
+        self.reach_changed = trio.Event()
 
     def change(self, now: ReachReport) -> None:
         self.reach_report = now
@@ -60,7 +63,8 @@ class Changing:
 
 
 async def test_a_change_is_reported_once_and_new_addresses_are_announced(autojump_clock: object) -> None:
-    transport, lines = Changing(), list[str]()
+    transport = Changing()
+    lines = list[str]()
     announced = 0
 
     async def announce() -> None:

@@ -7,7 +7,8 @@ from cyxnode.node.uplink import LOOPBACK_BYTES_PER_S, uplink_bytes_per_s
 from cyxnode.protocol.errors import LocalError
 from support.harness.option_parsing import parse_arguments
 
-HERE, THERE = "/ip4/127.0.0.1/tcp/4001/p2p/x", "/dns4/seed.example/tcp/4001/p2p/x"
+HERE = "/ip4/127.0.0.1/tcp/4001/p2p/x"
+THERE = "/dns4/seed.example/tcp/4001/p2p/x"
 
 
 def test_the_operator_decides_and_only_a_network_on_one_machine_is_assumed_to_be_fast():

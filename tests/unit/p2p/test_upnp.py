@@ -16,14 +16,19 @@ from cyxnode.p2p.upnp import PortForwarding, forward_ports
 from cyxnode.protocol.errors import LocalError
 from support.harness.patience import HANG_S, until
 
-ME, OUTSIDE = "192.168.1.2", "11.0.0.10"
+ME = "192.168.1.2"
+OUTSIDE = "11.0.0.10"
 
 
 class FakeGateway:
-    lanaddr, outside, takes_leases = ME, OUTSIDE, True
+    lanaddr = ME
+    outside = OUTSIDE
+    takes_leases = True
 
     def __init__(self):
-        self.mappings, self.added, self.answers = {}, 0, threading.Event()
+        self.mappings = {}
+        self.added = 0
+        self.answers = threading.Event()
         self.answers.set()
 
     def discover(self):

@@ -12,7 +12,8 @@ from cyxnode.protocol.units import NodeId, base58
 from cyxnode.scheduler.data.source import FetchCause, NotFetched
 from cyxnode.scheduler.worker.bidding.quoting import Unfit
 
-CID, NODE = "bafybei" + "a" * 52, NodeId(bytes(range(100, 132)))
+CID = "bafybei" + "a" * 52
+NODE = NodeId(bytes(range(100, 132)))
 
 
 def test_ids_are_abbreviated_before_any_word_is_lost():

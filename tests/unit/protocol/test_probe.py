@@ -29,7 +29,8 @@ def test_any_probe_matches_where_the_worker_has_none():
 
 
 def test_the_probe_key_differs_by_seed_claim_and_juror():
-    one, other = bytes(32), b"1" * 32
+    one = bytes(32)
+    other = b"1" * 32
     assert (
         len(
             {

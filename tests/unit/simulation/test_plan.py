@@ -42,7 +42,8 @@ def test_no_faults_means_jobs_alone() -> None:
 
 def test_a_higher_fault_rate_schedules_the_same_faults_sooner() -> None:
     """Twice the rate over half the time draws the same faults. The rate does not change the number of jobs."""
-    slow, fast = schedule(HARSH), schedule(replace(HARSH, haste=2.0, minutes=30.0))
+    slow = schedule(HARSH)
+    fast = schedule(replace(HARSH, haste=2.0, minutes=30.0))
     for kind in (NodeCrashes, NodePauses, NetworkSplits):
         squeezed = [one for _, one in events_of(fast, kind)]
         assert len(squeezed) > 0

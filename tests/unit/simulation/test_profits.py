@@ -17,7 +17,8 @@ def test_totals_are_summed_and_averaged_by_behaviour() -> None:
 
 
 def test_honest_losses_and_profitable_cheats_are_reported() -> None:
-    honest, many = total(10, LEAST_NODES), LEAST_NODES
+    honest = total(10, LEAST_NODES)
+    many = LEAST_NODES
     assert against({"honest": honest, "juror": total(-1, many)}) == ["an honest juror loses 1 micro-CYX"]
     assert not against({"honest": honest, "faker": total(10**9, many - 1), "hider": total(0, many)})
     [violation] = against({"honest": honest, "faker": total(11, many)})

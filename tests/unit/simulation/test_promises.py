@@ -59,7 +59,9 @@ def test_a_third_instalment_after_the_notice_is_found():
 
 
 def test_claims_that_keep_a_buyer_from_closing_are_found():
-    watch, old, breach_counts = NoticeWatch(), replace(CLAIMED, notice_slot=6), []
+    watch = NoticeWatch()
+    old = replace(CLAIMED, notice_slot=6)
+    breach_counts = []
     for slot in (100, 199, 298):  # each replaces the last one just in time
         new = replace(old, claim=replace(CLAIM, number=slot, slot=slot))
         breach_counts.append(len(list(watch.breaches(replace(FAILED, slot=slot, old=old, new=new)))))

@@ -9,7 +9,8 @@ from cyxnode.scheduler.worker.bidding.bid_log import BidOutcome
 from cyxnode.status.diagnosis import NodeFacts, OtherJurors, diagnose
 from cyxnode.status.status import Balances
 
-NOW, BUYER = 10**12, bytes(32)
+NOW = 10**12
+BUYER = bytes(32)
 OUTBID = BidOutcome(NOW, BUYER, "outbid", price=400_000, winning_price=300_000)
 WON = BidOutcome(NOW, BUYER, "won", price=400_000)
 

@@ -23,7 +23,9 @@ from cyxnode.status.status import JobRow
 from support.chain.ledger_town import BUYER, KEYS, TERMS, WORKER, Town
 from support.chain.ledger_world import CYX, founded
 
-JURORS, PRICE, FEE = KEYS[2:], 10 * CYX, TERMS.fee
+JURORS = KEYS[2:]
+PRICE = 10 * CYX
+FEE = TERMS.fee
 
 
 class Market:
@@ -77,10 +79,12 @@ def _no_lag(monkeypatch):
 
 async def test_earnings_less_losses_equal_the_change_on_the_chain(tmp_path):
     market = await Market().open(tmp_path)
-    town, before = market.town, {key: await market.held(key) for key in KEYS}
+    town = market.town
+    before = {key: await market.held(key) for key in KEYS}
     lamports = (await town.worker.wallet(WORKER.node_id)).lamports
     fees = (await market.earnings(WORKER)).lifetime.fee_lamports
-    job, deposit = (await market.start(instalment=3)).job, 4 * FEE + CYX
+    job = (await market.start(instalment=3)).job
+    deposit = 4 * FEE + CYX
     signers = await town.judge(await town.claim(job, 3))
     row = await market.row(WORKER, job)
     assert (row.status, row.paid_units, row.units, row.earned_micro_cyx) == ("running", 3, 10, 2_700_000)
@@ -120,7 +124,8 @@ async def test_conversations_and_completions_count_as_inference(tmp_path):
     for units in (2, 4):
         await market.town.accept(contract, units)
     await market.job(pool=model_pool(b"m" * 32))
-    sums, row = (await market.earnings(WORKER)).lifetime, await market.row(WORKER, contract.job)
+    sums = (await market.earnings(WORKER)).lifetime
+    row = await market.row(WORKER, contract.job)
     assert (sums.work_micro_cyx, sums.inference_micro_cyx) == (0, 3_600_000 + 9 * CYX)
     assert (row.status, row.earned_micro_cyx) == ("paid", 3_600_000)
 
@@ -191,7 +196,8 @@ async def test_an_idle_node_reads_only_its_escrow_account(tmp_path, monkeypatch)
 
 def test_old_jobs_and_transactions_are_pruned_and_their_sums_stay(tmp_path, monkeypatch):
     monkeypatch.setattr("cyxnode.status.record.JOBS_KEPT", 100)
-    record, day_s = EarningsRecord(tmp_path), 1_800_000_000
+    record = EarningsRecord(tmp_path)
+    day_s = 1_800_000_000
     account = record.account((b"genesis", b"program"), b"owner")
     listed = [(f"tx{n}", n, day_s + 86_400 * (n % 2)) for n in range(1_000)]
     record.queue(account, b"address", listed)

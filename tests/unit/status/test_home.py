@@ -106,7 +106,8 @@ def test_a_gpu_slot_gets_the_sensors_of_its_own_gpu(monkeypatch):
 @pytest.mark.parametrize(("cause", "status"), [("any wording", "paid"), ("2 jurors approved the claim", "verified")])
 def test_only_a_claim_that_jurors_approved_is_called_verified(tmp_path, cause, status):
     journal = open_buyer_journal(tmp_path / "journal")
-    job_log, job = begin_job_log(journal), bytes(32)
+    job_log = begin_job_log(journal)
+    job = bytes(32)
     placed = Placed(kind="train", what="training", price_limit=1, results="")
     announced = placed, Named(genesis=job, program=job, job=job), Reached("announced", "")
     votes = [Kept(what="opinion", by=job, raw=b"vote")] * (status == "verified")

@@ -131,7 +131,8 @@ async def test_what_is_down_is_named_and_the_page_is_not_live(autojump_clock, tm
         world.network.kill(next(iter(world.peers[0].node.presence.exchange.bootstrap_nodes)))
         with patch.object(type(watcher.ledger), "genesis", unreachable):
             reader.network = new_watcher()
-            found, status = await surveyed(reader.network), await reader.status()
+            found = await surveyed(reader.network)
+            status = await reader.status()
         assert (status.live, status.outages) == (False, ("The chain is down", "The bootstrap node is down"))
         assert "connection refused" in found.problems[0].text
         assert states(world, found) == ["online"] * 4, "they are found at their stored addresses"

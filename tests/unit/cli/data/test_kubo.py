@@ -77,7 +77,8 @@ def test_a_sharded_directory_and_a_path_in_it(kubo, tmp_path):
 
 def test_a_table_is_read_like_its_file(kubo, tmp_path, command):
     (tmp_path / "rows.csv").write_text(TABLE)
-    expected, bare = load(tmp_path / "rows.csv", target="y"), kubo.add(tmp_path / "rows.csv")
+    expected = load(tmp_path / "rows.csv", target="y")
+    bare = kubo.add(tmp_path / "rows.csv")
     wrapped = kubo.add(tmp_path / "rows.csv", "--wrap-with-directory")
     for uri in (bare, wrapped, Path(f"{wrapped}/rows.csv")):
         found = load(uri, target="y")
@@ -109,7 +110,8 @@ def test_a_result_is_pinned_under_the_cid_of_its_receipt(kubo, tmp_path, size):
 
 
 def test_submit_pins_its_result_and_keeps_it_when_kubo_is_gone(kubo, tmp_path, monkeypatch, capsys):
-    result, view = Result("job", "settled", "", 0, b"weights", (), None, files={"weights": "saved"}), JobView()
+    result = Result("job", "settled", "", 0, b"weights", (), None, files={"weights": "saved"})
+    view = JobView()
     assert conclude(finish(result, pin=True), view, as_json=True) == 0
     assert json.loads(capsys.readouterr().out)["pinned"] == f"ipfs://{cid_of(b'weights')}"
     assert kubo.run("cat", cid_of(b"weights")) == b"weights"

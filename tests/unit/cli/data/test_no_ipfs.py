@@ -8,7 +8,8 @@ def test_without_a_server_nothing_is_fetched_or_bought(command, tmp_path, monkey
     monkeypatch.setenv("IPFS_PATH", str(tmp_path))
     monkeypatch.delenv("CYXNODE_IPFS_API", raising=False)
     monkeypatch.delenv("CYXNODE_IPFS_GATEWAY", raising=False)
-    uri, job = f"ipfs://{cid_of(b'rows')}", tmp_path / "job.py"
+    uri = f"ipfs://{cid_of(b'rows')}"
+    job = tmp_path / "job.py"
     job.write_text("raise SystemExit('the job file must not run')")
     refused(command("data", "add", uri, "--home", str(tmp_path)), uri, "ipfs daemon")
     refused(command("submit", "train", str(job), "--pin", "--home", str(tmp_path)), "pin", "ipfs daemon")

@@ -23,7 +23,8 @@ def test_the_address_that_up_saved_replaces_only_the_default(command, home, monk
 
 def test_the_port_of_the_running_node_is_no_warning(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as occupied_socket:
-        port, node = occupied_socket.getsockname()[1], NodeProcess(tmp_path / "node")
+        port = occupied_socket.getsockname()[1]
+        node = NodeProcess(tmp_path / "node")
         profile = Profile(home=tmp_path, name="node", key=None, rpc=f"http://127.0.0.1:{port}", program=None)
 
         def doctor_output():

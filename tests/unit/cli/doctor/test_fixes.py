@@ -22,7 +22,8 @@ from support.processes.commands import environment, in_process
 
 @pytest.mark.slow
 def test_the_fix_for_a_missing_key_makes_the_examined_key_without_cyxnode_on_the_path(tmp_path, monkeypatch):
-    home, key = tmp_path / "my home", tmp_path / "my home" / "second" / "key.json"
+    home = tmp_path / "my home"
+    key = tmp_path / "my home" / "second" / "key.json"
     monkeypatch.setenv("PATH", str(tmp_path))
     typed = ["--home", str(home), "--name", "second", "--rpc", "http://127.0.0.1:1"]
     options = given_options(doctor.make_context("doctor", typed))

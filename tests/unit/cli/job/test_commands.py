@@ -112,7 +112,8 @@ def test_every_state_is_shown_while_submit_is_running(
 ) -> None:
     write(journal, STATES[state])
     name = "draft-1"
-    text, facts = job(command, name), job(command, name, "--json").json
+    text = job(command, name)
+    facts = job(command, name, "--json").json
     assert text.code == 0 and text.out and not text.err
     assert "unknown" not in text.out
     assert (facts["job_id"] in (NAME, name) and facts["job_id"] in text.out) or command == "trace"

@@ -46,7 +46,8 @@ def test_a_malformed_receipt_gives_a_one_line_error(tmp_path: Path, change: dict
 
 @pytest.mark.parametrize("pool", ["float32-large", "bf16", "bf16-large"])
 def test_verify_states_the_precision_and_its_guarantee(tmp_path, pool):
-    path, precision = tmp_path / "receipt.json", pool.removesuffix("-large")
+    path = tmp_path / "receipt.json"
+    precision = pool.removesuffix("-large")
     document = receipt(awarded(pool=pool_id(pool)).delivered())
     path.write_text(json.dumps(document))
     report = json.loads(in_process(tmp_path, "receipt", "verify", str(path), "--json").stdout)

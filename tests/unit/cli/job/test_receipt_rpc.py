@@ -80,7 +80,8 @@ def other_treasury(job, found, claims):
 
 def other_award(job, found, claims):
     """Forge another award with the same worker and price."""
-    genesis, terms = found.network.genesis, replace(job.terms, last_slot=job.terms.last_slot + 1)
+    genesis = found.network.genesis
+    terms = replace(job.terms, last_slot=job.terms.last_slot + 1)
     signature = job.key.sign(award_message(genesis, found.network.program, job.key.node_id, found.award.worker, terms))
     award = open_as(found.evidence.award, genesis, Award).message
     return {"award": seal(job.key, genesis, structs.replace(award, last_slot=terms.last_slot, signature=signature))}

@@ -231,7 +231,8 @@ class FakePresence:
 async def test_waiting_for_presence_is_bounded(
     after_s: tuple[float, ...], until_s: float, autojump_clock: MockClock
 ) -> None:
-    presence, started = FakePresence(), trio.current_time()
+    presence = FakePresence()
+    started = trio.current_time()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(presence.appear, *after_s)
         await wait_for_nodes(cast(PresenceService, presence), 8.0)

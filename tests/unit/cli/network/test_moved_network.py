@@ -30,7 +30,8 @@ from support.harness.patience import HANG_S
 from support.network.invite_world import AUTHORITY, invite_to, served, write_invite
 from support.network.transport_world import key
 
-TOKEN, MEMBER = "0123456789abcdef", key(1)
+TOKEN = "0123456789abcdef"
+MEMBER = key(1)
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +57,9 @@ def network():
 
     with served(partial(serve_chain, "127.0.0.1", 0, None)) as url, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        invite, port, requests = invite_to(url), closed.getsockname()[1], []
+        invite = invite_to(url)
+        port = closed.getsockname()[1]
+        requests = []
         genesis = parse_id(invite.genesis, field="genesis")
         former = {
             "rpc": f"http://127.0.0.1:{port}/invite/{TOKEN}",

@@ -11,7 +11,9 @@ from cyxnode.node.network.state import NetworkFolder
 
 
 def test_the_network_is_created_here_then_handed_to_systemd_until_it_is_stopped(command, home, tmp_path, monkeypatch):
-    folder, service, verbs = NetworkFolder.of(home), NetworkService(home), []
+    folder = NetworkFolder.of(home)
+    service = NetworkService(home)
+    verbs = []
 
     def systemctl(verb, *_, check=True):
         verbs.append(verb)

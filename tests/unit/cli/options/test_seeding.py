@@ -112,7 +112,8 @@ def test_an_invalid_config_file_is_refused(told: Callable[..., SeedSources], con
 
 
 def test_a_list_is_signed_and_verified_by_commands(tmp_path: Path) -> None:
-    runner, out = CliRunner(env={"CYXNODE_HOME": str(tmp_path)}), str(tmp_path / "seeds.json")
+    runner = CliRunner(env={"CYXNODE_HOME": str(tmp_path)})
+    out = str(tmp_path / "seeds.json")
     signed = runner.invoke(bootstrap, ["list", "sign", ONE, TWO, "--out", out], catch_exceptions=False)
     key = signed.output.strip().rsplit(" ", 1)[1]
     verified = runner.invoke(bootstrap, ["list", "verify", out, "--seeds-key", key], catch_exceptions=False)

@@ -44,7 +44,8 @@ async def test_an_unverified_claim_is_not_called_approved() -> None:
 
 
 def test_a_refusal_is_left_to_the_order_unless_only_the_estimate_is_asked() -> None:
-    console, refusal = Console(file=(text := io.StringIO()), width=20), Estimate(reason="no provider is online today")
+    console = Console(file=(text := io.StringIO()), width=20)
+    refusal = Estimate(reason="no provider is online today")
     for only_estimate in (False, True):
         show_estimate(console, refusal, JobTerms(), limits=only_estimate)
     assert text.getvalue() == f"{refusal.reason}\n"

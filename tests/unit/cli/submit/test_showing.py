@@ -20,7 +20,8 @@ data = "digits"
 
 def test_a_module_is_shown_layer_by_layer(command: Command, tmp_path: Path) -> None:
     (tmp_path / "job<1>.py").write_text(JOB)
-    job, picture = str(tmp_path / "job<1>.py"), tmp_path / "job.svg"
+    job = str(tmp_path / "job<1>.py")
+    picture = tmp_path / "job.svg"
     result = command("submit", "train", job, "--show", "--picture", str(picture))
     assert result.code == 0
     assert "linear, relu" in result.out and "610 trainable parameters" in result.out

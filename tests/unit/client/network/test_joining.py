@@ -32,7 +32,8 @@ def files(home):
 
 
 def test_joining_saves_private_settings_and_twice_changes_nothing(tmp_path, invites):
-    home, invite = tmp_path / "home", invites[0]
+    home = tmp_path / "home"
+    invite = invites[0]
     home.mkdir()
     (home / "config.toml").write_text("# mine\n[run]\nrate = '1'\n")
     path = write_invite(tmp_path / "a.invite", invite)

@@ -43,7 +43,8 @@ def test_a_result_that_would_not_fit_is_refused_at_once(tmp_path: Path) -> None:
 
 
 def test_concurrent_jobs_each_get_their_own_result(tmp_path: Path) -> None:
-    folder, other = tmp_path / "results", bytes(1_000)
+    folder = tmp_path / "results"
+    other = bytes(1_000)
     for result in (WEIGHTS, other):
         trio.run(result_saver(folder), result)
     files = [save_result(ended(job, result), folder) for job, result in ((b"a", WEIGHTS), (b"b", other))]

@@ -55,13 +55,15 @@ def test_checkpoints_and_losses_are_those_of_a_plain_loop_and_the_best_is_the_re
     assert not set_aside_damaged(files)
     adapter = export_adapter(AdapterPlan(config).encode(), "job", tmp_path, (tmp_path / "job.safetensors").read_bytes())
 
-    model, index = lora_job(base, TRAIN, FinetuneSpec(rank=2), settings)[0].model, read_index(tmp_path, "job")
+    model = lora_job(base, TRAIN, FinetuneSpec(rank=2), settings)[0].model
+    index = read_index(tmp_path, "job")
     batch, held_out = (
         {name: torch.tensor(one) for name, one in load_named(chats, tokenizer=str(base)).items()}
         for chats in (TRAIN, HELD_OUT)
     )
     optimizer = torch.optim.AdamW([one for one in model.parameters() if one.requires_grad], lr=0.05, weight_decay=0)
-    bare, losses = AutoModelForCausalLM.from_pretrained(base), {}
+    bare = AutoModelForCausalLM.from_pretrained(base)
+    losses = {}
     reports = TrainingWork(Order(encode_order(prepared.order), prepared.blobs), CPU).work(1)
     first_report = next(report for report in reports if report and report.step)
     assert first_report.initial_validation_micro[0] / 1e6 == pytest.approx(bare(**held_out).loss.item(), abs=1e-5)
@@ -78,10 +80,8 @@ def test_checkpoints_and_losses_are_those_of_a_plain_loop_and_the_best_is_the_re
     assert index.validation_loss == pytest.approx(losses, abs=1e-5)
     assert index.best_step == min(losses, key=losses.get) != 7
     assert (adapter / WEIGHTS).read_bytes() == (adapter / f"checkpoint-{index.best_step}" / WEIGHTS).read_bytes()
-    tracker, result = (
-        ProgressTracker(lambda share, text: None, lambda row: None),
-        Result("job", "settled", "", 0, b"", (), None),
-    )
+    tracker = ProgressTracker(lambda share, text: None, lambda row: None)
+    result = Result("job", "settled", "", 0, b"", (), None)
     tracker.conclude(replace(result, validation_loss=index.validation_loss, best_step=index.best_step), 7)
     final = end_metrics(tracker.rows, index.best_step)
     assert (final["best_step"], final["final_loss"]) == (index.best_step, min(index.validation_loss.values()))

@@ -24,7 +24,8 @@ async def test_an_estimate_pays_nothing_and_foretells_price_and_time(autojump_cl
         await world.open_requester(buyer := world.new_peer("buyer", micro_cyx=BALANCE), print)
         session = JobSession(buyer.service, nursery, tmp_path, (updates := []).append)
         await trio.sleep(6)
-        before, job = await session.balance(), wish(400)
+        before = await session.balance()
+        job = wish(400)
         estimate = await session.estimate(job)
         assert "no known node" in str(await session.estimate(job.with_terms(region="moon")))
         assert (await session.balance(), await session.summaries(9), updates) == (before, (), [])
@@ -51,7 +52,8 @@ async def test_checkpoints_and_their_adapters_are_written_when_their_instalment_
 
     monkeypatch.setattr("cyxnode.executor.program.document.decode_document", bytes)
     monkeypatch.setattr("cyxnode.executor.steps.delivery.saved_weights", weights_of)
-    plain, output = wish(1_800), tmp_path / "adapter"
+    plain = wish(1_800)
+    output = tmp_path / "adapter"
     job = replace(
         plain, order=structs.replace(plain.order, save_steps=250), adapter=AdapterPlan({}, str(output)).encode()
     )
@@ -80,7 +82,8 @@ def test_several_nodes_multiply_the_price_by_jobs_and_the_time_by_rounds():
 
 def test_an_adapter_that_cannot_be_written_does_not_cost_the_result(tmp_path):
     weights = write_tensors({"layer.lora_A.default.weight": np.ones(2, np.float32)})
-    result, plan = Result("job", "settled", "", 0, weights, (), None), AdapterPlan({"r": 1}).encode()
+    result = Result("job", "settled", "", 0, weights, (), None)
+    plan = AdapterPlan({"r": 1}).encode()
     done = finish(result, adapter=plan, folder=tmp_path, measure=lambda given: {"bytes": len(given)})
     assert done == replace(
         result, files={"adapter": str(tmp_path / "job.adapter")}, validation_metrics={"bytes": len(weights)}

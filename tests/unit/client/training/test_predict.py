@@ -36,7 +36,8 @@ class Mean(nn.Module):
 
     def __init__(self) -> None:
         super().__init__()
-        self.weight, self.drop = nn.Parameter(torch.ones(1)), nn.Dropout(0.9)
+        self.weight = nn.Parameter(torch.ones(1))
+        self.drop = nn.Dropout(0.9)
 
     def forward(self, x: Tensor) -> Tensor:
         assert x.is_floating_point() or x.dtype != torch.uint8, "bytes"
@@ -102,7 +103,8 @@ class Worker:
 
 
 def test_remote_predictions_equal_local_ones(tmp_path: Path) -> None:
-    x, worker = torch.arange(200.0).reshape(100, 2), Worker()
+    x = torch.arange(200.0).reshape(100, 2)
+    worker = Worker()
     bought = predict(Mean(), x, budget="1.5 CYX", client=cast(Client, worker), batch_size=8)
     assert torch.equal(bought.outputs, predict(Mean(), x)) and "100 x 1" in repr(bought)
     assert (worker.wish.terms.budget, worker.wish.units, worker.wish.kind) == (1_500_000, 13, "predict")

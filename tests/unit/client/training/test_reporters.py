@@ -119,7 +119,8 @@ def test_an_offline_run_of_wandb_holds_the_curves(wandb, tmp_path, monkeypatch):
         play(record)
     assert wandb.run is None
     (path,) = tmp_path.glob("wandb/offline-run-*/*.wandb")
-    data, records = path.read_bytes()[7:], []
+    data = path.read_bytes()[7:]
+    records = []
     while data:  # LevelDB's log format, within its first block: checksum, length, type
         end = 7 + int.from_bytes(data[4:6], "little")
         records.append(Record.FromString(data[7:end]))

@@ -28,7 +28,8 @@ class Tied(nn.Module):
 
     def __init__(self) -> None:
         super().__init__()
-        self.embed, self.head = nn.Embedding(4, 3), nn.Linear(3, 4, bias=False)
+        self.embed = nn.Embedding(4, 3)
+        self.head = nn.Linear(3, 4, bias=False)
         self.head.weight = self.embed.weight
         self.scale = nn.Parameter(torch.full((2,), 7.0), requires_grad=False)
 

@@ -41,15 +41,18 @@ from support.market.node_world import PLAN, add_nodes
 from support.processes import commands
 from support.training.training_orders import result_of
 
-NODES, EPOCHS = 3, 4
+NODES = 3
+EPOCHS = 4
 
 
 class Market:
     """Trains each submitted job immediately. Jobs in `lost` give no result, and job `interrupted` is interrupted."""
 
     def __init__(self, lost: range = range(0), interrupted: int = -1) -> None:
-        self.lost, self.interrupted = lost, interrupted
-        self.wishes, self.cancelled = list[JobRequest](), list[str]()
+        self.lost = lost
+        self.interrupted = interrupted
+        self.wishes = list[JobRequest]()
+        self.cancelled = list[str]()
 
     def submit(self, job_request: JobRequest, wait: bool = True) -> str:
         self.wishes.append(job_request)
@@ -106,7 +109,9 @@ def rates_of(job_request: JobRequest) -> list[float]:
 
 
 def test_a_scheduler_by_epochs_and_max_steps_hold_for_every_node() -> None:
-    model, x, market = nn.Linear(4, 1), torch.randn(120, 4), Market()
+    model = nn.Linear(4, 1)
+    x = torch.randn(120, 4)
+    market = Market()
     scheduler = torch.optim.lr_scheduler.StepLR(torch.optim.SGD(model.parameters(), 0.5), 1, 0.5)
     recipe = Recipe(scheduler=scheduler, scheduler_interval="epoch", max_steps=30)
     prepared = prepare(Job(model=model, data=(x, x[:, :1]), validation=0, batch_size=10, recipe=recipe))
@@ -165,7 +170,8 @@ def test_an_interruption_returns_the_partial_result() -> None:
 
 
 async def test_the_estimate_is_that_of_the_jobs_that_are_then_ordered(autojump_clock: MockClock) -> None:
-    job, market = job_of(), Market()
+    job = job_of()
+    market = Market()
     settings = {"loss": job.loss, "batch_size": job.batch_size, "recipe": job.recipe, "budget": 60}
     run(team_of(rounds=2, budget=60), market)
     async with open_world(PLAN) as world:
@@ -299,7 +305,8 @@ def test_batch_norm_statistics_are_those_of_the_combined_weights():
 
 
 def test_a_result_that_could_not_hold_the_optimizer_state_is_refused_before_it_is_sold():
-    model, x = nn.Sequential(), torch.randn(40, 4)
+    model = nn.Sequential()
+    x = torch.randn(40, 4)
     model.add_module("n" * 240, nn.Linear(4, 1))
     prepared = prepare(Job(model=model, data=(x, x[:, :1]), validation=0, batch_size=10, recipe=Recipe(epochs=2)))
     with pytest.raises(LocalError, match="optimizer state"):

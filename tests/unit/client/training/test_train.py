@@ -27,7 +27,8 @@ class Market:
     """Replays EVENTS. A cancelled job returns `weights`."""
 
     def __init__(self, weights: bytes | None = b"") -> None:
-        self.weights, self.cancelled = weights, False
+        self.weights = weights
+        self.cancelled = False
 
     def submit(self, request, wait=True) -> str:
         return "job"

@@ -17,7 +17,8 @@ from cyxnode.protocol.envelope.cid import CHUNK_BYTES
 from cyxnode.protocol.errors import LocalError
 from support.training.training_orders import make_order
 
-X, Y = np.zeros((4, 1, 4, 4), np.float32), np.array([0, 1, 2, 0])
+X = np.zeros((4, 1, 4, 4), np.float32)
+Y = np.array([0, 1, 2, 0])
 ORDER, BLOBS = make_order()
 PROGRAM = read_program(BLOBS[ORDER.program])
 
@@ -70,7 +71,8 @@ def test_a_malformed_or_oversized_blob_is_refused(monkeypatch: pytest.MonkeyPatc
 def test_rows_are_fetched_and_checked_on_demand() -> None:
     y = np.zeros(100_000, np.int64)
     y[70_000] = 3
-    blob, fetched_chunks = write_tensors({"x": np.zeros((len(y), 1, 4, 4), np.float32), "y": y}), list[int]()
+    blob = write_tensors({"x": np.zeros((len(y), 1, 4, 4), np.float32), "y": y})
+    fetched_chunks = list[int]()
     found = read_examples(
         blob, PROGRAM.document, PROGRAM.training.graph, part="train", fetch_chunks=fetched_chunks.extend
     )

@@ -22,7 +22,8 @@ from cyxnode.protocol.errors import LocalError
 def test_data_larger_than_memory_spills_to_disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr(tempfile, "tempdir", None)
-    path, whole = tmp_path / "large.npy", np.arange(300_000.0, dtype=np.float32).reshape(100_000, 3)
+    path = tmp_path / "large.npy"
+    whole = np.arange(300_000.0, dtype=np.float32).reshape(100_000, 3)
     np.save(path, whole)
     in_memory = load(path)
     for module in (joining, scratch, columns_module):

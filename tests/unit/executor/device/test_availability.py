@@ -72,7 +72,8 @@ def test_an_amd_gpu_counts_only_with_pytorch_for_rocm(machine, monkeypatch, hip,
 
 
 def test_a_user_needs_access_to_one_gpu(machine, monkeypatch):
-    root, denied = machine(*USABLE, "dev/nvidia1"), {"nvidia0"}
+    root = machine(*USABLE, "dev/nvidia1")
+    denied = {"nvidia0"}
     monkeypatch.setattr(availability, "_accessible", lambda path: path.name not in denied)
     assert find_gpu(root)
     denied.add("nvidia1")

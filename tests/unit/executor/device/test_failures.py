@@ -68,7 +68,8 @@ class Lookup(nn.Module):
 
 @pytest.mark.gpu
 def test_the_cpu_distinguishes_an_orders_bad_index_from_a_gpu_failure(device):
-    sound, bad = posted(make=Lookup), TRAIN["x"] + 100
+    sound = posted(make=Lookup)
+    bad = TRAIN["x"] + 100
     work = TrainingWork(sound, device)
     mock_cuda.configure(failure=mock_cuda.DEVICE_SIDE_ASSERT, failure_after=3)
     with pytest.raises(DeviceFailed, match="device-side assert"):

@@ -17,7 +17,8 @@ from cyxnode.executor.device import gpus, usage
 
 def test_usage_by_others_excludes_our_own_processes(monkeypatch: pytest.MonkeyPatch) -> None:
     """The machine's total CPU time is faked. Our own processes are this one and a real child."""
-    whole_s, queries = [1_000.0], list[tuple[Collection[int], int]]()
+    whole_s = [1_000.0]
+    queries = list[tuple[Collection[int], int]]()
     monkeypatch.setattr(usage, "_spent_s", lambda: whole_s[0])
     monkeypatch.setattr(psutil.Process, "nice", lambda _: 0)  # The tests may run with a lower priority.
 
@@ -25,7 +26,8 @@ def test_usage_by_others_excludes_our_own_processes(monkeypatch: pytest.MonkeyPa
         queries.append((ours, since_us))
         return 0.25
 
-    others, began_s = usage.ForeignUsage(card), time.monotonic()
+    others = usage.ForeignUsage(card)
+    began_s = time.monotonic()
     with subprocess.Popen([sys.executable, "-c", "while 1: pass"]) as child:
         while sum(psutil.Process(child.pid).cpu_times()[:2]) < 0.5:
             time.sleep(0.01)
@@ -50,7 +52,8 @@ class Nvml:
         value = 3  # not supported
 
     def __init__(self, cards: int) -> None:
-        self.cards, self.opened = cards, 0
+        self.cards = cards
+        self.opened = 0
         self.nvmlDeviceGetCount = lambda: cards
         self.nvmlDeviceGetHandleByIndex = lambda index: index
         self.nvmlSystemGetDriverVersion = lambda: b"550.1"

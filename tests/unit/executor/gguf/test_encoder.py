@@ -48,7 +48,8 @@ def save_bert(folder: Path, pooling: str = "mean_tokens", *modules: str) -> tupl
     from tokenizers.implementations import BertWordPieceTokenizer
 
     text = (EXAMPLES / "tiny_lm.txt").read_text().lower()
-    letters, common = sorted({*text} - {*" \n"}), Counter(re.findall("[a-z]{2,}", text)).most_common(100)
+    letters = sorted({*text} - {*" \n"})
+    common = Counter(re.findall("[a-z]{2,}", text)).most_common(100)
     pieces = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *letters, *(f"##{one}" for one in letters), *dict(common)]
     pieced = BertWordPieceTokenizer({piece: number for number, piece in enumerate(pieces)})
     words = transformers.BertTokenizerFast(tokenizer_object=pieced._tokenizer)
@@ -112,7 +113,8 @@ async def same_vectors(
         assert answer.prompt_tokens == tokens["input_ids"].shape[1]
         with torch.no_grad():
             states = model(**tokens).last_hidden_state[0].numpy()
-        due, embedding = states[0] if pooling == "cls_token" else states.mean(0), np.frombuffer(answer.vector, "<f4")
+        due = states[0] if pooling == "cls_token" else states.mean(0)
+        embedding = np.frombuffer(answer.vector, "<f4")
         length = np.linalg.norm(due)
         assert due @ embedding / length / np.linalg.norm(embedding) > 0.9999
         assert np.linalg.norm(embedding) == pytest.approx(1 if scaled else length, rel=0.001)
@@ -120,10 +122,12 @@ async def same_vectors(
 
 async def test_an_embedding_model_passes_its_trial_and_refuses_invalid_requests(tmp_path: Path) -> None:
     save_bert(tmp_path / "bert")
-    path, messages = gguf_file(str(tmp_path / "bert"), tmp_path, print), list[str]()
+    path = gguf_file(str(tmp_path / "bert"), tmp_path, print)
+    messages = list[str]()
     draft = await try_draft(draft_gguf("x", path, 0), LlamaSource(), messages.append)
     assert "".join(messages) == "an embedding of 64 dimensions" and draft.record.tokens_per_s_micro > 0
-    files, texts = _files(path), InferTask(prompts=("night " * 99,), dimensions=64)
+    files = _files(path)
+    texts = InferTask(prompts=("night " * 99,), dimensions=64)
     async with serving(files) as model:
         tokens = InferTask(prompts=("2 5 3",), dimensions=64, tokenized=True)
         with pytest.raises(LocalError, match="has token id 999999"):

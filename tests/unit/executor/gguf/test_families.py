@@ -54,7 +54,8 @@ def test_a_family_has_the_same_tokens_and_logits_in_both(family: str, context: i
 def test_a_family_predicts_the_same_in_the_real_ollama(family: str, tmp_path: Path) -> None:
     """Ollama has its own implementation of most families. Its sliding window is one token wider."""
     model, words = saved_family(family, tmp_path / "model", **{"sliding_window": 256} if "gemma" in family else {})
-    path, text = gguf_file(str(tmp_path / "model"), tmp_path, print, "F32"), " ".join(PROMPTS[::-1] * 2)
+    path = gguf_file(str(tmp_path / "model"), tmp_path, print, "F32")
+    text = " ".join(PROMPTS[::-1] * 2)
     for prompt in (text[:end] for end in range(len(text), 0, -1)):  # until the next token is one that Ollama prints
         tokens = tokens_of(family, words, prompt)
         likeliest = model(torch.tensor([tokens])).logits[0, -1].log_softmax(-1).topk(5)
@@ -74,7 +75,8 @@ def test_a_family_predicts_the_same_in_the_real_ollama(family: str, tmp_path: Pa
             }
             return httpx.post(f"{url}/api/generate", json=fields, trust_env=False, timeout=HANG_S).json()
 
-        response, rendered = generate(raw=True, logprobs=True, top_logprobs=5), generate(_debug_render_only=True)
+        response = generate(raw=True, logprobs=True, top_logprobs=5)
+        rendered = generate(_debug_render_only=True)
     assert response.get("prompt_eval_count") == len(tokens), response
     expected = likeliest.values.tolist()
     assert [one["logprob"] for one in response["logprobs"][0]["top_logprobs"]] == pytest.approx(expected, abs=0.05)

@@ -47,7 +47,8 @@ async def test_bad_data_ends_the_job_as_the_orders_fault(autojump_clock: MockClo
 
 
 async def test_instalments_give_the_uncut_result_and_jurors_have_the_workers_probe(autojump_clock: MockClock) -> None:
-    compute, rest = SimulatedCompute(), order(20)
+    compute = SimulatedCompute()
+    rest = order(20)
     async with compute.work(rest) as session:
         whole = await session.work(ignore)
     for units in 8, 0:

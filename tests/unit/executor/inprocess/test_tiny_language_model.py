@@ -12,8 +12,10 @@ pytestmark = pytest.mark.long
 
 
 async def test_a_trained_model_continues_its_text() -> None:
-    model, task = trained_model(), ask("A harbour at night", "When three of them", num_predict=24)
-    backend, text = InProcessInference(), TEXT.read_text()
+    model = trained_model()
+    task = ask("A harbour at night", "When three of them", num_predict=24)
+    backend = InProcessInference()
+    text = TEXT.read_text()
     done = await answers(backend, model, task)
     for prompt, claim in zip(task.prompts, done, strict=True):
         assert (prompt + claim.text)[:36] in text

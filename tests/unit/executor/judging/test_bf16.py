@@ -63,7 +63,8 @@ def compute():
 @pytest.mark.long
 def test_a_subset_of_the_calibration(family):
     job = jobs.Job(jobs.Plan(family, 16, Recipe(learning_rate=0.01, seed=3), (20,), 1))
-    judge, before = job.step_judge(20), job.states[20]
+    judge = job.step_judge(20)
+    before = job.states[20]
     for kernel in (unfused_attention(), workers.SplitSums(), Dithered(99)):
         with kernel:
             gradient = job.compute.gradient(before, 20)
@@ -123,7 +124,8 @@ class Cancelling(nn.Module):
 
     def __init__(self, offset=0.0):
         super().__init__()
-        self.first, self.second = nn.Linear(16, 8), nn.Linear(8, 3)
+        self.first = nn.Linear(16, 8)
+        self.second = nn.Linear(8, 3)
         self.offset = nn.Parameter(torch.full((8,), offset))
 
     def forward(self, x):
@@ -182,7 +184,8 @@ def test_a_node_widens_a_bf16_graph_in_a_float32_order():
 class Scores(nn.Module):
     def __init__(self, last=lambda scores: scores):
         super().__init__()
-        self.layers, self.last = nn.Sequential(nn.Linear(6, 32), nn.GELU(), nn.Linear(32, 8)), last
+        self.layers = nn.Sequential(nn.Linear(6, 32), nn.GELU(), nn.Linear(32, 8))
+        self.last = last
 
     def forward(self, x):
         return self.last(self.layers(x))
@@ -221,7 +224,8 @@ def test_integer_outputs_are_refused_in_bf16():
 @pytest.mark.gpu
 def test_a_juror_on_a_device_judges_a_cpu(device):
     checked = check_order(*small_order())
-    worker, juror = Computation(checked, CPU), Computation(checked, device)
+    worker = Computation(checked, CPU)
+    juror = Computation(checked, device)
     outcomes = []
     for step in (0, 1):
         gradient = {name: one.to(device) for name, one in worker.gradient(worker.first, step).items()}

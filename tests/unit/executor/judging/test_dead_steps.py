@@ -69,7 +69,8 @@ def test_both_counters_follow_the_definition():
 @pytest.mark.slow
 def test_an_honest_worker_stops_before_the_first_dead_step_and_is_paid(each_size):
     worker = Computation(dying(), CPU)
-    state, active = worker.first, []
+    state = worker.first
+    active = []
     while not active or 8 * active[-1] >= active[0]:
         gradient = worker.gradient(state, len(active))
         state = worker.update(state, gradient, len(active))
@@ -93,7 +94,8 @@ def test_a_device_counts_hundreds_of_tensors_in_few_launches_without_a_sync(devi
     gradients = [torch.randn(8, 100 + number % 4, device=device) for number in range(420)]
     counter = DeviceEntryCounter(gradients)
     mock_cuda.take_counts()
-    active, _ = counter.count(gradients), flatten(gradients)
+    active = counter.count(gradients)
+    _ = flatten(gradients)
     counts = mock_cuda.take_counts()
     assert counts.launches <= 40 and not counts.syncs
     assert int(active) == count_active([one.cpu() for one in gradients])
@@ -190,7 +192,9 @@ class Sparse(nn.Module):
 
     def __init__(self):
         super().__init__()
-        self.table, self.down, self.up = nn.Embedding(20_000, 16), nn.Linear(16, 4), nn.Linear(4, 10)
+        self.table = nn.Embedding(20_000, 16)
+        self.down = nn.Linear(16, 4)
+        self.up = nn.Linear(4, 10)
         nn.init.zeros_(self.up.weight)
 
     def forward(self, x):
@@ -218,7 +222,8 @@ def test_one_drawn_step_that_cannot_be_judged_is_not_replaced():
                 runs.append(step)
                 return super().gradient(state, step)
 
-    runs, worker = [], Computation(judged_order("spectrum", steps=16), CPU)
+    runs = []
+    worker = Computation(judged_order("spectrum", steps=16), CPU)
     assert judged(worker, (1, 2, 3, 4), judge=Unstable) == Judgement(Verdict.RIGHT)
     found = judged(worker, (1, 9, 3, 4), judge=Unstable)
     assert (found.verdict, found.unit) == (Verdict.UNCLEAR, 9)

@@ -51,7 +51,8 @@ def test_the_juror_uses_the_workers_activation_masks(monkeypatch: pytest.MonkeyP
     checked = judged_order("deep", "sgd", 16)
     worker = Coarse(checked, CPU)
     trainer, outcome = train(worker)
-    queries, show = list[StateQuery](), shown_by(trainer)
+    queries = list[StateQuery]()
+    show = shown_by(trainer)
 
     def judge_with(answer: Callable[[StateQuery], ShownState | None]) -> Judgement:
         queries.clear()

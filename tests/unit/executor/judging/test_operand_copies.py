@@ -33,7 +33,8 @@ LAYOUTS = {
 def test_a_copy_keeps_order_and_alignment_but_not_the_gaps(monkeypatch, layout, piece):
     monkeypatch.setattr(operand_copies, "PIECE_ELEMENTS", piece)
     view, strides = LAYOUTS[layout]
-    value, sizes = view(torch.arange(384.0)), []
+    value = view(torch.arange(384.0))
+    sizes = []
     found = changed_copy(value, lambda one: sizes.append(one.numel()) or -one)
     assert torch.equal(found, -value) and found.stride() == strides
     assert max(sizes) <= piece and sum(sizes) == value.numel()
@@ -83,7 +84,8 @@ def test_a_large_weight_costs_one_copy_in_its_own_type(device, monkeypatch, dtyp
 
 @pytest.mark.gpu
 def test_a_mask_is_not_copied_for_each_head(device):
-    heads, mask = torch.ones(1, 32, 256, 4, device=device), torch.zeros(256, 256, device=device)
+    heads = torch.ones(1, 32, 256, 4, device=device)
+    mask = torch.zeros(256, 256, device=device)
     with PerturbedOperands(Noise(0)):
         mask.neg()
         assert peak_bytes(lambda: functional.scaled_dot_product_attention(heads, heads, heads, mask)) < 8 * mask.nbytes

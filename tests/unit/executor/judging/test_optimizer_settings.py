@@ -29,7 +29,8 @@ from cyxnode.protocol.order import decode_order, encode_order
 from support.training.judged_orders import claim_of, drive, mlp, pictures, shown_by, train
 from support.training.training_orders import CPU, classified
 
-STEPS, DATA = 16, pictures(256, 2)
+STEPS = 16
+DATA = pictures(256, 2)
 FALLING = np.linspace(1, 0, STEPS)[:, None]
 ADAM = {
     "lr": FALLING * [0.004, 0.0, 0.001],
@@ -133,10 +134,13 @@ def extremes(name, *usual):
 
 @st.composite
 def groups(draw):
-    rate, decay = draw(extremes("lr", RATE_MIN, 1e-3)), draw(extremes("weight_decay", 0.01))
-    beta1, step = draw(extremes("beta1", 0.3, 0.5, 0.9)), draw(st.sampled_from([0, 1, 10**5]))
+    rate = draw(extremes("lr", RATE_MIN, 1e-3))
+    decay = draw(extremes("weight_decay", 0.01))
+    beta1 = draw(extremes("beta1", 0.3, 0.5, 0.9))
+    step = draw(st.sampled_from([0, 1, 10**5]))
     if draw(st.booleans()):
-        beta2, eps = draw(extremes("beta2", 0.999)), draw(extremes("eps", 1e-8))
+        beta2 = draw(extremes("beta2", 0.999))
+        eps = draw(extremes("eps", 1e-8))
         return OPTIMIZERS[draw(st.sampled_from(["adam", "adamw"]))](step, rate, decay, beta1, beta2, eps)
     nesterov = bool(beta1) and draw(st.booleans())
     dampening = draw(extremes("dampening", 0.1, 0.7)) if beta1 and not nesterov else 0.0
@@ -178,7 +182,8 @@ def cuda_update(group, weights, moments, squares, gradient):
 @pytest.mark.parametrize("update", [own_update, cuda_update])
 @pytest.mark.parametrize("step", [0, 1, 1_000])
 def test_a_learning_rate_that_is_a_thousandth_off_is_rejected(update, step):
-    group, gradient = AdamW(step, 1e-3, 0.01, 0.9, 0.999, 1e-8), torch.linspace(-1, 1, 100)
+    group = AdamW(step, 1e-3, 0.01, 0.9, 0.999, 1e-8)
+    gradient = torch.linspace(-1, 1, 100)
     before = dict.fromkeys(("w.a", "m.a", "v.a"), torch.zeros(100))
     for rate, invalid in (1e-3, False), (1.001e-3, True):
         after = {name: value.clone() for name, value in before.items()}
@@ -197,7 +202,8 @@ def test_the_formula_holds_for_numbers_of_any_size(group, seed, update):
         size = 10 ** torch.empty(4_000, dtype=torch.float64).uniform_(-44, largest, generator=source)
         return (size * torch.randn(4_000, generator=source) * (torch.rand(4_000, generator=source) > 0.1)).float()
 
-    before, gradient = {"w.a": numbers(2), "m.a": numbers(2), "v.a": numbers(4).abs()}, numbers(2)
+    before = {"w.a": numbers(2), "m.a": numbers(2), "v.a": numbers(4).abs()}
+    gradient = numbers(2)
     after = {name: value.clone() for name, value in before.items()}
     original_gradient = gradient.clone()
     update(group, [after["w.a"]], [after["m.a"]], [after["v.a"]] if "v" in group.slots else [], [gradient])
@@ -242,7 +248,8 @@ def test_every_tensor_has_a_group_and_every_group_a_tensor(group):
 
 
 def test_a_table_is_bounded_and_paid_for(monkeypatch):
-    checked, plain = table_order("adamw"), check_order(*plain_order("adamw", "float32"))
+    checked = table_order("adamw")
+    plain = check_order(*plain_order("adamw", "float32"))
     assert judged_bytes(checked) - judged_bytes(plain) == checked.optimizer_table.nbytes
     assert work_mflop(checked) > work_mflop(plain)
     monkeypatch.setattr(optimizer_table, "TABLE_MAX_BYTES", 500)
@@ -251,7 +258,8 @@ def test_a_table_is_bounded_and_paid_for(monkeypatch):
 
 
 def test_an_order_without_a_table_does_not_mention_one():
-    plain, order = plain_order("adamw", "float32")[0], table_order("adamw").order
+    plain = plain_order("adamw", "float32")[0]
+    order = table_order("adamw").order
     assert b"optimizer_table" not in encode_order(plain)
     assert decode_order(encode_order(order)).blobs == (*plain.blobs, order.optimizer_table)
 

@@ -17,7 +17,8 @@ class Batch:
     """A module and one batch for it."""
 
     def __init__(self, module: nn.Module, x: Tensor) -> None:
-        self.module, self.x = module.eval(), x
+        self.module = module.eval()
+        self.x = x
 
     @torch.no_grad()
     def __call__(self) -> Tensor:

@@ -39,7 +39,8 @@ def distance(own, other):
 
 def assert_only_work_matches(probes_of, honest_max):
     """Assert that only real computation matches the probes. `probes_of` returns a unit's probes for all KEYS."""
-    own, other_batch = probes_of(1), probes_of(0)
+    own = probes_of(1)
+    other_batch = probes_of(0)
     with Dithered(1):
         elsewhere = probes_of(1)
     mean = np.mean([np.frombuffer(one, "<f4") for one in own[1:]], axis=0).tobytes()

@@ -58,7 +58,8 @@ def states_from(machine: str, folder: Path, steps: int, saved_steps: list[int], 
 @pytest.mark.long
 def test_an_honest_step_passes_on_another_machine(tmp_path: Path) -> None:
     states_from("no vector unit", tmp_path, 16, [0, 1, 12], ["gpt"])
-    compute, differ = Computation(judged_order("gpt", "adamw", 16), CPU), 0
+    compute = Computation(judged_order("gpt", "adamw", 16), CPU)
+    differ = 0
     for step, before, after, sides in states_of(tmp_path, "gpt", "adamw"):
         finding = judge(compute, step, before, after, sides)
         assert not finding.invalid, (step, finding)
@@ -86,7 +87,8 @@ def test_honest_steps_pass_on_all_machines(machine: str, tmp_path: Path) -> None
 
 def cheats(compute: Computation, step: int, earlier: State, before: State) -> dict[str, State]:
     """Return the states that various cheats would reveal after `step`."""
-    own, order = compute.gradient(before, step), compute.order
+    own = compute.gradient(before, step)
+    order = compute.order
     with Arithmetic(10):
         tf32 = compute.gradient(before, step)
     with Arithmetic(7):
@@ -99,7 +101,8 @@ def cheats(compute: Computation, step: int, earlier: State, before: State) -> di
         "skipped": {**own, **before},
         "half a batch": stepped(compute, before, half_batch(compute, before, step), step),
     }
-    schedule, slower = compute._schedule, replace(order, learning_rate_nano=round(order.learning_rate_nano * 0.99))
+    schedule = compute._schedule
+    slower = replace(order, learning_rate_nano=round(order.learning_rate_nano * 0.99))
     compute._schedule = OptimizerSchedule(slower, list(schedule.group_of))
     found["a rate of 0.99"] = stepped(compute, before, own, step)
     compute._schedule = schedule
@@ -119,9 +122,11 @@ def half_batch(compute: Computation, state: State, step: int) -> State:
 
 def check_cheats(kind: str, optimizer: str, steps: int) -> None:
     compute = Computation(judged_order(kind, optimizer, steps), CPU)
-    earlier, state = compute.first, compute.first
+    earlier = compute.first
+    state = compute.first
     for step in range(steps - 2):
-        earlier, state = state, stepped(compute, state, compute.gradient(state, step), step)
+        earlier = state
+        state = stepped(compute, state, compute.gradient(state, step), step)
     step = steps - 2
     assert judge(compute, step, state, stepped(compute, state, compute.gradient(state, step), step)).excess <= 1
     for name, after in cheats(compute, step, earlier, state).items():
@@ -193,7 +198,8 @@ def test_a_winograd_kernel_passes_although_it_leaves_noise_where_the_gradient_is
         return nn.Sequential(*layers, nn.Conv2d(32, 32, 3, padding=1), nn.ReLU(), nn.Flatten(), nn.Linear(512, 10))
 
     compute = Computation(check_order(*make_order(convolutions, pictures(128, 2), pictures(32, 3), batch=16)), CPU)
-    state, noisy = compute.first, 0
+    state = compute.first
+    noisy = 0
     for step in range(6):
         with Winograd():
             claimed_gradient = compute.gradient(state, step)
@@ -201,7 +207,8 @@ def test_a_winograd_kernel_passes_although_it_leaves_noise_where_the_gradient_is
             int(claimed_gradient[name][own == 0].count_nonzero()) for name, own in compute.gradient(state, step).items()
         )
         after = stepped(compute, state, claimed_gradient, step)
-        finding, state = judge(compute, step, state, after), after
+        finding = judge(compute, step, state, after)
+        state = after
         assert finding.excess < 0.5 and not finding.unverifiable, finding
     assert noisy > 100
 
@@ -215,7 +222,8 @@ def test_perturbation_covers_the_rounding_of_a_fitted_classifier() -> None:
         return {"g": torch.autograd.grad(nn.functional.cross_entropy(leaf, torch.zeros(64).long()), leaf)[0]}
 
     own = attempt()
-    error, noise = (attempt(torch.float64)["g"] - own["g"]).abs(), result_of(measure_rounding(attempt, own, 1))["g"]
+    error = (attempt(torch.float64)["g"] - own["g"]).abs()
+    noise = result_of(measure_rounding(attempt, own, 1))["g"]
     assert error.norm() > 1e-4 * own["g"].norm()
     assert (error - 2 * noise).clamp(min=0).norm() < 1e-5 * own["g"].norm()
 
@@ -246,7 +254,8 @@ def test_impossible_values_in_a_state_are_rejected(part: str, value: float) -> N
 def test_a_zero_running_mean_may_differ_only_by_rounding() -> None:
     compute = Computation(judged_order("centred"), CPU)
     after = stepped(compute, compute.first, compute.gradient(compute.first, 0), 0)
-    mean, spread = "b.3.running_mean", after["b.3.running_var"].sqrt()
+    mean = "b.3.running_mean"
+    spread = after["b.3.running_var"].sqrt()
     assert float((after[mean] / spread).abs().max()) < 1e-6
     for far, invalid in ((5e-7, False), (1e-4, True)):
         finding = judge(compute, 0, compute.first, {**after, mean: after[mean] + far * spread})
@@ -288,7 +297,8 @@ def test_labels_and_probabilities_stay_within_one_under_perturbation() -> None:
 
 
 def test_perturbation_exposes_an_infinite_weight_beside_padding_as_unstable() -> None:
-    x, infinite = torch.ones(1, 4, 6, 6), torch.full((4, 1, 3, 3), math.inf)
+    x = torch.ones(1, 4, 6, 6)
+    infinite = torch.full((4, 1, 3, 3), math.inf)
     with PerturbedOperands(Noise(1)):
         found = [torch.conv2d(x, infinite, padding=1, groups=4).isnan().any() for _ in range(8)]
     assert len({*map(bool, found)}) == 2

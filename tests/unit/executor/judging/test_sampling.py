@@ -26,7 +26,9 @@ def every_state_is_large(monkeypatch):
 def judged(worker, drawn=DRAWN, spoil=lambda ask, revealed_state: revealed_state):
     """The judgement, what was asked, and the bytes that were shown."""
     trainer, outcome = train(worker)
-    show, queries, sizes = shown_by(trainer), [], []
+    show = shown_by(trainer)
+    queries = []
+    sizes = []
 
     def answer(ask):
         queries.append(ask)

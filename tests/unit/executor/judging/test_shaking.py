@@ -20,7 +20,8 @@ def test_perturbation_covers_cancellation_inside_an_operator(approximate: str) -
         found = gelu(x, approximate=approximate)
         return {"x": found.detach(), "g": torch.autograd.grad(found.sum(), x)[0]}
 
-    here, exact = computed(x), computed(x.double())
+    here = computed(x)
+    exact = computed(x.double())
     noise = result_of(measure_rounding(lambda: computed(x), here, 1))
     for name, allowed in noise.items():
         beyond = (here[name] - exact[name]).abs() > 2 * allowed + here[name].abs() / 2**22

@@ -79,7 +79,8 @@ def test_wrong_tensors_are_refused_before_a_launch(kernels, launches):
 
 def compress(value, words, length, flags):
     """The compression function of the specification, with a counter of 0."""
-    v, m = [*value, *IV[:4], 0, 0, length, flags], list(words)
+    v = [*value, *IV[:4], 0, 0, length, flags]
+    m = list(words)
     columns = [(i, 4 + i, 8 + i, 12 + i) for i in range(4)]
     diagonals = [(i, 4 + (i + 1) % 4, 8 + (i + 2) % 4, 12 + (i + 3) % 4) for i in range(4)]
     for _ in range(7):

@@ -23,7 +23,8 @@ from cyxnode.executor.kernels.selftest import self_test
 from support.training import host_kernels
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="NVRTC is installed on Linux only")]
-CPU, STREAM = torch.device("cpu"), 0x7000_0000_00E0
+CPU = torch.device("cpu")
+STREAM = 0x7000_0000_00E0
 
 
 @functools.cache
@@ -33,7 +34,8 @@ def compiled(architecture):
 
 @pytest.fixture(scope="module")
 def driver(tmp_path_factory):
-    library, source = tmp_path_factory.mktemp("driver") / "libcuda.so.1", Path(__file__).with_name("fake_driver.cpp")
+    library = tmp_path_factory.mktemp("driver") / "libcuda.so.1"
+    source = Path(__file__).with_name("fake_driver.cpp")
     command = [*host_kernels.compiler(), "-std=c++17", "-shared", "-fPIC", "-I/usr/local/cuda/include"]
     subprocess.run([*command, source, host_kernels.build(), "-o", library], check=True)
     return str(library)

@@ -25,10 +25,12 @@ COUNTS = (0, 1, 2, 3, 5, 17, 339, 340, 341, 1020, 1021, 2040, 2041, 4079, 4080, 
 @pytest.mark.parametrize("name", DRAWS)
 @pytest.mark.parametrize("start", range(4))
 def test_numbers_and_stream_positions_match(kernels, launches, name, start):
-    device, host = PhiloxStream(KEY), PhiloxStream(KEY)
+    device = PhiloxStream(KEY)
+    host = PhiloxStream(KEY)
     device.permutation(start, None), host.permutation(start, None)
     for count in COUNTS:
-        found, expected = DRAWS[name](device, count, kernels), DRAWS[name](host, count, None)
+        found = DRAWS[name](device, count, kernels)
+        expected = DRAWS[name](host, count, None)
         assert found.dtype == expected.dtype and torch.equal(found, expected), count
     assert launches == ["philox"] * (len(COUNTS) - 1)
     assert torch.equal(device.uniform((9,), None), host.uniform((9,), None))
@@ -58,7 +60,8 @@ def test_dropout_is_the_product_with_a_mask_in_both_directions(kernels, dtype, t
 
 
 def test_dropout_takes_one_launch_each_way_and_saves_no_tensor(kernels, launches):
-    x, saved = torch.ones(5000, requires_grad=True), []
+    x = torch.ones(5000, requires_grad=True)
+    saved = []
     with torch.autograd.graph.saved_tensors_hooks(saved.append, lambda _: None):
         y = PhiloxStream(KEY).dropout(x, 0.5, kernels)
     y.backward(torch.ones(5000))

@@ -13,7 +13,8 @@ from support.training.host_kernels import HostLauncher
 
 
 def draw_all(device):
-    draws, x = RandomStream("step", 3, 4), torch.ones(7, 11, device=device, requires_grad=True)
+    draws = RandomStream("step", 3, 4)
+    x = torch.ones(7, 11, device=device, requires_grad=True)
     found = [draws.uniform((5,), device), draws.mask((3, 7), 0.2, device), draws.normal((9,), device)]
     found += [draws.integers(-3, 9, (6,), device), draws.dropout(x, 0.4), draws.permutation(50, device)]
     return [*found, *torch.autograd.grad(found[4].sum(), x)]

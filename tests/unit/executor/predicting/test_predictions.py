@@ -100,7 +100,8 @@ def test_bf16_outputs_are_valid_inconclusive_or_invalid() -> None:
 
 
 def test_a_result_that_differs_from_the_claim_is_rejected() -> None:
-    done, other = worked()[1], worked(spoil=lambda batch, found: found + 1)[1]
+    done = worked()[1]
+    other = worked(spoil=lambda batch, found: found + 1)[1]
     short = write_tensors({OUTPUTS: WANTED.numpy()[1:]})
     for result in (b"", done.result[:-1], short, other.result):
         assert judged(replace(done, result=result)).status is ClaimStatus.INVALID
@@ -163,7 +164,8 @@ def test_inputs_may_be_named_and_outputs_may_have_any_dtype() -> None:
 class Given(nn.Module):
     def __init__(self, what: Any) -> None:
         super().__init__()
-        self.what, self.count = what, nn.Buffer(torch.zeros(1))
+        self.what = what
+        self.count = nn.Buffer(torch.zeros(1))
 
     def forward(self, x: Tensor) -> Any:
         return self.what(self, x)
@@ -203,7 +205,8 @@ def test_hostile_orders_are_refused_when_they_are_loaded() -> None:
 
 def test_a_juror_fetches_only_the_examples_that_it_verifies() -> None:
     order = posted(prepare_request(PredictJob(model=nn.Linear(4_096, 1), data=torch.ones(1_000, 4_096), batch_size=10)))
-    done, fetched_chunks = worked(order)[1], set[int]()
+    done = worked(order)[1]
+    fetched_chunks = set[int]()
     found = result_of(judge(order, case_of(task_of(order, done), done.result), fetched_chunks.update))
     assert found.status is ClaimStatus.VALID
     assert 4 <= len(fetched_chunks) <= 8, "of 63 chunks"

@@ -30,10 +30,8 @@ def test_a_write_to_a_fixed_tensor_is_refused(kind: str, through_view: bool, vie
     one = graph(nodes, 7, x=["float32", [4, 2]], y=["float32", [4, 1]])
     tensors = [["w", "float32", [1, 2], "trained"], ["count", "float32", [1], kind]]
     document = read_program(packed(line_document(tensors=tensors, training=one, evaluation=one))).document
-    calls, batch = (
-        GraphRunner(document, document.evaluation, torch.device("cpu")),
-        {"x": torch.ones(4, 2), "y": torch.ones(4, 1)},
-    )
+    calls = GraphRunner(document, document.evaluation, torch.device("cpu"))
+    batch = {"x": torch.ones(4, 2), "y": torch.ones(4, 1)}
     state = {"w": torch.ones(1, 2), "count": torch.zeros(1)}
     if kind == "written":
         assert calls.run(state, batch, None)["loss"] == 1 and state["count"] == 1

@@ -82,7 +82,8 @@ def test_random_cases_have_torchs_distribution(name: str, args: tuple[Any, ...])
     assert own.shape == torchs.shape
     independent = 400 if name == "feature_dropout.default" else MANY
     for moment in (1, 2):
-        a, b = own**moment, torchs**moment
+        a = own**moment
+        b = torchs**moment
         error = math.sqrt((float(a.var()) + float(b.var())) / independent)
         assert abs(float(a.mean() - b.mean())) <= LARGEST * error
     # The quantiles must agree too.
@@ -156,7 +157,9 @@ def test_unfused_attention_equals_torchs(mask: Callable[[], dict[str, Any]]) -> 
     torch.manual_seed(4)
     options = mask()
     heads = 2 if options.get("enable_gqa") else 4
-    query, key, value = torch.randn(2, 4, 5, 8), torch.randn(2, heads, 7, 8), torch.randn(2, heads, 7, 6)
+    query = torch.randn(2, 4, 5, 8)
+    key = torch.randn(2, heads, 7, 8)
+    value = torch.randn(2, heads, 7, 6)
     own = RANDOM_OPERATORS["scaled_dot_product_attention.default"](
         RandomStream("step", 1, 1), query, key, value, dropout_p=1e-9, **options
     )
@@ -166,7 +169,8 @@ def test_unfused_attention_equals_torchs(mask: Callable[[], dict[str, Any]]) -> 
 
 def test_attention_dropout_keeps_the_mean() -> None:
     torch.manual_seed(5)
-    query, key = torch.randn(64, 8, 4), torch.randn(64, 8, 4)
+    query = torch.randn(64, 8, 4)
+    key = torch.randn(64, 8, 4)
     whole = functional.scaled_dot_product_attention(query, key, torch.ones(64, 8, 1))
     dropped = RANDOM_OPERATORS["scaled_dot_product_attention.default"](
         RandomStream("step", 1, 1), query, key, torch.ones(64, 8, 1), None, 0.25

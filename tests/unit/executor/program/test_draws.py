@@ -30,7 +30,8 @@ def test_each_stream_key_gives_distinct_and_repeatable_numbers() -> None:
 
 def test_uniform_and_normal_samples_have_the_right_moments() -> None:
     draws = RandomStream("step", 1)
-    share, normal = draws.uniform((200_000,)).double(), draws.normal((200_000,)).double()
+    share = draws.uniform((200_000,)).double()
+    normal = draws.normal((200_000,)).double()
     assert 0 <= float(share.min()) < float(share.max()) < 1
     assert float(share.mean()) == pytest.approx(0.5, abs=0.003)
     assert float(share.var()) == pytest.approx(1 / 12, rel=0.01)

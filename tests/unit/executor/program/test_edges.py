@@ -22,7 +22,8 @@ ARGUMENTS |= {"clamp_max": (0.25,), "threshold": (0.5, 0.5), "prelu": (torch.ten
 def slopes(operation: str, operand: Tensor, edges: Edges) -> Tensor:
     """Return the operator's gradient for each element, with the mask hook `edges` applied."""
     kind = operation.partition(".")[0]
-    given, leaf = ARGUMENTS.get(kind.rstrip("_"), ()), operand.clone().requires_grad_()
+    given = ARGUMENTS.get(kind.rstrip("_"), ())
+    leaf = operand.clone().requires_grad_()
     x = leaf * 1  # a leaf cannot be written to
     for edge in EDGES[operation]([x, *given]):
         x = edges.visit(x, edge, write=kind.endswith("_"))
@@ -104,7 +105,8 @@ def test_malformed_masks_are_refused_or_harmless(strange: object) -> None:
 
 
 def test_many_empty_masks_are_refused_before_they_take_memory() -> None:
-    empty, count = msgspec.msgpack.encode((b"", b"")), 1 << 20
+    empty = msgspec.msgpack.encode((b"", b""))
+    count = 1 << 20
     with pytest.raises(RemoteError, match="form"):
         Sides(b"\xdd" + count.to_bytes(4, "big") + empty * count)
 
@@ -124,8 +126,10 @@ def test_a_mask_applies_only_within_the_measured_rounding_error() -> None:
 @pytest.mark.parametrize("size", [1e-7, 1e-5, 1e-4, 1e-3])
 def test_cautious_recording_skips_values_that_may_be_zero_elsewhere(size: float) -> None:
     """A sum may be exactly zero on some hardware only, where the worker records no mask for it."""
-    few, many = torch.randn(100_000, generator=torch.Generator().manual_seed(1)), size * torch.ones(200)
-    there, here = SideRecorder(), SideRecorder(cautious=True)
+    few = torch.randn(100_000, generator=torch.Generator().manual_seed(1))
+    many = size * torch.ones(200)
+    there = SideRecorder()
+    here = SideRecorder(cautious=True)
     there.visit(torch.cat([few, 0 * many]), 0, write=False)
     here.visit(torch.cat([few, many]), 0, write=False)
     worker_indices, settled = (
@@ -137,7 +141,8 @@ def test_cautious_recording_skips_values_that_may_be_zero_elsewhere(size: float)
 @pytest.mark.parametrize("masked", [-2.0, -torch.inf, -3e38])
 def test_a_router_takes_the_workers_expert_only_where_two_are_nearly_equal(masked: float) -> None:
     ours = torch.tensor([[3.0, 1.0, 1.0 + 1e-6, masked], [3.0, 1.0, 1.5, masked]])
-    theirs, watched = torch.tensor([[3.0, 1.0 + 1e-6, 1.0, masked]] * 2), SideRecorder()
+    theirs = torch.tensor([[3.0, 1.0 + 1e-6, 1.0, masked]] * 2)
+    watched = SideRecorder()
     assert top_k(watched, theirs, 2)[1].tolist() == [[0, 1], [0, 1]]
     values, chosen = top_k(Sides(watched.encoded()).applying_hook(), ours, 2)
     assert chosen.tolist() == [[0, 1], [0, 2]] and torch.equal(values, ours.gather(1, chosen))

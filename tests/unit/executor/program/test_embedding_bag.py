@@ -16,7 +16,8 @@ CPU = torch.device("cpu")
 class Bags(nn.Module):
     def __init__(self, mode, last_offset):
         super().__init__()
-        self.bag, self.out = nn.EmbeddingBag(9, 4, mode=mode, include_last_offset=last_offset), nn.Linear(4, 1)
+        self.bag = nn.EmbeddingBag(9, 4, mode=mode, include_last_offset=last_offset)
+        self.out = nn.Linear(4, 1)
 
     def forward(self, x):
         offsets = torch.arange(len(x) + self.bag.include_last_offset) * x.shape[1]
@@ -28,7 +29,8 @@ def loss_of(module, batch):
 
 
 def assert_trains_as_torch(mode, last_offset, device):
-    module, batch = Bags(mode, last_offset), {"x": torch.randint(0, 9, (5, 3))}
+    module = Bags(mode, last_offset)
+    batch = {"x": torch.randint(0, 9, (5, 3))}
     captured = capture(module, loss_of, batch)
     document = decode_document(captured.document)
     tensors = {name: value.detach().to(device) for name, value in captured.tensors.items()}
@@ -60,7 +62,9 @@ def test_a_graph_cannot_read_what_differs_between_devices(mode):
         TensorSpec("int64", (3, 1)),
     )
     run = embedding_bag(GraphNode(EMBEDDING_BAG, [], {}, None, None, forms))
-    table, indices, offsets = torch.arange(5.0)[:, None], torch.tensor([1, 4, 3, 2]), torch.tensor([0, 2, 2])
+    table = torch.arange(5.0)[:, None]
+    indices = torch.tensor([1, 4, 3, 2])
+    offsets = torch.tensor([0, 2, 2])
     _, bag_of_index, sizes, rows = run(table, indices, offsets, False, mode, False, None, False, None)
     assert (bag_of_index.tolist(), sizes.tolist()) == ([0] * 4, [0] * 3)
     assert rows.flatten().tolist() == ([4, 0, 3] if mode == 2 else [0] * 3)

@@ -84,7 +84,9 @@ def test_the_loss_and_its_gradients_are_those_of_all_logits(
 @pytest.mark.parametrize(("dtype", "fast"), [(torch.float32, True), (torch.bfloat16, True), (torch.bfloat16, False)])
 def test_a_bf16_weight_is_never_converted_whole(small_pieces, monkeypatch, dtype, fast):
     monkeypatch.setattr(linear_cross_entropy, "has_fast_bf16", lambda _: fast)
-    x, weight, target = torch.randn(5, 16).to(dtype), torch.randn(100, 16).bfloat16(), torch.arange(5)
+    x = torch.randn(5, 16).to(dtype)
+    weight = torch.randn(100, 16).bfloat16()
+    target = torch.arange(5)
     with Largest() as largest:
         found = with_gradients(lambda x: fused_linear_cross_entropy([x], [weight], target), [x])
     plain = lambda x: functional.cross_entropy((x @ weight.to(dtype).T).float(), target, reduction="sum")  # noqa: E731
@@ -94,7 +96,8 @@ def test_a_bf16_weight_is_never_converted_whole(small_pieces, monkeypatch, dtype
 
 
 def test_no_target_gives_zero_and_an_unknown_class_gives_nan():
-    x, weight = torch.randn(2, 4), torch.randn(3, 4)
+    x = torch.randn(2, 4)
+    weight = torch.randn(3, 4)
     loss, gradient = with_gradients(lambda x: fused_linear_cross_entropy([x], [weight], torch.full((2,), IGNORED)), [x])
     assert loss == 0
     assert not gradient.any()
@@ -104,7 +107,8 @@ def test_no_target_gives_zero_and_an_unknown_class_gives_nan():
 @pytest.mark.parametrize("unfused", [False, True])
 @pytest.mark.parametrize("options", [{}, {"window": 4, "scale": 0.7}, {"softcap": 1.5}], ids=str)
 def test_packed_attention_is_that_of_each_sequence_alone(small_pieces, options, unfused):
-    operands, positions = attention_operands(LENGTHS), positions_of(LENGTHS)
+    operands = attention_operands(LENGTHS)
+    positions = positions_of(LENGTHS)
     with unfused_attention() if unfused else contextlib.nullcontext():
         found = with_gradients(lambda *qkv: fused_packed_attention(*qkv, positions, sequences=6, **options), operands)
     expected = with_gradients(lambda *qkv: plain_packed_attention(*qkv, LENGTHS, **options), operands)
@@ -112,7 +116,8 @@ def test_packed_attention_is_that_of_each_sequence_alone(small_pieces, options, 
 
 
 def test_the_last_sequence_takes_in_those_beyond_the_declared_number():
-    operands, positions = attention_operands(LENGTHS), positions_of(LENGTHS)
+    operands = attention_operands(LENGTHS)
+    positions = positions_of(LENGTHS)
     positions[:, 0] = 7  # a row begins a sequence in any case
     found = fused_packed_attention(*operands, positions, sequences=2)
     torch.testing.assert_close(found, plain_packed_attention(*operands, [[5, 27], [32]]))
@@ -120,7 +125,8 @@ def test_the_last_sequence_takes_in_those_beyond_the_declared_number():
 
 def test_a_jurors_noise_reaches_both_operators():
     (x, _, weight, _), target = head_operands()
-    operands, positions = attention_operands(LENGTHS), positions_of(LENGTHS)
+    operands = attention_operands(LENGTHS)
+    positions = positions_of(LENGTHS)
     for function, inputs in (
         (lambda x: fused_linear_cross_entropy([x], [weight], target), [x.bfloat16()]),
         (lambda *qkv: fused_packed_attention(*qkv, positions, sequences=4), [one.bfloat16() for one in operands]),
@@ -159,7 +165,8 @@ def with_dropout(kind, draws, device="cpu"):
 @pytest.mark.parametrize("kind", ["packed", "sdpa"])
 def test_attention_with_dropout_holds_one_block_and_both_passes_have_one_mask(small_pieces, kind):
     query, key, _ = operands = attention_operands(LENGTHS)
-    tokens, group = query.shape[2], query.shape[1] // key.shape[1]
+    tokens = query.shape[2]
+    group = query.shape[1] // key.shape[1]
     sequence = (positions_of(LENGTHS) == 0).cumsum(1) * (kind == "packed")
     visibility = (sequence[:, None, :, None] == sequence[:, None, None]).tril()
 
@@ -167,12 +174,14 @@ def test_attention_with_dropout_holds_one_block_and_both_passes_have_one_mask(sm
         scores = query @ key.repeat_interleave(group, 1).mT * query.shape[3] ** -0.5
         return scores.masked_fill(~visibility, -math.inf).softmax(-1)
 
-    draws, identity = RandomStream("step", 1), torch.eye(tokens).expand(*key.shape[:2], -1, -1)
+    draws = RandomStream("step", 1)
+    identity = torch.eye(tokens).expand(*key.shape[:2], -1, -1)
     first_result, again = (with_dropout(kind, draws)(query, key, identity) != 0 for _ in range(2))
     assert first_result.sum() / visibility.expand_as(first_result).sum() == pytest.approx(0.75, abs=0.03)
     assert not torch.equal(first_result, again) and not torch.equal(first_result[:, 0], first_result[:, -1])
     with Largest() as largest:  # a dispatch mode does not see into the blocks, so they are measured where they draw
-        sizes, draws = [], RandomStream("step", 1)
+        sizes = []
+        draws = RandomStream("step", 1)
         draws.dropout = lambda x, dropped: sizes.append(x.numel()) or x
         with_dropout(kind, draws)(*operands)
     assert max(sizes) <= 400 and largest.elements <= query.numel() < first_result.numel()
@@ -185,7 +194,8 @@ def test_attention_with_dropout_holds_one_block_and_both_passes_have_one_mask(sm
 
 @pytest.mark.parametrize("tokens", [4, 32])
 def test_with_dropout_a_query_that_sees_no_key_gets_zeros_as_in_pytorch(small_pieces, tokens):
-    operands, mask = [torch.randn(2, 2, tokens, 4) for _ in range(3)], torch.ones(tokens, tokens).tril(-1).bool()
+    operands = [torch.randn(2, 2, tokens, 4) for _ in range(3)]
+    mask = torch.ones(tokens, tokens).tril(-1).bool()
     own = RANDOM_OPERATORS["scaled_dot_product_attention.default"]
     found = with_gradients(lambda *qkv: own(RandomStream("step", 1), *qkv, mask, 1e-9), operands)
     expected = with_gradients(lambda *qkv: functional.scaled_dot_product_attention(*qkv, mask), operands)
@@ -229,7 +239,8 @@ def on_gpu(function, operands, device):
     ids=str,
 )
 def test_packed_attention_on_a_gpu_takes_the_best_kernel(device, small_pieces, dtype, options, unfused, kernels):
-    operands, positions = [one.to(dtype) for one in attention_operands(LENGTHS)], positions_of(LENGTHS).to(device)
+    operands = [one.to(dtype) for one in attention_operands(LENGTHS)]
+    positions = positions_of(LENGTHS).to(device)
     with unfused_attention() if unfused else contextlib.nullcontext():
         found, counts = on_gpu(
             lambda *qkv: fused_packed_attention(*qkv, positions, sequences=6, **options), operands, device
@@ -253,7 +264,8 @@ def test_a_gpu_draws_the_cpus_masks_for_attention(device, small_pieces, kind):
 
 @pytest.mark.gpu
 def test_float32_attention_with_shared_keys_takes_the_memory_efficient_kernel(device, small_pieces):
-    operands, options = attention_operands(LENGTHS), {"is_causal": True, "enable_gqa": True}
+    operands = attention_operands(LENGTHS)
+    options = {"is_causal": True, "enable_gqa": True}
     own = RANDOM_OPERATORS["scaled_dot_product_attention.default"]
     found, counts = on_gpu(lambda *qkv: own(None, *qkv, **options), operands, device)
     expected = with_gradients(lambda *qkv: functional.scaled_dot_product_attention(*qkv, **options), operands)
@@ -278,7 +290,9 @@ def tensor(*shape, dtype="float32"):
     return {"T": [dtype, list(shape)]}
 
 
-TARGET, POSITIONS, HEADS = tensor(5, dtype="int64"), tensor(1, 6, dtype="int64"), tensor(1, 4, 6, 8)
+TARGET = tensor(5, dtype="int64")
+POSITIONS = tensor(1, 6, dtype="int64")
+HEADS = tensor(1, 4, 6, 8)
 
 
 @pytest.mark.parametrize(

@@ -22,12 +22,14 @@ def assert_alike(function, definition, floats, other, device) -> None:
 
 def check_experts(device) -> None:
     torch.manual_seed(0)
-    floats, experts = (torch.randn(9, 4), torch.randn(6, 5, 4)), torch.tensor([5, 0, 5, 2, 2, 5, 0, 3, 5])
+    floats = (torch.randn(9, 4), torch.randn(6, 5, 4))
+    experts = torch.tensor([5, 0, 5, 2, 2, 5, 0, 3, 5])
     assert_alike(expert_linear, lambda x, w, at: (w[at] @ x[..., None])[..., 0], floats, experts, device)
 
 
 def token_by_token(query, key, value, decay, beta, positions):
-    state, results = torch.zeros(*key.shape[:2], key.shape[3], value.shape[3]), []
+    state = torch.zeros(*key.shape[:2], key.shape[3], value.shape[3])
+    results = []
     for at in range(key.shape[2]):
         state = state * (decay[:, :, at].exp() * (positions[:, None, at] != 0))[..., None, None]
         error = value[:, :, at, None] - key[:, :, at, None] @ state
@@ -80,7 +82,9 @@ def test_operands_that_do_not_match_are_refused(operation, shapes) -> None:
 
 def test_experts_take_the_groups_that_belong_to_a_recomputed_order():
     """Under a juror's perturbation, the second run of a segment may route a row elsewhere."""
-    rows, weight, recomputed = torch.randn(6, 3, requires_grad=True), torch.randn(2, 4, 3), []
+    rows = torch.randn(6, 3, requires_grad=True)
+    weight = torch.randn(2, 4, 3)
+    recomputed = []
     routes = torch.tensor([0, 0, 0, 1, 1, 1]), torch.tensor([0, 1, 0, 1, 1, 1])
     with torch.autograd.graph.saved_tensors_hooks(recomputed.append, lambda saved: saved):
         expert_linear(rows, weight, routes[1])

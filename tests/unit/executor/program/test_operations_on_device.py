@@ -35,7 +35,8 @@ def numbers(tensor_spec, generator):
 
 def run(name, call, device, differentiated):
     """The results of one call, what its operands hold afterwards, and the gradients of the first few."""
-    document, generator = decode_document(packed(document_of(name, *call))), torch.Generator().manual_seed(0)
+    document = decode_document(packed(document_of(name, *call)))
+    generator = torch.Generator().manual_seed(0)
     leaves = {tensor_spec.name: numbers(tensor_spec, generator).to(device) for tensor_spec in document.tensors}
     if name == "embedding_bag.padding_idx":
         leaves["t2"].copy_(torch.arange(len(leaves["t2"])))  # offsets

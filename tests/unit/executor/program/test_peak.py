@@ -6,7 +6,8 @@ from cyxnode.executor.program.check import read_model
 from cyxnode.executor.program.peak import peak_bytes
 from support.training.small_programs import graph, line_document, node, packed, value
 
-WIDE, NARROW = ["float32", [4, 100]], ["float32", [4]]
+WIDE = ["float32", [4, 100]]
+NARROW = ["float32", [4]]
 
 
 def test_results_are_freed_after_their_last_use() -> None:

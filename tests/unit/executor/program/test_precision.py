@@ -15,7 +15,9 @@ class Probe(nn.Module):
     def __init__(self, dtype):
         super().__init__()
         layers = nn.Linear(16, 32), nn.GELU(), nn.Linear(32, 8)
-        self.backbone, self.head, self.dtype = nn.Sequential(*layers).requires_grad_(False), nn.Linear(8, 3), dtype
+        self.backbone = nn.Sequential(*layers).requires_grad_(False)
+        self.head = nn.Linear(8, 3)
+        self.dtype = dtype
         for weight in self.backbone.parameters():
             weight.copy_((weight * 64).round() / 64)
         self.backbone.to(dtype)

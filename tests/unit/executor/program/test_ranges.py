@@ -22,7 +22,8 @@ class Homes(nn.Module):
     def __init__(self, towns: int, apart: Callable[[Tensor], tuple[Tensor, Tensor]]) -> None:
         super().__init__()
         self.apart = apart
-        self.town, self.street = nn.Embedding(towns, 2), nn.Embedding(100, 2)
+        self.town = nn.Embedding(towns, 2)
+        self.street = nn.Embedding(100, 2)
         self.rest = nn.Linear(6, 1)
 
     def forward(self, x: Tensor) -> Tensor:

@@ -79,7 +79,8 @@ def step(build, recomputed, edges=None, device=CPU):
     document, graph, state, batch = captured(build)
     tensors = {name: one.detach().to(device, copy=True) for name, one in state.items()}
     leaves = [tensors[name].requires_grad_() for name in document.names("trained")]
-    calls, batch = GraphRunner(document, graph, device), {name: one.to(device) for name, one in batch.items()}
+    calls = GraphRunner(document, graph, device)
+    batch = {name: one.to(device) for name, one in batch.items()}
     with TensorMeter() as meter:
         loss = calls.run(tensors, batch, RandomStream("step", 1, 2), edges, recomputed)["loss"]
         gradients = torch.autograd.grad(loss, leaves)
@@ -130,7 +131,8 @@ def test_a_budget_gets_the_least_recomputation_that_fits():
 
 @pytest.mark.slow
 def test_activation_masks_are_noted_once_and_taken_alike():
-    groups, noted = at_every_cut(convolutions, 5), [SideRecorder(), SideRecorder()]
+    groups = at_every_cut(convolutions, 5)
+    noted = [SideRecorder(), SideRecorder()]
     step(convolutions, (), noted[0])
     step(convolutions, groups, noted[1])
     assert noted[0].encoded() == noted[1].encoded()

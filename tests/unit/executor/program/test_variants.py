@@ -17,7 +17,8 @@ from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.variants import variant_of
 from cyxnode.prepare.capture.capture import capture
 
-CPU, WIDTH = torch.device("cpu"), 24
+CPU = torch.device("cpu")
+WIDTH = 24
 
 
 def loss(module, batch):
@@ -46,7 +47,9 @@ class Watching(TorchDispatchMode):
 
     def __init__(self):
         super().__init__()
-        self.copies, self.most, self.products = [], 0, set()
+        self.copies = []
+        self.most = 0
+        self.products = set()
 
     @classmethod
     def _should_skip_dynamo(cls):
@@ -65,7 +68,8 @@ class Watching(TorchDispatchMode):
 
 def test_the_float32_variant_is_the_model_in_float32_without_a_copy_of_it():
     module, batch = frozen_base()
-    captured, exact = capture(module, loss, batch, precision="bf16"), copy.deepcopy(module).float()
+    captured = capture(module, loss, batch, precision="bf16")
+    exact = copy.deepcopy(module).float()
     loss(exact, batch).backward()
     with Watching() as watcher:
         found = gradient(captured, batch, "float32")
@@ -98,7 +102,8 @@ def test_a_write_to_a_saved_operand_is_still_an_error():
     ("rows", "chosen"), [(3, lambda one: one[[0, 1, 0]]), (1, lambda one: one[:, [0, 1, 2, 0, 1]])]
 )
 def test_half_a_batch_repeats_the_first_half(rows, chosen):
-    module, batch = nn.Sequential(nn.Linear(5, 5)), {"x": torch.randn(rows, 5), "y": torch.randn(rows, 5)}
+    module = nn.Sequential(nn.Linear(5, 5))
+    batch = {"x": torch.randn(rows, 5), "y": torch.randn(rows, 5)}
     captured = capture(module, loss, batch, precision="bf16")
     halved = {name: chosen(one) for name, one in batch.items()}
     assert torch.equal(gradient(captured, batch, "half batch"), gradient(captured, halved))

@@ -16,7 +16,8 @@ from cyxnode.executor.ray_cluster.reservation import (
 from cyxnode.protocol.errors import LocalError
 
 GB = 10**9
-CPUS, GPUS = RayResources(16, 0, 64 * GB), RayResources(32, 4, 200 * GB)
+CPUS = RayResources(16, 0, 64 * GB)
+GPUS = RayResources(32, 4, 200 * GB)
 
 
 def machine(total, free=None):

@@ -9,7 +9,9 @@ from cyxnode.executor.sandbox.launch import WorkerSettings
 from cyxnode.protocol.errors import DeviceFailed, ExecutionFailed, RemoteError
 from cyxnode.protocol.ports.compute import ClaimStatus, Finding
 
-RIGHT, GREY, FALSE = ClaimStatus.VALID, ClaimStatus.INCONCLUSIVE, ClaimStatus.INVALID
+RIGHT = ClaimStatus.VALID
+GREY = ClaimStatus.INCONCLUSIVE
+FALSE = ClaimStatus.INVALID
 ABSENT = ClaimStatus.UNAVAILABLE
 FAILS = DeviceFailed("CUDA error")
 

@@ -10,10 +10,13 @@ from cyxnode.protocol.ports.compute import BatchDone
 
 
 def test_the_lease_follows_the_peak_of_vram_and_keeps_its_first_ram(monkeypatch):
-    sent, peaks, ram_kib = [], iter([100, 100, 104]), iter([1, 2, 3])
+    sent = []
+    peaks = iter([100, 100, 104])
+    ram_kib = iter([1, 2, 3])
     monkeypatch.setattr(Service, "_send", lambda _, message: sent.append(message))
     monkeypatch.setattr("resource.getrusage", lambda _: SimpleNamespace(ru_maxrss=next(ram_kib)))
-    worker, progress = WorkerService(DEFAULT_CPU_SETTINGS, 0, gpu=True), BatchDone(1, 0, (), 0, 0)
+    worker = WorkerService(DEFAULT_CPU_SETTINGS, 0, gpu=True)
+    progress = BatchDone(1, 0, (), 0, 0)
     worker._device, worker._startup = None, SimpleNamespace(peak_vram_bytes=lambda _: next(peaks))
     for _ in range(3):
         worker._send(progress)

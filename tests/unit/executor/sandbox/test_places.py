@@ -34,7 +34,9 @@ async def started(worker: Worker) -> AsyncIterator[Any]:
 
 async def test_an_idle_session_is_evicted_for_a_new_one(autojump_clock: MockClock) -> None:
     places = ProcessLimiter(2)
-    busy, idle, later = Worker(math.inf), Worker(10.0), Worker(math.inf)
+    busy = Worker(math.inf)
+    idle = Worker(10.0)
+    later = Worker(math.inf)
     async with places.hold(started(busy)), places.hold(started(idle)):
         async with places.hold(started(later)):
             assert 10 + SESSION_IDLE_S <= trio.current_time() < 20 + SESSION_IDLE_S

@@ -66,7 +66,8 @@ def test_only_results_may_be_large() -> None:
 
 
 async def test_a_flood_of_reports_does_not_starve_other_tasks() -> None:
-    turns, alive = 0, wire.encode_frame(wire.Alive())
+    turns = 0
+    alive = wire.encode_frame(wire.Alive())
 
     def begin(commands: int, reports: int, errors: int) -> Any:
         for _ in range(100):

@@ -132,7 +132,8 @@ def test_validation_does_not_wait_for_each_batch(device):
     checked = check_order(*make_order(validation=examples(20, 2)))
     many = {name: np.repeat(column, 100, axis=0) for name, column in checked.validation.columns.items()}
     object.__setattr__(checked.validation, "columns", many)
-    compute, expected = Computation(checked, device), Computation(checked, CPU)
+    compute = Computation(checked, device)
+    expected = Computation(checked, CPU)
     mock_cuda.take_counts()
     mock_cuda.configure(queue_depth=mock_cuda.UNLIMITED)
     assert result_of(evaluate(compute, compute.first)) == result_of(evaluate(expected, expected.first))
@@ -149,7 +150,8 @@ def test_results_of_any_dtype_and_shape_come_back_as_they_were(device):
         torch.ones(2, 3).bfloat16().t(),
         torch.ones(0),
     ]
-    queue, on_device = readback.Readback(device), [value.to(device) for value in values]
+    queue = readback.Readback(device)
+    on_device = [value.to(device) for value in values]
     queue.put("tag", on_device)
     ((tag, found),) = queue.take(wait=True)
     assert tag == "tag"

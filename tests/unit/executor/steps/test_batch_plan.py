@@ -73,7 +73,8 @@ def test_an_order_without_a_plan_has_the_bytes_that_it_had() -> None:
 @pytest.mark.parametrize("step", [0, 100, 150, 201])
 def test_a_juror_computes_any_step_from_the_chunks_that_it_fetches(step: int) -> None:
     order, blobs = planned()
-    whole, fetched = blobs[order.train], set()
+    whole = blobs[order.train]
+    fetched = set()
     part = bytearray(len(whole))
 
     def bring(chunks) -> None:

@@ -20,7 +20,9 @@ def state(step):
 
 def work(units, *, done=None, step_s=1.0, slots=1_000, first=100):
     """The checkpoints after `done` of `units` steps, and how many were written."""
-    now, written, done = [0.0], 0, done or units
+    now = [0.0]
+    written = 0
+    done = done or units
     store = Checkpoints(Scratch(slots * SIZE), first_step=first, units=units, state_bytes=SIZE, clock=lambda: now[0])
     for step in range(first + 1, first + done + 1):
         now[0] += step_s

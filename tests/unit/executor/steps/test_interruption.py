@@ -27,7 +27,9 @@ def test_a_dropped_step_leaves_the_claim_of_the_steps_before_it(monkeypatch, own
         completed.append(result := real(*arguments, **kwargs))
         return result
 
-    checked, completed, real = small_order(), [], getattr(owner, name)
+    checked = small_order()
+    completed = []
+    real = getattr(owner, name)
     expected = result_of(trainer().train(3))
     monkeypatch.setattr(interruption, "LONG_STEP_S", 0.0)
     monkeypatch.setattr(INTERRUPTION, "requested", False)

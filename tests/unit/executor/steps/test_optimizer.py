@@ -26,12 +26,16 @@ def test_an_order_can_name_every_optimizer_and_gives_it_all_its_settings() -> No
 @pytest.mark.parametrize("name", ["adamw", "adam", "sgd"])
 def test_updates_match_torch_optim(name: str) -> None:
     torch.manual_seed(3)
-    start, rate, decay = torch.randn(500), 0.01, 0.1
+    start = torch.randn(500)
+    rate = 0.01
+    decay = 0.1
     theirs = torch.nn.Parameter(start.clone())
     kinds = {"adamw": torch.optim.AdamW, "adam": torch.optim.Adam, "sgd": torch.optim.SGD}
     momentum = {"momentum": 0.9} if name == "sgd" else {}
     reference = kinds[name]([theirs], lr=rate, weight_decay=decay, **momentum)  # type: ignore[operator]
-    moments, squares, ours = [torch.zeros(500)], [] if name == "sgd" else [torch.zeros(500)], recipe(optimizer=name)
+    moments = [torch.zeros(500)]
+    squares = [] if name == "sgd" else [torch.zeros(500)]
+    ours = recipe(optimizer=name)
     for step in range(20):
         theirs.grad = torch.randn(500)
         ours.at(step).update([start], moments, squares, [theirs.grad])

@@ -27,7 +27,8 @@ def test_a_state_is_rebuilt_once_for_all_jurors():
     def juror():
         return [result_of(trainer.show(leaf, HASHED)) for leaf in leaves]
 
-    first, replayed = juror(), trainer.replay.replayed
+    first = juror()
+    replayed = trainer.replay.replayed
     assert 0 < replayed <= 4 * 64
     assert juror() == first == juror()
     assert trainer.replay.replayed == replayed

@@ -28,7 +28,9 @@ def kept(tmp_path, monkeypatch):
 
 def train(file, *, units=None, killed_at=None, room=1 << 24):
     """One process: its trainer, its losses, its outcome, and the steps that it computed."""
-    compute, computed, losses = Computation(small_order(), CPU), [], b""
+    compute = Computation(small_order(), CPU)
+    computed = []
+    losses = b""
     attempt = compute.attempt
     compute.attempt = lambda state, step: computed.append(step) or attempt(state, step)
     trainer = Trainer(compute, bytes_max=room, file=file.fileno())
@@ -69,7 +71,8 @@ def test_a_claim_is_shown_again_without_training(kept, units):
 @pytest.mark.parametrize("damage", ["leaf", "last checkpoint", "cut off"])
 def test_what_a_power_cut_has_damaged_is_computed_again(kept, damage):
     with kept.open(JOB) as file:
-        whole, size = train(file)[2], os.fstat(file.fileno()).st_size
+        whole = train(file)[2]
+        size = os.fstat(file.fileno()).st_size
         if damage == "cut off":
             file.truncate(size // 2)
         else:
@@ -82,7 +85,8 @@ def test_what_a_power_cut_has_damaged_is_computed_again(kept, damage):
 def test_the_file_of_release_0_3_is_not_continued(kept):
     """Its records have the leaves of protocol version 2, which are today's state hashes, and no gradient."""
     with kept.open(JOB) as file:
-        whole, journal = train(file)[2], StepJournal(file.fileno(), 24)
+        whole = train(file)[2]
+        journal = StepJournal(file.fileno(), 24)
         records = [one.state + one.loss for one in journal.read()]
         old = b"".join(one + crc32(one).to_bytes(4, "little") for one in records)
         os.pwrite(file.fileno(), old.ljust(journal.size, b"\0"), 0)

@@ -131,7 +131,8 @@ class Chance(nn.Module):
 
     def __init__(self) -> None:
         super().__init__()
-        self.tokens, self.head = nn.Embedding(12, 8), nn.Linear(8, 3)
+        self.tokens = nn.Embedding(12, 8)
+        self.head = nn.Linear(8, 3)
         self.lstm = nn.LSTM(8, 8, num_layers=2, dropout=0.2, batch_first=True)
 
     def forward(self, x: Tensor) -> Tensor:
@@ -231,7 +232,8 @@ def test_clipping_on_the_device_gives_the_bits_of_a_factor_from_the_host(clip: f
 def test_the_state_exists_once_while_it_trains() -> None:
     compute = Computation(small_order(), CPU)
     first = weakref.ref(compute.first["w.0.weight"])
-    places, update = set(), compute.update
+    places = set()
+    update = compute.update
 
     def watched(state: Any, *arguments: Any, **kwargs: Any) -> Any:
         assert first() is None

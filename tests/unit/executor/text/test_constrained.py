@@ -36,8 +36,12 @@ INVARIANTS: list[dict[str, int]] = [
 class Babbler:
     """An engine with pseudo-random byte logits that depend on the preceding tokens."""
 
-    context, vocabulary, tolerance, repeats = 4_096, VOCABULARY, FLOAT32, True
-    encode, spell = staticmethod(encode_prompt), staticmethod(spell)
+    context = 4_096
+    vocabulary = VOCABULARY
+    tolerance = FLOAT32
+    repeats = True
+    encode = staticmethod(encode_prompt)
+    spell = staticmethod(spell)
 
     def __init__(self) -> None:
         self._text: list[int] = []

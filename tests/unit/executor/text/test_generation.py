@@ -40,7 +40,9 @@ def backend(request: pytest.FixtureRequest) -> Inference:
 
 @pytest.mark.parametrize("options", [{}, SAMPLED])
 async def test_an_honest_answer_is_streamed_and_passes(backend: Inference, options: dict[str, int]) -> None:
-    model, task, collector = random_model(), ask("Hello", "Is it é?", system="Hm.", **options), Heard()
+    model = random_model()
+    task = ask("Hello", "Is it é?", system="Hm.", **options)
+    collector = Heard()
     async with backend.inference_session(model, task) as session:
         done = await session.generate(collector)
     assert [claim.prompt_index for claim in done] == [0, 1]
@@ -118,7 +120,9 @@ async def test_lies_are_caught(backend: Inference, lie: str, options: dict[str, 
 
 
 async def test_a_forged_token_is_named() -> None:
-    backend, model, task = InProcessInference(), random_model(), ask(num_predict=12)
+    backend = InProcessInference()
+    model = random_model()
+    task = ask(num_predict=12)
     honest = (await answers(backend, model, task))[0]
     check = await judged(backend, model, task, LIES["one forged token"](honest))
     assert check.reason.startswith("tokens[")
@@ -127,7 +131,8 @@ async def test_a_forged_token_is_named() -> None:
 
 
 async def test_other_weights_and_a_falsified_logit_trace_are_rejected() -> None:
-    backend, task = InProcessInference(), ask(num_predict=12)
+    backend = InProcessInference()
+    task = ask(num_predict=12)
     honest = (await answers(backend, random_model(), task))[0]
     assert not (await judged(backend, random_model(), task, (await answers(backend, random_model(seed=2), task))[0])).ok
     logits = np.frombuffer(honest.trace, "<f4") + np.float32(0.01)
@@ -142,7 +147,8 @@ def decoder_of(model: ModelFiles) -> Decoder:
 
 @pytest.mark.parametrize("options", [{}, SAMPLED])
 async def test_the_logit_trace_equals_one_forward_pass_over_the_response(options: dict[str, int]) -> None:
-    model, task = random_model(), ask(num_predict=16, **options)
+    model = random_model()
+    task = ask(num_predict=16, **options)
     claim = (await answers(InProcessInference(), model, task))[0]
     (passed,) = decoder_of(model).choices(list(b"Hello"), claim.tokens)
     chosen = [row[token] for row, token in zip(passed, claim.tokens, strict=True)]
@@ -150,7 +156,8 @@ async def test_the_logit_trace_equals_one_forward_pass_over_the_response(options
 
 
 async def test_generation_stops_at_the_end_token_the_count_and_the_context() -> None:
-    backend, model = InProcessInference(), random_model()
+    backend = InProcessInference()
+    model = random_model()
     counted = (await answers(backend, model, ask("12345", num_predict=3)))[0]
     assert (counted.stop_reason, counted.generated_tokens) == ("length", 3)
     full = (await answers(backend, model, ask("12345", num_predict=500)))[0]
@@ -171,7 +178,8 @@ async def test_generation_stops_at_the_end_token_the_count_and_the_context() -> 
 
 
 def test_incremental_decoding_equals_one_forward_pass() -> None:
-    decoder, tokens = decoder_of(random_model()), list(b"The whole text in one pass.")
+    decoder = decoder_of(random_model())
+    tokens = list(b"The whole text in one pass.")
     (whole,) = decoder.choices(tokens[:1], tokens[1:])
     assert whole.shape == (len(tokens) - 1, 257)
     decoder.begin()
@@ -194,7 +202,8 @@ def test_a_non_causal_model_is_refused() -> None:
 
 
 async def test_bad_models_are_refused_with_field_and_fix() -> None:
-    backend, model = InProcessInference(), random_model()
+    backend = InProcessInference()
+    model = random_model()
     arrays = dict(read_tensors(model.weights))
     bad = {
         "model.digest": replace(model, weights=random_model(seed=2).weights),
@@ -213,7 +222,8 @@ async def test_bad_models_are_refused_with_field_and_fix() -> None:
 
 
 async def test_simulated_tokens_take_virtual_time(autojump_clock: MockClock) -> None:
-    backend, started = SimulatedInference(seconds_per_token=2.0), trio.current_time()
+    backend = SimulatedInference(seconds_per_token=2.0)
+    started = trio.current_time()
     claim = (await answers(backend, random_model(), ask(num_predict=10)))[0]
     assert trio.current_time() - started == pytest.approx(2.0 * len(claim.tokens))
     assert claim.compute_ms == round(2000 * len(claim.tokens))
@@ -243,7 +253,9 @@ async def test_simulated_models_are_served_by_id_and_class() -> None:
 
 @pytest.mark.parametrize(("token_ms", "most_events"), [(1, 7), (7, 35), (50, 100)])
 def test_fast_tokens_are_batched_with_a_bounded_delay(token_ms: int, most_events: int) -> None:
-    now, waiting, sent = 0.0, dict[int, float](), list[TokensGenerated]()
+    now = 0.0
+    waiting = dict[int, float]()
+    sent = list[TokensGenerated]()
     outbox = TokenBuffer(0, 5, spell, lambda: now)
     for place in range(100):
         now += token_ms / 1000
@@ -259,7 +271,9 @@ def test_fast_tokens_are_batched_with_a_bounded_delay(token_ms: int, most_events
 
 
 async def test_a_claim_with_extreme_logits_is_rejected_without_an_exception() -> None:
-    backend, model, task = InProcessInference(), random_model(), ask(num_predict=4)
+    backend = InProcessInference()
+    model = random_model()
+    task = ask(num_predict=4)
     honest = (await answers(backend, model, task))[0]
     for trace in (struct.pack("<4f", *[float("nan")] * 4), struct.pack("<4f", *[float("inf")] * 4)):
         assert "trace" in (await judged(backend, model, task, replace(honest, trace=trace))).reason

@@ -24,9 +24,11 @@ def philox_block(key: tuple[int, int], counter: int) -> list[int]:
     """Philox4x64-10 of Salmon et al. (2011)."""
     words, (low, high) = [counter & MASK, counter >> 64, 0, 0], key
     for _ in range(10):
-        first, second = 0xD2E7470EE14C6C93 * words[0], 0xCA5A826395121157 * words[2]
+        first = 0xD2E7470EE14C6C93 * words[0]
+        second = 0xCA5A826395121157 * words[2]
         words = [(second >> 64) ^ words[1] ^ low, second & MASK, (first >> 64) ^ words[3] ^ high, first & MASK]
-        low, high = (low + 0x9E3779B97F4A7C15) & MASK, (high + 0xBB67AE8584CAA73B) & MASK
+        low = (low + 0x9E3779B97F4A7C15) & MASK
+        high = (high + 0xBB67AE8584CAA73B) & MASK
     return words
 
 
@@ -41,7 +43,8 @@ def gap(logits: np.ndarray[Any, Any], sampling: SamplingParameters, position: in
 def plain_log(x: float) -> float:
     mantissa, exponent = math.frexp(x)
     if mantissa < 0.7071067811865476:
-        mantissa, exponent = 2.0 * mantissa, exponent - 1
+        mantissa = 2.0 * mantissa
+        exponent = exponent - 1
     s = (mantissa - 1.0) / (mantissa + 1.0)
     square = s * s
     total = 1.0 / 23
@@ -56,13 +59,15 @@ def plain_choice(logits: list[float], sampling: SamplingParameters, position: in
         return logits.index(max(logits))
     digest = sha256(b"cyx/infer/gumbel" + struct.pack("<3Q", sampling.seed, sampling.prompt_index, position)).digest()
     key = struct.unpack("<2Q", digest[:16])
-    best, chosen = -math.inf, -1
+    best = -math.inf
+    chosen = -1
     for token in sorted(sorted(range(len(logits)), key=lambda token: (-logits[token], token))[: sampling.top_k]):
         word = philox_block(key, token // 4 + 1)[token % 4]
         uniform = ((word >> 12) + 0.5) * 2.0**-52
         score = logits[token] + sampling.temperature * -plain_log(-plain_log(uniform))
         if score > best:
-            best, chosen = score, token
+            best = score
+            chosen = token
     return chosen
 
 
@@ -115,7 +120,8 @@ def test_logarithm_matches_math_log(x: float) -> None:
 
 def test_frequencies_are_those_of_the_softmax() -> None:
     logits = np.array([0.0, 1.0, 2.0, -1.0, 0.5], np.float32)
-    sampling, count = SamplingParameters(11, 0, 0.7, 4), 1500
+    sampling = SamplingParameters(11, 0, 0.7, 4)
+    count = 1500
     chosen = np.bincount(choose(np.tile(logits, (count, 1)), sampling, 0), minlength=5) / count
     weights = np.exp(logits / 0.7)
     weights[3] = 0.0  # the smallest of five is not among the top four
@@ -142,7 +148,9 @@ def test_rounding_at_the_top_k_cutoff_does_not_fail_an_honest_worker(seed: int, 
 
 @given(st.lists(st.integers(0, 256), max_size=40), st.data())
 def test_pieces_of_text_join_to_the_text(tokens: list[int], data: st.DataObject) -> None:
-    stream, pieces, rest = TextStream(), [], list(tokens)
+    stream = TextStream()
+    pieces = []
+    rest = list(tokens)
     while rest:
         count = data.draw(st.integers(1, len(rest)))
         pieces.append(stream.push(b"".join(map(spell, rest[:count]))))

@@ -18,7 +18,8 @@ from support.training.predict_orders import asked
 from support.training.predict_orders import posted as posted_predictions
 from support.training.training_orders import CPU, evaluated, posted, result_of
 
-JOB, ROOM = bytes(36), 1 << 24
+JOB = bytes(36)
+ROOM = 1 << 24
 
 
 def rest_of(order, done, state):
@@ -38,12 +39,15 @@ def instalment(order, units):
 
 @pytest.mark.parametrize("changes", [{"schedule": "cosine", "warmup": 7}, {"optimizer": "sgd", "accumulation": 2}])
 def test_a_training_in_instalments_has_the_bits_and_the_validations_of_an_uncut_one(changes):
-    order, losses, validations = posted(**changes), b"", {}
+    order = posted(**changes)
+    losses = b""
+    validations = {}
     uncut, expected, whole = instalment(order, 0)
     for units in 5, 3, 0:  # within an epoch, at its end, and the rest
         work, reported, done = instalment(order, units)
         assert not done.ended
-        losses, validations = losses + done.losses, validations | reported
+        losses = losses + done.losses
+        validations = validations | reported
         order = rest_of(order, done, last_state(work, done)) if units else order
     assert (done.result, losses, validations) == (whole.result, whole.losses, expected) and len(expected) == 3
     assert last_state(work, done) == last_state(uncut, whole)
@@ -59,7 +63,8 @@ def test_an_instalment_shows_few_losses_with_the_first_and_the_last(monkeypatch)
 
 
 def test_a_new_session_repeats_a_training_without_computing(tmp_path, monkeypatch):
-    order, checkpoints = posted(), KeptCheckpoints(tmp_path, b"")
+    order = posted()
+    checkpoints = KeptCheckpoints(tmp_path, b"")
     with checkpoints.open(JOB) as file:
         done = result_of(TrainingWork(order, CPU, ROOM, file.fileno()).work(8))
     monkeypatch.delattr(Computation, "attempt")
@@ -71,13 +76,15 @@ def test_a_new_session_repeats_a_training_without_computing(tmp_path, monkeypatc
 def test_predictions_in_instalments_are_the_same_and_are_computed_again_only_if_their_file_is_cut(
     tmp_path, monkeypatch
 ):
-    order, checkpoints = posted_predictions(asked()[0]), KeptCheckpoints(tmp_path, b"")
+    order = posted_predictions(asked()[0])
+    checkpoints = KeptCheckpoints(tmp_path, b"")
     with checkpoints.open(JOB) as file:
         done = result_of(PredictionWork(order, CPU, ROOM, file.fileno()).work(5))
     rest = result_of(PredictionWork(rest_of(order, done, done.result), CPU).work(100))
     assert (done.units, done.ended, rest.units) == (5, "", 7)
     assert rest.result == result_of(PredictionWork(order, CPU).work()).result
-    computed, outputs = [], BatchPredictor.outputs
+    computed = []
+    outputs = BatchPredictor.outputs
     monkeypatch.setattr(BatchPredictor, "outputs", lambda self, batch: computed.append(batch) or outputs(self, batch))
     for expected in [], [0, 1, 2, 3, 4]:
         with checkpoints.open(JOB) as file:

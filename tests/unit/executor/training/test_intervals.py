@@ -34,7 +34,8 @@ def test_each_checkpoint_and_evaluation_is_that_of_a_training_that_ends_there(ch
     assert list(validations) == [3, 6, 9, 11]
     assert done.root == result_of(TrainingWork(posted(**changes), CPU).work()).root
     expected, prefix = evaluated(TrainingWork(posted(**changes | {"max_steps": 6}), CPU).work())
-    blob, program = saved_blob(work, 6), work.computation.checked.program
+    blob = saved_blob(work, 6)
+    program = work.computation.checked.program
     assert (saved_weights(program.document, blob), validations[6]) == (prefix.result, expected[6])
     assert sum(check_saved(blob, done.root, 11, 6)) < len(blob) <= checkpoint_bytes(program)
     for wrong in saved_blob(work, 5), blob[:-1] + bytes([blob[-1] ^ 1]), blob + b"\0", blob[:9], b"":
@@ -44,7 +45,8 @@ def test_each_checkpoint_and_evaluation_is_that_of_a_training_that_ends_there(ch
 
 def test_a_new_session_has_the_checkpoints_without_a_replay_and_repeats_the_last_evaluation(tmp_path, monkeypatch):
     monkeypatch.setattr("cyxnode.executor.steps.checkpoints.CHECKPOINTS_MAX", 2)
-    order, checkpoints = posted(eval_steps=7, save_steps=7), KeptCheckpoints(tmp_path, b"")
+    order = posted(eval_steps=7, save_steps=7)
+    checkpoints = KeptCheckpoints(tmp_path, b"")
     with checkpoints.open(bytes(36)) as file:
         expected, _ = evaluated(TrainingWork(order, CPU, ROOM, file.fileno()).work(14))
     with checkpoints.open(bytes(36)) as file:
@@ -84,7 +86,8 @@ def test_every_evaluation_is_announced_by_a_report_without_losses_or_validation(
 
 
 def test_the_largest_claim_is_read_by_nodes_and_by_receipts():
-    cid, evaluation = cid_of(b""), (10**6, *[-(2**53)] * METRICS_MAX)
+    cid = cid_of(b"")
+    evaluation = (10**6, *[-(2**53)] * METRICS_MAX)
     claim = ClaimFile(
         spec_hash=bytes(32), units=1, charged=1, root=bytes(32), losses=bytes(4 * LOSSES_MAX), result=cid,
         result_bytes=1, ended="", by_step=ByStep((cid,) * SAVED_MAX, (evaluation,) * EVALUATIONS_MAX),
@@ -93,7 +96,8 @@ def test_the_largest_claim_is_read_by_nodes_and_by_receipts():
 
 
 def test_the_work_and_the_trial_count_what_is_ordered():
-    plain, dense = small_order(), small_order(eval_steps=1, save_steps=1)
+    plain = small_order()
+    dense = small_order(eval_steps=1, save_steps=1)
     assert work_mflop(dense) - work_mflop(plain) >= 21 * evaluation_mflop(plain) > 0
     assert memory_bytes(dense) == memory_bytes(plain)
     attempt = result_of(TrainingWork(posted(save_steps=1), CPU).attempt())

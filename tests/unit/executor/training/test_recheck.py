@@ -56,8 +56,10 @@ class LongSums(nn.Module):
 
     def __init__(self):
         super().__init__()
-        self.inner, self.table = small_module(), nn.Buffer(torch.rand(8, 70_001))
-        self.count, self.kept = nn.Buffer(torch.zeros(())), nn.Buffer(torch.zeros(8))
+        self.inner = small_module()
+        self.table = nn.Buffer(torch.rand(8, 70_001))
+        self.count = nn.Buffer(torch.zeros(()))
+        self.kept = nn.Buffer(torch.zeros(8))
 
     def sums(self, x):
         rows = self.table + 0 * x.sum()
@@ -104,7 +106,8 @@ def test_a_gpu_gets_its_kernels_back_and_has_the_probes_of_a_cpu(device):
             torch.backends.cuda.preferred_blas_library(),
         )
 
-    work, before = TrainingWork(posted(), device, 1 << 24), switches()
+    work = TrainingWork(posted(), device, 1 << 24)
+    before = switches()
     done = result_of(work.work(4))
     assert result_of(work.recheck([3])) == "" and switches() == before
     result_of(work.show(2, Part.GRADIENT)).check(done.root, 5, 2)

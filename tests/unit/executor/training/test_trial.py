@@ -27,7 +27,10 @@ class Unit:
     """A unit that takes scripted seconds of a virtual clock, and gives scripted digests."""
 
     def __init__(self, monkeypatch, seconds, digests=b"aaa"):
-        self.now_s, self.runs, self._seconds, self._digests = 0.0, 0, seconds, digests
+        self.now_s = 0.0
+        self.runs = 0
+        self._seconds = seconds
+        self._digests = digests
         monkeypatch.setattr(trial, "time", SimpleNamespace(monotonic=lambda: self.now_s))
         monkeypatch.setattr(trial, "clock_of", lambda device: lambda: self.now_s)
 
@@ -53,7 +56,8 @@ def test_bits_are_compared_however_long_a_step_takes(monkeypatch, digests, step_
 @pytest.mark.parametrize("step_s", [0.01, 1.0, 5.0, 15.0, 25.0])
 def test_a_trial_ends_before_the_buyer_stops_waiting(monkeypatch, step_s):
     """`ranking.attempt_ms` gives a worker that is as fast as it bid 10 s and 20 steps, but at most 310 s."""
-    deadline, unit = 10 + min(20 * step_s, 300), Unit(monkeypatch, [step_s] * 3)
+    deadline = 10 + min(20 * step_s, 300)
+    unit = Unit(monkeypatch, [step_s] * 3)
     perturbed = result_of(trial.time_unit(unit, CPU, deadline)).perturbed_runs(deadline)
     assert unit.now_s + (2 + trial.PERTURBED_COST * perturbed) * step_s <= deadline - trial.CONTRACT_START_S
     assert 2 <= perturbed <= shaking.REPETITIONS and (step_s > 0.1 or perturbed == shaking.REPETITIONS)
@@ -103,7 +107,8 @@ def test_a_gpus_cold_start_is_not_the_time_of_a_step(device, monkeypatch):
 @pytest.mark.parametrize(("slow_runs", "unit_ms"), [(math.inf, 250), (1, 10)], ids=["slower", "disturbed once"])
 def test_a_step_soon_after_the_first_that_is_much_slower_counts(monkeypatch, slow_runs, unit_ms):
     """This happens when a model's values become subnormal."""
-    work, clock = TrainingWork(posted(), CPU), SimpleNamespace(now_s=0.0, slow_runs=slow_runs)
+    work = TrainingWork(posted(), CPU)
+    clock = SimpleNamespace(now_s=0.0, slow_runs=slow_runs)
     compute = work._computation
     gradient = type(compute).gradient
 

@@ -45,8 +45,10 @@ async def test_a_budget_ends_and_a_restart_does_not_renew_it(tmp_path: Path) -> 
 
 
 async def test_each_day_has_a_budget_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    keys, now = Keys(tmp_path), 20_000 * DAY_S
-    budgets, key = Budgets(keys), opened(keys, budget=3 * CYX, per_day=2 * CYX)
+    keys = Keys(tmp_path)
+    now = 20_000 * DAY_S
+    budgets = Budgets(keys)
+    key = opened(keys, budget=3 * CYX, per_day=2 * CYX)
     monkeypatch.setattr(time, "time", lambda: now)
     budgets.spend(key, MicroCyx(2 * CYX))
     refused = await why_not(budgets, key)
@@ -59,7 +61,9 @@ async def test_each_day_has_a_budget_of_its_own(tmp_path: Path, monkeypatch: pyt
 
 async def test_the_gateway_has_a_budget_for_all_keys_together(tmp_path: Path) -> None:
     keys = Keys(tmp_path)
-    budgets, laptop, phone = Budgets(keys, MicroCyx(3 * CYX)), opened(keys), opened(keys, "phone")
+    budgets = Budgets(keys, MicroCyx(3 * CYX))
+    laptop = opened(keys)
+    phone = opened(keys, "phone")
     for key in laptop, phone, ANONYMOUS_KEY:
         assert not await why_not(budgets, key)
         budgets.spend(key, MicroCyx(CYX))
@@ -72,8 +76,10 @@ async def test_the_gateway_has_a_budget_for_all_keys_together(tmp_path: Path) ->
 async def test_concurrent_requests_spend_no_more_than_sequential_ones(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    keys, refused = Keys(tmp_path), list[Refused]()
-    budgets, key = Budgets(keys), opened(keys, budget=100)
+    keys = Keys(tmp_path)
+    refused = list[Refused]()
+    budgets = Budgets(keys)
+    key = opened(keys, budget=100)
 
     async def answer() -> None:
         try:
@@ -92,7 +98,8 @@ async def test_concurrent_requests_spend_no_more_than_sequential_ones(
 
 async def test_a_jobs_maximum_cost_is_reserved_until_it_ends(tmp_path: Path) -> None:
     keys = Keys(tmp_path)
-    budgets, key = Budgets(keys, MicroCyx(200)), opened(keys, budget=100)
+    budgets = Budgets(keys, MicroCyx(200))
+    key = opened(keys, budget=100)
     budgets.owe(key, "job", 100)
     assert "wait for its jobs" in await why_not(Budgets(Keys(tmp_path)), key), "a restart has forgotten it"
     assert budgets.remaining(ANONYMOUS_KEY) == 100
@@ -103,7 +110,8 @@ async def test_a_jobs_maximum_cost_is_reserved_until_it_ends(tmp_path: Path) -> 
 
 async def test_a_key_that_is_removed_spends_nothing_more(tmp_path: Path) -> None:
     keys = Keys(tmp_path)
-    budgets, key = Budgets(keys), opened(keys, budget=5)
+    budgets = Budgets(keys)
+    key = opened(keys, budget=5)
     budgets.spend(key, MicroCyx(4))
     keys.folder_of(key).mkdir()
     keys.remove("laptop")

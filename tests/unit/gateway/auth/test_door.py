@@ -22,7 +22,9 @@ class GuardedApp:
     """An application behind the auth middleware, which records the key of each admitted request."""
 
     def __init__(self, folder: Path, *, crowded: bool = False, **options: bool) -> None:
-        self.keys, self.came, self.leave = Keys(folder), list[str](), trio.Event()
+        self.keys = Keys(folder)
+        self.came = list[str]()
+        self.leave = trio.Event()
         if not crowded:
             self.leave.set()
         self.door = AuthMiddleware(self, self.keys, error_response, **options)
@@ -84,7 +86,8 @@ async def test_a_keys_rate_limit_is_enforced(tmp_path: Path, autojump_clock: Moc
 
 async def test_concurrent_requests_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cyxnode.gateway.auth.gate.GATEWAY_REQUESTS_MAX", 2)
-    app, statuses = GuardedApp(tmp_path, open=True, crowded=True), list[int]()
+    app = GuardedApp(tmp_path, open=True, crowded=True)
+    statuses = list[int]()
 
     async def ask() -> None:
         statuses.append(await app.ask({}))

@@ -40,7 +40,8 @@ def fields_of(kind: Any) -> dict[str, Any]:
 
 def variants(kind: Any, depth: int) -> Iterator[Any]:
     """The smallest value first, then one for each member of a union and each optional field, also as null."""
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin in (Required, NotRequired, Annotated):
         yield from variants(arguments[0], depth)
     elif origin is Literal:
@@ -90,11 +91,13 @@ async def outcome(endpoint: Any, body: dict[str, Any]) -> str | LocalError:
 )
 async def test_what_a_request_type_allows_is_taken_or_refused_by_name(endpoint: Any, name: str, dialogue: str) -> None:
     base = {dialogue: [HELLO]} | ({"max_tokens": 9} if endpoint is anthropic.message else {})
-    faults, count = [], 0
+    faults = []
+    count = 0
     for field, kind in fields_of(request_type(name)).items():
         for value in variants(kind, 2 if field == "messages" else 1):
             body = base | {field: [HELLO, *value, HELLO] if field == dialogue and isinstance(value, list) else value}
-            found, count = await outcome(endpoint, body), count + 1
+            found = await outcome(endpoint, body)
+            count = count + 1
             if isinstance(found, LocalError) and MALFORMED.search(str(found)):
                 faults.append((field, value, str(found)))
             client_tool = field == "tools" and value[0].get("type") in (None, "function", "custom", "namespace")
@@ -116,7 +119,8 @@ async def effect(endpoint: Any, body: dict[str, Any]) -> object:
 
 def optional_fields(kind: Any, depth: int) -> Iterator[tuple[str, Any, list[Any]]]:
     """Yield each optional field's path, the smallest value of `kind` without it, and some values with it."""
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin in (Required, NotRequired, Annotated, Union, UnionType):
         for member in arguments:
             yield from optional_fields(member, depth)
@@ -246,7 +250,8 @@ async def test_every_field_of_ollamas_requests_is_known() -> None:
     bodies += [(ollama.generate, {name: 1, "prompt": "Hello"}) for name in types.GenerateRequest.model_fields]
     for endpoint, body in bodies:
         assert "is not a known field" not in str(await outcome(endpoint, body))
-    message, tool = types.Message(**HELLO), types.Tool(function=types.Tool.Function(name="clock", parameters={}))
+    message = types.Message(**HELLO)
+    tool = types.Tool(function=types.Tool.Function(name="clock", parameters={}))
     whole = types.ChatRequest(model="sim", messages=[message], tools=[tool], options=types.Options(), stream=False)
     last = json.loads(await ask(ollama.chat, Worker("Well."), whole.model_dump()))  # with all its nulls
     assert last["load_duration"] == 0 < last["prompt_eval_duration"]
@@ -268,7 +273,8 @@ async def test_null_within_a_schema_is_a_value() -> None:
     ],
 )
 async def test_a_call_comes_back_in_its_tools_form_and_can_be_sent_again(shown: str, expected: dict[str, Any]) -> None:
-    ring, written = {"type": "function", "name": "ring"}, f'{{"name":"{shown}","arguments":{{"input":"twice"}}}}'
+    ring = {"type": "function", "name": "ring"}
+    written = f'{{"name":"{shown}","arguments":{{"input":"twice"}}}}'
     harbour = {"type": "namespace", "name": "harbour", "tools": [ring, {"type": "custom", "name": "note"}]}
     items = [{"type": "additional_tools", "role": "developer", "tools": [harbour]}, HELLO]
     body = {"model": "sim", "input": items, "tools": [ring, {"type": "tool_search", "execution": "client"}]}
@@ -320,9 +326,12 @@ async def test_bodies_and_batches_are_read_as_windows_saves_them(tmp_path: Path,
 @pytest.mark.parametrize("order", ["asc", "desc"])
 def test_paging_goes_on_after_a_record_that_was_deleted(order: str) -> None:
     left = [File(id=f"file-{at}", filename="", purpose="batch", bytes=0, created_at=9 - at // 3) for at in range(7)]
-    expected, listed_ids, after = [one.id for one in left][:: 1 if order == "desc" else -1], list[str](), ""
+    expected = [one.id for one in left][:: 1 if order == "desc" else -1]
+    listed_ids = list[str]()
+    after = ""
     while len(listed_ids) < len(expected):
         page = [file.id for file in paginate(left, PageQuery(limit=2, order=order, after=after)).data]
-        listed_ids, after = listed_ids + page, page[-1]
+        listed_ids = listed_ids + page
+        after = page[-1]
         left = [one for one in left if one.id != after]
     assert listed_ids == expected

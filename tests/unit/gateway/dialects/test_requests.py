@@ -160,7 +160,8 @@ async def test_default_fields_of_common_clients_are_accepted(endpoint: Any, extr
     ],
 )
 async def test_penalties_have_several_names(endpoint: Any, extra: dict[str, Any], window: int) -> None:
-    worker, body = Worker("Well."), {"prompt": "a"} if endpoint is ollama.generate else CHAT
+    worker = Worker("Well.")
+    body = {"prompt": "a"} if endpoint is ollama.generate else CHAT
     await ask(endpoint, worker, {"model": "sim"} | body | extra)
     assert worker.asked is not None
     assert worker.asked.task.penalties == Penalties(frequency_micro=500_000, repetition_micro=1_100_000, window=window)

@@ -104,7 +104,8 @@ async def test_earlier_calls_and_their_results_reach_the_model() -> None:
     ]
     await ask(openai.chat, worker, FOR_OPENAI | {"messages": messages})
     assert worker.asked is not None
-    first, use = worker.asked.task, {"type": "tool_use", "id": "a", "name": "weather", "input": {"city": "Paris"}}
+    first = worker.asked.task
+    use = {"type": "tool_use", "id": "a", "name": "weather", "input": {"city": "Paris"}}
     messages = [
         *FOR_ANTHROPIC["messages"],  # type: ignore[misc]
         {"role": "assistant", "content": [use]},

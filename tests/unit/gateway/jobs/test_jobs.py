@@ -62,7 +62,9 @@ async def test_invalid_requests_get_the_right_status(tmp_path: Path, autojump_cl
 async def test_a_key_sees_its_own_jobs_alone(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with opened(tmp_path) as here, httpx.AsyncClient(base_url=here.url, timeout=3_600) as client:
         keys = here.office.keys
-        mine, other, owner = here.key, keys.add("other"), keys.add("owner", sees_all=True)
+        mine = here.key
+        other = keys.add("other")
+        owner = keys.add("owner", sees_all=True)
         order = {"model": "sim", "prompt": "Well", "max_tokens": 9}
         job = (await client.post("/v1/jobs", json=order, headers={"x-api-key": mine})).json()["job_id"]
         await client.get(f"/v1/jobs/{job}/events", headers={"x-api-key": mine})

@@ -38,7 +38,8 @@ async def test_the_cheapest_answers_again_when_its_contract_is_renewed(autojump_
         return SimulatedModels([(MODEL, 100_000 if name == "node2" else 400_000)], seconds_per_token=0.05)
 
     async with board(serve=priced) as (here, world):
-        cheapest, served = world.peers["node2"].node_id, await here.market.find("sim")
+        cheapest = world.peers["node2"].node_id
+        served = await here.market.find("sim")
         assert (await say(here, "a")).worker == cheapest
         await trio.sleep(10)
         here._pool_of(served).drop_worker(cheapest)  # as when its units are used up
@@ -59,7 +60,8 @@ async def test_a_request_for_a_named_node_goes_only_to_it(autojump_clock: MockCl
 
 async def test_a_named_nodes_open_contract_is_reused(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
-        first, start_time = await say(here, "a"), trio.current_time()
+        first = await say(here, "a")
+        start_time = trio.current_time()
         second = await say(here, "a", to=f"sim:{base58(first.worker)}")
         assert second.job == first.job and trio.current_time() < start_time + 3
 
@@ -148,7 +150,8 @@ async def test_fastest_routing_follows_the_measured_throughput(autojump_clock: M
 
 async def test_latency_is_the_median_of_recent_responses(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
-        served, latencies = await here.market.find("sim"), LatencyHistory()
+        served = await here.market.find("sim")
+        latencies = LatencyHistory()
         first, second, *_ = served.nodes
         for speed in (9, 1, 12):
             assert latencies.record(served, first, Latency(speed / 10, speed)) is (speed == 9), "20 were announced"

@@ -21,7 +21,8 @@ class SlowPrefill(SimulatedModels):
 
     def __init__(self, prefill_s, queue_s):
         super().__init__([(MODEL, 400_000)])
-        self.prefill_s, self.queue_s = prefill_s, queue_s
+        self.prefill_s = prefill_s
+        self.queue_s = queue_s
 
     @asynccontextmanager
     async def session(self, model, task):
@@ -46,7 +47,8 @@ async def test_the_buyer_waits_for_the_prefill(autojump_clock):
 
 async def test_a_prompt_that_takes_too_long_is_refused_once_and_blames_nobody(autojump_clock):
     async with board(serve=lambda _: SlowPrefill(1_000, [])) as (router, _):
-        worker, start_time = (await say(router, "short", tokens=3)).worker, trio.current_time()
+        worker = (await say(router, "short", tokens=3)).worker
+        start_time = trio.current_time()
         with pytest.raises(LocalError, match="shorten the prompt"):
             await say(router, "long", tokens=3)
         assert trio.current_time() - start_time < 300

@@ -65,7 +65,8 @@ async def test_a_failed_worker_is_avoided_only_for_the_cooldown(
         raise ExecutionFailed("the model server broke off")
 
     async with board() as (here, world):
-        clock, ignored = world.service.party.wire.clock, world.service.sales.ignored
+        clock = world.service.party.wire.clock
+        ignored = world.service.sales.ignored
         await say(here, "a")
         await trio.sleep(5)
         _, second = workers(here)  # nobody has asked it yet
@@ -81,7 +82,8 @@ async def test_a_failed_worker_is_avoided_only_for_the_cooldown(
 async def test_a_worker_that_stalls_mid_response_is_avoided_for_longer(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    still, ask = list[NodeId](), Conversation.ask
+    still = list[NodeId]()
+    ask = Conversation.ask
 
     async def stand_still(
         conversation: Conversation, task: InferTask, hear: TextCallback, weigh: LogprobsCallback, **callbacks: Any
@@ -118,7 +120,8 @@ async def test_old_contracts_that_have_ended_do_not_count_as_failures(autojump_c
 
 async def test_a_worker_that_dies_in_mid_answer_is_replaced(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
-        first, pieces = await say(here, "a"), list[str]()
+        first = await say(here, "a")
+        pieces = list[str]()
 
         async def kill() -> None:
             await trio.sleep(0.5)  # ten words
@@ -138,7 +141,8 @@ async def test_a_response_keeps_its_token_limit_across_a_failover(
 ) -> None:
     monkeypatch.setattr(growing, "PIECE_INTERVAL_S", 0.5)  # ten words travel together
     async with board() as (here, world):
-        first, pieces = await say(here, "a"), list[str]()
+        first = await say(here, "a")
+        pieces = list[str]()
 
         async def kill() -> None:
             await trio.sleep(1.3)

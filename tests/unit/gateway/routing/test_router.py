@@ -31,7 +31,8 @@ pytestmark = pytest.mark.slow
 
 async def test_one_contract_is_reused_until_it_is_idle(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
-        first, second = await say(here, "a"), await say(here, "b")
+        first = await say(here, "a")
+        second = await say(here, "b")
         assert first.job == second.job and first.cost > 0
         ledger = world.service.party.ledger
         assert await ledger.contract(first.job) is not None
@@ -43,7 +44,8 @@ async def test_one_contract_is_reused_until_it_is_idle(autojump_clock: MockClock
 
 async def test_an_answer_costs_what_the_market_shows(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
-        response, served = await say(here, LONG), await here.market.find("sim", vectors=False)
+        response = await say(here, LONG)
+        served = await here.market.find("sim", vectors=False)
         assert response.cost == pytest.approx(
             served.cost(response.prompt_tokens + 4 * response.generated_tokens), abs=1
         )
@@ -51,7 +53,8 @@ async def test_an_answer_costs_what_the_market_shows(autojump_clock: MockClock) 
 
 async def test_a_cancelled_response_is_charged_for_its_generated_part(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
-        charged, pieces = list[int](), list[str]()
+        charged = list[int]()
+        pieces = list[str]()
         await say(here, "a")
         response_stream = ResponseStream((), pieces.append, charge=charged.append)
         with trio.move_on_after(1):
@@ -76,7 +79,8 @@ async def test_an_unverifiable_model_is_sold_only_without_a_jury(autojump_clock:
 
 
 async def test_concurrent_prompts_queue_when_funds_cover_one_contract(autojump_clock: MockClock) -> None:
-    responses, speakers = list[CompletedResponse](), list[str]()
+    responses = list[CompletedResponse]()
+    speakers = list[str]()
 
     async def one(prompt: str) -> None:
         request = InferenceRequest("sim", InferTask(prompts=(prompt,), num_predict=20, seed=1))
@@ -165,7 +169,9 @@ async def test_a_request_waiting_for_its_budget_holds_no_worker(autojump_clock: 
 
 
 async def test_a_model_server_serves_prompts_up_to_its_max_concurrency(autojump_clock: MockClock) -> None:
-    served, responses, jobs = replace(MODEL, kind="server", name="big"), list[CompletedResponse](), set[int]()
+    served = replace(MODEL, kind="server", name="big")
+    responses = list[CompletedResponse]()
+    jobs = set[int]()
     async with board(models=[served]) as (here, world):
 
         async def one() -> None:
@@ -184,7 +190,8 @@ async def test_a_model_server_serves_prompts_up_to_its_max_concurrency(autojump_
 
 async def test_a_purchase_failure_is_cleared_when_a_contract_ends() -> None:
     """Prompts that wait for the only worker would all be refused when its contract is used up."""
-    lines, conversation = ConnectionPool(), cast(Conversation, None)
+    lines = ConnectionPool()
+    conversation = cast(Conversation, None)
     with lines.add(conversation):
         lines.record_failure(TransientError("all others are busy"))
         assert lines.failure is not None and lines.capacity == 1
@@ -193,7 +200,8 @@ async def test_a_purchase_failure_is_cleared_when_a_contract_ends() -> None:
 
 async def test_capacity_is_restored_after_the_sold_out_period(autojump_clock: MockClock) -> None:
     """Other nodes may have capacity by then, and no contract ends under steady load."""
-    lines, conversation = ConnectionPool(), cast(Conversation, None)
+    lines = ConnectionPool()
+    conversation = cast(Conversation, None)
     with lines.add(conversation):
         lines.record_failure(TransientError("all others are busy"))
         await trio.sleep(SOLD_OUT_S)

@@ -14,7 +14,8 @@ LETTERS = st.text("ab", max_size=12)
 @given(st.lists(LETTERS, max_size=8), st.lists(st.text("ab", min_size=1, max_size=4), max_size=3))
 def test_stop_sequences_are_found_across_chunk_boundaries(pieces: list[str], stop: list[str]) -> None:
     emitted_pieces: list[str] = []
-    response_stream, text = ResponseStream(tuple(stop), emitted_pieces.append), "".join(pieces)
+    response_stream = ResponseStream(tuple(stop), emitted_pieces.append)
+    text = "".join(pieces)
 
     async def speak() -> None:
         for piece in pieces:

@@ -34,7 +34,8 @@ class Replay:
     """Answers with one record, and with the genesis hash. Each request must be for the recorded method."""
 
     def __init__(self, record):
-        self.record, self.asked = record, []
+        self.record = record
+        self.asked = []
 
     async def post(self, body):
         call = json.loads(body)

@@ -51,7 +51,8 @@ def test_a_mistyped_url_is_refused_without_its_key(url):
 
 
 async def test_a_key_reaches_the_server_but_no_message_and_no_log(caplog):
-    url, requests = f"https://me:password1@rpc.example/?api-key={KEY}", []
+    url = f"https://me:password1@rpc.example/?api-key={KEY}"
+    requests = []
 
     def answer(request):
         requests.append(request)

@@ -36,7 +36,8 @@ async def test_two_identical_deposits_in_a_row_both_count(town: Town, autojump_c
             await trio.sleep(0.4)
             town.pass_slot()
 
-    deposit, before = ix.Deposit(MicroCyx(0), Lamports(7)), await town.buyer.purse(BUYER.node_id)
+    deposit = ix.Deposit(MicroCyx(0), Lamports(7))
+    before = await town.buyer.purse(BUYER.node_id)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(pass_time)
         assert await town.buyer.submit(deposit) != await town.buyer.submit(deposit)
@@ -135,14 +136,16 @@ async def test_two_jurors_racing_for_one_registry_entry_both_register(
 ) -> None:
     """The first read of the loser is older than the winner's check-in."""
     waits = (await town.buyer.config()).waits
-    late, faster = KeyPair(b"l" * 32), KeyPair(b"f" * 32)
+    late = KeyPair(b"l" * 32)
+    faster = KeyPair(b"f" * 32)
     loser = await open_ledger(DirectRpc(town.cluster), late, stake=300 * CYX)
     winner = await open_ledger(DirectRpc(town.cluster), faster, stake=300 * CYX)
     town.cluster.slot += waits.check_in + waits.place_kept
     town.pass_slot()
     old = await loser.roll(POOL)
     await winner.submit(ix.CheckIn(POOL, 1))
-    read, real = [old], loser.roll
+    read = [old]
+    real = loser.roll
 
     async def roll(pool: bytes) -> object:
         return read.pop() if read else await real(pool)

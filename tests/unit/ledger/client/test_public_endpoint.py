@@ -43,8 +43,10 @@ class Network:
     """A chain and a transport to its endpoint. `tamper` may return a response instead of the endpoint."""
 
     def __init__(self, cluster, behavior):
-        self.cluster, self.endpoint = cluster, PublicEndpoint(cluster, parse_behavior(behavior), 1)
-        self.requests, self.tamper = [], lambda body: None
+        self.cluster = cluster
+        self.endpoint = PublicEndpoint(cluster, parse_behavior(behavior), 1)
+        self.requests = []
+        self.tamper = lambda body: None
 
     async def post(self, body):
         self.requests.append(body)
@@ -110,7 +112,8 @@ async def test_a_restart_is_waited_out_but_a_lasting_outage_is_reported(network,
 
 
 async def test_a_restarted_process_waits_until_a_replaying_server_has_its_contract(network, autojump_clock):
-    net, journal = await network("commitment,latency"), MemoryJournal()
+    net = await network("commitment,latency")
+    journal = MemoryJournal()
     await net.start(await net.ledger(WORKER, journal))
     net.endpoint.restart(down_s=0)
     assert await (await net.ledger(WORKER)).contract(JOB) is None, "what a process without its journal is told"
@@ -118,7 +121,8 @@ async def test_a_restarted_process_waits_until_a_replaying_server_has_its_contra
 
 
 async def test_a_start_that_was_under_way_at_a_crash_is_waited_for(network, autojump_clock):
-    net, journal = await network("commitment,latency"), MemoryJournal()
+    net = await network("commitment,latency")
+    journal = MemoryJournal()
     worker = await net.ledger(WORKER, journal)
     with trio.CancelScope() as process:
         net.tamper = lambda body: process.cancel() if b"sendTransaction" in body else None
@@ -135,7 +139,8 @@ async def deliver_after(net, body, seconds):
 
 
 async def test_a_chain_that_was_reset_is_recognised_although_its_slots_are_lower(network, autojump_clock):
-    net, journal = await network("commitment"), MemoryJournal()
+    net = await network("commitment")
+    journal = MemoryJournal()
     worker = await net.ledger(WORKER, journal)
     await net.start(worker)
     net.endpoint = PublicEndpoint(await founded(seed=2), parse_behavior("lag=0"))
@@ -149,7 +154,8 @@ async def test_a_chain_that_was_reset_is_recognised_although_its_slots_are_lower
 
 async def test_one_answer_from_another_chain_does_not_block_reads(network, autojump_clock):
     net = await network("commitment")
-    rpc, ours = net.rpc(), net.endpoint
+    rpc = net.rpc()
+    ours = net.endpoint
     await rpc.slot()
     other = await founded(seed=2)
     for _ in range(1_200):
@@ -232,7 +238,8 @@ async def test_the_fee_of_an_own_transaction_is_known_without_history(network, a
 
 async def test_unrelated_version_1_transactions_do_not_break_history_reads(network, autojump_clock):
     net = await network("commitment,latency,lag")
-    worker, buyer = await net.ledger(WORKER), await net.ledger(BUYER)
+    worker = await net.ledger(WORKER)
+    buyer = await net.ledger(BUYER)
     await net.start(worker)
     gift = send_version_1(net.cluster, [BUYER.node_id, bytes(contract_address(PROGRAM, JOB))], 7)
     await worker.submit(ix.Close(JOB))
@@ -247,7 +254,8 @@ async def test_unrelated_version_1_transactions_do_not_break_history_reads(netwo
 
 @pytest.mark.parametrize("refusal", [None, HttpResponse(403, b""), HttpResponse(200, b'{"error": {"code": -32601}}')])
 async def test_contracts_are_found_where_listing_is_refused(refusal, network, autojump_clock):
-    net, journal = await network("commitment,no-program-accounts"), MemoryJournal()
+    net = await network("commitment,no-program-accounts")
+    journal = MemoryJournal()
     net.tamper = lambda body: refusal if b"getProgramAccounts" in body else None
     worker = await net.ledger(WORKER, journal)
     await net.start(worker)
@@ -262,7 +270,9 @@ async def test_contracts_are_found_where_listing_is_refused(refusal, network, au
 
 async def test_with_finalized_a_job_is_followed_at_confirmed_and_only_its_end_waits(network, autojump_clock):
     net = await network("commitment,latency")
-    worker, start_s, notices = await net.ledger(WORKER, commitment="finalized"), trio.current_time(), []
+    worker = await net.ledger(WORKER, commitment="finalized")
+    start_s = trio.current_time()
+    notices = []
     signature = await net.start(worker)
     assert await worker.contract(JOB) is not None and trio.current_time() - start_s < 4
     await worker.finalized(lambda: notices.append("not final yet"))

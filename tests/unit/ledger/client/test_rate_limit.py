@@ -32,7 +32,8 @@ def shared_folder(tmp_path, monkeypatch):
 
 class Scripted:
     def __init__(self, *replies):
-        self.replies, self.times = list(replies), []
+        self.replies = list(replies)
+        self.times = []
 
     async def post(self, body):
         self.times.append(trio.current_time())
@@ -73,7 +74,8 @@ async def test_processes_that_share_a_file_stay_within_the_limit_and_use_most_of
 
 
 async def test_requests_that_are_delayed_on_their_way_still_fit_the_window(autojump_clock):
-    endpoint, limiter = limited(), RateLimiter(RateLimit(100, 40))
+    endpoint = limited()
+    limiter = RateLimiter(RateLimit(100, 40))
     await hammer([JsonRpc(CongestedTransport(endpoint), "rpc", None, limiter) for _ in range(90)], 30)
     assert endpoint.stats.rate_limited == 0 and endpoint.stats.peak_calls_in_window > 80
 
@@ -135,7 +137,8 @@ async def test_a_read_is_answered_although_the_task_that_ran_its_batch_was_cance
     ],
 )
 async def test_retry_after_holds_back_every_client_of_the_budget(headers, waited_s, autojump_clock):
-    transport, store = Scripted(HttpResponse(429, b"", headers)), BudgetStore()
+    transport = Scripted(HttpResponse(429, b"", headers))
+    store = BudgetStore()
     first, second = (JsonRpc(transport, "rpc", None, RateLimiter("auto", store)) for _ in range(2))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(first.genesis_hash)

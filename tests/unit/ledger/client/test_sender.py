@@ -256,7 +256,8 @@ async def test_the_compute_unit_limit_is_set_even_without_a_priority_fee(autojum
 
 @pytest.mark.parametrize(("maximum", "fees"), [(0, [0] * 4), (100, [0, 24, 96, 100]), (1_000, [0, 24, 96, 384])])
 async def test_the_priority_fee_rises_after_each_expiry_up_to_the_maximum(maximum, fees, autojump_clock) -> None:
-    line, signed = PriorityFeeRpc(make_cluster()), BoundedDict(10)
+    line = PriorityFeeRpc(make_cluster())
+    signed = BoundedDict(10)
     line.fees, line.policy = (0,), SendPolicy(priority_fee_max_lamports=maximum)
     line.before = [expire(line.cluster)] * 3
     signature = await send_and_confirm(line, gift(line.cluster), [line.cluster.faucet], signed)

@@ -42,7 +42,8 @@ from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.units import MicroCyx, NodeId
 from support.chain.ledger_world import SOL, START_S, lamports_of, make_cluster, wallet
 
-PAYER, PROGRAM = wallet("payer"), wallet("program")
+PAYER = wallet("payer")
+PROGRAM = wallet("program")
 ELF = program_elf()
 CHUNKS = -(-len(ELF) // DEPLOY_CHUNK_BYTES)
 OTHER = ELF + bytes(5_000) + b"\1"  # the same program, with something else behind it: larger, and still a valid ELF
@@ -57,7 +58,9 @@ class CountingRpc(DirectRpc):
 
     def __init__(self, cluster: LocalChain) -> None:
         super().__init__(cluster)
-        self.cluster, self.sent, self.cut = cluster, 0, -1
+        self.cluster = cluster
+        self.sent = 0
+        self.cut = -1
         self.under_way = self.most_under_way = 0
 
     async def send(self, transaction: bytes, *, since_slot: int = 0) -> str:
@@ -176,7 +179,8 @@ async def test_missing_sol_is_reported_before_anything_is_sent(wire: CountingRpc
 
 
 async def test_an_occupied_buffer_or_program_address_is_reported(wire: CountingRpc, autojump_clock: MockClock) -> None:
-    buffer, other_key = buffer_key(PAYER, PROGRAM.pubkey(), ELF), wallet("stranger")
+    buffer = buffer_key(PAYER, PROGRAM.pubkey(), ELF)
+    other_key = wallet("stranger")
     airdrop(wire.cluster, bytes(other_key.pubkey()), SOL)
     await upload(wire, other_key, buffer, ELF[:100])
     with pytest.raises(LocalError, match=r"buffer: .* is in use"):
@@ -205,7 +209,8 @@ async def test_initialisation_stays_within_its_estimate_and_other_terms_are_refu
     wire: CountingRpc, autojump_clock: MockClock
 ) -> None:
     await installed(wire)
-    before, config = lamports_of(wire.cluster, PAYER.pubkey()), terms(wire)
+    before = lamports_of(wire.cluster, PAYER.pubkey())
+    config = terms(wire)
     assert await read_config(wire, PROGRAM.pubkey()) is None
     assert await initialise_program(wire, PAYER, PROGRAM.pubkey(), config)
     assert before - lamports_of(wire.cluster, PAYER.pubkey()) <= await initialisation_cost(wire)

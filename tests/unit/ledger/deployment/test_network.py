@@ -21,7 +21,8 @@ from cyxnode.protocol.errors import ChainUnreachable, LocalError
 from support.chain.endpoint_world import connect, public_chain
 from support.chain.ledger_world import CYX, SOL, lamports_of, make_cluster, wallet
 
-PAYER, PROGRAM = wallet("payer"), wallet("program")
+PAYER = wallet("payer")
+PROGRAM = wallet("program")
 PLAN = DeploymentPlan(
     PAYER, PROGRAM, program_elf(), NetworkTerms(None, bytes(wallet("t").pubkey()), 7 * CYX, 900 * CYX)
 )
@@ -55,7 +56,8 @@ async def test_a_deployment_creates_its_mint_behind_a_public_endpoint(behavior, 
 
 async def test_a_deployment_that_is_killed_again_and_again_with_transactions_in_flight_completes(autojump_clock):
     async with public_chain("public,rate-limit=0", funded_cluster()) as endpoint:
-        kills, result = 0, None
+        kills = 0
+        result = None
         while result is None:
             kills += 1
             with trio.move_on_after(min(12, 0.9 + 0.13 * kills)):
@@ -82,7 +84,10 @@ async def test_an_outage_is_waited_out_and_an_endless_one_is_reported(autojump_c
 
 async def test_a_freeze_authority_is_warned_of_and_other_terms_are_refused_unpaid(autojump_clock):
     async with public_chain("commitment", funded_cluster()) as endpoint:
-        rpc, mint, freezer, warnings = connect(endpoint), wallet("mint"), wallet("freezer").pubkey(), []
+        rpc = connect(endpoint)
+        mint = wallet("mint")
+        freezer = wallet("freezer").pubkey()
+        warnings = []
         allocate, _ = create_mint(PAYER.pubkey(), mint.pubkey(), PAYER.pubkey(), await rpc.rent(MINT_BYTES))
         data = bytes([20, 6]) + bytes(PAYER.pubkey()) + b"\1" + bytes(freezer)
         initialise = Instruction(TOKEN_PROGRAM, data, [AccountMeta(mint.pubkey(), False, True)])

@@ -47,7 +47,8 @@ def test_the_names_of_earlier_releases_are_accepted():
 
 
 async def test_a_deployment_converts_by_the_measured_slot_time_and_cannot_change_its_terms(nursery, autojump_clock):
-    cluster, payer = make_cluster(), wallet("payer")
+    cluster = make_cluster()
+    payer = wallet("payer")
     cluster.slot_ms = 200
     airdrop(cluster, bytes(payer.pubkey()), SOL)
     nursery.start_soon(tick, cluster, lambda: START_S)
@@ -81,7 +82,8 @@ class NewCluster:
 
 
 async def test_the_slot_time_of_a_new_cluster_is_measured_or_assumed_with_a_warning(nursery, autojump_clock):
-    cluster, warnings = make_cluster(), []
+    cluster = make_cluster()
+    warnings = []
     await measure_slot_ms(JsonRpc(NewCluster(cluster), "stalled"), warnings.append)
     assert len(warnings) == 1 and "assumed" in warnings.pop()
     nursery.start_soon(tick, cluster, lambda: START_S)

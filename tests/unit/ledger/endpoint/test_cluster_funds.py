@@ -40,7 +40,8 @@ async def test_a_dry_faucet_names_the_address_and_the_missing_amount(top_up, mon
 
 
 async def test_the_notice_step_passes_on_the_real_program(top_up, tmp_path):
-    rpc, payer = DirectRpc(await founded()), make_key(tmp_path / "payer.json")
+    rpc = DirectRpc(await founded())
+    payer = make_key(tmp_path / "payer.json")
     save_key(tmp_path / "program" / "key.json", KeyPair(local_keypair("contracts").secret()))
     run = import_module("cluster_steps").ClusterRun("", rpc, tmp_path / "payer.json", tmp_path, None, print)
     for key in (payer, run.key("buyer")):

@@ -26,7 +26,8 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
 from support.chain.ledger_world import SOL, founded, lamports_of, make_cluster, payment, wallet
 
-ALICE, BOB = wallet("alice"), wallet("bob")
+ALICE = wallet("alice")
+BOB = wallet("bob")
 PROCESSED, CONFIRMED, FINALIZED = ({"commitment": level} for level in ("processed", "confirmed", "finalized"))
 BASE64 = {"encoding": "base64"}
 
@@ -74,7 +75,9 @@ class Chain:
 async def test_a_transfer_is_confirmed_after_one_or_two_slots_and_finalized_after_32(seed):
     chain = Chain("commitment", seed=seed)
     chain.advance(40)
-    signature, alice, first_seen = chain.fund(), str(ALICE.pubkey()), {}
+    signature = chain.fund()
+    alice = str(ALICE.pubkey())
+    first_seen = {}
     for age in range(40):
         [status] = await chain.value("getSignatureStatuses", [signature])
         first_seen.setdefault(status["confirmationStatus"], age)
@@ -90,8 +93,10 @@ async def test_a_transfer_is_confirmed_after_one_or_two_slots_and_finalized_afte
 async def test_sysvars_blockhash_and_program_accounts_are_those_of_the_level():
     chain = Chain("commitment", await founded())
     chain.advance(40)
-    cluster, program = chain.cluster, base58(LOCAL_PROGRAM_ID)
-    slot, blockhash = cluster.slot, base58(cluster.latest_blockhash()[0])
+    cluster = chain.cluster
+    program = base58(LOCAL_PROGRAM_ID)
+    slot = cluster.slot
+    blockhash = base58(cluster.latest_blockhash()[0])
     before = await chain.result("getProgramAccounts", program, {**BASE64, **PROCESSED})
     chain.advance(32)
     fund_purse(cluster, bytes(ALICE.pubkey()), 5, SOL)
@@ -131,7 +136,8 @@ async def test_a_lagging_node_answers_from_its_slot_and_honours_min_context_slot
     chain = Chain("lag=0.5")
     chain.advance(10)
     chain.fund()
-    tip, alice = chain.cluster.slot, str(ALICE.pubkey())
+    tip = chain.cluster.slot
+    alice = str(ALICE.pubkey())
     answers = [await chain.result("getBalance", alice) for _ in range(60)]
     assert {(tip - one["context"]["slot"], one["value"]) for one in answers} == {
         (0, SOL),
@@ -233,7 +239,8 @@ async def test_a_node_without_history_knows_only_recent_statuses():
 
 
 async def test_program_accounts_and_large_or_frequent_airdrops_can_be_refused(autojump_clock):
-    chain, alice = Chain("no-program-accounts,small-airdrops"), str(ALICE.pubkey())
+    chain = Chain("no-program-accounts,small-airdrops")
+    alice = str(ALICE.pubkey())
     assert (await chain.error("getProgramAccounts", alice))["code"] == -32010
     assert "at most 1 SOL" in (await chain.error("requestAirdrop", alice, 2 * SOL))["message"]
     assert [(await chain.post("requestAirdrop", alice, SOL)).status for _ in range(2)] == [200, 429]
@@ -251,7 +258,8 @@ async def test_a_malformed_request_gets_an_error_and_counts_as_a_call(body):
 async def test_subscribers_are_notified_when_a_change_reaches_their_level():
     chain = Chain("commitment")
     chain.advance(40)
-    start, notified = chain.cluster.slot, []
+    start = chain.cluster.slot
+    notified = []
     subscriber = Subscriber(
         LeveledSubscriptions(chain.endpoint),
         lambda message: notified.append((chain.cluster.slot - start, json.loads(message)["params"])),
@@ -306,14 +314,18 @@ async def test_answers_have_the_shapes_that_agave_4_2_2_gave():
     lines = Path(__file__).with_name("agave-4.2.2.jsonl").read_text().splitlines()
     recorded = [json.loads(line) for line in lines]
     chain = Chain("commitment", await founded())
-    cluster, alice, nobody = chain.cluster, str(ALICE.pubkey()), str(BOB.pubkey())
+    cluster = chain.cluster
+    alice = str(ALICE.pubkey())
+    nobody = str(BOB.pubkey())
     blockhash = cluster.latest_blockhash()[0]
-    finalized, version_1 = chain.fund(), send_version_1(cluster, [bytes(ALICE.pubkey())], 1)
+    finalized = chain.fund()
+    version_1 = send_version_1(cluster, [bytes(ALICE.pubkey())], 1)
     chain.advance(40)
     confirmed = fund_purse(cluster, bytes(ALICE.pubkey()), 5, SOL)
     chain.advance(2)
     processed = chain.fund()
-    of_accounts, of_transactions = {**BASE64, **CONFIRMED}, {**BASE64, **CONFIRMED, "maxSupportedTransactionVersion": 0}
+    of_accounts = {**BASE64, **CONFIRMED}
+    of_transactions = {**BASE64, **CONFIRMED, "maxSupportedTransactionVersion": 0}
     sending = {**BASE64, "preflightCommitment": "confirmed"}
     raws = (
         cluster.transaction(confirmed).raw,
@@ -340,7 +352,8 @@ async def test_answers_have_the_shapes_that_agave_4_2_2_gave():
     ]
     ours = [(call[0], await chain.answer(*call)) for call in calls]
     for entry in recorded:
-        real, mismatches = entry["answer"], []
+        real = entry["answer"]
+        mismatches = []
         for method, answer in ours:
             if method == entry["call"]["method"]:
                 try:

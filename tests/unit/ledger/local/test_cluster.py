@@ -23,7 +23,8 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import SLOT_HASHES_MAX
 from support.chain.ledger_world import SOL, START_S, lamports_of, make_cluster, payment, wallet
 
-ALICE, BOB = wallet("alice").pubkey(), wallet("bob").pubkey()
+ALICE = wallet("alice").pubkey()
+BOB = wallet("bob").pubkey()
 
 
 def test_a_transfer_moves_lamports_and_has_a_record() -> None:
@@ -208,7 +209,8 @@ def test_a_slot_hash_is_drawn_at_the_end_of_its_slot() -> None:
         script = [bytes(32), bytes(32)]
         return LocalChain(lambda _: script.pop(0) if script else last, now_unix_s=START_S)
 
-    one, two = cluster_with(b"\1" * 32), cluster_with(b"\2" * 32)
+    one = cluster_with(b"\1" * 32)
+    two = cluster_with(b"\2" * 32)
     assert one.latest_blockhash() == two.latest_blockhash(), "alike until the slot ends"
     one.advance(START_S)
     two.advance(START_S)

@@ -55,7 +55,9 @@ async def test_pending_transactions_become_durable_in_one_sync(
 async def test_a_transaction_during_a_sync_waits_for_the_next_one(
     cluster: LocalChain, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    original_write, entered, may_go_on = ChainStore.write, trio.Event(), trio.Event()
+    original_write = ChainStore.write
+    entered = trio.Event()
+    may_go_on = trio.Event()
 
     def slow(store: ChainStore, batch: Batch) -> None:
         trio.from_thread.run_sync(entered.set)

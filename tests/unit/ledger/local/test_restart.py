@@ -105,7 +105,8 @@ def test_slots_hashes_and_block_times_survive_a_restart(tmp_path: Path) -> None:
     first = make_cluster(tmp_path)
     for second in range(5):
         first.advance(START_S + second)
-    slot, genesis = first.slot, first.genesis_hash
+    slot = first.slot
+    genesis = first.genesis_hash
     account = first.account(bytes(SLOT_HASHES_SYSVAR))
     assert account is not None
     old = find_slot_hash(account.data, slot - 2)

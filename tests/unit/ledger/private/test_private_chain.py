@@ -86,7 +86,8 @@ def call(chain, method, *params, **options):
 @asynccontextmanager
 async def member(chain, source, key=None, token=TOKEN):
     async with httpx2.AsyncHTTPTransport(local_address=source, verify=False) as pool:
-        rpc, key = JsonRpc(HttpTransport(pool, f"{chain.origin}/invite/{token}"), "chain"), key or KeyPair.generate()
+        rpc = JsonRpc(HttpTransport(pool, f"{chain.origin}/invite/{token}"), "chain")
+        key = key or KeyPair.generate()
         yield rpc, LedgerClient(rpc, key, bytes(chain.plan.program.pubkey())), key
 
 
@@ -122,14 +123,16 @@ def test_a_private_chain_uses_no_shared_or_well_known_keys(chain, tmp_path):
 
 
 def test_an_unsigned_grant_does_not_land_even_after_a_simulation(chain):
-    authority, receiver = chain.plan.payer, Keypair().pubkey()
+    authority = chain.plan.payer
+    receiver = Keypair().pubkey()
     mint = mint_key(authority, chain.plan.program.pubkey()).pubkey()
     instructions = grant_instructions(authority.pubkey(), mint, receiver, micro_cyx=CYX, lamports=SOL)
     blockhash = call(chain, "getLatestBlockhash")["result"]["value"]["blockhash"]
     unsigned = Transaction.new_unsigned(
         Message.new_with_blockhash(instructions, authority.pubkey(), Hash.from_string(blockhash))
     )
-    text, options = b64encode(bytes(unsigned)).decode(), {"encoding": "base64"}
+    text = b64encode(bytes(unsigned)).decode()
+    options = {"encoding": "base64"}
     assert call(chain, "simulateTransaction", text, options)["result"]["value"]["err"] is None
     for skip in (False, True):
         assert "error" in call(chain, "sendTransaction", text, options | {"skipPreflight": skip})
@@ -222,7 +225,8 @@ def test_a_revoked_token_loses_its_open_connection(chain, has_begun_request):
 
 
 def test_the_limits_count_homes_at_any_address_and_survive_a_restart(tmp_path):
-    plan, third = new_plan(), KeyPair.generate()
+    plan = new_plan()
+    third = KeyPair.generate()
     with running(tmp_path, plan) as chain:
         for _ in range(2):
             trio.run(register, chain, "ann", "127.0.0.8")

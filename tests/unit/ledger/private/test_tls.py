@@ -18,7 +18,8 @@ from cyxnode.ledger.private.tls import load_certificate
 from cyxnode.protocol.errors import ChainUnreachable, LocalError
 from cyxnode.protocol.units import base58
 
-TOKEN, GENESIS = "0123456789abcdef", bytes([7] * 32)
+TOKEN = "0123456789abcdef"
+GENESIS = bytes([7] * 32)
 
 
 @pytest.fixture
@@ -29,7 +30,8 @@ async def start(tmp_path, nursery, monkeypatch):
     async def start(owner, *, plain_http=False):
         (tmp_path / owner).mkdir(exist_ok=True)
         (tls, certificate), calls, scope = load_certificate(tmp_path / owner), [], trio.CancelScope()
-        listeners, stopped = await open_listeners("127.0.0.1", 0, field="port"), trio.Event()
+        listeners = await open_listeners("127.0.0.1", 0, field="port")
+        stopped = trio.Event()
 
         def call(address, method, params):
             calls.append(method)
@@ -64,7 +66,8 @@ async def genesis(url):
 
 
 async def test_only_the_pinned_server_is_sent_anything(start):
-    true, forged = await start("founder"), await start("forger")
+    true = await start("founder")
+    forged = await start("forger")
     assert await genesis(url_of(true, true)) == GENESIS
     for url in (url_of(true, forged), url_of(true, forged, await start("another"))):
         with pytest.raises(ChainUnreachable, match="its TLS certificate is not the one in the invite") as raised:
@@ -91,7 +94,9 @@ async def test_an_open_client_fails_over_and_follows_a_move(start):
 
 
 async def test_the_pin_holds_through_a_proxy(start, nursery, monkeypatch):
-    true, forged, tunnels = await start("founder"), await start("forger"), []
+    true = await start("founder")
+    forged = await start("forger")
+    tunnels = []
 
     async def copy(source, sink, scope):
         with suppress(trio.BrokenResourceError):

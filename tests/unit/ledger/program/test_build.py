@@ -9,7 +9,9 @@ import pytest
 from cyxnode.ledger.contracts.layout import PROGRAM_PATH
 from cyxnode.ledger.program.build import SYSCALLS, link
 
-WIDE_LOAD, CALL, EXIT_CODE = 0x18, 0x85, 0x95
+WIDE_LOAD = 0x18
+CALL = 0x85
+EXIT_CODE = 0x95
 ALU64 = {op | source for op in range(0x07, 0xD0, 0x10) for source in (0, 8)} - {0x8F}
 JUMPS = {op | source for op in (*range(0x15, 0x80, 0x10), 0xA5, 0xB5, 0xC5, 0xD5) for source in (0, 8)} | {0x05}
 LOADS = {0x61, 0x69, 0x71, 0x79, WIDE_LOAD}
@@ -31,7 +33,8 @@ def _object(code: bytes, *, writable: bool = False, undefined: str = "") -> byte
     strings = b"\0entrypoint\0" + undefined.encode() + b"\0"
     symbols = bytes(24) + struct.pack("<IBBHQQ", 1, 0x12, 0, 1, 0, 0) + struct.pack("<IBBHQQ", 12, 0x10, 0, 0, 0, 0)
     relocation = struct.pack("<QQ", 0, (2 << 32) | 10) if undefined else b""
-    body, sections = b"", [bytes(64)]
+    body = b""
+    sections = [bytes(64)]
     parts = [
         (1, 1, 6, code, 0, 0, 0), (7, 2, 0, symbols, 3, 1, 24), (15, 3, 0, strings, 0, 0, 0),
         (23, 9, 0, relocation, 2, 1, 16), (33, 1, 3, bytes(8 * writable), 0, 0, 0), (0, 3, 0, names, 0, 0, 0),
@@ -68,7 +71,8 @@ def test_the_committed_program_has_no_instruction_that_solana_lacks_or_reads_dif
     """The loader does not check what an opcode means to another BPF: 32-bit arithmetic sign-extends there."""
     elf = PROGRAM_PATH.read_bytes()
     *_, data_size, _, _ = struct.unpack_from("<IIQQQQQQ", elf, 64)
-    code, at = elf[64 + 2 * 56 + data_size :], 0
+    code = elf[64 + 2 * 56 + data_size :]
+    at = 0
     while at < len(code):
         opcode, registers, offset, immediate = struct.unpack_from("<BBhI", code, at)
         assert opcode in ALU64 | JUMPS | LOADS | STORES | SWAPS | {CALL, EXIT_CODE}, f"{opcode:#04x}"

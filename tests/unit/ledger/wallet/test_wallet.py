@@ -23,8 +23,10 @@ from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.units import base58, parse_id
 from support.chain.ledger_world import SOL, make_cluster, wallet
 
-ALICE, BOB = KeyPair(bytes([7] * 32)), bytes(wallet("bob").pubkey())
-PROGRAM, MINT = Pubkey.from_bytes(LOCAL_PROGRAM_ID), Pubkey.from_bytes(LOCAL_MINT)
+ALICE = KeyPair(bytes([7] * 32))
+BOB = bytes(wallet("bob").pubkey())
+PROGRAM = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
+MINT = Pubkey.from_bytes(LOCAL_MINT)
 
 
 def tokens_of(owner: bytes) -> bytes:
@@ -66,7 +68,8 @@ async def bank() -> Bank:
 
 
 async def test_equal_payments_all_arrive_and_the_first_makes_the_account(bank: Bank) -> None:
-    plan, rent = await bank.plan(BOB, MICRO), bank.cluster.rent(TOKEN_ACCOUNT_BYTES)
+    plan = await bank.plan(BOB, MICRO)
+    rent = bank.cluster.rent(TOKEN_ACCOUNT_BYTES)
     assert (plan.text, plan.rent, plan.unseen) == ("1.000000 CYX", rent, True)
     await pay(bank.rpc, ALICE, LOCAL_MINT, plan, reference="a")
     second = await bank.plan(BOB, MICRO)
@@ -93,7 +96,8 @@ async def test_the_whole_balance_can_be_sent_but_not_more(bank: Bank) -> None:
 
 @pytest.mark.parametrize("sol", [False, True])
 async def test_a_zero_amount_and_the_senders_own_address_are_refused(bank: Bank, sol: bool) -> None:
-    zero, own = await bank.refused(BOB, 0, sol=sol), await bank.refused(ALICE.node_id, 1, sol=sol)
+    zero = await bank.refused(BOB, 0, sol=sol)
+    own = await bank.refused(ALICE.node_id, 1, sol=sol)
     assert (zero.field, own.field) == ("amount", "address")
 
 

@@ -27,9 +27,11 @@ from support.chain.ledger_town import TERMS
 from support.chain.ledger_world import CYX, SOL, make_cluster, payment, wallet
 
 ALICE = wallet("alice").pubkey()
-PROGRAM, MINT = bytes([1] * 32), bytes([2] * 32)
+PROGRAM = bytes([1] * 32)
+MINT = bytes([2] * 32)
 KEY = Pubkey.from_bytes(PROGRAM)
-BUYER, WORKER = NodeId(bytes(ALICE)), NodeId(bytes(wallet("bob").pubkey()))
+BUYER = NodeId(bytes(ALICE))
+WORKER = NodeId(bytes(wallet("bob").pubkey()))
 JOB = job_id(BUYER, 1)
 CONTRACT = Contract(job=JOB, requester=BUYER, worker=WORKER, terms=TERMS, started_slot=0)
 CONFIG = Config(

@@ -22,7 +22,9 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainUnreachable, LocalError
 from support.harness.databases import needs_plyvel
 
-OK, WARNING, FAILURE = Level.OK, Level.WARNING, Level.FAILURE
+OK = Level.OK
+WARNING = Level.WARNING
+FAILURE = Level.FAILURE
 
 
 def levels(found: Sequence[CheckResult]) -> list[Level]:

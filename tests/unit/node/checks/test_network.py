@@ -29,7 +29,9 @@ from cyxnode.simulation.world.world import World, open_world
 from support.chain.ledger_world import SOL
 from support.market.node_world import PLAN, POOL, add_nodes
 
-OK, WARNING, FAILURE = Level.OK, Level.WARNING, Level.FAILURE
+OK = Level.OK
+WARNING = Level.WARNING
+FAILURE = Level.FAILURE
 pytestmark = pytest.mark.slow
 
 
@@ -119,7 +121,8 @@ async def test_the_clock_of_the_chain_alone_is_at_most_a_warning(
 
 async def test_the_wallet_check_covers_missing_funds_and_locked_stake(autojump_clock: object) -> None:
     async with open_world(PLAN) as world:
-        key, rpc = KeyPair(b"k" * 32), DirectRpc(world.cluster)
+        key = KeyPair(b"k" * 32)
+        rpc = DirectRpc(world.cluster)
         checks = chain_checks(world, key.node_id)
         assert levels(await chain_checks(world).wallet()) == [WARNING]
         assert levels(await checks.wallet()) == [FAILURE, FAILURE]

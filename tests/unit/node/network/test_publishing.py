@@ -39,7 +39,9 @@ class Founder:
     """A network's folder, on a machine whose interfaces the test sets."""
 
     def __init__(self, home):
-        self.home, self.folder, self.interfaces = home, NetworkFolder.of(home), [LAN]
+        self.home = home
+        self.folder = NetworkFolder.of(home)
+        self.interfaces = [LAN]
         save_key(self.folder.path / "authority.json", AUTHORITY)
         self.state = NetworkState(
             name="lab", host="", listen="0.0.0.0", rpc_port=8899, peer_port=4001, min_jurors=3, invite_path="a.invite",
@@ -156,7 +158,8 @@ async def test_old_forged_and_oversized_records_change_nothing(founder):
     old = founder.start().exchange.record
     founder.interfaces = [TAILSCALE]
     new = founder.start().exchange.record
-    later, exchange = replace(new.addresses, sequence=9), RecordExchange(SAMPLE.genesis, key(0).node_id, old)
+    later = replace(new.addresses, sequence=9)
+    exchange = RecordExchange(SAMPLE.genesis, key(0).node_id, old)
     forged = [sign_record(later, SAMPLE.genesis, key(1)), sign_record(later, SAMPLE.mint, key(0))]
     huge = sign_record(replace(later, rpc="https://a:1/" + "a" * 9_000), SAMPLE.genesis, key(0))
     for raw in (new.raw, old.raw, b"", huge.raw, *(one.raw for one in forged)):
@@ -167,7 +170,8 @@ async def test_old_forged_and_oversized_records_change_nothing(founder):
 
 
 def test_the_holder_of_a_plain_invite_is_moved_to_tls(founder, tmp_path):
-    certificate, home = founder.state.certificate, tmp_path / "a"
+    certificate = founder.state.certificate
+    home = tmp_path / "a"
     assert founder.start(certificate="").invite.version == 1
     follower = AddressFollower.of(home, rpc := founder.invite(home), PROGRAM)
     follower.exchange.keep((publisher := founder.start(certificate=certificate)).exchange.record)
@@ -178,7 +182,8 @@ def test_the_holder_of_a_plain_invite_is_moved_to_tls(founder, tmp_path):
 
 def test_a_follower_takes_up_a_new_invite_and_respects_the_users_choices(founder, tmp_path):
     founder.start()
-    rpc, tunnel = founder.invite(home := tmp_path / "a"), "http://127.0.0.1:1/invite/0123456789abcdef"
+    rpc = founder.invite(home := tmp_path / "a")
+    tunnel = "http://127.0.0.1:1/invite/0123456789abcdef"
     followers = [AddressFollower.of(home, url, PROGRAM) for url in (rpc, tunnel)]
     founder.start(token="fedcba9876543210")
     renewed = founder.invite(home)
@@ -191,10 +196,12 @@ def test_a_follower_takes_up_a_new_invite_and_respects_the_users_choices(founder
 
 
 async def test_a_move_reaches_a_member_whom_the_founder_knew_and_spreads(founder, tmp_path, autojump_clock):
-    publisher, journal = founder.start(), open_node_journal(tmp_path / "journal")
+    publisher = founder.start()
+    journal = open_node_journal(tmp_path / "journal")
     async with memory_world() as world, AsyncExitStack() as stack, trio.open_nursery() as nursery:
         stack.callback(journal.close)
-        transports, presences = [await world.start(number) for number in range(3)], []
+        transports = [await world.start(number) for number in range(3)]
+        presences = []
         for number, transport in enumerate(transports):
             wire = Wire(transport, key(number), bytes(32), SystemClock())
             presences.append(PresenceService(wire, SystemRandomness(), publisher.invite.bootstrap, None))

@@ -59,7 +59,8 @@ async def owned_node(others=4):
 
 async def is_juror(node):
     ledger = node.party.ledger
-    roll, slot = await ledger.roll(POOL), await ledger.slot()
+    roll = await ledger.roll(POOL)
+    slot = await ledger.slot()
     return any(place.key == node.party.me and place.until > slot for place in roll.places)
 
 
@@ -90,7 +91,8 @@ async def test_a_paused_worker_is_paid_for_its_steps_and_the_job_goes_on_elsewhe
         assert await is_juror(node) == (others == 3), "it stays only where no jury could be drawn without it"
         await assert_whole(laptop)
         purse = await node.party.ledger.purse(node.party.me)
-        price, fee = earned(first.terms, units), first.terms.fee
+        price = earned(first.terms, units)
+        fee = first.terms.fee
         assert (purse.stake, purse.at_risk, purse.failed) == (STAKE, 0, 0)
         as_juror = purse.balance - worker_pay(price, (others // 2 + 1) * fee)
         assert as_juror in (range(2 * fee) if others == 3 else [0])

@@ -139,7 +139,8 @@ def test_power_is_summed_and_work_resumes_once_the_mean_is_low(tmp_path, nvml):
 
 
 def test_cpu_power_comes_from_an_energy_counter_that_wraps(tmp_path, monkeypatch):
-    zone, now = "powercap__intel-rapl:0__", [0.0]
+    zone = "powercap__intel-rapl:0__"
+    now = [0.0]
     monkeypatch.setattr(time, "monotonic", lambda: now[0])
     files = {"name": "package-0", "energy_uj": 90_000_000, "max_energy_range_uj": 100_000_000}
     sensors = machine(tmp_path, **{zone + name: text for name, text in files.items()})

@@ -27,7 +27,9 @@ def test_idle_keys_are_evicted() -> None:
 @given(st.lists(st.tuples(st.integers(0, 5), st.floats(0, 2)), max_size=60))
 def test_eviction_grants_no_extra_tokens(uses: list[tuple[int, float]]) -> None:
     """The decisions equal those of a reference model that never evicts."""
-    tokens, now_s, known = Buckets[int]((1.0, 3)), 0.0, dict[int, tuple[float, float]]()
+    tokens = Buckets[int]((1.0, 3))
+    now_s = 0.0
+    known = dict[int, tuple[float, float]]()
     for key, pause_s in uses:
         now_s += pause_s
         left, at_s = known.get(key, (3.0, now_s))

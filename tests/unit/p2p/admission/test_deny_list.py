@@ -12,7 +12,8 @@ from cyxnode.p2p.peer_id import peer_id_text
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import NodeId, base58
 
-ONE, OTHER = NodeId(b"1" * 32), NodeId(b"2" * 32)
+ONE = NodeId(b"1" * 32)
+OTHER = NodeId(b"2" * 32)
 
 
 def write_list(path: Path, text: str) -> Path:

@@ -13,7 +13,8 @@ from cyxnode.p2p.discovery.lookup import Lookup, distance
 from cyxnode.p2p.limits.discovery import DHT_PARALLEL, DHT_QUERIES_MAX
 from cyxnode.protocol.units import NodeId
 
-KEY, ME = b"key of a class", NodeId(bytes(32))
+KEY = b"key of a class"
+ME = NodeId(bytes(32))
 TARGET = sha256(KEY).digest()
 
 
@@ -87,7 +88,8 @@ def test_a_lookup_without_initial_nodes_ends_immediately() -> None:
 
 @given(seed=st.integers(0, 2**32), known=st.integers(1, 40), width=st.integers(1, 8), loss=st.floats(0, 0.9))
 def test_a_lookup_stays_within_its_bounds_on_any_network(seed: int, known: int, width: int, loss: float) -> None:
-    rng, nodes = Random(seed), nodes_by_distance(60, seed)
+    rng = Random(seed)
+    nodes = nodes_by_distance(60, seed)
     answers = {node: rng.sample(nodes, 10) if rng.random() >= loss else None for node in nodes}
     lookup = Lookup(KEY, ME, width=width)
     lookup.begin(rng.sample(nodes, known))

@@ -12,7 +12,8 @@ from cyxnode.p2p.discovery.names import (
     rendezvous_protocol,
 )
 
-GENESIS, CLASS = bytes(range(32)), bytes(range(100, 132))
+GENESIS = bytes(range(32))
+CLASS = bytes(range(100, 132))
 
 
 def test_discovery_names_have_their_frozen_values() -> None:

@@ -19,7 +19,9 @@ from cyxnode.p2p.limits.discovery import (
 )
 from cyxnode.protocol.units import NodeId
 
-ME, KEY, AT = NodeId(bytes(32)), b"k" * 32, ("/ip4/8.8.8.8/tcp/1",)
+ME = NodeId(bytes(32))
+KEY = b"k" * 32
+AT = ("/ip4/8.8.8.8/tcp/1",)
 
 
 def node(number: int) -> NodeId:
@@ -62,13 +64,15 @@ def test_providers_per_key_are_limited_and_returned_as_random_samples() -> None:
     store = fresh()
     accepted_count = sum(store.add(KEY, node(number), AT, "127.0.0.1", 0) for number in range(1_000))
     assert accepted_count == DHT_PROVIDERS_PER_KEY_MAX
-    first, second = store.of(KEY, 1), store.of(KEY, 1)
+    first = store.of(KEY, 1)
+    second = store.of(KEY, 1)
     assert len(first) == len(second) == DHT_PROVIDERS_SENT_MAX and first != second
 
 
 def test_when_there_are_too_many_keys_the_nearest_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(providers, "DHT_PROVIDED_KEYS_MAX", 10)
-    store, keys = fresh(), [key(number) for number in range(100)]
+    store = fresh()
+    keys = [key(number) for number in range(100)]
     for number, one in enumerate(keys):
         store.add(one, node(number), AT, "127.0.0.1", 0)
     assert set(store._keys) == set(sorted(keys, key=lambda one: distance(ME, sha256(one).digest()))[:10])

@@ -27,7 +27,8 @@ with warnings.catch_warnings():
 
 from cyxnode.p2p.peer_id import peer_id_bytes
 
-ME, OTHER = KeyPair(b"\1" * 32).node_id, KeyPair(b"\2" * 32).node_id
+ME = KeyPair(b"\1" * 32).node_id
+OTHER = KeyPair(b"\2" * 32).node_id
 KEY = class_key(b"g" * 32, b"c" * 32)
 AT = Multiaddr("/ip4/8.8.8.8/tcp/4001").to_bytes()
 
@@ -105,7 +106,8 @@ def test_mutated_valid_requests_never_raise(kind: str, place: int, patch: bytes)
 
 
 def test_responses_are_truncated_and_deduplicated() -> None:
-    answer, query = Message(type=Message.FIND_NODE), requests.question(Message.FIND_NODE, KEY)
+    answer = Message(type=Message.FIND_NODE)
+    query = requests.question(Message.FIND_NODE, KEY)
     for number in range(100):
         answer.closerPeers.add(id=peer_id_bytes(NodeId(number.to_bytes(32, "big"))), addrs=[AT] * 50)
     response = read_answer(answer.SerializeToString(), query, "9.9.9.9")
@@ -114,7 +116,8 @@ def test_responses_are_truncated_and_deduplicated() -> None:
 
 
 def test_private_addresses_are_accepted_only_from_private_hosts() -> None:
-    answer, query = Message(type=Message.FIND_NODE), requests.question(Message.FIND_NODE, KEY)
+    answer = Message(type=Message.FIND_NODE)
+    query = requests.question(Message.FIND_NODE, KEY)
     for address in ("/ip4/192.168.0.7/tcp/22", "/ip4/127.0.0.1/tcp/22"):
         answer.closerPeers.add(id=peer_id_bytes(OTHER), addrs=[Multiaddr(address).to_bytes()])
     assert read_answer(answer.SerializeToString(), query, "9.9.9.9").closer == ()

@@ -13,9 +13,11 @@ from cyxnode.protocol.limits.shared import PEERS_KNOWN_MAX
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict
 from cyxnode.protocol.units import NodeId
 
-AUTHOR, NEIGHBOUR = NodeId(b"a" * 32), NodeId(b"n" * 32)
+AUTHOR = NodeId(b"a" * 32)
+NEIGHBOUR = NodeId(b"n" * 32)
 PER_S, BURST = GOSSIP_PER_AUTHOR["presence"]
-PRESENCE, MARKET = "cyx/1/presence/0011", "cyx/1/market/0011"
+PRESENCE = "cyx/1/presence/0011"
+MARKET = "cyx/1/market/0011"
 
 
 def message(

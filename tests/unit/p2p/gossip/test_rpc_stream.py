@@ -25,7 +25,9 @@ def take_all(stream: RpcStream) -> list[bytes]:
 @given(st.lists(st.binary(max_size=300)), st.data())
 def test_any_split_gives_the_same_rpcs(rpcs: list[bytes], data: st.DataObject) -> None:
     encoded = b"".join(varint(len(one)) + one for one in rpcs)
-    stream, decoded_rpcs, at = RpcStream(300), [], 0
+    stream = RpcStream(300)
+    decoded_rpcs = []
+    at = 0
     while at < len(encoded):
         count = data.draw(st.integers(1, len(encoded) - at))
         stream.add(encoded[at : at + count])

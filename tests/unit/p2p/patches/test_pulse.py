@@ -58,7 +58,8 @@ def test_a_process_that_was_suspended_pings_before_it_disconnects() -> None:
 
 @given(st.floats(0, 3.999), st.floats(0, 0.5))
 def test_a_silent_peer_is_disconnected_within_one_ping_interval_of_the_limit(heard_s: float, late_s: float) -> None:
-    silence, now_s = SilenceTimer(0.0, -1.0), 0.0
+    silence = SilenceTimer(0.0, -1.0)
+    now_s = 0.0
     for _ in range(100):
         now_s += PING_INTERVAL_S
         if silence.look(now_s, heard_s) is KeepaliveAction.HANG_UP:

@@ -10,7 +10,8 @@ from cyxnode.p2p.limits.reach import REACH_ANSWER_AGE_S, REACH_ANSWERS_MAX, REAC
 from cyxnode.p2p.reach.reachability import NatMapping, Reachability, ReachAnswer, ReachVerdict, with_answers
 from cyxnode.protocol.units import NodeId
 
-OUTSIDE, INSIDE = "11.0.0.9", "10.0.0.9"
+OUTSIDE = "11.0.0.9"
+INSIDE = "10.0.0.9"
 
 
 def answer(
@@ -62,7 +63,8 @@ def test_ipv6_dial_backs_do_not_outvote_ipv4_ones() -> None:
 
 
 def test_a_verdict_flips_only_after_two_contradicting_rounds() -> None:
-    yes, no = [answer(1, True), answer(2, True)], [answer(1, False), answer(2, False)]
+    yes = [answer(1, True), answer(2, True)]
+    no = [answer(1, False), answer(2, False)]
     reachability = after(yes, no)
     assert (reachability.verdict, reachability.doubts, reachability.settled()) == (ReachVerdict.REACHABLE, 1, False)
     assert with_answers(reachability, yes, 3).doubts == 0

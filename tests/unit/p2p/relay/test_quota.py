@@ -77,7 +77,8 @@ class Books(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.quota, self.now_s = RelayQuota(), 0.0
+        self.quota = RelayQuota()
+        self.now_s = 0.0
         self.open: list[tuple[NodeId, NodeId]] = []
 
     @rule(number=st.integers(0, 90), host=st.sampled_from("abcdefghij"))

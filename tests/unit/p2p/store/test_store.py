@@ -17,7 +17,8 @@ from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of, leaf_of
 from cyxnode.protocol.errors import LocalError, RemoteError
 from support.market.data_world import noise
 
-QUOTA, LATER = 16 * CHUNK_BYTES, 10_000
+QUOTA = 16 * CHUNK_BYTES
+LATER = 10_000
 DATA = noise(3 * CHUNK_BYTES + 7)
 CID = cid_of(DATA)
 CHUNKS = [DATA[start : start + CHUNK_BYTES] for start in range(0, len(DATA), CHUNK_BYTES)]
@@ -62,7 +63,8 @@ async def test_ranges_are_read_across_chunks(home: Home) -> None:
 
 
 async def test_put_accepts_a_file_or_chunks_of_any_length(home: Home, tmp_path: Path) -> None:
-    store, file = home.store(), tmp_path.with_suffix(".data")
+    store = home.store()
+    file = tmp_path.with_suffix(".data")
     file.write_bytes(DATA)
     assert await store.put(file, until_ms=LATER) == CID
     store.drop(CID)
@@ -115,7 +117,8 @@ async def test_a_blob_is_kept_until_its_latest_expiry_even_across_a_restart(home
 async def test_a_cached_blob_stays_until_its_space_is_needed(home: Home) -> None:
     store = home.store(3 * len(DATA))
     free_bytes = store.room()
-    first, second = await store.put(DATA, until_ms=100), await store.put(noise(len(DATA), 2), until_ms=50)
+    first = await store.put(DATA, until_ms=100)
+    second = await store.put(noise(len(DATA), 2), until_ms=50)
     for cid in (first, second):
         store.spare(cid, LATER)
     assert store.room() < free_bytes - len(DATA)

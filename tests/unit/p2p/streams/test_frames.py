@@ -20,7 +20,9 @@ class Script:
     """A byte stream that reads `chunks` and records what is written; b'' ends it, None stays silent."""
 
     def __init__(self, *chunks: bytes | None) -> None:
-        self.chunks, self.written, self.calls = list(chunks), bytearray(), list[str]()
+        self.chunks = list(chunks)
+        self.written = bytearray()
+        self.calls = list[str]()
         self.block_writes = self.broken = False
 
     async def read(self, _count: int) -> bytes:

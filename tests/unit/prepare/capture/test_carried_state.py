@@ -14,7 +14,8 @@ from cyxnode.prepare.capture.capture import capture
 from cyxnode.protocol.errors import LocalError
 
 BATCH = {"x": torch.linspace(-1, 1, 12).reshape(4, 3)}
-STEPS, HIDDEN = 0, torch.zeros(3)
+STEPS = 0
+HIDDEN = torch.zeros(3)
 
 
 def in_attribute(module):
@@ -91,7 +92,9 @@ RULES = {
 @settings(max_examples=8, deadline=None, derandomize=True)
 @given(rule=st.sampled_from(sorted(RULES)), at=st.integers(2, 3_000))
 def test_a_counter_is_refused_if_a_plain_loop_depends_on_it(place, rule, at):
-    module, count, weight = nn.Linear(3, 1), PLACES[place](), RULES[rule]
+    module = nn.Linear(3, 1)
+    count = PLACES[place]()
+    weight = RULES[rule]
 
     def loss(module, batch):
         return module(batch["x"]).mean() * (1 + weight(count(module), at))

@@ -19,7 +19,8 @@ from cyxnode.prepare.capture.capture import capture
 from cyxnode.prepare.capture.decompositions import BACKWARD, FORWARD
 from cyxnode.prepare.capture.use import capture_use
 
-CPU, RULES = torch.device("cpu"), {**FORWARD, **BACKWARD}
+CPU = torch.device("cpu")
+RULES = {**FORWARD, **BACKWARD}
 
 
 @pytest.fixture(autouse=True)
@@ -43,7 +44,8 @@ def assert_same(name, *args, results=1, **kwargs):
     found, expected = (one[:results] if isinstance(one, tuple) else (one,) for one in (found, expected))
     close = partial(torch.testing.assert_close, rtol=1e-4, atol=5e-5, equal_nan=True, msg=lambda m: f"{args[1:]}: {m}")
     close(found, expected)
-    leaves, seed = [one for one in args if torch.is_tensor(one) and one.requires_grad], torch.randn(found[0].shape)
+    leaves = [one for one in args if torch.is_tensor(one) and one.requires_grad]
+    seed = torch.randn(found[0].shape)
     close(*(torch.autograd.grad(one[0], leaves, seed, materialize_grads=True) for one in (found, expected)))
 
 
@@ -147,7 +149,8 @@ class Everything(nn.Module):
         self.bags = nn.EmbeddingBag(4, 3, mode="max")
 
     def forward(self, batch):
-        x, labels = self.conv(F.interpolate(batch["x"], size=6, mode="bicubic")), batch["y"]
+        x = self.conv(F.interpolate(batch["x"], size=6, mode="bicubic"))
+        labels = batch["y"]
         written = torch.zeros(2, 4, 6, 6)
         written[:, 1:] = x[:, 1:]
         last = x.permute(0, 2, 3, 1).clone(memory_format=torch.contiguous_format).permute(0, 3, 1, 2)

@@ -16,7 +16,9 @@ from cyxnode.prepare.capture.use import capture_model
 class Tied(nn.Module):
     def __init__(self) -> None:
         super().__init__()
-        self.embedding, self.norm, self.out = nn.Embedding(7, 6), nn.BatchNorm1d(6), nn.Linear(6, 7)
+        self.embedding = nn.Embedding(7, 6)
+        self.norm = nn.BatchNorm1d(6)
+        self.out = nn.Linear(6, 7)
         self.out.weight = self.embedding.weight
         self.scale = torch.full((6,), 2.0)  # neither parameter nor buffer
 
@@ -42,7 +44,8 @@ def loss_on(device: torch.device):
 
 @pytest.mark.gpu
 def test_a_training_is_captured_as_on_a_cpu_and_the_module_is_left_as_it_was(device) -> None:
-    module, batch = Tied(), {"x": torch.arange(4), "y": torch.tensor([1, 0, 3, 2])}
+    module = Tied()
+    batch = {"x": torch.arange(4), "y": torch.tensor([1, 0, 3, 2])}
     expected = capture(module, loss_on(torch.device("cpu")), batch)
     moved = on(module, device)
     before = moved.state_dict(keep_vars=True) | {"scale": moved.scale}
@@ -56,7 +59,8 @@ def test_a_training_is_captured_as_on_a_cpu_and_the_module_is_left_as_it_was(dev
 
 @pytest.mark.gpu
 def test_predictions_are_captured_as_on_a_cpu(device) -> None:
-    module, x = Tied(), torch.arange(4)
+    module = Tied()
+    x = torch.arange(4)
     assert capture_model(on(module, device), x.to(device), "y").document == capture_model(module, x, "y").document
 
 
@@ -69,7 +73,8 @@ def test_a_job_takes_module_loss_and_data_from_the_device(device) -> None:
         loss = nn.CrossEntropyLoss(weight=torch.tensor([1.0, 2.0])).to(where)
         return prepare(Job(model=module, data=(x.to(where), (x[:, 0] > 0).long().to(where)), loss=loss, validation=0))
 
-    module, x = nn.Linear(3, 2), torch.randn(8, 3)
+    module = nn.Linear(3, 2)
+    x = torch.randn(8, 3)
     moved = copy.deepcopy(module).to(device)
     assert prepared(moved, device).blobs.keys() == prepared(module, "cpu").blobs.keys()
     assert torch.allclose(predict(moved, x), predict(module, x))

@@ -32,7 +32,8 @@ class Distances(nn.Module):
 
 @pytest.mark.parametrize("write", [False, True])
 def test_integers_derived_from_floats_are_constant_folded(write: bool) -> None:
-    x, y = torch.randn(5, 16), torch.randint(0, 3, (5,))
+    x = torch.randn(5, 16)
+    y = torch.randint(0, 3, (5,))
     captured = capture(Distances(write=write), functional.cross_entropy, (x, y))
     document = decode_document(captured.document)
     for graph in filter(None, (document.training, document.evaluation)):

@@ -196,7 +196,8 @@ class Remembers(nn.Module):
 
     def __init__(self) -> None:
         super().__init__()
-        self.line, self.last = nn.Linear(6, 3), torch.zeros(3)
+        self.line = nn.Linear(6, 3)
+        self.last = torch.zeros(3)
 
     def forward(self, x: Tensor) -> Tensor:
         output = self.line(x) + self.last

@@ -10,7 +10,8 @@ from torch.nn import functional
 from cyxnode.prepare.capture.capture import capture
 from cyxnode.prepare.capture.replacing import ctc_loss, gaussian_nll_loss, masked_scatter
 
-FRAMES, LABELS = torch.tensor([12, 9, 12, 10, 11]), torch.tensor([4, 3, 2, 1, 0])
+FRAMES = torch.tensor([12, 9, 12, 10, 11])
+LABELS = torch.tensor([4, 3, 2, 1, 0])
 
 
 @pytest.mark.parametrize("reduction", ["mean", "sum", "none"])
@@ -28,7 +29,8 @@ def test_ctc_loss_and_its_gradient_match_pytorch(reduction: str) -> None:
 
 
 def test_an_impossible_ctc_alignment_gives_infinity_or_zero() -> None:
-    logits, targets = torch.zeros(2, 1, 4).log_softmax(-1), torch.tensor([[1, 1, 1]])
+    logits = torch.zeros(2, 1, 4).log_softmax(-1)
+    targets = torch.tensor([[1, 1, 1]])
     lengths = torch.tensor([2]), torch.tensor([3])
     assert ctc_loss(logits, targets, *lengths) == torch.inf
     assert ctc_loss(logits, targets, *lengths, zero_infinity=True) == 0
@@ -45,7 +47,9 @@ def test_a_step_with_ctc_is_captured() -> None:
 
 @pytest.mark.parametrize("spread", [(4, 3), (4, 1), (4,), ()], ids=str)
 def test_gaussian_nll_loss_matches_pytorch(spread: tuple[int, ...]) -> None:
-    output, target, var = torch.randn(4, 3), torch.randn(4, 3), torch.rand(spread).requires_grad_()
+    output = torch.randn(4, 3)
+    target = torch.randn(4, 3)
+    var = torch.rand(spread).requires_grad_()
     var.data.view(-1)[0] = 1e-9
     variance = var if spread else 0.5
     found, expected = (

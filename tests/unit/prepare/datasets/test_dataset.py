@@ -69,7 +69,10 @@ def test_statistics_skip_missing_values(tmp_path: Path) -> None:
     columns = Columns({"a": numbers, "b": np.full(4, np.nan), "c": bits, "d": np.full(4, 1j, np.complex64)})
     manifest = write_dataset(tmp_path / "some", [columns.take(slice(1)), columns.take(slice(1, None))])
     found = {column.name: column.statistics for column in manifest.columns}
-    a, b, c, d = found["a"], found["b"], found["c"], found["d"]
+    a = found["a"]
+    b = found["b"]
+    c = found["c"]
+    d = found["d"]
     assert (a.least, a.most, a.mean, a.deviation, a.missing) == (1e9, 1e9 + 64, 1e9 + 32, 32, 2)
     assert (b.mean, b.missing) == (None, 4)
     assert (c.mean, c.deviation, d.mean) == (1.5, 0, None)

@@ -19,7 +19,8 @@ def test_statistics_over_pieces_equal_those_of_the_whole(pieces: list[list[float
     tally = RunningMoments()
     for piece in pieces:
         tally.add(np.array([*piece, np.nan], np.float32))
-    found, numbers = tally.statistics(), np.array(list(chain(*pieces)), np.float64)
+    found = tally.statistics()
+    numbers = np.array(list(chain(*pieces)), np.float64)
     assert found.missing == len(pieces)
     if len(numbers):
         assert (found.least, found.most) == (numbers.min(), numbers.max())

@@ -95,14 +95,16 @@ def test_a_merged_model_keeps_the_type_of_its_base(base, adapter, tmp_path):
 
 
 def test_new_tokens_and_their_template_reach_both_formats(base, tmp_path):
-    tokenizer, model = transformers.AutoTokenizer.from_pretrained(base), load(base, dtype=torch.float32)
+    tokenizer = transformers.AutoTokenizer.from_pretrained(base)
+    model = load(base, dtype=torch.float32)
     tokenizer.add_tokens(["<|done|>"], special_tokens=True)
     tokenizer.chat_template = "{% if messages[0].role != 'system' %}<|system|>Be brief.<|done|>{% endif %}"
     tokenizer.chat_template += TEMPLATE.replace("<|end|>", "<|done|>")
     model.resize_token_embeddings(len(tokenizer), mean_resizing=False)
     expected = save_adapter(model, tmp_path / "adapter", modules_to_save=["embed_tokens", "lm_head"])
     tokenizer.save_pretrained(tmp_path / "adapter")
-    done, chat = len(tokenizer) - 1, [{"role": "user", "content": "Hi"}]
+    done = len(tokenizer) - 1
+    chat = [{"role": "user", "content": "Hi"}]
 
     merged = cyxnode.export(tmp_path / "adapter", tmp_path / "merged").path
     assert done in load(merged).generation_config.eos_token_id

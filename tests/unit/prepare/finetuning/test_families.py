@@ -21,7 +21,8 @@ from support.hubs.hub_server import serving, use_hub
 from support.training.training_orders import CPU, finished, result_of
 from support.training.verified_steps import is_right, train_and_judge
 
-peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+peft = pytest.importorskip("peft")
+transformers = pytest.importorskip("transformers")
 from support.models.model_families import FAMILIES, save_family  # noqa: E402
 
 pytestmark = pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
@@ -62,12 +63,15 @@ def as_users_load_it(family, folder, dtype):
 
 def loss_of(model) -> float:
     """Return the loss over all labelled tokens, computing each conversation separately."""
-    tokenizer, total, count = transformers.AutoTokenizer.from_pretrained("me/model"), 0.0, 0
+    tokenizer = transformers.AutoTokenizer.from_pretrained("me/model")
+    total = 0.0
+    count = 0
     for chat in CHATS:
         columns = load_named([chat], tokenizer=tokenizer, length=128, pad_to_length=False)
         batch = {name: torch.tensor(columns[name]).long() for name in ("input_ids", "labels")}
         labelled = int((batch["labels"][:, 1:] != -100).sum())
-        total, count = total + labelled * model(**batch).loss.item(), count + labelled
+        total = total + labelled * model(**batch).loss.item()
+        count = count + labelled
     return total / count
 
 
@@ -85,7 +89,8 @@ def test_a_family_is_fine_tuned_from_its_shapes(hub, tmp_path, family, precision
     _, checked, config = ordered(hub, family, precision)
     compute = Computation(checked, CPU)
     base = as_users_load_it(family, hub.folder / "me/model", torch.bfloat16 if precision == "bf16" else torch.float32)
-    weights, frozen = base.state_dict(), checked.frozen.on(CPU)
+    weights = base.state_dict()
+    frozen = checked.frozen.on(CPU)
     names = {name: name.partition("base_model.model.")[2].replace(".base_layer", "") for name in frozen}
     compared = [name for name in frozen if names[name] in weights]
     assert len(compared) >= 15
@@ -101,7 +106,8 @@ def test_a_family_is_fine_tuned_from_its_shapes(hub, tmp_path, family, precision
 
     state, finding = train_and_judge(compute)
     assert is_right(finding), finding
-    before, reported = loss_of(base), result_of(evaluate(compute, state))[0] / 1e6
+    before = loss_of(base)
+    reported = result_of(evaluate(compute, state))[0] / 1e6
     adapter = export_adapter(AdapterPlan(config).encode(), "job", tmp_path, compute.deliver(state))
     model = peft.PeftModel.from_pretrained(base, adapter)
     assert all(one.any() for name, one in model.named_parameters() if "lora_B" in name)
@@ -137,13 +143,15 @@ def test_a_unet_of_diffusers_is_trained_from_its_shapes(hub, precision):
     torch.manual_seed(0)
     loaded = diffusers.UNet2DConditionModel(8, norm_num_groups=4, mid_block_type=None, **blocks, **sizes)
     loaded.save_pretrained(hub.folder / "me/diffusion/unet")
-    weights, config = "unet/diffusion_pytorch_model.safetensors", dict(loaded.config)
+    weights = "unet/diffusion_pytorch_model.safetensors"
+    config = dict(loaded.config)
     unet = cyxnode.from_hub("me/diffusion", lambda: type(loaded).from_config(config), weights=weights)
     for model in unet, loaded:
         torch.manual_seed(0)
         model.add_adapter(peft.LoraConfig(r=2, target_modules=["to_q", "to_v"]))
     data = {"latents": torch.randn(4, 4, 8, 8), "noise": torch.randn(4, 4, 8, 8), "prompt": torch.randn(4, 6, 16)}
-    data, schedule = data | {"time": torch.tensor([3, 200, 500, 900])}, diffusers.DDPMScheduler()
+    data = data | {"time": torch.tensor([3, 200, 500, 900])}
+    schedule = diffusers.DDPMScheduler()
 
     def loss(module, batch):
         noisy = schedule.add_noise(batch["latents"], batch["noise"], batch["time"])

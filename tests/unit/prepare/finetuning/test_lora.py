@@ -70,7 +70,8 @@ def test_the_adapter_of_a_hub_model_is_that_of_a_plain_loop(hub, folder, tmp_pat
     weights = finished(check_order(prepared.order, blobs))[2].weights
     adapter = export_adapter(AdapterPlan(config).encode(), "job", tmp_path, weights)
 
-    model, padded = job_of(folder, rank=2, alpha=6)[0].model, load_named(CHATS, tokenizer=str(folder))
+    model = job_of(folder, rank=2, alpha=6)[0].model
+    padded = load_named(CHATS, tokenizer=str(folder))
     batch = {name: torch.tensor(one) for name, one in padded.items()}
     before = model(**batch).logits
     optimizer = torch.optim.AdamW([one for one in model.parameters() if one.requires_grad], lr=0.01, weight_decay=0)
@@ -229,7 +230,8 @@ def test_validation_data_is_cut_like_the_training_data(folder):
 def test_another_adapter_in_the_planned_folder_is_kept(tmp_path):
     from safetensors.torch import load_file, save
 
-    plan, folders = AdapterPlan({"r": 1}, str(tmp_path / "out")).encode(), []
+    plan = AdapterPlan({"r": 1}, str(tmp_path / "out")).encode()
+    folders = []
     for job, value in (("one", 1.0), ("two", 2.0), ("one", 1.0)):
         folders.append(export_adapter(plan, job, tmp_path, save({"q.lora_A.default.weight": torch.tensor([value])})))
         assert load_file(folders[-1] / WEIGHTS) == {"q.lora_A.weight": value}

@@ -34,7 +34,8 @@ PACKED -= {"muse_glimmer_text", "qwen3_vl_text"}  # These exist only with their 
 
 def conversations(lengths=LENGTHS):
     ids = np.random.default_rng(0).integers(3, 96, (len(lengths), max(lengths)))
-    places, ends = np.arange(max(lengths)), np.array(lengths)[:, None]
+    places = np.arange(max(lengths))
+    ends = np.array(lengths)[:, None]
     labels = np.where((places >= ends // 3) & (places < ends), ids, -100)
     labels[::2, 0] = ids[::2, 0]  # which the conversation before it must not learn
     return Columns({"input_ids": ids, "labels": labels})
@@ -57,7 +58,8 @@ def own_loss(model, lengths=LENGTHS):
 
 def assert_equals_own(model, job):
     fuse_layers(fused := copy.deepcopy(model))
-    found, expected = job.loss(fused, tensors_of(job.data.train.batch(0), slice(None)))["loss"], own_loss(model)
+    found = job.loss(fused, tensors_of(job.data.train.batch(0), slice(None)))["loss"]
+    expected = own_loss(model)
     torch.testing.assert_close(found, expected, rtol=1e-5, atol=0)
     torch.testing.assert_close(gradient_of(fused, found), gradient_of(model, expected), rtol=1e-3, atol=2e-5)
 
@@ -192,7 +194,8 @@ def test_a_node_computes_the_models_own_gradient(kind, precision, tolerance):
 @pytest.mark.filterwarnings("ignore:conversations are not packed")
 @pytest.mark.parametrize("kind", ["llama", "lfm2"])
 def test_the_validation_loss_is_the_mean_over_all_its_tokens(kind):
-    model, lengths = tiny_adapted(tiny_config(kind)), [40, 5, 33, 8, 21, 13, 30]
+    model = tiny_adapted(tiny_config(kind))
+    lengths = [40, 5, 33, 8, 21, 13, 30]
     job = job_of(model, validation=conversations(lengths))
     assert job.data.held_out.batches_per_epoch > 1
     compute = computation_of(job)

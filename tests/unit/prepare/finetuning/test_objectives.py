@@ -78,7 +78,8 @@ def job_of(model, data, training=(), **settings):
 
 
 def trl_trainer(kind, model, records, tokenizer, tmp_path, **settings):
-    trl, datasets = pytest.importorskip("trl"), pytest.importorskip("datasets")
+    trl = pytest.importorskip("trl")
+    datasets = pytest.importorskip("datasets")
     config = getattr(trl, f"{kind}Config")(
         str(tmp_path), use_cpu=True, bf16=False, report_to=[], activation_checkpointing=False, **settings
     )
@@ -206,14 +207,13 @@ def test_loss_gradient_and_rewards_are_those_of_trl(folder, adapter, tmp_path, c
         model = peft.get_peft_model(base, peft.LoraConfig(r=8, lora_alpha=16, target_modules="all-linear"))
     trainer = trl_trainer("DPO", model, PAIRS, AutoTokenizer.from_pretrained(folder), tmp_path, beta=0.3)
     move(job.model, model)
-    compute, expected = Computation(checked_order(job), CPU), trl_loss(trainer)
+    compute = Computation(checked_order(job), CPU)
+    expected = trl_loss(trainer)
     attempt = compute.attempt(compute.first, 0)
     found = {name: attempt.tensors[f"g.{name}"] for name in trained(model)}
     torch.testing.assert_close(found, gradient_of(model, expected), rtol=1e-3, atol=1e-5)
-    metrics, reported_metrics = (
-        dict(zip(compute.metrics, map(float, attempt.metrics), strict=True)),
-        trainer._metrics["train"],
-    )
+    metrics = dict(zip(compute.metrics, map(float, attempt.metrics), strict=True))
+    reported_metrics = trainer._metrics["train"]
     rewards = {
         "reward_accuracy": reported_metrics["rewards/accuracies"][0],
         "reward_margin": reported_metrics["rewards/margins"][0],
@@ -278,7 +278,9 @@ def test_dpo_continues_in_bf16_and_nf4_from_shapes_and_is_verified(folder, adapt
     assert len(checked.program.document.nf4) == 7 and result_of(try_training(compute, CPU, 0.0)).objection == ""
     assert judge_steps(checked, CPU, CPU, 2)[1] == ""
 
-    whole, recomputed, recompute = compute.gradient(compute.first, 0), [], _Segment.recompute
+    whole = compute.gradient(compute.first, 0)
+    recomputed = []
+    recompute = _Segment.recompute
     monkeypatch.setattr(_Segment, "recompute", lambda segment: recomputed.append(recompute(segment)))
     monkeypatch.setattr(peak, "recompute_plans", lambda memory, plans=peak.recompute_plans: list(plans(memory))[-1:])
     again = Computation(checked, CPU).gradient(compute.first, 0)
@@ -345,7 +347,8 @@ def test_a_text_has_its_special_tokens_once_and_every_token_of_a_long_one_is_lea
     from tokenizers.processors import TemplateProcessing
 
     tokenizer = tokenizer_with.__wrapped__(None)
-    begin, end = tokenizer.bos_token_id, tokenizer.eos_token_id
+    begin = tokenizer.bos_token_id
+    end = tokenizer.eos_token_id
     framing = TemplateProcessing("<s> $A </s>", special_tokens=[("<s>", begin), ("</s>", end)])
     tokenizer.backend_tokenizer.post_processor = framing
     tokens = tokenizer("0123456789")["input_ids"]

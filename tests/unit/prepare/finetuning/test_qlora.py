@@ -84,7 +84,8 @@ def test_a_bf16_job_passes_its_trial_and_names_only_linear_layers(folder):
 
 
 def test_the_unquantized_file_does_not_stay_in_memory(tmp_path):
-    size, path = 64 << 20, tmp_path / "weights"
+    size = 64 << 20
+    path = tmp_path / "weights"
     path.write_bytes(bytes(size))
     array = np.frombuffer(bytes_of(BlobFile(path, size)), np.float32).reshape(-1, 1_024)
     FrozenTensor(ModelTensor("w", "float32", array.shape, "fixed"), "float32", array, on_hub=True, nf4=True).on(CPU)

@@ -70,7 +70,8 @@ def test_every_operation_has_the_shape_and_size_that_were_checked():
 def test_a_graph_is_the_module_that_pytorch_builds_in_any_order_of_its_nodes():
     torch.manual_seed(7)
     plain = torch.nn.Sequential(torch.nn.Linear(2, 4), torch.nn.Tanh(), torch.nn.Linear(4, 2))
-    model, x = build_model(parse_graph(SMALL | {"nodes": SMALL["nodes"][::-1]}), 7), torch.randn(5, 2)
+    model = build_model(parse_graph(SMALL | {"nodes": SMALL["nodes"][::-1]}), 7)
+    x = torch.randn(5, 2)
     assert torch.equal(model(x), plain(x))
     assert list(model.state_dict()) == ["n0.weight", "n0.bias", "n2.weight", "n2.bias"]
 

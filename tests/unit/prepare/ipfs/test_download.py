@@ -66,12 +66,17 @@ def test_a_name_stays_in_its_directory(tmp_path, name):
 
 def test_sizes_depth_and_repeated_blocks_are_bounded(tmp_path):
     dag = Dag()
-    leaf, empty = dag.put(RAW, b"x"), dag.put(RAW, b"")
-    huge, endless, deep = leaf, empty, leaf
+    leaf = dag.put(RAW, b"x")
+    empty = dag.put(RAW, b"")
+    huge = leaf
+    endless = empty
+    deep = leaf
     for level in range(20):
-        huge, endless = dag.file(*[(huge, 8**level)] * 8), dag.file(*[(endless, 0)] * 8)
+        huge = dag.file(*[(huge, 8**level)] * 8)
+        endless = dag.file(*[(endless, 0)] * 8)
         deep = dag.directory((b"a", dag.directory((b"b", deep))))
-    lying, twice = dag.file((dag.put(RAW, b"long"), 1)), dag.directory((b"a", leaf), (b"a", empty))
+    lying = dag.file((dag.put(RAW, b"long"), 1))
+    twice = dag.directory((b"a", leaf), (b"a", empty))
     cases = {"bytes": huge, "500 blocks": endless, "levels deep": deep, "declared": lying, "two entries": twice}
     for text, root in cases.items():
         with pytest.raises((LocalError, ValueError), match=text):
@@ -103,7 +108,8 @@ def test_both_cid_versions_name_the_same_block():
 
 @pytest.mark.parametrize(("failures", "slept"), [(0, []), (2, [1, 2]), (4, [1, 2, 4])])
 def test_a_busy_gateway_is_asked_three_more_times(failures, slept):
-    statuses, sleeps = [503] * failures + [200], []
+    statuses = [503] * failures + [200]
+    sleeps = []
 
     class Gateway(BaseHTTPRequestHandler):
         def do_GET(self):

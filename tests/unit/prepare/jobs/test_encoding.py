@@ -140,13 +140,16 @@ def test_byte_arrays_are_recognised_as_images_by_shape_and_range(shape, most: in
 
 
 def test_bytes_of_a_table_reach_the_model_unscaled() -> None:
-    x, y, model = np.eye(3, dtype=np.uint8)[np.arange(20) % 3], np.arange(20) % 3, nn.Linear(3, 3)
+    x = np.eye(3, dtype=np.uint8)[np.arange(20) % 3]
+    y = np.arange(20) % 3
+    model = nn.Linear(3, 3)
     as_bytes, as_floats = (prepared(model, (one, y), epochs=2) for one in (x, x.astype(np.float32)))
     torch.testing.assert_close(node_result(as_bytes), node_result(as_floats))
 
 
 def test_a_dark_image_is_scaled_as_in_training_and_only_once() -> None:
-    pictures, y = np.full((10, 8, 8), 200, np.uint8), np.arange(10) % 2
+    pictures = np.full((10, 8, 8), 200, np.uint8)
+    y = np.arange(10) % 2
     train = data_of((pictures, y)).train
     model = nn.Sequential(nn.Flatten(), nn.Linear(64, 2))
     assert model_inputs(model, load_like(pictures // 200, train, with_target=False), train).conversion.divisor == 255
@@ -191,7 +194,8 @@ def test_accuracy_counts_labelled_targets_only(ignored: int, loss) -> None:
 
 
 def test_perplexity_is_over_labelled_targets_whatever_batch_they_are_in() -> None:
-    x, y = torch.ones(300, 4, dtype=torch.int64), torch.ones(300, 4, dtype=torch.int64)
+    x = torch.ones(300, 4, dtype=torch.int64)
+    y = torch.ones(300, 4, dtype=torch.int64)
     y[:256, 1:], y[256:] = -100, 2
     ready = prepared(Tagger(), (x, y), validation=(x, y), metrics="perplexity")
     expected = functional.cross_entropy(Tagger()(x), y).exp().item()
@@ -201,13 +205,15 @@ def test_perplexity_is_over_labelled_targets_whatever_batch_they_are_in() -> Non
 @pytest.mark.parametrize("measure", [accuracy, f1, auc])
 def test_metrics_over_padding_equal_those_without_it(measure) -> None:
     generator = torch.Generator().manual_seed(0)
-    output, target = torch.randn(6, 3, 5, generator=generator), torch.randint(3, (6, 5), generator=generator)
+    output = torch.randn(6, 3, 5, generator=generator)
+    target = torch.randint(3, (6, 5), generator=generator)
     padded = functional.pad(output, (0, 2)), functional.pad(target, (0, 2), value=-1)
     assert ignoring(measure, -1)(*padded) == measure(output.movedim(1, -1).flatten(0, 1), target.flatten())
 
 
 def test_single_numbers_are_refused_with_advice_that_works() -> None:
-    x, y = np.linspace(0, 1, 10), np.arange(10) % 3
+    x = np.linspace(0, 1, 10)
+    y = np.arange(10) % 3
     with pytest.raises(LocalError, match=r"x\[:, None\]"):
         prepared(nn.Linear(1, 3), (x, y))
     with pytest.raises(LocalError, match="too large for float32 in row 10"):

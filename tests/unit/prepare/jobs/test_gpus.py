@@ -19,7 +19,8 @@ from support.training.judged_orders import claim_of, drive, shown_by, train
 from support.training.training_orders import CPU, finished
 
 GENERATOR = torch.Generator().manual_seed(0)
-X, Y = torch.randn(59, 5, generator=GENERATOR), torch.randint(0, 3, (59,), generator=GENERATOR)
+X = torch.randn(59, 5, generator=GENERATOR)
+Y = torch.randint(0, 3, (59,), generator=GENERATOR)
 PADDED = torch.where(torch.rand(59, generator=GENERATOR) < 0.6, -100, Y).index_fill(0, torch.arange(0, 59, 6), 1)
 
 
@@ -65,7 +66,8 @@ def test_the_trainers_batch_size_is_that_of_each_gpu():
 
 
 def test_a_job_file_names_its_gpus_unless_it_uses_the_name_itself_and_the_flag_wins(tmp_path):
-    path, start = tmp_path / "job.py", "import torch\nmodel = torch.nn.Linear(1, 1)\ndata = 'a.csv'\ngpus = 2\n"
+    path = tmp_path / "job.py"
+    start = "import torch\nmodel = torch.nn.Linear(1, 1)\ndata = 'a.csv'\ngpus = 2\n"
     path.write_text(start + "per_device_train_batch_size = 3")
     jobs = [read_job(path, {"gpus": flag})[0] for flag in (None, 4, 1)]
     assert [(job.recipe.gpus, job.batch_size) for job in jobs] == [(2, 6), (4, 12), (1, 3)]

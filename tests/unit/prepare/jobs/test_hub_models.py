@@ -138,8 +138,10 @@ def test_predictions_use_the_hubs_weights(hub) -> None:
 @pytest.mark.parametrize("precision", ["float32", "bf16"])
 @pytest.mark.long
 def test_a_lora_of_a_sharded_llama_trains_like_the_loaded_one(hub, precision) -> None:
-    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
-    folder, dtype = hub.folder / "me/llama", torch.bfloat16 if precision == "bf16" else torch.float32
+    peft = pytest.importorskip("peft")
+    transformers = pytest.importorskip("transformers")
+    folder = hub.folder / "me/llama"
+    dtype = torch.bfloat16 if precision == "bf16" else torch.float32
     base = transformers.LlamaForCausalLM(transformers.LlamaConfig(tie_word_embeddings=True, **LLAMA))
     base.bfloat16().save_pretrained(folder, max_shard_size="12KB")
     shards = list(folder.glob("*.safetensors"))
@@ -285,7 +287,8 @@ def test_a_gated_model_is_uploaded_in_its_stored_type_and_trains_alike(hub, monk
 def test_a_gated_model_that_is_too_large_to_upload_is_not_downloaded(hub, monkeypatch) -> None:
     hub.gated["me/plain"] = "granted"
     monkeypatch.setenv("HF_TOKEN", "granted")
-    job_request, before = prepare_request(job_of(shapes())), hub.sent_bytes
+    job_request = prepare_request(job_of(shapes()))
+    before = hub.sent_bytes
     monkeypatch.setattr("cyxnode.prepare.jobs.hub_weights.STORED_MAX_BYTES", 1_000)
     with pytest.raises(LocalError, match="weights to upload"):
         with_weights_uploaded(job_request)

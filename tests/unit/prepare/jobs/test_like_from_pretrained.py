@@ -16,7 +16,8 @@ from cyxnode.protocol.errors import LocalError
 from support.hubs.hub_server import COMMIT, serving, use_hub
 from support.training.data_jobs import job_from_settings
 
-peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+peft = pytest.importorskip("peft")
+transformers = pytest.importorskip("transformers")
 from support.models.model_families import FAMILIES, TEXT  # noqa: E402
 
 pytestmark = pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
@@ -34,7 +35,8 @@ def hub(tmp_path, monkeypatch):
 
 def publish(hub, kind="LlamaForCausalLM", settings=SMALL, stored=torch.float32, drop="", folder="", **config):
     """`config` is written over the saved configuration, and the tensor `drop` is removed."""
-    architecture, path = getattr(transformers, kind), hub.folder / "me/model" / folder
+    architecture = getattr(transformers, kind)
+    path = hub.folder / "me/model" / folder
     torch.manual_seed(0)
     architecture(architecture.config_class(**settings)).to(stored).save_pretrained(path)
     tensors = load_file(path / "model.safetensors")

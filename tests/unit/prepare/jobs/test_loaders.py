@@ -37,7 +37,10 @@ class Numbered(Dataset):
     """The first feature is the example's index. `noise` says which generator the second one comes from."""
 
     def __init__(self, rows: int = ROWS, noise: str = "none") -> None:
-        self.rows, self.noise, self.reads, self.own = rows, noise, 0, np.random.default_rng(1)
+        self.rows = rows
+        self.noise = noise
+        self.reads = 0
+        self.own = np.random.default_rng(1)
 
     def __len__(self) -> int:
         return self.rows
@@ -122,7 +125,8 @@ class Unmasked(nn.Module):
 
     def __init__(self) -> None:
         super().__init__()
-        self.table, self.out = nn.Embedding(10, 4), nn.Linear(4, 3)
+        self.table = nn.Embedding(10, 4)
+        self.out = nn.Linear(4, 3)
 
     def forward(self, x):
         return self.out(self.table(x).mean(1) + torch.arange(x.shape[1]).sum() / 10)
@@ -299,7 +303,8 @@ def test_trimmed_batches_train_a_causal_model_to_the_same_weights() -> None:
     tokens = torch.randint(7, (16, 40))
     labels = tokens.masked_fill(torch.arange(40) > torch.arange(16)[:, None] * 2, -100)
     job = job_of(Causal(), {"input_ids": tokens, "labels": labels}, loss=loss, batch_size=2, epochs=2, validation=0)
-    whole, trimmed = prepare(job), prepare(replace(job, trim_padding=True))
+    whole = prepare(job)
+    trimmed = prepare(replace(job, trim_padding=True))
     assert {batch["labels"].shape[1] for batch in node_batches(trimmed)} == {24, 32}
     torch.testing.assert_close(node_result(trimmed)[0], node_result(whole)[0])
 

@@ -30,9 +30,11 @@ from support.training.judged_orders import claim_of, drive, shown_by, train
 from support.training.training_orders import CPU, finished
 
 SOURCE = torch.Generator().manual_seed(1)
-X, Y = torch.randn(24, 4, generator=SOURCE), torch.arange(24) % 3
+X = torch.randn(24, 4, generator=SOURCE)
+Y = torch.arange(24) % 3
 TOKENS, TAGS = torch.randint(0, 5, (2, 24, 6), generator=SOURCE)
-PER_EPOCH, EPOCHS = 4, 3
+PER_EPOCH = 4
+EPOCHS = 3
 STEPS = PER_EPOCH * EPOCHS
 
 
@@ -54,7 +56,8 @@ def trained(checked):
 
 def loop(checked, model, optimizer, scheduler=None, every=1, loss=functional.cross_entropy, clip=None):
     """Trains `model` itself. The batches of one step are joined."""
-    batches, count = Computation(checked, CPU).batches, checked.order.accumulation
+    batches = Computation(checked, CPU).batches
+    count = checked.order.accumulation
     for step in range(checked.order.steps):
         parts = [batches.get(step * count + part) for part in range(count)]
         x, y = (torch.cat([part[name] for part in parts]) for name in "xy")
@@ -197,7 +200,8 @@ def test_the_schedules_of_trainer(kind, warmup):
     sent, prepared = captured_once()
     names = {"num_train_epochs": 3.0, "adam_beta2": 0.95, "adam_epsilon": 1e-6, "max_grad_norm": 0.2, "lr": 0.05}
     recipe = job_from_settings({"model": sent, "data": None, "lr_scheduler_type": kind, **names, **warmup}).recipe
-    checked, model = check_order(*order_of(prepared.captured, prepared.train, None, recipe)), network()
+    checked = check_order(*order_of(prepared.captured, prepared.train, None, recipe))
+    model = network()
     optimizer = optim.AdamW(model.parameters(), 0.05, (0.9, 0.95), 1e-6, weight_decay=0)
     loop(checked, model, optimizer, get_scheduler(kind, optimizer, 3, STEPS), clip=0.2)
     assert_same(trained(checked), model)
@@ -315,7 +319,8 @@ def test_the_buffers_of_a_module_that_the_loss_uses_are_loaded_and_saved(tmp_pat
 
 
 def test_the_parameters_of_a_loss_are_trained_if_the_optimizer_has_them(tmp_path):
-    model, loss = network(), Scaled()
+    model = network()
+    loss = Scaled()
     with pytest.warns(UserWarning, match="parameter scale is not trained"):
         assert trained(ordered(model, loss=loss)).keys() == model.state_dict().keys()
     optimizer = optim.Adam([{"params": model.parameters()}, {"params": loss.parameters(), "lr": 0.1}])
@@ -401,7 +406,9 @@ def test_a_step_without_labels_is_not_dead_for_worker_or_juror(names):
 
 
 def test_validation_is_a_mean_over_tokens():
-    model, y, loss = Tagger(), padded(-100), nn.CrossEntropyLoss(torch.tensor([1.0, 9.0, 2.0, 0.1, 1.0]))
+    model = Tagger()
+    y = padded(-100)
+    loss = nn.CrossEntropyLoss(torch.tensor([1.0, 9.0, 2.0, 0.1, 1.0]))
     checked = ordered(model, (TOKENS, y), validation=(TOKENS, y), loss=loss, batch_size=2)
     outcome = finished(checked)[2]
     model.load_state_dict(load(bytes(outcome.weights)))

@@ -43,7 +43,8 @@ def job_file(folder, more=""):
 def test_train_and_predict_order_bf16_for_a_model_with_frozen_bf16_weights():
     torch.manual_seed(0)
     module = nn.Sequential(nn.Linear(6, 8).bfloat16().requires_grad_(False), nn.Linear(8, 3))
-    x, y = torch.randn(40, 6), torch.arange(40) % 3
+    x = torch.randn(40, 6)
+    y = torch.arange(40) % 3
     with pytest.raises(Submitted) as training:
         train(module, (x, y), precision="bf16", client=Market())
     with pytest.raises(Submitted) as predicting:

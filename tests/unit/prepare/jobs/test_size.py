@@ -87,7 +87,8 @@ def test_a_large_first_state_and_large_frozen_weights_lie_on_the_disk(monkeypatc
     monkeypatch.setattr(scratch, "LOADED_MAX_BYTES", 100)
     module = nn.Sequential(nn.Linear(8, 16).requires_grad_(False), nn.BatchNorm1d(16), nn.Linear(16, 1))
     prepared = prepare(Job(model=module, data=(torch.randn(8, 8), torch.randn(8, 1)), batch_size=4, validation=0))
-    state, fixed = prepared.blobs[prepared.order.first_state], prepared.blobs[prepared.order.fixed]
+    state = prepared.blobs[prepared.order.first_state]
+    fixed = prepared.blobs[prepared.order.fixed]
     assert isinstance(state.obj, np.memmap) and isinstance(fixed.obj, np.memmap)
     document = read_program(prepared.captured.document).document
     names = document.names("trained") + document.names("written")
@@ -97,7 +98,8 @@ def test_a_large_first_state_and_large_frozen_weights_lie_on_the_disk(monkeypatc
 
 def test_a_large_result_is_loaded_from_its_file(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(files, "READ_WHOLE_MAX_BYTES", 10)
-    path, module = tmp_path / "weights.safetensors", nn.Linear(3, 2)
+    path = tmp_path / "weights.safetensors"
+    module = nn.Linear(3, 2)
     path.write_bytes(write_tensors({"weight": np.full((2, 3), 7, np.float32)}))
     assert isinstance(files.read_or_map(path).obj, mmap.mmap)
     load_weights(module, path)

@@ -20,7 +20,8 @@ from cyxnode.protocol.errors import LocalError
 from support.training.data_jobs import job_from_settings
 from support.training.training_orders import finished
 
-X, Y = torch.linspace(-1, 1, 32).reshape(8, 4).sin(), torch.arange(8) % 2
+X = torch.linspace(-1, 1, 32).reshape(8, 4).sin()
+Y = torch.arange(8) % 2
 
 
 def prepared(model, data=(X, Y), **names):
@@ -58,7 +59,8 @@ class FrozenNorm(nn.Sequential):
 class Unsaved(nn.Linear):
     def __init__(self):
         super().__init__(4, 2)
-        self.mix, self.shift = torch.randn(4, 4), nn.Buffer(torch.randn(4), persistent=False)
+        self.mix = torch.randn(4, 4)
+        self.shift = nn.Buffer(torch.randn(4), persistent=False)
         self.steps = nn.Buffer(torch.zeros(()), persistent=False)
 
     def forward(self, x):
@@ -78,7 +80,8 @@ def test_a_new_model_computes_with_the_result_as_after_a_plain_loop(kind):
 
 
 def test_trying_a_loss_changes_nothing():
-    model, calls = nn.Sequential(nn.Linear(4, 1), nn.BatchNorm1d(1)), []
+    model = nn.Sequential(nn.Linear(4, 1), nn.BatchNorm1d(1))
+    calls = []
     before = copy.deepcopy(model.state_dict())
     prepared(model, (X, Y.float()), loss=lambda output, target: calls.append(1) or (output - target).abs().mean())
     torch.testing.assert_close(model.state_dict(), before, rtol=0, atol=0)

@@ -13,9 +13,11 @@ from support.models.chat_tokenizers import assistant, tokenizer_of, trained_text
 datasets = pytest.importorskip("datasets")
 pytest.importorskip("transformers")
 
-Q, A = 'Where, "exactly"?\n\nÅbo', "  North;\nthen west. "
+Q = 'Where, "exactly"?\n\nÅbo'
+A = "  North;\nthen west. "
 SYSTEM = {"role": "system", "content": "Be brief"}
-PLAIN, EARLIER = [user(Q), assistant(A)], [user("Hi"), assistant("Hello")]
+PLAIN = [user(Q), assistant(A)]
+EARLIER = [user("Hi"), assistant("Hello")]
 TOOL = {"name": "tide", "description": "Reads the table", "parameters": {"type": "object"}}
 CALL = {"name": "tide", "arguments": {"port": "north"}}
 CALLING = [
@@ -135,7 +137,8 @@ def test_arrow_does_not_add_one_calls_arguments_to_another(tmp_path):
 
 
 def test_a_space_after_each_comma_is_not_part_of_the_text(tmp_path):
-    tokenizer, path = tokenizer_of("smollm2"), written(tmp_path / "chats.csv", 'prompt, completion\nQ, "A, B"\n')
+    tokenizer = tokenizer_of("smollm2")
+    path = written(tmp_path / "chats.csv", 'prompt, completion\nQ, "A, B"\n')
     assert load(path, tokenizer=tokenizer) == load([{"prompt": "Q", "completion": "A, B"}], tokenizer=tokenizer)
 
 

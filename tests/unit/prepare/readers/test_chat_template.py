@@ -89,7 +89,8 @@ def test_labels_are_the_templates_own_mask_where_no_answer_merges_with_its_promp
 
 @pytest.mark.parametrize("family", ["qwen3", "qwen3_5_think", "gptoss", "glm4moe"])
 def test_reasoning_that_the_template_removes_later_gets_an_example_of_its_own(family):
-    tokenizer, key = tokenizer_of(family), "thinking" if family == "gptoss" else "reasoning_content"
+    tokenizer = tokenizer_of(family)
+    key = "thinking" if family == "gptoss" else "reasoning_content"
     messages = [user("Q1"), assistant("A1", **{key: "R1"}), user("Q2"), assistant("A2", **{key: "R2"})]
     piece = encoded(tokenizer, messages)
     assert piece.places.tolist() == [1, 1] and any("split into several examples" in note for note in piece.notes)
@@ -162,7 +163,8 @@ def test_what_a_template_cannot_show_is_refused_by_name(family, messages, column
 
 
 def test_a_template_gets_its_variables():
-    tokenizer, messages = tokenizer_of("gptoss"), [user("Q"), assistant("A")]
+    tokenizer = tokenizer_of("gptoss")
+    messages = [user("Q"), assistant("A")]
     piece = encoded(tokenizer, messages, chat_template_kwargs={"reasoning_effort": "high"})
     assert "Reasoning: high" in tokenizer.decode(piece["input_ids"][0].tolist())
 
@@ -184,7 +186,8 @@ def test_a_header_that_the_template_always_appends_is_not_trained():
 
 
 def test_without_a_template_only_plain_completions_are_trained(tmp_path):
-    tokenizer, path = tokenizer_with(None), tmp_path / "chats.jsonl"
+    tokenizer = tokenizer_with(None)
+    path = tmp_path / "chats.jsonl"
     path.write_text(json.dumps({"prompt": "The sky is", "completion": " blue"}))
     with pytest.warns(DataWarning, match="joined as plain text"):
         columns = load(path, tokenizer=tokenizer)

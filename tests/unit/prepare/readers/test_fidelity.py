@@ -137,7 +137,9 @@ PICTURES = st.tuples(
     st.booleans(),
 )
 def test_a_folder_is_read_as_by_image_folder(tmp_path_factory, classes, linked: bool) -> None:
-    root, elsewhere, noise = tmp_path_factory.mktemp("root"), tmp_path_factory.mktemp("other"), np.random.default_rng(0)
+    root = tmp_path_factory.mktemp("root")
+    elsewhere = tmp_path_factory.mktemp("other")
+    noise = np.random.default_rng(0)
     for label, pictures in {**classes, "car": []}.items():
         folder = (elsewhere if linked and label < "c" else root) / label
         for inner, name, mode in [("", "0.png", "RGB"), *pictures]:

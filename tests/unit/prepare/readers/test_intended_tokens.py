@@ -42,7 +42,8 @@ def by_trl(tokenizer, record, folder):
 
 
 def test_a_completion_has_the_tokens_of_trl_whoever_has_added_the_special_ones(tmp_path):
-    prompt, completion = "Tide? ", "at noon."
+    prompt = "Tide? "
+    completion = "at noon."
     expected = by_trl(base_tokenizer("<s> $A"), {"prompt": prompt, "completion": completion}, tmp_path)
     for frame in "<s> $A", "<s> $A </s>":
         for begin, end in ("", ""), ("<s>", ""), ("", "</s>"), ("<s>", "</s>\n"):
@@ -52,7 +53,8 @@ def test_a_completion_has_the_tokens_of_trl_whoever_has_added_the_special_ones(t
 
 @pytest.mark.parametrize(("family", "end"), [("smollm2", "<|im_end|>"), ("qwen2_5", "<|im_end|>"), ("mistral", "</s>")])
 def test_what_the_template_has_written_already_is_not_written_again(family, end):
-    tokenizer, messages = tokenizer_of(family), [user("Tide?"), assistant("Low.")]
+    tokenizer = tokenizer_of(family)
+    messages = [user("Tide?"), assistant("Low.")]
     expected = tokenizer.apply_chat_template(messages, return_dict=False)
     begin = "<s>" if expected[0] == tokenizer.bos_token_id else ""
     tokens, _, notes = encoded(tokenizer, {"messages": [user(f"{begin}Tide?"), assistant(f"Low.{end}\n")]})

@@ -16,7 +16,8 @@ from cyxnode.prepare.readers.load import load
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 
-X, Y = np.arange(12.0).reshape(4, 3), np.array([0, 1, 1, 0], np.int32)
+X = np.arange(12.0).reshape(4, 3)
+Y = np.array([0, 1, 1, 0], np.int32)
 
 
 def types(columns: Columns) -> dict[str, str]:

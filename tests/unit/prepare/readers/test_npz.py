@@ -20,7 +20,8 @@ from cyxnode.prepare.readers import npz
 from cyxnode.prepare.readers.load import load, pieces
 from cyxnode.protocol.errors import LocalError
 
-X, Y = np.arange(40.0).reshape(10, 4), np.arange(10, dtype=np.uint8) % 3
+X = np.arange(40.0).reshape(10, 4)
+Y = np.arange(10, dtype=np.uint8) % 3
 SPLIT = (X[:7], Y[:7], X[7:], Y[7:])
 LAYOUTS: dict[str, tuple[str, tuple[Any, ...]]] = {
     "x, y": ("x y", (X, Y)),

@@ -55,7 +55,8 @@ def test_each_registration_is_drawn_equally_often():
 
 @pytest.mark.parametrize("units", [1, 3, 4, 10])
 def test_four_different_units_are_drawn_and_each_equally_often(units):
-    draws, count = [drawn_units(seed, CONTRACT.job, units) for seed in SEEDS], min(4, units)
+    draws = [drawn_units(seed, CONTRACT.job, units) for seed in SEEDS]
+    count = min(4, units)
     assert {(len(one), len(set(one))) for one in draws} == {(count, count)}
     counts = Counter(unit for one in draws for unit in one)
     assert counts == pytest.approx(dict.fromkeys(range(1, units + 1), 600 * count / units), abs=48)

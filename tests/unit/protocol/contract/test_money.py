@@ -80,10 +80,12 @@ def test_the_pay_of_short_claims_covers_each_next_deposit(divisor, fee_cyx):
     config = replace(CONFIG, deposit_divisor=divisor)
     owned = money.min_deposit("train", terms, config)
     assert owned < money.min_deposit("infer", terms, config) == money.largest_deposit(terms, config)
-    done, units = 0, money.first_claim_units(terms, owned, config)
+    done = 0
+    units = money.first_claim_units(terms, owned, config)
     for _ in range(25):
         price = money.claim_price(terms, done, units)
         assert money.deposit(terms, price, config) <= owned
-        owned, done = owned + money.worker_pay(price, 4 * terms.fee), done + units
+        owned = owned + money.worker_pay(price, 4 * terms.fee)
+        done = done + units
         units = money.next_claim_units(terms, units, config)
     assert units == terms.instalment

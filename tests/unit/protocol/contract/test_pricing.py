@@ -22,7 +22,9 @@ from support.network.sample_messages import MESSAGES
 
 ANNOUNCE, BID = (one for one in MESSAGES if isinstance(one, Announce | Bid))
 SIZE = JobSize(kind="train", pool=FLOAT32, units=1_000, work_mflop=0, state_mb=0, judged_mb=0)
-BASE_FEE, MB_FEE, HOUR_MS = 25_000, 1_000, 3_600_000
+BASE_FEE = 25_000
+MB_FEE = 1_000
+HOUR_MS = 3_600_000
 examples = settings(max_examples=150, deadline=None, derandomize=True)
 
 
@@ -50,7 +52,8 @@ def worker_gets(terms, paid_units, units):
 @examples
 @given(numbers(40), numbers(30), st.integers(1, limits.INSTALMENTS_MAX))
 def test_the_price_is_the_lowest_that_leaves_the_worker_90_percent(work_price, fee, instalments):
-    price, fees = price_with_fees(work_price, fee, instalments), instalments * SIGNERS_MAX * fee
+    price = price_with_fees(work_price, fee, instalments)
+    fees = instalments * SIGNERS_MAX * fee
     assert money.worker_pay(price, fees) >= 9 * work_price // 10
     assert price == work_price or 99 * (price - 1) - 100 * fees < 90 * work_price
 
@@ -137,7 +140,8 @@ def test_judging_costs_less_than_it_pays_however_long_a_step_is(unit_s):
 
 
 def test_the_fee_covers_at_most_all_units_and_is_discounted_for_inference():
-    size, on_cpu = replace(SIZE, units=2, work_mflop=1_500 * limits.REFERENCE_MFLOP_PER_S), 30_000_000
+    size = replace(SIZE, units=2, work_mflop=1_500 * limits.REFERENCE_MFLOP_PER_S)
+    on_cpu = 30_000_000
     assert size.fee(0, 1) == BASE_FEE + on_cpu
     assert replace(size, kind="infer", pool=model_pool(bytes(32))).fee(0, 1) == BASE_FEE + on_cpu // 15
 

@@ -82,7 +82,8 @@ def test_records_of_one_author_share_a_message() -> None:
 
 
 def test_one_bad_record_spoils_its_message() -> None:
-    good, other = seal(KEY, GENESIS, BEAT), KeyPair(b"t" * 32)
+    good = seal(KEY, GENESIS, BEAT)
+    other = KeyPair(b"t" * 32)
     late = seal(KEY, GENESIS, msgspec.structs.replace(BEAT, sent_at_ms=NOW_MS - CLOCK_SKEW_MS - 1))
     cases = [
         ([good, b"junk"], GossipVerdict.REJECT),

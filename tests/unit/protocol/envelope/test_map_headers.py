@@ -23,7 +23,8 @@ def test_no_strictly_read_struct_has_16_fields_and_may_write_fewer():
     strict = [one for one in structs() if one.__module__.startswith(homes)]
     assert len(strict) > 50
     for kind in strict:
-        config, fields = kind.__struct_config__, msgspec.structs.fields(kind)
+        config = kind.__struct_config__
+        fields = msgspec.structs.fields(kind)
         optional = sum(not one.required if config.omit_defaults else one.default is msgspec.UNSET for one in fields)
         declared = len(fields) + (config.tag is not None)
         assert declared < 16 or declared - optional >= 16, kind

@@ -13,7 +13,8 @@ from cyxnode.protocol.evidence.ranking import audit, counts, terms_of
 from cyxnode.protocol.messages.trade import Announce, Award, Bid
 from cyxnode.protocol.pool_ids import pool_id
 
-GENESIS, PROGRAM = b"G" * 32, b"P" * 32
+GENESIS = b"G" * 32
+PROGRAM = b"P" * 32
 BUYER, *SELLERS = (KeyPair(bytes([number]) * 32) for number in range(1, 5))
 JOB = job_id(BUYER.node_id, 3)
 ANNOUNCE = Announce(

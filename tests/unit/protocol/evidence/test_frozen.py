@@ -72,7 +72,8 @@ def test_ranking_and_terms_equal_the_live_ones(announce, bid):
 @settings(max_examples=25, deadline=None, derandomize=True)
 @given(st.integers(1, 5_000_000), st.lists(st.tuples(st.integers(1, 250), st.integers(2, 3)), min_size=1, max_size=3))
 def test_payments_equal_the_live_ones(price, claims):
-    sample, live = awarded(instalments=4, price=price), Counter()
+    sample = awarded(instalments=4, price=price)
+    live = Counter()
     terms = sample.contract.terms
     for units, jurors in claims:
         owed = money.claim_price(terms, sample.contract.paid_units, units)

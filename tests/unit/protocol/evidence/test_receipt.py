@@ -30,7 +30,8 @@ from cyxnode.protocol.units import base58
 from fuzz.sample_receipt import JURORS, ORDER, WORKER, awarded, receipt
 from support.network.sample_messages import CID, KEY
 
-STATE, OTHER_STATE = CID[:-1] + "b", CID[:-1] + "c"
+STATE = CID[:-1] + "b"
+OTHER_STATE = CID[:-1] + "c"
 MORE_JURORS = [*JURORS, *(KeyPair(bytes([number]) * 32) for number in (8, 9))]
 FIRST = awarded(instalments=4).paid(state=OTHER_STATE).paid(jurors=MORE_JURORS[2:4], state=STATE)
 REST = continued(ORDER, 500, STATE, 77)
@@ -71,7 +72,8 @@ def test_work_without_a_jury_is_called_not_verified():
 
 @pytest.mark.parametrize(("min_jury", "least"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (7, 4)])
 def test_each_claim_needs_a_majority_of_the_minimum_jury(min_jury, least):
-    started, enough = awarded(instalments=2, min_jury=min_jury), MORE_JURORS[:least]
+    started = awarded(instalments=2, min_jury=min_jury)
+    enough = MORE_JURORS[:least]
     assert verify_receipt(receipt(started.paid(jurors=enough).paid(jurors=enough)))
     with pytest.raises(RemoteError, match=rf"claims\[0\]: it has {least - 1} approvals"):
         started.paid(jurors=enough[1:]).paid(jurors=enough).stage()

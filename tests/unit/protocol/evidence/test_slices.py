@@ -23,7 +23,8 @@ def opened(part, request):
 
 
 def assert_proven(size, indices):
-    part, request = random.Random(size).randbytes(size), encode_slices(indices)
+    part = random.Random(size).randbytes(size)
+    request = encode_slices(indices)
     expected_bytes = b"".join(part[index * SLICE_BYTES :][:SLICE_BYTES] for index in sorted(indices))
     assert check_slices(opened(part, request), request, blake3(part).digest()) == (size, expected_bytes)
 

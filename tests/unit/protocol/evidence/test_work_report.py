@@ -65,7 +65,8 @@ def test_the_largest_report_fits_a_claim():
 
 
 def test_stages_are_weighted_by_time_and_incomplete_figures_are_omitted():
-    first, second = {"compute_time_ms": 1, "gpu_utilization_ppm": 800}, {"compute_time_ms": 3, "gpu_utilization_ppm": 0}
+    first = {"compute_time_ms": 1, "gpu_utilization_ppm": 800}
+    second = {"compute_time_ms": 3, "gpu_utilization_ppm": 0}
     assert _total_report([first, second]) == {"compute_time_ms": 4, "gpu_utilization_ppm": 200}
     assert _total_report([first, {"compute_time_ms": 3}]) == {"compute_time_ms": 4}
     assert _total_report([first, {}]) == {}

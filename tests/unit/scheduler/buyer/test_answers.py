@@ -34,10 +34,12 @@ async def test_short_completions_cost_their_tokens_plus_full_juror_fees(autojump
         result = await run_job(network)
         gains = {base58(node.party.me): await network.gain(node) for node in network.nodes.values()}
     assert result.phase is JobPhase.SETTLED and result.result and result.receipt and verify_receipt(result.receipt)
-    replies, terms = open_replies(result.result), open_receipt(result.receipt).award.terms
+    replies = open_replies(result.result)
+    terms = open_receipt(result.receipt).award.terms
     token_count = sum(reply.prompt_tokens + len(reply.tokens) for reply in replies)  # four bytes a token, as it counts
     assert len(replies) == 3 and token_count < max_billable_tokens(TASK) / 5
-    price, fees = terms.work_price * token_count / max_billable_tokens(TASK), terms.price - terms.work_price
+    price = terms.work_price * token_count / max_billable_tokens(TASK)
+    fees = terms.price - terms.work_price
     assert price < result.money.cost_micro_cyx <= max(price + fees, 4.05 * terms.fee) + terms.price / terms.units
     assert gains[result.receipt["worker"]] >= 0.9 * price
     assert [gains[juror] for juror in result.receipt["verified_by"]] == [terms.fee] * 3

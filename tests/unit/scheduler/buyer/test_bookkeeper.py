@@ -20,18 +20,22 @@ from cyxnode.scheduler.contract.retention import UNFETCHED_KEPT_MS
 from cyxnode.simulation.world.clock import VirtualClock
 from support.market.chronicles import BOUND, PLACED, TERMS, tell, write
 
-BUYER, WORKER = KeyPair(b"b" * 32), KeyPair(b"w" * 32).node_id
-JOB, HOUR = job_id(BUYER.node_id, TERMS.number), 3_600
+BUYER = KeyPair(b"b" * 32)
+WORKER = KeyPair(b"w" * 32).node_id
+JOB = job_id(BUYER.node_id, TERMS.number)
+HOUR = 3_600
 
 
 class Abandoned:
     """A started contract. The buyer's journal knows its job if it is `logged`."""
 
     def __init__(self, *, logged=True, **terms):
-        self.chain, self.journal = ModelChain(), MemoryJournal()
+        self.chain = ModelChain()
+        self.journal = MemoryJournal()
         self.chain.fund(BUYER.node_id)
         self.chain.fund(WORKER, stake=100 * CYX)
-        program, self.before = self.chain.program, self.purse
+        program = self.chain.program
+        self.before = self.purse
         terms = replace(TERMS, min_jury=0, fee=0, **terms)
         signature = BUYER.sign(award_message(CONFIG.genesis, program.program, BUYER.node_id, WORKER, terms))
         program.execute(WORKER, [Start(BUYER.node_id, terms, signature)])

@@ -37,7 +37,8 @@ async def test_a_conversation_is_sold_and_paid_by_usage(autojump_clock: MockCloc
             ]
         assert "".join(chunks) == "".join(answer.text for answer in answers) and all(answer.text for answer in answers)
         await trio.sleep(5)
-        terms, units = conversation.contract.terms, sum(answer.units for answer in answers)
+        terms = conversation.contract.terms
+        units = sum(answer.units for answer in answers)
         gains = [gain for node in network.nodes.values() if (gain := await network.gain(node))]
         cost = terms.price * units // terms.units
         assert 0 < units < terms.units and gains == [cost - cost // 10]

@@ -31,7 +31,10 @@ class FakeLedger:
     signer = NodeId(bytes(32))
 
     def __init__(self, micro_cyx: int) -> None:
-        self.cyx, self.sol, self.purse_cyx, self.purse_sol = micro_cyx, 10**9, 0, 0
+        self.cyx = micro_cyx
+        self.sol = 10**9
+        self.purse_cyx = 0
+        self.purse_sol = 0
 
     async def purse(self, owner: NodeId) -> Any:
         await trio.lowlevel.checkpoint()

@@ -59,7 +59,8 @@ async def test_a_job_that_stays_inconclusive_costs_nothing_and_names_float32(aut
 
 
 async def test_another_worker_is_tried_and_paid(autojump_clock, monkeypatch):
-    judge, claims = SimulatedCompute.judge, []
+    judge = SimulatedCompute.judge
+    claims = []
 
     async def doubt_the_first(self, order, task, *rest):
         claims.append(task.claim)

@@ -21,11 +21,13 @@ from support.market.node_world import add_nodes, wish
 
 pytestmark = pytest.mark.slow
 STEPS = 400
-JOB, PRICE = wish(STEPS), STEPS * PRICE_PER_STEP
+JOB = wish(STEPS)
+PRICE = STEPS * PRICE_PER_STEP
 
 
 async def lamports_spent(laptop):
-    ledger, me = laptop.world.ledger(laptop.peer.key), laptop.peer.node_id
+    ledger = laptop.world.ledger(laptop.peer.key)
+    me = laptop.peer.node_id
     return 2 * LAMPORTS - (await ledger.purse(me)).lamports - (await ledger.wallet(me)).lamports
 
 
@@ -102,7 +104,8 @@ async def test_an_order_that_fails_early_pays_its_jurors_and_costs_its_worker_no
         laptop.submit(replace(JOB, order=order, blobs=blobs))
         result = await laptop.result()
         assert result.reason == "a label does not exist" and result.result and verify_receipt(result.receipt)
-        gained, fee = await gains(laptop), laptop.run.purchases.records.of(laptop.told.job).contract.terms.fee
+        gained = await gains(laptop)
+        fee = laptop.run.purchases.records.of(laptop.told.job).contract.terms.fee
         assert gained.pop(laptop.worker().node_id) >= 4 * PRICE_PER_STEP * 9 // 10
         assert sorted(gained.values())[-2:] == [fee, fee]
         assert len(laptop.told.jobs) == 1 and await laptop.spent() < 5 * fee

@@ -11,8 +11,11 @@ from support.market.node_world import PLAN, add_nodes, wish
 
 
 async def test_a_contract_that_is_being_started_is_not_also_resumed(autojump_clock, monkeypatch):
-    landed, jobs_run = trio.Event(), []
-    submit, contracts, work = LedgerClient.submit, LedgerClient.contracts, Worker._run
+    landed = trio.Event()
+    jobs_run = []
+    submit = LedgerClient.submit
+    contracts = LedgerClient.contracts
+    work = Worker._run
 
     async def slowly_confirmed(self, *instructions):
         signature = await submit(self, *instructions)

@@ -31,7 +31,8 @@ class Nodes:
     """A fake presence service whose nodes differ only in their rate, in micro-CYX per second."""
 
     def __init__(self, *rates: int) -> None:
-        self.exchange, self.rates = self, rates
+        self.exchange = self
+        self.rates = rates
 
     def is_fresh(self, execution_class: bytes) -> bool:
         return True

@@ -33,7 +33,8 @@ async def test_deadlines_and_waits_last_as_long_at_200_ms_as_at_400(autojump_clo
             [contract] = await laptop.contracts()
             allowed_s.append(contract.terms.work_slots * slot_ms / 1_000)
             await assert_bought_once(laptop, 200)
-            chain, cluster = laptop.world.peers[0].node.chain, laptop.world.cluster
+            chain = laptop.world.peers[0].node.chain
+            cluster = laptop.world.cluster
             target = cluster.slot + 100
             await chain.wait_for_slot(NO_JOB, target)
             assert target <= cluster.slot <= target + 5
@@ -42,7 +43,8 @@ async def test_deadlines_and_waits_last_as_long_at_200_ms_as_at_400(autojump_clo
 
 async def test_waiting_for_a_slot_adapts_when_slots_get_shorter(autojump_clock):
     async with open_laptop(endpoint="commitment") as laptop:
-        chain, cluster = laptop.world.peers[0].node.chain, laptop.world.cluster
+        chain = laptop.world.peers[0].node.chain
+        cluster = laptop.world.cluster
         target, cluster.slot_ms = cluster.slot + 300, 200
         await chain.wait_for_slot(NO_JOB, target)
         assert target <= cluster.slot <= target + 25
@@ -52,7 +54,8 @@ async def test_a_worker_resumes_while_the_server_replays_and_lists_nothing(autoj
     async with open_laptop(endpoint="commitment,latency,no-history,no-program-accounts") as laptop:
         laptop.submit(wish(300))
         await laptop.reaches("started")
-        world, worker = laptop.world, laptop.worker()
+        world = laptop.world
+        worker = laptop.worker()
         await trio.sleep(1)
         world.kill(worker)
         world.rpc.endpoint.restart(down_s=1)
@@ -69,7 +72,8 @@ async def test_resuming_and_checking_a_receipt_tolerate_version_1_transactions(a
         await laptop.kill()
         await trio.sleep(30)
         laptop.resume()
-        result, rpc = await laptop.result(), laptop.world.rpc
+        result = await laptop.result()
+        rpc = laptop.world.rpc
         ledger = rpc.ledger("auditor", laptop.peer.key)
         assert "jurors were selected and paid" in (await check_on_chain(result.receipt, ledger, ledger._rpc))[-1]
         assert rpc.endpoint.stats.version_1_transactions > 3

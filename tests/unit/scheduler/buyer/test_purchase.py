@@ -73,7 +73,8 @@ async def test_a_dead_worker_costs_the_buyer_only_what_it_has_delivered(autojump
 
 async def test_a_buyer_gives_no_notice_for_its_own_outage(autojump_clock):
     async with open_deals(worker=SimulatedCompute(unit_s=15)) as world:
-        deal, buyer = await world.start(unit_s=15), world["buyer"]
+        deal = await world.start(unit_s=15)
+        buyer = world["buyer"]
         await trio.sleep(5)
         world.network.partition([{buyer.me}])
         await trio.sleep(300)
@@ -104,7 +105,8 @@ async def test_after_notice_finished_work_is_paid_up_to_two_instalments(autojump
         deal = await world.start(instalments=3)
         await trio.sleep(after_s)
         await world["buyer"].purchases.cancel(deal.job)
-        outcome, worked = await deal.outcome(), int(world["worker"].reached("worked")[-1].split()[0])
+        outcome = await deal.outcome()
+        worked = int(world["worker"].reached("worked")[-1].split()[0])
         assert isinstance(outcome, Delivered) and deal.saved == [deal.weights(worked)]
         assert (
             deal.contract.paid_units == worked and (worked <= paid + 3 if paid else 10 < worked < 20) and worked <= 20
@@ -122,7 +124,8 @@ async def test_a_worker_finds_a_notice_on_the_chain(autojump_clock):
 async def test_the_buyer_gets_no_result_before_it_is_paid(autojump_clock):
     async def can_fetch(holder, stored_claim):
         """Return whether the buyer can fetch the claim, its result and its checkpoint."""
-        node, found = world["buyer"].node, []
+        node = world["buyer"].node
+        found = []
         request = ClaimRequest(job=deal.job, digest=stored_claim.digest)
         for cid in ("", *stored_claim.blobs[:2]):
             try:

@@ -35,7 +35,8 @@ async def add_quitters(world, count):
 
 
 async def add_buyer(world):
-    buyer, stages = world.new_peer("buyer", micro_cyx=BALANCE), []
+    buyer = world.new_peer("buyer", micro_cyx=BALANCE)
+    stages = []
     await world.open_requester(buyer, lambda update: stages.append(update) if isinstance(update, Stage) else None)
     return buyer.service
 
@@ -61,7 +62,8 @@ async def test_after_one_quitter_a_proven_worker_beats_cheaper_new_keys(autojump
     async with open_world(PLAN) as world:
         (proven,) = await add_nodes(world, 1)
         await add_quitters(world, 4)
-        service, job = await add_buyer(world), wish(20).with_terms(budget=100_000)
+        service = await add_buyer(world)
+        job = wish(20).with_terms(budget=100_000)
         await service.submit(job.with_terms(sellers=Sellers(only=frozenset({proven.party.me}))))
         assert endings(await service.submit(job)) == ["refunded", "paid"]
 
@@ -121,6 +123,7 @@ async def test_the_default_budget_rises_only_to_plausible_prices(autojump_clock,
         service = await add_buyer(world)
         await trio.sleep(3)
         job = wish(2_000).with_size(work_mflop=5_000 * 86_400)
-        quote, unsold = await service.priced(job), Unsold("", {first.party.me: reason, second.party.me: Reason.PRICE})
+        quote = await service.priced(job)
+        unsold = Unsold("", {first.party.me: reason, second.party.me: Reason.PRICE})
         assert (service.repriced(quote, unsold) is not None) == rises
         assert service.repriced(await service.priced(job.with_terms(budget=quote.price_limit)), unsold) is None

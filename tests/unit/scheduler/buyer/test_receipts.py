@@ -40,8 +40,10 @@ class Buyer:
     """A ReceiptLog on a journal in memory."""
 
     def __init__(self, network=NETWORK, key=KEY, store=None):
-        journal, self.troubles = MemoryJournal(), []
-        self.told, self.journal = JobLog(journal, 1), journal
+        journal = MemoryJournal()
+        self.troubles = []
+        self.told = JobLog(journal, 1)
+        self.journal = journal
         self.chain = SimpleNamespace(
             network=(network.genesis, network.program),
             config=network,
@@ -73,7 +75,8 @@ async def test_a_job_that_nobody_continues_ends_with_its_stored_result():
 
 
 def test_invalid_approvals_are_left_out_of_the_receipt():
-    sample, forged = awarded(instalments=2).paid(jurors=[WORKER, *JURORS]), Approval(OTHER_KEY.node_id, bytes(64))
+    sample = awarded(instalments=2).paid(jurors=[WORKER, *JURORS])
+    forged = Approval(OTHER_KEY.node_id, bytes(64))
     sample = replace(
         sample, claims=(structs.replace(sample.claims[0], approvals=(forged, *sample.claims[0].approvals)),)
     )
@@ -100,7 +103,8 @@ def test_unchained_contracts_yield_a_receipt_for_the_last_one_only():
 
 
 def test_a_response_receipt_carries_the_signatures_of_worker_and_buyer():
-    conversation, buyer = awarded(ConversationOrder(model=bytes(32), secret=bytes(32))), Buyer()
+    conversation = awarded(ConversationOrder(model=bytes(32), secret=bytes(32)))
+    buyer = Buyer()
     answered = structs.replace(
         next(one for one in MESSAGES if isinstance(one, Answered)), job=conversation.contract.job
     )
@@ -143,8 +147,11 @@ def former_buyer(receipt, key):
 def test_an_award_of_an_earlier_release_gets_the_receipt_that_it_wrote(release):
     receipts, key = released(release)
     for receipt in receipts:
-        buyer, opened_receipt, last = former_buyer(receipt, key), open_receipt(receipt), receipt.get("stages", [{}])[-1]
-        evidence, contract = opened_receipt.evidence, opened_receipt.contract
+        buyer = former_buyer(receipt, key)
+        opened_receipt = open_receipt(receipt)
+        last = receipt.get("stages", [{}])[-1]
+        evidence = opened_receipt.evidence
+        contract = opened_receipt.contract
         buyer.told.evidence |= {"award": evidence.award, "order": evidence.order}
         if evidence.answered:
             rebuilt_receipt = answer_receipt(buyer.told, buyer.chain, evidence.answered, receipt["completed_in_ms"])
@@ -167,7 +174,8 @@ def test_an_award_of_an_earlier_release_gets_the_receipt_that_it_wrote(release):
 def test_a_new_contract_carries_the_stages_of_release_85a2388e(monkeypatch):
     receipts, key = released("85a2388e")
     (staged,) = (one for one in receipts if one["version"] == 4)
-    buyer, network = former_buyer(staged, key), open_receipt(staged).network
+    buyer = former_buyer(staged, key)
+    network = open_receipt(staged).network
     monkeypatch.setattr(sample_receipt, "GENESIS", network.genesis)
     monkeypatch.setattr(sample_receipt, "WHERE", (network.genesis, network.program))
     rest = decode_order(bytes.fromhex(staged["stages"][-1]["order"]))

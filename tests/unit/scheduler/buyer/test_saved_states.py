@@ -35,7 +35,8 @@ def request(checkpoint_bytes=2_500):
 
 
 def assert_whole(laptop, result):
-    weights, saved = states(encode_order(request().order), STEPS), result.saved
+    weights = states(encode_order(request().order), STEPS)
+    saved = result.saved
     assert verify_receipt(result.receipt) and not saved.missing and list(saved.checkpoints) == list(SAVED)
     for step, blob in saved.checkpoints.items():
         assert bytes(blob).endswith(b"".join(parts_of(weights[step])[part] for part in SAVED_PARTS))
@@ -106,7 +107,8 @@ async def test_a_buyer_gets_no_checkpoint_of_a_claim_that_is_not_paid(autojump_c
         await deal.until(lambda contract: contract.claim)
         world.kill(*world.jurors)
         await trio.sleep(30)
-        worker, fetched_sizes = world["worker"], []
+        worker = world["worker"]
+        fetched_sizes = []
         for cid in worker.node.records.of(deal.job).saved:
             with suppress(TransientError, RemoteError):
                 fetched_sizes.append(await world["buyer"].node.records.data.bring(cid, [worker.me], job=deal.job))

@@ -48,7 +48,8 @@ def test_a_jury_is_chosen_whenever_one_can_approve(least, registered, online, wo
 
 
 def test_only_this_networks_invite_lowers_the_minimum_jury(tmp_path):
-    program, minimums = parse_id(SAMPLE.program, field="program"), []
+    program = parse_id(SAMPLE.program, field="program")
+    minimums = []
     for min_jurors in (20, 3, 0):
         write_invite(tmp_path / JOINED_INVITE_FILE, SAMPLE, min_jurors=min_jurors)
         minimums.append(network_min_jury(tmp_path, program))
@@ -116,7 +117,9 @@ async def test_providers_that_are_switched_off_delay_the_next_job_only_until_the
     autojump_clock, off, after_s, signers
 ):
     async with open_laptop(4, private=True) as laptop:
-        world, buyer, job = laptop.world, laptop.peer, wish(200)
+        world = laptop.world
+        buyer = laptop.peer
+        job = wish(200)
         await world.open_requester(buyer, lambda update: None)
         await trio.sleep(5)
         usual_ms = (await buyer.service.submit(job)).receipt["completed_in_ms"]

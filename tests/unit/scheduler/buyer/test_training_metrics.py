@@ -30,7 +30,9 @@ END = {"final_loss", "final_accuracy", "best_epoch"}
 
 
 async def test_all_metrics_reach_the_buyers_events_run_history_and_journal():
-    order, journal, updates = posted(), MemoryJournal(), []
+    order = posted()
+    journal = MemoryJournal()
+    updates = []
     tracker = ProgressTracker(lambda share, text: None, lambda row: None, updates.append)
     record = JobRecorder(CLOCK, journal, tracker.on_event, NAMES)
     record.job_log = begin_job_log(journal)

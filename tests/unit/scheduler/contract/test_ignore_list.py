@@ -54,7 +54,8 @@ def test_the_ignore_list_is_bounded() -> None:
 
 async def test_a_seller_can_win_a_running_sale_once_it_is_no_longer_ignored(autojump_clock: MockClock) -> None:
     async with world() as market:
-        seller, buyer = await market.seller(), await market.buyer()
+        seller = await market.seller()
+        buyer = await market.buyer()
         buyer.ignored.ignore(seller.me, buyer.party.wire.clock.monotonic_ms(), 10)
         assert isinstance(await sale(buyer, announce())[0].run(), Sold)
 

@@ -14,8 +14,11 @@ from support.market.sale_world import POOL, world
 
 async def test_each_listener_gets_every_message_once_while_subscribed(autojump_clock: object) -> None:
     async with world() as market:
-        speaker, listener = await market.party(), await market.party()
-        topics, first, second = MarketTopics(listener), list[object](), list[object]()
+        speaker = await market.party()
+        listener = await market.party()
+        topics = MarketTopics(listener)
+        first = list[object]()
+        second = list[object]()
 
         async def publish(number: int) -> None:
             await speaker.wire.publish(trade_topic(POOL), NoBid(job=bytes([number]) * 32, reason=Reason.BUSY, hint=""))

@@ -36,8 +36,11 @@ def stored_jobs(journal, prefix):
 async def test_a_node_starts_with_many_finished_jobs_and_still_serves_the_recent_ones(autojump_clock):
     async with open_world(PLAN) as world:
         await add_nodes(world, 1)
-        buyer, peer = world.new_peer("buyer", micro_cyx=BALANCE), world.new_peer("old", MACHINE, micro_cyx=STAKE)
-        now_ms, recent, expired = peer.clock.unix_ms(), jobs(FINISHED_JOBS), jobs(300, b"old")
+        buyer = world.new_peer("buyer", micro_cyx=BALANCE)
+        peer = world.new_peer("old", MACHINE, micro_cyx=STAKE)
+        now_ms = peer.clock.unix_ms()
+        recent = jobs(FINISHED_JOBS)
+        expired = jobs(300, b"old")
         record = StoredContract(
             requester=buyer.node_id, worker=peer.node_id, until_ms=now_ms + DAY_MS, order=encode_order(ORDER)
         )

@@ -31,8 +31,10 @@ from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.simulation.world.clock import VirtualClock
 
-WORKER, JUROR = KeyPair(b"w" * 32), KeyPair(b"j" * 32)
-ORDER, JOB = b"order", JobId(b"J" * 32)
+WORKER = KeyPair(b"w" * 32)
+JUROR = KeyPair(b"j" * 32)
+ORDER = b"order"
+JOB = JobId(b"J" * 32)
 STATES = states(ORDER, 10)
 TREE = Tree([leaf_hash(hashes_of(weights)) for weights in STATES])
 CLAIM = ClaimFile(

@@ -32,7 +32,8 @@ def count_sent_bytes(world: DataWorld) -> dict[NodeId, int]:
 @pytest.mark.parametrize("size", [0, 1, CHUNK_BYTES, CHUNK_BYTES + 1, 9 * MIB + 5])
 async def test_a_fetched_blob_equals_the_original(autojump_clock: MockClock, size: int) -> None:
     async with data_world() as world:
-        receiver, sender = await world.node(1), await world.node(2)
+        receiver = await world.node(1)
+        sender = await world.node(2)
         data = noise(size)
         cid = await holding(sender, data, receiver.wire.me)
         assert cid == cid_of(data)
@@ -42,7 +43,8 @@ async def test_a_fetched_blob_equals_the_original(autojump_clock: MockClock, siz
 
 async def test_sources_share_the_work(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        receiver, others = await world.node(1), [await world.node(number) for number in (2, 3, 4)]
+        receiver = await world.node(1)
+        others = [await world.node(number) for number in (2, 3, 4)]
         data = noise(12 * MIB)
         for other in others:
             cid = await holding(other, data, receiver.wire.me)
@@ -54,7 +56,9 @@ async def test_sources_share_the_work(autojump_clock: MockClock) -> None:
 
 async def test_an_interrupted_fetch_resumes_from_another_source(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        receiver, sender, last = await world.node(1), await world.node(2), await world.node(3)
+        receiver = await world.node(1)
+        sender = await world.node(2)
+        last = await world.node(3)
         data = noise(12 * MIB)
         cid = await holding(sender, data, receiver.wire.me)
         await holding(last, data, receiver.wire.me)
@@ -76,7 +80,8 @@ async def test_an_interrupted_fetch_resumes_from_another_source(autojump_clock: 
 
 async def test_only_a_damaged_chunk_is_fetched_again(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        receiver, sender = await world.node(1), await world.node(2)
+        receiver = await world.node(1)
+        sender = await world.node(2)
         data = noise(4 * MIB)
         cid = await holding(sender, data, receiver.wire.me)
         await receiver.bring(cid, [sender.wire.me], job=JOB, max_bytes=len(data))
@@ -88,8 +93,10 @@ async def test_only_a_damaged_chunk_is_fetched_again(autojump_clock: MockClock) 
 
 async def test_each_fetch_failure_reports_its_own_cause(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        receiver, sender = await world.node(1, quota_bytes=MIB), await world.node(2)
-        big, unknown_node = noise(2 * MIB), NodeId(b"\5" * 32)
+        receiver = await world.node(1, quota_bytes=MIB)
+        sender = await world.node(2)
+        big = noise(2 * MIB)
+        unknown_node = NodeId(b"\5" * 32)
         cid = await holding(sender, big, receiver.wire.me)
         secret = await holding(sender, noise(10), unknown_node)
         gone = await holding(sender, noise(11), receiver.wire.me)
@@ -116,7 +123,8 @@ async def test_each_fetch_failure_reports_its_own_cause(autojump_clock: MockCloc
 
 async def test_forty_concurrent_fetches_from_one_node_all_succeed(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        receiver, sender = await world.node(1), await world.node(2)
+        receiver = await world.node(1)
+        sender = await world.node(2)
         blobs = [noise(300_000, seed) for seed in range(40)]
         cids = [await holding(sender, data, receiver.wire.me) for data in blobs]
         async with trio.open_nursery() as nursery:
@@ -127,7 +135,8 @@ async def test_forty_concurrent_fetches_from_one_node_all_succeed(autojump_clock
 
 async def test_concurrent_fetches_of_the_same_blob_succeed(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        receiver, sender = await world.node(1), await world.node(2)
+        receiver = await world.node(1)
+        sender = await world.node(2)
         data = noise(8 * MIB)
         cid = await holding(sender, data, receiver.wire.me)
         async with trio.open_nursery() as nursery:
@@ -138,7 +147,8 @@ async def test_concurrent_fetches_of_the_same_blob_succeed(autojump_clock: MockC
 
 async def test_a_fetched_blob_expires_unless_a_contract_needs_it(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        receiver, sender = await world.node(1), await world.node(2)
+        receiver = await world.node(1)
+        sender = await world.node(2)
         cids = [await holding(sender, noise(10, seed), receiver.wire.me) for seed in range(2)]
         for cid in cids:
             await receiver.bring(cid, [sender.wire.me], job=JOB, max_bytes=10)
@@ -150,7 +160,8 @@ async def test_a_fetched_blob_expires_unless_a_contract_needs_it(autojump_clock:
 
 async def test_a_blob_with_keep_cached_is_not_fetched_again(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        receiver, sender = await world.node(1), await world.node(2)
+        receiver = await world.node(1)
+        sender = await world.node(2)
         cid = await holding(sender, noise(MIB), receiver.wire.me)
         assert await receiver.lend(cid, [sender.wire.me], job=JOB, max_bytes=MIB, keep_cached=True) == noise(MIB)
         await trio.sleep(FETCHED_KEPT_S + 1)
@@ -162,8 +173,10 @@ async def test_a_partial_fetch_of_a_large_blob_downloads_only_the_needed_chunks(
     autojump_clock: MockClock, tmp_path: Path
 ) -> None:
     async with data_world() as world:
-        receiver, sender = await world.node(1, shelf=FolderStorage(tmp_path)), await world.node(2)
-        small, large = noise(WHOLE_MAX_BYTES), noise(WHOLE_MAX_BYTES + 1)
+        receiver = await world.node(1, shelf=FolderStorage(tmp_path))
+        sender = await world.node(2)
+        small = noise(WHOLE_MAX_BYTES)
+        large = noise(WHOLE_MAX_BYTES + 1)
         cid = await holding(sender, small, receiver.wire.me)
         blob_file = await receiver.lend_part(cid, [sender.wire.me], job=JOB, download=lambda bring: bring())
         assert isinstance(blob_file, BlobFile) and blob_file.bring is None

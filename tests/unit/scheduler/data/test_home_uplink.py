@@ -17,7 +17,8 @@ from cyxnode.simulation.world.world import BALANCE, STAKE, Peer, World, open_wor
 from support.market.data_world import noise
 from support.market.node_world import MACHINE, PLAN, add_nodes, wish
 
-MB, MBIT = 10**6, 125_000
+MB = 10**6
+MBIT = 125_000
 
 
 def job_with(data_mb: int, seed: int = 1) -> JobRequest:
@@ -36,7 +37,9 @@ async def buyer_at(world: World, mbit: float, name: str = "buyer") -> Peer:
 @pytest.mark.slow
 async def test_a_job_with_50_mb_is_uploaded_once_at_2_mbit_and_verified(autojump_clock):
     async with open_world(PLAN) as world:
-        nodes, buyer, sent_bytes = await add_nodes(world, 4), await buyer_at(world, 2), Counter[bytes]()
+        nodes = await add_nodes(world, 4)
+        buyer = await buyer_at(world, 2)
+        sent_bytes = Counter[bytes]()
         world.network.traffic = lambda kind, sender, receiver, topic, data: sent_bytes.update(
             {receiver: len(data)} if sender == buyer.node_id else {}
         )
@@ -73,7 +76,8 @@ async def one_seller():
 @pytest.mark.slow
 async def test_a_slow_upload_holds_the_slot_no_longer_than_a_fast_one_may(autojump_clock):
     async with one_seller() as (world, seller):
-        slow, quick = await buyer_at(world, 1, "slow"), await buyer_at(world, 100, "quick")
+        slow = await buyer_at(world, 1, "slow")
+        quick = await buyer_at(world, 100, "quick")
         outcomes = []
 
         async def order(buyer, job):
@@ -92,7 +96,8 @@ async def test_a_slow_upload_holds_the_slot_no_longer_than_a_fast_one_may(autoju
 @pytest.mark.slow
 async def test_a_job_whose_slot_was_sold_during_the_upload_runs_afterwards(autojump_clock):
     async with one_seller() as (world, seller):
-        slow, other = await buyer_at(world, 1, "slow"), await buyer_at(world, 100, "other")
+        slow = await buyer_at(world, 1, "slow")
+        other = await buyer_at(world, 100, "other")
         async with trio.open_nursery() as nursery:
 
             async def take_the_slot():

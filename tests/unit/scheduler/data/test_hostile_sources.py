@@ -112,7 +112,8 @@ async def test_a_bad_source_fails_in_time_with_its_cause_and_an_honest_one_takes
     autojump_clock: MockClock, lie: Lie, cause: FetchCause
 ) -> None:
     async with data_world() as world:
-        receiver, honest = await world.node(1, quota_bytes=9 * MIB), await world.node(2)
+        receiver = await world.node(1, quota_bytes=9 * MIB)
+        honest = await world.node(2)
         await holding(honest, BLOB, receiver.wire.me)
         liar = await add_source(world, 3, lie)
         start_s = trio.current_time()
@@ -134,7 +135,8 @@ async def test_a_local_stall_is_not_blamed_on_the_source(autojump_clock: MockClo
             autojump_clock.jump(3.0)
 
     async with data_world() as world:
-        receiver, late = await world.node(1), await add_source(world, 2, partial(answer, give=delayed_chunks(2)))
+        receiver = await world.node(1)
+        late = await add_source(world, 2, partial(answer, give=delayed_chunks(2)))
         with pytest.raises(NotFetched, match="too slow"):
             await receiver.fetch(CID, [late], job=JOB, max_bytes=len(BLOB))
         start_s = trio.current_time()
@@ -171,7 +173,8 @@ async def test_concurrent_sources_share_the_minimum_download_rate(
 ) -> None:
     """Three sources share a link of 1.2 MB/s."""
     monkeypatch.setattr(source, "SLOW_AFTER_S", 1.0)
-    line, chunk_counts = trio.Lock(), Counter[int]()
+    line = trio.Lock()
+    chunk_counts = Counter[int]()
 
     async def give(number: int, index: int) -> bytes:
         async with line:

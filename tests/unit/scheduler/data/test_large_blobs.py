@@ -19,7 +19,8 @@ SIZE = 64 * 1024**3
 
 @pytest.mark.long
 async def test_a_juror_with_a_small_disk_reads_the_last_chunk_of_64_gib(tmp_path, autojump_clock) -> None:
-    last, storage = noise(CHUNK_BYTES), FolderStorage(tmp_path / "worker")
+    last = noise(CHUNK_BYTES)
+    storage = FolderStorage(tmp_path / "worker")
     leaves = leaf_of(bytes(CHUNK_BYTES)) * (chunks_in(SIZE) - 1) + leaf_of(last)
     cid = cid_of_leaves(leaves, SIZE)
     storage.write(cid, SIZE - CHUNK_BYTES, last + leaves + TRAILER.pack(LATER_MS, 0, SIZE))
@@ -43,7 +44,8 @@ async def test_the_first_blob_of_an_order_outlasts_a_download_of_hours(autojump_
 
     monkeypatch.setattr(DataService, "lend", slowly)
     async with data_world() as world:
-        worker, buyer = await world.node(1), await world.node(2)
+        worker = await world.node(1)
+        buyer = await world.node(2)
         program, data = [await holding(buyer, noise(size), worker.wire.me) for size in (100, 200)]
         order = PredictOrder(program=program, data=data, batches=1, secret=bytes(32))
         await gather_order(worker, JOB, encode_order(order), [buyer.wire.me])

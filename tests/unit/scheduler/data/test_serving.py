@@ -35,7 +35,9 @@ async def ask(client: MemoryTransport, server: NodeId, cid: str, job: JobId = JO
 
 async def test_each_job_has_its_own_grant(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        server, juror, worker = await world.node(1), await world.transport(2), await world.transport(3)
+        server = await world.node(1)
+        juror = await world.transport(2)
+        worker = await world.transport(3)
         cid = await server.store.put(noise(100), until_ms=LATER_MS)
 
         async def access(node: MemoryTransport, job: JobId) -> Given:
@@ -56,8 +58,10 @@ async def test_each_job_has_its_own_grant(autojump_clock: MockClock) -> None:
 
 async def test_an_unreachable_chain_causes_a_retry_and_no_permanent_refusal(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        client, server = await world.node(1), await world.node(2)
-        cid, answers = await holding(server, noise(100)), iter((False, True))
+        client = await world.node(1)
+        server = await world.node(2)
+        cid = await holding(server, noise(100))
+        answers = iter((False, True))
 
         async def authorize(_node: NodeId) -> bool:
             if not next(answers):
@@ -83,7 +87,8 @@ async def test_a_peer_that_never_reads_uses_bounded_memory_and_blocks_nobody(
     """One peer requests a blob of 60 MiB 32 times concurrently, and reads none of it."""
     async with data_world() as world:
         server = await world.node(1, quota_bytes=2**30, shelf=FolderStorage(tmp_path))
-        greedy, honest = await world.transport(2), await world.node(3)
+        greedy = await world.transport(2)
+        honest = await world.node(3)
         cid = await server.store.put((noise(MIB) for _ in range(60)), until_ms=LATER_MS)
         server.grant(cid, {greedy.node_id, honest.wire.me}, job=JOB, until_ms=LATER_MS)
         answers: list[Given] = []
@@ -111,7 +116,8 @@ async def test_a_peer_that_never_reads_uses_bounded_memory_and_blocks_nobody(
 
 async def test_a_stream_serves_no_more_chunks_than_the_blob_has(autojump_clock: MockClock) -> None:
     async with data_world() as world:
-        server, client = await world.node(1), await world.transport(2)
+        server = await world.node(1)
+        client = await world.transport(2)
         cid = await holding(server, noise(3 * CHUNK_BYTES), client.node_id)
         stream, _ = await ask(client, server.wire.me, cid)
         for _ in range(4):

@@ -38,7 +38,8 @@ def large(monkeypatch):
 
 
 async def test_jurors_wait_for_slow_states_and_the_worker_sends_whole_weights_once(autojump_clock, large, monkeypatch):
-    show_to, send_counts = ClaimEvidence.show_to, Counter()
+    show_to = ClaimEvidence.show_to
+    send_counts = Counter()
 
     async def counted(self, asker, leaf, part, slices):
         send_counts[leaf] += part is Part.WEIGHTS
@@ -51,7 +52,8 @@ async def test_jurors_wait_for_slow_states_and_the_worker_sends_whole_weights_on
 
 
 async def test_a_juror_that_stalls_the_others_costs_the_worker_nothing(autojump_clock, large, monkeypatch):
-    pass_on, stalling = states.ClaimStates.pass_on, []
+    pass_on = states.ClaimStates.pass_on
+    stalling = []
 
     async def stall(self, *arguments):
         stalling.append(self)

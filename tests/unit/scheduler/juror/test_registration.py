@@ -29,7 +29,8 @@ async def started(world, machine, stake):
 async def registered(world, peer):
     """Return the names of the pools in which the peer is a registered juror, and its free stake in CYX."""
     ledger = world.ledger(peer.key)
-    slot, names = await ledger.slot(), set()
+    slot = await ledger.slot()
+    names = set()
     for key, pool in PROGRAM_POOLS.items():
         if any(place.key == peer.node_id and place.until >= slot for place in (await ledger.roll(key)).places):
             names.add(pool.name)

@@ -38,7 +38,8 @@ class Transport:
 async def test_an_unreachable_bootstrap_node_causes_one_warning_per_outage() -> None:
     transport = Transport()
     presence: Any = SimpleNamespace(bootstrap=("address",), wire=SimpleNamespace(transport=transport))
-    exchange, log_levels = PeerExchange(presence), list[str]()
+    exchange = PeerExchange(presence)
+    log_levels = list[str]()
     for away in (True, True, False, True, True):
         transport.away = away
         with structlog.testing.capture_logs() as logs:

@@ -129,7 +129,8 @@ def record(number: int, **changes: object) -> bytes:
 
 
 def test_invalid_journal_records_are_deleted(clock: SetClock) -> None:
-    journal, now_ms = MemoryJournal(), clock.now_ms
+    journal = MemoryJournal()
+    now_ms = clock.now_ms
     invalid_records = [
         b"\xff" * 40,
         b"\x80",

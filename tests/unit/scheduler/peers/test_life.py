@@ -18,7 +18,9 @@ from cyxnode.scheduler.presence.machine import Member, Presence
 from support.network.sample_messages import MESSAGES
 
 BEAT = next(message for message in MESSAGES if isinstance(message, Heartbeat))
-NODE, FIRST_MS, LATER_MS = NodeId(b"n" * 32), 1_000, 50_000
+NODE = NodeId(b"n" * 32)
+FIRST_MS = 1_000
+LATER_MS = 50_000
 
 
 def beat(since_ms: int, at_ms: int) -> Heartbeat:

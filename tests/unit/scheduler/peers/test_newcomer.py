@@ -19,7 +19,8 @@ async def test_the_first_provider_among_jurors_gets_a_waiting_job_within_seconds
             peer.settings = replace(peer.settings, provider=False)
             await world.start(peer)
         await trio.sleep(30)
-        buyer, results = world.new_peer("buyer", micro_cyx=BALANCE), []
+        buyer = world.new_peer("buyer", micro_cyx=BALANCE)
+        results = []
         await world.open_requester(buyer, lambda update: None)
 
         async def submit():

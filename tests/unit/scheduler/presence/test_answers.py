@@ -16,7 +16,8 @@ from cyxnode.scheduler.presence.machine import Member
 from support.network.sample_messages import MESSAGES
 
 OFFER = next(one for one in MESSAGES if isinstance(one, Capability))
-HERE, THERE = b"h" * 32, b"t" * 32
+HERE = b"h" * 32
+THERE = b"t" * 32
 ASKER = NodeId(sha256(b"asker").digest())
 
 

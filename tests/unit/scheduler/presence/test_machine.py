@@ -29,7 +29,8 @@ def offer(state: Presence, sequence: int, now_ms: int, delay_ms: int = 0) -> boo
 
 
 def test_a_staked_node_evicts_an_unstaked_one_from_a_full_table() -> None:
-    crowd, state = [NodeId(number.to_bytes(32, "big")) for number in range(PEERS_KNOWN_MAX)], Presence()
+    crowd = [NodeId(number.to_bytes(32, "big")) for number in range(PEERS_KNOWN_MAX)]
+    state = Presence()
     for number, node in enumerate(crowd):
         beat(state, 1, number, node)
     beat(state, 1, 9_999)
@@ -139,7 +140,8 @@ def test_direct_contact_refreshes_a_known_node_but_adds_no_new_one() -> None:
 
 
 def test_nodes_dropped_on_a_shard_change_are_not_reported_dead() -> None:
-    other, state = NodeId(b"o" * 32), Presence()
+    other = NodeId(b"o" * 32)
+    state = Presence()
     offer(state, 1, 0)
     beat(state, 1, 0, other)
     state.keep(lambda node: node == other)

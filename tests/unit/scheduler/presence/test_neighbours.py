@@ -15,7 +15,8 @@ def node(number: int) -> NodeId:
     return NodeId(sha256(number.to_bytes(4, "big")).digest())
 
 
-ME, OTHERS = node(0), [node(number) for number in range(1, 400)]
+ME = node(0)
+OTHERS = [node(number) for number in range(1, 400)]
 HALF = Cell(HERE, 2, 0)
 SAME_SHARD = [one for one in OTHERS if HALF.holds(one)]
 OTHER_SHARD = [one for one in OTHERS if not HALF.holds(one)]

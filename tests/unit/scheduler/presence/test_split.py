@@ -19,7 +19,8 @@ from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.presence.split import PartitionDetector
 
 ME, *OTHERS = [NodeId(bytes([number]) * 32) for number in range(13)]
-HERE, THERE = OTHERS[:6], OTHERS[6:]
+HERE = OTHERS[:6]
+THERE = OTHERS[6:]
 BEAT = HEARTBEAT_INTERVAL_MS
 
 
@@ -27,7 +28,9 @@ class DetectorDriver:
     """A partition detector with a manual clock. `said` collects each alarm, and '' when it clears."""
 
     def __init__(self) -> None:
-        self.state, self.now_ms, self.said = PartitionDetector(ME), 0, list[str]()
+        self.state = PartitionDetector(ME)
+        self.now_ms = 0
+        self.said = list[str]()
 
     def review(self) -> None:
         before = self.state.alarm
@@ -44,7 +47,8 @@ class DetectorDriver:
         """Advance time with heartbeats: direct ones from `nodes`, and forwarded ones from a group that sees only
         itself.
         """
-        nodes, partitioned_nodes = list(nodes), list(partitioned_nodes)
+        nodes = list(nodes)
+        partitioned_nodes = list(partitioned_nodes)
         for _ in range(for_ms // BEAT):
             self.now_ms += BEAT
             self.on_heartbeat(nodes, [ME, *nodes])
@@ -89,7 +93,8 @@ def test_a_partition_between_only_two_nodes_is_detected() -> None:
 def test_a_digest_may_match_a_recent_or_a_later_membership_view() -> None:
     cell = DetectorDriver()
     cell.live(60_000, HERE)
-    before, later = [ME, *HERE], [ME, *HERE, THERE[0]]
+    before = [ME, *HERE]
+    later = [ME, *HERE, THERE[0]]
     cell.on_heartbeat(HERE[:1], later)
     assert cell.state.differing == 1
     cell.on_heartbeat(THERE[:1], later)
@@ -120,7 +125,8 @@ def test_the_alarm_clears_when_missing_nodes_never_return() -> None:
 
 
 def test_few_or_gradual_departures_are_no_partition() -> None:
-    few, apart = DetectorDriver(), DetectorDriver()
+    few = DetectorDriver()
+    apart = DetectorDriver()
     few.live(60_000, OTHERS)
     few.live(600_000, OTHERS[SPLIT_LOSS_MIN:])
     assert few.said == [], "three of twelve"

@@ -19,7 +19,8 @@ from cyxnode.protocol.messages.trade import NoBid, Reason
 from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.simulation.world.clock import VirtualClock
 
-GENESIS, TOPIC = bytes(32), "cyx/1/trade/00"
+GENESIS = bytes(32)
+TOPIC = "cyx/1/trade/00"
 
 
 def no_bid(number: int) -> NoBid:
@@ -103,7 +104,8 @@ async def test_a_cancelled_publisher_loses_only_its_own_record(autojump_clock: o
 
 async def test_a_duplicate_record_is_delivered_once(autojump_clock: object) -> None:
     async with gossip_pair() as (speaker, _, messages, received_jobs):
-        first, second = speaker.seal(no_bid(1)), speaker.seal(no_bid(2))
+        first = speaker.seal(no_bid(1))
+        second = speaker.seal(no_bid(2))
         for records in ([first], [first, second], [second]):
             await speaker.transport.publish(TOPIC, pack(records))
             await trio.sleep(1)
@@ -112,7 +114,8 @@ async def test_a_duplicate_record_is_delivered_once(autojump_clock: object) -> N
 
 async def test_all_records_of_a_message_are_delivered_in_order_and_once(autojump_clock: object) -> None:
     async with gossip_pair() as (speaker, listener, _, _):
-        topic, jobs = TOPIC + "00", list[int]()
+        topic = TOPIC + "00"
+        jobs = list[int]()
 
         def on_message(signed: Signed[NoBid]) -> None:
             jobs.append(int.from_bytes(signed.message.job, "big"))

@@ -113,7 +113,8 @@ async def test_the_next_takes_over_two_seconds_after_a_silent_winner_was_awarded
 
 async def test_the_next_takes_over_at_once_after_a_busy_winner(autojump_clock: object) -> None:
     async with world() as market:
-        busy, honest = await market.seller(rate=9_000), await market.seller()
+        busy = await market.seller(rate=9_000)
+        honest = await market.seller()
         one, events = sale(await market.buyer(), announce())
         async with trio.open_nursery() as nursery:
             nursery.start_soon(one.run)
@@ -129,7 +130,8 @@ async def test_the_next_takes_over_at_once_after_a_busy_winner(autojump_clock: o
 
 async def test_bids_lost_in_gossip_are_sent_again(autojump_clock: object) -> None:
     async with world() as market:
-        seller, sales = await market.seller(), await market.buyer()
+        seller = await market.seller()
+        sales = await market.buyer()
         one, events = sale(sales, announce())
         async with trio.open_nursery() as nursery:
             nursery.start_soon(one.run)
@@ -146,7 +148,8 @@ async def test_bids_lost_in_gossip_are_sent_again(autojump_clock: object) -> Non
 
 async def test_a_winner_that_fetches_the_order_and_stalls_is_skipped(autojump_clock: object) -> None:
     async with world() as market:
-        slow, honest = await market.seller(rate=9_000, silent=True), await market.seller()
+        slow = await market.seller(rate=9_000, silent=True)
+        honest = await market.seller()
         one, events = sale(await market.buyer(), announce())
 
         def ask(signed: Signed[msgspec.Struct]) -> None:
@@ -241,7 +244,8 @@ async def test_a_missing_escrow_account_is_not_cached(
     autojump_clock: object,
 ) -> None:
     async with world() as market:
-        seller, sales = await market.seller(), await market.buyer(balance=0)
+        seller = await market.seller()
+        sales = await market.buyer(balance=0)
         assert await seller.bidder.quote(JobId(bytes(32)), announce(), sales.party.me) is None
         market.chain.fund(sales.party.me)
         assert isinstance(await seller.bidder.quote(JobId(bytes(32)), announce(), sales.party.me), Bid)
@@ -268,7 +272,8 @@ async def test_an_unconfirmed_start_is_resolved_by_reading_the_chain(lands: bool
 
     ledgers: list[ModelLedger] = []
     async with world(see=deaf) as market:
-        cheap, other = await market.seller(rate=9_000), await market.seller()
+        cheap = await market.seller(rate=9_000)
+        other = await market.seller()
         sold = await sale(await market.buyer(), announce())[0].run()
         assert isinstance(sold, Sold) and sold.contract.worker == (cheap if lands else other).me
         await trio.sleep(1)
@@ -330,7 +335,8 @@ async def test_a_worker_declines_an_award_whose_sizes_inflate_its_deposit(autoju
 
 async def test_a_node_bids_only_while_enough_jurors_are_online(autojump_clock: object) -> None:
     async with world() as market:
-        seller, sales = await market.seller(), await market.buyer()
+        seller = await market.seller()
+        sales = await market.buyer()
         seller.bidder.is_live = lambda node, disk_mb: node != bytes(32)
         outcome = await sale(sales, announce())[0].run()
         assert isinstance(outcome, Unsold) and "2 of 3 capable jurors are online" in outcome.why
@@ -341,7 +347,8 @@ async def test_a_node_bids_only_while_enough_jurors_are_online(autojump_clock: o
 @pytest.mark.parametrize("crashes", [1, 2])
 async def test_one_crash_does_not_get_a_buyer_ignored_however_many_awards_it_ends(crashes, autojump_clock) -> None:
     async with world() as market:
-        seller, sales = await market.seller(), await market.buyer()
+        seller = await market.seller()
+        sales = await market.buyer()
         seller.compute.slots = tuple(replace(seller.compute.slots[0], name=name) for name in "abc")
         seller.data.delay_s, seller.data.drips = 3, True  # its data breaks off
         for crash in range(crashes):
@@ -358,7 +365,8 @@ async def test_one_crash_does_not_get_a_buyer_ignored_however_many_awards_it_end
 async def test_a_node_whose_stake_is_in_an_open_claim_is_only_busy(autojump_clock: object) -> None:
     """A buyer gives up on a node without stake, and this deposit is free again in seconds."""
     async with world() as market:
-        seller, sales = await market.seller(stake=101_500_000), await market.buyer()
+        seller = await market.seller(stake=101_500_000)
+        sales = await market.buyer()
         sold = await sale(sales, announce())[0].run()
         assert isinstance(sold, Sold)
         await seller.party.ledger.submit(Claim(sold.contract.job, 1, UNITS, b"d" * 32))

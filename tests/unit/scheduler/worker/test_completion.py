@@ -34,7 +34,8 @@ async def test_gpu_utilization_is_the_mean_of_what_could_be_read(autojump_clock,
 @pytest.mark.parametrize(("failures", "gaps", "queued"), [(99, [1, 2, 4, 8, 16], 1), (2, [1, 2], 0)])
 async def test_the_report_is_retried_on_schedule_and_then_queued(autojump_clock, monkeypatch, failures, gaps, queued):
     async with open_deals() as world:
-        party, tries = world["worker"].node.party, []
+        party = world["worker"].node.party
+        tries = []
         request = party.wire.transport.request
 
         async def failing(peer, protocol, raw, *, timeout_s):

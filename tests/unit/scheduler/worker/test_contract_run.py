@@ -34,7 +34,8 @@ async def test_a_contract_is_paid_and_only_a_majority_computes(autojump_clock, i
 
 async def test_the_worker_trains_on_while_a_claim_is_judged(autojump_clock):
     async with open_deals(juror=lambda: SimulatedCompute(judge_s=100)) as world:
-        deal, worker = await world.start(instalments=3), world["worker"]
+        deal = await world.start(instalments=3)
+        worker = world["worker"]
         await deal.until(is_seated)
         await trio.sleep(90)
         assert not deal.contract.paid_units
@@ -58,7 +59,9 @@ async def test_a_lost_confirmation_replaces_no_claim(autojump_clock):
         return lagging_view[0] if trio.current_time() < lagging_view[1] else deal.contract
 
     async with open_deals() as world:
-        ledger, stale, lagging_view = world["worker"].ledger, [], [None, 0]
+        ledger = world["worker"].ledger
+        stale = []
+        lagging_view = [None, 0]
         ledger.before, ledger.after, ledger.contract = remember, lose, lagging
         deal = await world.start(instalments=3)
         await deal.outcome()
@@ -80,7 +83,8 @@ async def test_a_transaction_that_is_dropped_is_sent_again(autojump_clock):
 
 async def test_a_claim_that_lands_late_is_not_replaced_by_its_repetition(autojump_clock):
     async with open_deals() as world:
-        ledger, delayed = world["worker"].ledger, []
+        ledger = world["worker"].ledger
+        delayed = []
 
         def delay_the_first(instructions):
             if not delayed:
@@ -111,7 +115,8 @@ async def test_a_refused_claim_is_not_repeated_and_the_contract_closes(autojump_
 @pytest.mark.parametrize(("slots", "is_paid"), [(400, True), (520, False)])
 async def test_a_claim_without_a_jury_after_512_slots_ends_the_contract(autojump_clock, slots, is_paid):
     async with open_deals() as world:
-        deal, ledger = await world.start(), world["worker"].ledger
+        deal = await world.start()
+        ledger = world["worker"].ledger
         await deal.until(lambda now: now.claim)
         ledger.away = True
         await trio.sleep(slots * SLOT_S)

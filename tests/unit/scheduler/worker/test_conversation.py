@@ -73,7 +73,8 @@ async def test_responses_are_streamed_and_signed_for_and_the_worker_is_paid_on_c
 
 async def test_tokens_of_a_fast_model_are_batched(autojump_clock: MockClock) -> None:
     async with conversations(serving(seconds_per_token=0.005)) as world:
-        conversation, chunks = open_conversation(world.offices["buyer"], world.start(), ORDER), list[str]()
+        conversation = open_conversation(world.offices["buyer"], world.start(), ORDER)
+        chunks = list[str]()
         answer = await conversation.ask(LONG, chunks.append)
         assert "".join(chunks) == answer.text
         assert 1 < len(chunks) <= 2 + answer.generated_tokens * 0.005 / PIECE_INTERVAL_S < answer.generated_tokens / 2
@@ -82,7 +83,8 @@ async def test_tokens_of_a_fast_model_are_batched(autojump_clock: MockClock) -> 
 
 async def test_chunks_with_logprobs_are_not_delayed(autojump_clock: MockClock) -> None:
     async with conversations(serving(seconds_per_token=0.005)) as world:
-        conversation, arrival_times = open_conversation(world.offices["buyer"], world.start(), ORDER), list[float]()
+        conversation = open_conversation(world.offices["buyer"], world.start(), ORDER)
+        arrival_times = list[float]()
         await conversation.ask(
             replace(LONG, seed=2, logprobs=1), lambda text: arrival_times.append(trio.current_time())
         )
@@ -124,7 +126,8 @@ async def test_a_buyer_that_never_reads_does_not_pile_up_tasks(
     world: ConversationWorld, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stream, "MEMORY_WINDOW_BYTES", 4_000)
-    contract, wire = world.start(), world.offices["buyer"].party.wire
+    contract = world.start()
+    wire = world.offices["buyer"].party.wire
     conversation = open_conversation(world.offices["buyer"], contract, ORDER)
     await conversation.ask(ask("Hello"))
     assert conversation._stream is not None
@@ -141,7 +144,8 @@ async def test_one_buyer_may_have_all_conversations_of_a_node(
 ) -> None:
     for name in "buyer", "worker":
         world.chain.fund(world.id(name), balance=99 * PRICE, stake=99 * PRICE)
-    contracts, answers = [world.start() for _ in range(CONVERSATIONS_MAX)], {}
+    contracts = [world.start() for _ in range(CONVERSATIONS_MAX)]
+    answers = {}
 
     async def converse(contract) -> None:
         answers[contract.job] = await open_conversation(world.offices["buyer"], contract, ORDER).ask(ask("Hello"))
@@ -214,7 +218,8 @@ async def test_a_cancelled_response_is_billed_up_to_the_cancellation(
 
 async def test_a_broken_connection_loses_nothing(world: ConversationWorld, autojump_clock: MockClock) -> None:
     contract = world.start()
-    buyer, worker = world.offices["buyer"], world.id("worker")
+    buyer = world.offices["buyer"]
+    worker = world.id("worker")
     conversation = open_conversation(buyer, contract, ORDER)
     chunks: list[str] = []
     async with trio.open_nursery() as nursery:
@@ -271,7 +276,8 @@ async def test_a_worker_that_crashed_before_it_had_the_signature_is_paid_too(
 ) -> None:
     contract = world.start()
     conversation = open_conversation(world.offices["buyer"], contract, ORDER)
-    first, disk = await conversation.ask(ask("Hello")), world.journals["worker"]
+    first = await conversation.ask(ask("Hello"))
+    disk = world.journals["worker"]
     await trio.sleep(1)
     before = list(disk.items(b"conversation/"))
     second = await conversation.ask(ask("And then?"))
@@ -342,8 +348,10 @@ async def test_a_worker_collects_payment_on_notice_even_while_prompts_continue(
     world: ConversationWorld, autojump_clock: MockClock
 ) -> None:
     """Otherwise the buyer could close ten minutes later, and keep all that it has signed for."""
-    contract, buyer = world.start(), world.offices["buyer"]
-    conversation, units = open_conversation(buyer, contract, ORDER), 0
+    contract = world.start()
+    buyer = world.offices["buyer"]
+    conversation = open_conversation(buyer, contract, ORDER)
+    units = 0
     await trio.sleep(CONVERSATION_IDLE_S / 2)
     await buyer.party.ledger.submit(Notice(contract.job))
     with pytest.raises(TransientError), trio.fail_after(buyer.config.waits.notice * buyer.slot_s / 2):

@@ -103,7 +103,8 @@ class MiscountingModels(SimulatedModels):
 
 class _Counting:
     def __init__(self, session: Any, lie: Callable[[Generated], Generated]) -> None:
-        self._session, self._lie = session, lie
+        self._session = session
+        self._lie = lie
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
         return tuple(self._lie(one) for one in await self._session.generate(emit))

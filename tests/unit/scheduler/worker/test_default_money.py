@@ -21,8 +21,10 @@ from cyxnode.simulation.plan import A100, Plan
 from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.world import open_world
 
-CYX, DAY_S = 10**6, 86_400
-LORA, LORA_1B = GPU_WORKLOADS["lora-8b"], GPU_WORKLOADS["lora-1b"]
+CYX = 10**6
+DAY_S = 86_400
+LORA = GPU_WORKLOADS["lora-8b"]
+LORA_1B = GPU_WORKLOADS["lora-1b"]
 ONCE = MemberLimits(faucet_per_key=500 * CYX)
 
 
@@ -31,7 +33,8 @@ class LimitedFaucet(DirectRpc):
 
     def __init__(self, cluster, quota, address):
         super().__init__(cluster)
-        self.quota, self.address = quota, address
+        self.quota = quota
+        self.address = address
 
     async def request_tokens(self, key, micro_cyx):
         try:
@@ -48,7 +51,8 @@ async def private_network(*machines, limits=MemberLimits(), stake=NodeSettings()
         world.min_jurors, quota = 0, FaucetQuota(MemoryJournal(), limits)
         for number, machine in enumerate((*machines, None)):
             peer = world.new_peer(f"home{number}", machine)
-            rpc, ledger = LimitedFaucet(world.cluster, quota, peer.name), world.ledger(peer.key)
+            rpc = LimitedFaucet(world.cluster, quota, peer.name)
+            ledger = world.ledger(peer.key)
             await top_up(rpc, ledger, peer.node_id)
             peer.wrap_ports = lambda ports, rpc=rpc: replace(ports, faucet=faucet_of(rpc, ports.ledger))
             if machine is not None:

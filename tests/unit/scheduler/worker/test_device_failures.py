@@ -69,7 +69,8 @@ async def test_once_the_drawn_states_are_stored_a_dead_device_costs_nothing(auto
 
 async def test_a_replay_that_differs_leaves_time_to_restart_on_the_right_hardware(autojump_clock):
     async with open_deals() as world:
-        deal, device = await world.start(follow=False), world["worker"].compute
+        deal = await world.start(follow=False)
+        device = world["worker"].compute
         await deal.until(lambda now: now.claim)
         for device.lies in Misbehavior(frozenset({3})), Misbehavior():
             world.kill("worker")

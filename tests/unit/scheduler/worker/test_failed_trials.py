@@ -19,7 +19,8 @@ async def test_a_buyer_is_ignored_for_a_failing_order_but_not_for_a_failing_devi
     autojump_clock, error, reason, ignored
 ):
     async with world() as market:
-        seller, buyer = await market.seller(), await market.buyer()
+        seller = await market.seller()
+        buyer = await market.buyer()
         seller.compute.fails = error
         for number in range(1, EMPTY_AWARDS_MAX + 1):
             job_sale, events = sale(buyer, announce(number))

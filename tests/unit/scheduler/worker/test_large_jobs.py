@@ -24,7 +24,8 @@ from cyxnode.simulation.world.clock import VirtualClock
 from support.market.sale_world import TRAIN, UNITS, announce, assert_fits, sale, situation, world
 
 MBIT = 125_000
-BF16, BF16_LARGE = pool_id("bf16"), pool_id("bf16-large")
+BF16 = pool_id("bf16")
+BF16_LARGE = pool_id("bf16-large")
 CPU = Offer(frozenset({"train", "predict"}), 8_000, 100_000, "", 5_000, 20_000)
 GPU = replace(
     CPU, device="cuda", memory_mb=40_000, host_memory_mb=16_000, mflop_per_s=5_000_000, rate_micro_per_s=400_000
@@ -100,7 +101,8 @@ def test_a_small_state_cannot_be_announced_as_sliced_to_save_fees():
 
 
 async def test_each_precision_and_device_has_a_throughput_of_its_own(autojump_clock):
-    journal, clock = MemoryJournal(), VirtualClock()
+    journal = MemoryJournal()
+    clock = VirtualClock()
     throughput = Throughput(journal, clock, 1_000)
     throughput.measured(4_000)
     assert throughput.current("bf16") == 4_000, "until it is measured"
@@ -120,7 +122,8 @@ async def test_a_worker_declines_an_order_that_belongs_to_another_pool(changes, 
         spec_hash=order_hash(order), work_mflop=work_mflop, price_limit=400 * CYX, cost_limit=400 * CYX, min_jury=0
     )
     async with world() as market:
-        seller, buyer = await market.seller(stake=1_000 * CYX), await market.buyer()
+        seller = await market.seller(stake=1_000 * CYX)
+        buyer = await market.buyer()
         job_sale, events = sale(buyer, job, order)
         with trio.move_on_after(5):
             await job_sale.run()

@@ -16,7 +16,8 @@ from support.market.deal_world import PAY, open_deals
 
 class RemoteSession:
     def __init__(self, inner, cluster):
-        self.inner, self.cluster = inner, cluster
+        self.inner = inner
+        self.cluster = cluster
 
     def __getattr__(self, name):
         return getattr(self.inner, name)

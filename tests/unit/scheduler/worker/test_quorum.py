@@ -34,7 +34,8 @@ def test_keepalives_do_not_postpone_summoning_another_juror_for_ever():
 
 
 def test_a_juror_without_a_verdict_is_retried_with_backoff():
-    tracker, asked_at = QuorumTracker(("a",), slow_s=900), []
+    tracker = QuorumTracker(("a",), slow_s=900)
+    asked_at = []
     for now_s in range(200):
         for juror in tracker.summon(now_s):
             tracker.record_answer(juror, None, now_s)

@@ -138,7 +138,8 @@ def test_the_juror_count_distinguishes_eligible_lasting_and_live_nodes() -> None
 @pytest.mark.parametrize("rate", [1, 10_000, 10**6])
 @pytest.mark.parametrize("mflop_per_s", [1_000, 10**6])
 def test_the_fee_suits_worker_and_jurors_at_any_rate(rate: int, mflop_per_s: int) -> None:
-    announcement, rich = announce(price_limit=10**10, cost_limit=10**10), purse(b"r", 10**10)
+    announcement = announce(price_limit=10**10, cost_limit=10**10)
+    rich = purse(b"r", 10**10)
     bid = quote(
         JOB, announcement, replace(OFFER, rate_micro_per_s=rate, mflop_per_s=mflop_per_s), situation(rich, rich)
     )

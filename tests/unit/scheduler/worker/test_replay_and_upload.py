@@ -39,15 +39,14 @@ def machine(**hardware):
 async def trained(steps, worker, bid_mbit, workload=RESNET18, gpu_jurors=0):
     """Seconds from the start to the payment, and how many jurors computed."""
     job_request = workload_request(workload, steps)
-    unit_s, judging_slots = (
-        workload.step_mflop / 5_000,
-        4_500 + 5 * upload_s("train", workload.state_mb, bid_mbit * MBIT),
-    )
+    unit_s = workload.step_mflop / 5_000
+    judging_slots = 4_500 + 5 * upload_s("train", workload.state_mb, bid_mbit * MBIT)
     jurors = {f"juror{number}": machine() for number in range(7)}
     for number in range(gpu_jurors):
         jurors[f"juror{number}"] = SimulatedCompute(hardware=Hardware("cuda", {"float32": 1_000_000}))
     async with open_deals(7, worker=worker, **jurors) as world:
-        start_s, order = trio.current_time(), Order(encode_order(job_request.order), job_request.blobs)
+        start_s = trio.current_time()
+        order = Order(encode_order(job_request.order), job_request.blobs)
         deal = await world.start(order, unit_s=unit_s, fee=2 * 10**6, judging_slots=judging_slots, follow=False)
         contract = await deal.closed()
         assert (contract.paid_units, contract.claims) == (steps, 1)

@@ -15,7 +15,8 @@ SOAK = [pytest.mark.long, pytest.mark.soak]
 
 async def about_to_send(world, kind, count=1):
     """Wait until the worker tries to send its `count`th instruction of this kind, and make that attempt fail."""
-    attempt, ledger = trio.Event(), world["worker"].ledger
+    attempt = trio.Event()
+    ledger = world["worker"].ledger
     before = ledger.before
 
     def refuse(instructions):

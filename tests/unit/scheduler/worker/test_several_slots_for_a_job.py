@@ -10,7 +10,8 @@ from cyxnode.scheduler.worker.bidding.quoting import Offer, quote
 from support.market.fixed_slots import cpu_slot
 from support.market.sale_world import announce, situation
 
-JOB, RICH = bytes(32), Purse(bytes(32), 10**9, 10**9, 0, 10**9, 0, 0, 0, 1)
+JOB = bytes(32)
+RICH = Purse(bytes(32), 10**9, 10**9, 0, 10**9, 0, 0, 0, 1)
 OFFER = Offer(frozenset({"train"}), 8_000, 50_000, "", mflop_per_s=1_000, rate_micro_per_s=10_000)
 NOW = situation(RICH, RICH)
 

@@ -57,7 +57,9 @@ async def peak_concurrency(node, laptops, wished=wish(STEPS)):  # noqa: B008
     """Return the peak number of concurrent jobs. Two buyers submit together, and a third once a contract has
     started.
     """
-    peak, late, until_s = 0, laptops[2:], trio.current_time() + 120
+    peak = 0
+    late = laptops[2:]
+    until_s = trio.current_time() + 120
     for laptop in laptops[:2]:
         laptop.submit(wished)
     while node.bidder.busy or not all(one.done.is_set() for one in laptops):

@@ -36,7 +36,8 @@ def attempt(mflop_per_s: int) -> TrialResult:
 async def test_bids_converge_on_the_real_throughput_after_an_overestimate(autojump_clock: object) -> None:
     """The machine is half as fast as measured, so its first bid is half of the right price."""
     async with world() as market:
-        seller, sales = await market.seller(), await market.buyer()
+        seller = await market.seller()
+        sales = await market.buyer()
         offer, seller.compute.attempt = seller.bidder.offer, attempt(500)
         seller.bidder.throughput.measured(1_000)
         seller.bidder.offer = lambda *arguments: replace(
@@ -52,7 +53,8 @@ async def test_bids_converge_on_the_real_throughput_after_an_overestimate(autoju
 
 
 def test_observed_work_updates_the_throughput_and_survives_a_restart() -> None:
-    clock, journal = Clock(), MemoryJournal()
+    clock = Clock()
+    journal = MemoryJournal()
     throughput = Throughput(journal, clock, 1_000)
     throughput.observe_job(announce(), UNITS // 4, 100_000)  # 25,000 MFLOP in 100 s
     assert throughput.mflop_per_s == Throughput(journal, clock, 5_000).mflop_per_s == (1_000 + 250) // 2

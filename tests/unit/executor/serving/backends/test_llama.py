@@ -31,7 +31,8 @@ def model() -> ModelFiles:
 
 @pytest.mark.slow
 async def test_a_real_model_answers_correctly_and_can_be_verified(model: ModelFiles) -> None:
-    backend, collector = LlamaInference(), Heard()
+    backend = LlamaInference()
+    collector = Heard()
     async with backend.inference_session(model, FRANCE) as session:
         (claim,) = await session.generate(collector)
         check = await session.check(claim)
@@ -63,7 +64,8 @@ async def test_chat_turns_prefill_and_plain_completion_work(model: ModelFiles) -
 @pytest.mark.slow
 async def test_sampling_is_repeated_in_another_session(model: ModelFiles) -> None:
     backend = LlamaInference()
-    task, collector = ask("Tell me about boats.", num_predict=6, temperature_micro=1_500_000, seed=3), Heard()
+    task = ask("Tell me about boats.", num_predict=6, temperature_micro=1_500_000, seed=3)
+    collector = Heard()
     async with backend.inference_session(model, task) as session:
         (claim,) = await session.generate(collector)
     assert [event.last for event in collector.events].index(True) == len(collector.events) - 1
@@ -86,7 +88,8 @@ async def test_another_quantisation_of_the_same_model_is_found(model: ModelFiles
 
 @pytest.mark.slow
 async def test_cancelling_ends_the_generation(model: ModelFiles) -> None:
-    backend, events = LlamaInference(), 0
+    backend = LlamaInference()
+    events = 0
     async with backend.inference_session(model, ask("Tell me a long story.", num_predict=200)) as session:
         with trio.CancelScope() as scope:
 

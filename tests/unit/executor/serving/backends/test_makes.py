@@ -196,7 +196,8 @@ def embeds(request: dict[str, Any]) -> tuple[int, object]:
 
 
 async def test_texts_are_embedded() -> None:
-    collector, task = Heard(), InferTask(prompts=("Hello", "day"), dimensions=3)
+    collector = Heard()
+    task = InferTask(prompts=("Hello", "day"), dimensions=3)
     async with backend_of(embeds) as (backend, _):
         assert await backend.dimensions("big") == 3
         async with backend.inference_session(MODEL, task) as session:

@@ -40,7 +40,8 @@ async def refusal(
 
 
 async def test_an_answer_is_streamed_and_counted() -> None:
-    server, collector = Server(), Heard()
+    server = Server()
+    collector = Heard()
     task = ask("Hello", "Again", system="Be brief.", temperature_micro=700_000, top_k=5, seed=3, num_predict=20)
     async with backend_of(server) as backend:
         assert backend.description["ollama"] == "0.99"
@@ -70,7 +71,8 @@ async def test_turns_prefill_schema_and_raw_mode_are_passed_on() -> None:
         await send(part("") | {"message": {"role": "assistant", "content": "is."}})
         await send(END | {"message": {"role": "assistant", "content": ""}})
 
-    server, turns = Server(script), (Turn("user", "Hello"), Turn("assistant", "Hi!"))
+    server = Server(script)
+    turns = (Turn("user", "Hello"), Turn("assistant", "Hi!"))
     async with backend_of(server) as backend:
         task = ask("Who?", system="Be brief.", turns=turns, begun="He", form='{"type": "string"}')
         (claim,) = await answers(backend, MODEL, task)
@@ -191,7 +193,8 @@ async def test_cancelling_closes_the_connection() -> None:
             await send(part("on and "))
             await trio.sleep(0.001)
 
-    server, count = Server(endless), 0
+    server = Server(endless)
+    count = 0
     async with backend_of(server) as backend:
         with trio.CancelScope() as scope:
 

@@ -8,7 +8,8 @@ from numpy.typing import NDArray
 
 from cyxnode.executor.serving.backends.likelihood import excess
 
-VOCABULARY, TOLD = 400, 20
+VOCABULARY = 400
+TOLD = 20
 TokenLogprobs = NDArray[np.float64]
 
 

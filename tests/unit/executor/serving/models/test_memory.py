@@ -39,7 +39,8 @@ def test_eviction_is_lru_and_frees_only_what_is_needed() -> None:
 
 
 async def test_models_stay_loaded_until_another_needs_their_memory(tmp_path: Path, autojump_clock: MockClock) -> None:
-    source, ids = CountingSource(a=5, b=5, c=6), register_models(tmp_path, "abc")
+    source = CountingSource(a=5, b=5, c=6)
+    ids = register_models(tmp_path, "abc")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         for name in "abab":
             await used(registry, ids[name], 1.0)
@@ -53,7 +54,8 @@ async def test_models_stay_loaded_until_another_needs_their_memory(tmp_path: Pat
 
 
 async def test_a_model_in_use_is_waited_for_but_not_for_ever(tmp_path: Path, autojump_clock: MockClock) -> None:
-    source, ids = CountingSource(a=6, b=6), register_models(tmp_path, "ab")
+    source = CountingSource(a=6, b=6)
+    ids = register_models(tmp_path, "ab")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(used, registry, ids["a"], 50.0)
@@ -70,7 +72,8 @@ async def test_a_model_in_use_is_waited_for_but_not_for_ever(tmp_path: Path, aut
 
 
 async def test_a_model_that_can_never_fit_is_refused_with_numbers(tmp_path: Path, autojump_clock: MockClock) -> None:
-    source, ids = CountingSource(a=30 * MIB), register_models(tmp_path, "a")
+    source = CountingSource(a=30 * MIB)
+    ids = register_models(tmp_path, "a")
     async with open_registry([tmp_path], {"gguf": source}, budget=10 * MIB) as registry:
         assert names(registry) == []
         assert "needs 30 MiB, but the memory limit for all models is 10 MiB" in registry.unavailable_reason(
@@ -82,7 +85,8 @@ async def test_a_model_that_can_never_fit_is_refused_with_numbers(tmp_path: Path
 
 
 async def test_idle_models_are_unloaded(tmp_path: Path, autojump_clock: MockClock) -> None:
-    source, ids = CountingSource(a=5, b=5), register_models(tmp_path, "ab")
+    source = CountingSource(a=5, b=5)
+    ids = register_models(tmp_path, "ab")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry, trio.open_nursery() as nursery:
         nursery.start_soon(used, registry, ids["a"], MODEL_IDLE_MAX_S + 100)
         await used(registry, ids["b"])
@@ -93,7 +97,8 @@ async def test_idle_models_are_unloaded(tmp_path: Path, autojump_clock: MockCloc
 
 
 async def test_a_model_is_loaded_once_in_the_background(tmp_path: Path, autojump_clock: MockClock) -> None:
-    source, ids = CountingSource(a=5), register_models(tmp_path, "a")
+    source = CountingSource(a=5)
+    ids = register_models(tmp_path, "a")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         registry.prepare(ids["a"])
         registry.prepare(bytes(32))
@@ -108,7 +113,8 @@ async def test_a_model_is_loaded_once_in_the_background(tmp_path: Path, autojump
 
 
 async def test_a_failed_load_is_retried_after_a_delay(tmp_path: Path, autojump_clock: MockClock) -> None:
-    source, ids = CountingSource(a=5), register_models(tmp_path, "a")
+    source = CountingSource(a=5)
+    ids = register_models(tmp_path, "a")
     source.broken["a"] = ExecutionFailed("llama.cpp cannot load it")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         registry.prepare(ids["a"])
@@ -128,7 +134,8 @@ async def test_a_failed_load_is_retried_after_a_delay(tmp_path: Path, autojump_c
 
 
 async def test_a_changed_file_and_a_dead_model_are_loaded_anew(tmp_path: Path, autojump_clock: MockClock) -> None:
-    source, ids = CountingSource(a=5), register_models(tmp_path, "a")
+    source = CountingSource(a=5)
+    ids = register_models(tmp_path, "a")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         await used(registry, ids["a"])
         source.stamps["a"] = "another file"

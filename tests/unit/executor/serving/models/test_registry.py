@@ -18,7 +18,8 @@ from support.serving.model_registries import BACKEND, CountingSource, gguf_recor
 
 
 async def test_offers_match_their_records(tmp_path: Path, autojump_clock: MockClock) -> None:
-    source, ids = CountingSource(b=5, a=5), register_models(tmp_path, "ba")
+    source = CountingSource(b=5, a=5)
+    ids = register_models(tmp_path, "ba")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         first, second = registry.offers()
         assert (first.name, first.model, first.backend) == ("a", ids["a"], BACKEND.execution_class)
@@ -29,7 +30,8 @@ async def test_offers_match_their_records(tmp_path: Path, autojump_clock: MockCl
 async def test_a_registry_that_works_ahead_loads_what_fits_beside_the_rest(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    source, ids = CountingSource(a=4, b=4, c=4), register_models(tmp_path, "abc")
+    source = CountingSource(a=4, b=4, c=4)
+    ids = register_models(tmp_path, "abc")
     async with open_registry([tmp_path], {"gguf": source}, budget=10, ahead=True) as registry:
         await trio.sleep(2 * MODEL_POLL_INTERVAL_S - 1)
         assert source.loaded == ["a", "b"], "nothing goes for what nobody has asked for"
@@ -62,7 +64,8 @@ async def test_a_slow_response_does_not_move_the_price(tmp_path, autojump_clock)
 
 
 async def test_an_unavailable_model_is_not_offered_until_it_returns(tmp_path: Path, autojump_clock: MockClock) -> None:
-    source, ids = CountingSource(a=5, b=5), register_models(tmp_path, "ab")
+    source = CountingSource(a=5, b=5)
+    ids = register_models(tmp_path, "ab")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         source.down["a"] = TransientError("no model server answers at http://x (fix: ollama serve)")
         await trio.sleep(MODEL_POLL_INTERVAL_S + 1)
@@ -109,7 +112,8 @@ async def test_one_slow_request_does_not_end_other_sessions(tmp_path: Path, auto
 async def test_a_model_that_fails_again_and_again_has_no_offer_for_a_while(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    source, ids = CountingSource(a=5), register_models(tmp_path, "a")
+    source = CountingSource(a=5)
+    ids = register_models(tmp_path, "a")
     died = ExecutionFailed("the worker process was ended by SIGABRT")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
 
@@ -135,7 +139,8 @@ async def test_a_model_that_fails_again_and_again_has_no_offer_for_a_while(
 
 
 async def test_prompts_that_crash_a_model_do_not_withdraw_its_offer(tmp_path: Path, autojump_clock: MockClock) -> None:
-    source, ids = CountingSource(a=5), register_models(tmp_path, "a")
+    source = CountingSource(a=5)
+    ids = register_models(tmp_path, "a")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
 
         async def emit(_: object) -> None:
@@ -150,7 +155,8 @@ async def test_prompts_that_crash_a_model_do_not_withdraw_its_offer(tmp_path: Pa
 
 
 async def test_the_folder_may_change_while_the_node_runs(tmp_path: Path, autojump_clock: MockClock) -> None:
-    source, ids = CountingSource(a=5, b=5), register_models(tmp_path, "a")
+    source = CountingSource(a=5, b=5)
+    ids = register_models(tmp_path, "a")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         register_models(tmp_path, "b")
         write_record(tmp_path, gguf_record("a", price=7))
@@ -187,7 +193,8 @@ async def test_an_earlier_folder_decides_about_the_price(tmp_path: Path, autojum
 async def test_unknown_models_bad_tasks_and_missing_backends_are_reported(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    source, ids = CountingSource(a=5), register_models(tmp_path, "a")
+    source = CountingSource(a=5)
+    ids = register_models(tmp_path, "a")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         with pytest.raises(ExecutionFailed, match="this node does not serve the model 0000000000000000"):
             await used(registry, bytes(32))

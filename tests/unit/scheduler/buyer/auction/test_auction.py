@@ -66,7 +66,8 @@ class AuctionDriver:
     def __init__(self, *ignored: int, asked: tuple[int, ...] = (), sellers: Sellers = ANYBODY) -> None:
         self.effects: list[Effect] = []
         self.purses: dict[int, Purse | None] = {}
-        self.now_ms, self.held = 0, False
+        self.now_ms = 0
+        self.held = False
         nodes = (frozenset(map(node, some)) for some in (ignored, asked))
         self.state = Auction(BidBook(JOB, announce(), CONFIG, sellers), 1_000, 0, *nodes)
         self.tell()

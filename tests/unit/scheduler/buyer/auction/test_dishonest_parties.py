@@ -61,7 +61,8 @@ async def hear(market: World, seconds: float, *kinds: type) -> list[Signed[msgsp
 def award(buyer: Party, raw: bytes, bids: Sequence[Signed[Bid]], winner: int = 0, **changes: object) -> Award:
     """Build the buyer's award for one of the bids. `changes` can make it invalid."""
     announcement = open_as(raw, CONFIG.genesis, Announce).message
-    worker, terms = bids[winner].sender, terms_of(announcement, bids[winner].message, 1_000)
+    worker = bids[winner].sender
+    terms = terms_of(announcement, bids[winner].message, 1_000)
     fields: dict[str, object] = {
         "job": job_id(buyer.me, announcement.number), "announce": raw, "worker": worker, "turn": winner,
         "last_slot": terms.last_slot, "bids": tuple(bid.raw for bid in bids),
@@ -79,7 +80,8 @@ def bids_in(messages: list[Signed[msgspec.Struct]]) -> list[Signed[Bid]]:
 
 async def test_an_announcement_of_an_unfunded_buyer_gets_no_response(autojump_clock: object) -> None:
     async with world() as market:
-        seller, poor = await market.seller(), await market.party()
+        seller = await market.seller()
+        poor = await market.party()
         messages = await hear(market, 5)
         for repetition in range(3):
             await publish_as(
@@ -99,8 +101,12 @@ async def test_a_buyer_whose_order_differs_from_its_announcement_is_ignored_for_
     lie: str, autojump_clock: object
 ) -> None:
     async with world() as market:
-        seller, sales, other = await market.seller(), await market.buyer(), await market.buyer()
-        compute, announcement, order = seller.compute, announce(), None
+        seller = await market.seller()
+        sales = await market.buyer()
+        other = await market.buyer()
+        compute = seller.compute
+        announcement = announce()
+        order = None
         honest = compute.attempt
         if lie == "work":
             compute.attempt = replace(honest, work_mflop=200_000)
@@ -127,7 +133,8 @@ async def test_a_buyer_whose_order_differs_from_its_announcement_is_ignored_for_
 @pytest.mark.parametrize("lie", ["no data", "less data", "drips"])
 async def test_a_buyer_is_ignored_after_its_second_failed_data_transfer(lie: str, autojump_clock: object) -> None:
     async with world() as market:
-        seller, sales = await market.seller(), await market.buyer()
+        seller = await market.seller()
+        sales = await market.buyer()
         seller.data.drips = lie == "drips"
         if lie == "less data":
             seller.data.blobs = dict.fromkeys(seller.data.blobs, bytes(1_200_000))
@@ -139,8 +146,10 @@ async def test_a_buyer_is_ignored_after_its_second_failed_data_transfer(lie: str
 
 async def test_a_double_award_starts_one_contract_and_the_loser_records_a_failure(autojump_clock: object) -> None:
     async with world() as market:
-        sellers, sales = [await market.seller(), await market.seller()], await market.buyer()
-        buyer, messages = sales.party, await hear(market, 20)
+        sellers = [await market.seller(), await market.seller()]
+        sales = await market.buyer()
+        buyer = sales.party
+        messages = await hear(market, 20)
         sales.sales[job_id(buyer.me, 1)] = for_sale()
         announcement = announce(addresses=buyer.wire.transport.addresses(), sent_at_ms=now_ms(buyer))
         raw = await publish_as(buyer, buyer.wire.key, announcement)
@@ -160,10 +169,13 @@ async def test_a_winner_does_not_start_if_conditions_changed_since_its_bid(
     autojump_clock: object,
 ) -> None:
     async with world() as market:
-        seller, sales = await market.seller(), await market.buyer(balance=12 * CYX)
-        buyer, offer = sales.party, seller.bidder.offer
+        seller = await market.seller()
+        sales = await market.buyer(balance=12 * CYX)
+        buyer = sales.party
+        offer = seller.bidder.offer
         for number, reason in enumerate((Reason.PRICE, Reason.PURSE, None), start=1):
-            messages, job = await hear(market, 20), job_id(buyer.me, number)
+            messages = await hear(market, 20)
+            job = job_id(buyer.me, number)
             sales.sales[job] = for_sale()
             seller.bidder.offer, seller.bidder.ignored["train"] = offer, IgnoreList()
             announcement = announce(number, addresses=buyer.wire.transport.addresses(), sent_at_ms=now_ms(buyer))
@@ -218,7 +230,8 @@ async def test_a_repeated_award_for_the_running_job_is_ignored(autojump_clock: o
 
 async def add_silent_bidders(market: World, *, stake: int) -> None:
     """Add 200 keys that bid almost nothing for every job and never work."""
-    party, keys = await market.party(), [KeyPair(bytes([7, number]) + bytes(30)) for number in range(200)]
+    party = await market.party()
+    keys = [KeyPair(bytes([7, number]) + bytes(30)) for number in range(200)]
     for key in keys if stake else ():
         market.chain.fund(key.node_id, stake=stake)
     seen_jobs = set[JobId]()
@@ -245,7 +258,8 @@ async def add_silent_bidders(market: World, *, stake: int) -> None:
 
 async def test_two_hundred_bidders_without_a_stake_delay_nobody(autojump_clock: object) -> None:
     async with world() as market:
-        honest, sales = await market.seller(), await market.buyer()
+        honest = await market.seller()
+        sales = await market.buyer()
         await add_silent_bidders(market, stake=0)
         start_s = trio.current_time()
         sold = await sale(sales, announce())[0].run()
@@ -256,7 +270,9 @@ async def test_two_hundred_bidders_without_a_stake_delay_nobody(autojump_clock: 
 async def test_a_very_cheap_bid_that_takes_a_month_does_not_win(autojump_clock: object) -> None:
     """This holds even if the buyer's value of time is zero and the bidder has a stake."""
     async with world() as market:
-        honest, sales, thief = await market.seller(), await market.buyer(), await market.party()
+        honest = await market.seller()
+        sales = await market.buyer()
+        thief = await market.party()
         market.chain.fund(thief.me, stake=100 * CYX)
         one, _ = sale(sales, announce(worth_micro_per_s=0))
 
@@ -276,7 +292,8 @@ async def test_two_hundred_silent_staked_bidders_delay_only_the_first_two_sales(
     autojump_clock: object,
 ) -> None:
     async with world() as market:
-        honest, sales = await market.seller(), await market.buyer()
+        honest = await market.seller()
+        sales = await market.buyer()
         await add_silent_bidders(market, stake=10 * CYX)
         durations_s = []
         for number in (1, 2, 3):
@@ -289,7 +306,9 @@ async def test_two_hundred_silent_staked_bidders_delay_only_the_first_two_sales(
 
 async def test_a_bid_with_a_forged_sender_is_rejected(autojump_clock: object) -> None:
     async with world() as market:
-        victim, honest, sales = await market.seller(rate=20_000), await market.seller(), await market.buyer()
+        victim = await market.seller(rate=20_000)
+        honest = await market.seller()
+        sales = await market.buyer()
         thief = await market.party()
         one, _ = sale(sales, announce())
         low = Bid(job=one.job, price=1, starts_in_ms=0, work_ms=1, done=0, failed=0)
@@ -329,7 +348,8 @@ async def test_an_announcement_flood_uses_bounded_resources_and_blocks_no_honest
     autojump_clock: object,
 ) -> None:
     async with world(see=lambda ledger: CountingLedger(ledger.chain, ledger.signer)) as market:
-        seller, sales = await market.seller(), await market.buyer()
+        seller = await market.seller()
+        sales = await market.buyer()
 
         async def flood(outsider: Party, part: int) -> None:
             for number in range(256):
@@ -350,7 +370,8 @@ async def test_an_announcement_flood_uses_bounded_resources_and_blocks_no_honest
 
 async def test_a_buyer_cannot_make_a_large_pool_respond_simultaneously(autojump_clock: object) -> None:
     async with world() as market:
-        sellers, buyer = [await market.seller() for _ in range(4)], (await market.buyer()).party
+        sellers = [await market.seller() for _ in range(4)]
+        buyer = (await market.buyer()).party
         market.chain.program.rolls[POOL] += [Registration(NodeId(bytes(32)), 0, 0, 0)] * 100_000
         messages = await hear(market, 100)
         for seconds in range(10):
@@ -364,10 +385,13 @@ async def test_a_buyer_cannot_make_a_large_pool_respond_simultaneously(autojump_
 
 async def test_an_award_with_a_copied_or_malformed_bid_is_ignored(autojump_clock: object) -> None:
     async with world() as market:
-        seller, sales, outsider = await market.seller(), await market.buyer(), await market.buyer()
+        seller = await market.seller()
+        sales = await market.buyer()
+        outsider = await market.buyer()
         messages = await hear(market, 100)
         await sale(sales, announce())[0].run()
-        engaged, opened = len(seller.engaged), seller.compute.opened
+        engaged = len(seller.engaged)
+        opened = seller.compute.opened
         announcement = announce(7, addresses=("x",), sent_at_ms=now_ms(outsider.party))
         raw = outsider.party.wire.seal(announcement)
         copied = award(outsider.party, raw, bids_in(messages))  # its bid was for another's job
@@ -393,7 +417,8 @@ async def test_only_a_sample_of_nodes_sends_decline_reasons(autojump_clock: obje
 
 async def test_another_bid_does_not_open_a_second_session_for_a_job_that_has_started(autojump_clock):
     async with world() as market:
-        seller, sales = await market.seller(), await market.buyer()
+        seller = await market.seller()
+        sales = await market.buyer()
         sold = await sale(sales, announce())[0].run()
         await trio.sleep(1)
         first = audit(sold.award, CONFIG.genesis, bytes(32))
@@ -409,7 +434,8 @@ async def test_another_bid_does_not_open_a_second_session_for_a_job_that_has_sta
 
 async def test_a_worker_that_starts_with_the_earlier_of_two_awards_cannot_spoil_the_receipt(autojump_clock):
     async with world() as market:
-        seller, messages = await market.seller(silent=True), await hear(market, 100)
+        seller = await market.seller(silent=True)
+        messages = await hear(market, 100)
 
         async def awards(count):
             while len(found := [one for one in messages if isinstance(one.message, Award)]) < count:  # noqa: ASYNC110

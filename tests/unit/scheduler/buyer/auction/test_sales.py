@@ -22,7 +22,8 @@ from support.market.sale_world import ORDER, announce, sale, world
 async def test_a_winner_gets_the_order_while_it_is_for_sale(autojump_clock: object) -> None:
     async with world() as market:
         seller = await market.seller()
-        sales, thief = await market.buyer(), await market.party()
+        sales = await market.buyer()
+        thief = await market.party()
         job_sale, _ = sale(sales, announce())
         sold = await job_sale.run()
         assert isinstance(sold, Sold) and job_sale.admitted == {seller.me}

@@ -23,7 +23,8 @@ TERMS = Terms(
     judging_slots=100, last_slot=0, work_price=1_000, work_slots=100, judged_mflop=1, fetch_mb=1,
 )  # fmt: skip
 STARTED = Contract(job=b"j" * 32, requester=b"r" * 32, worker=b"w" * 32, terms=TERMS, started_slot=100)
-HALF, WHOLE = replace(STARTED, paid_units=5, spent=530), replace(STARTED, paid_units=10, spent=1_060)
+HALF = replace(STARTED, paid_units=5, spent=530)
+WHOLE = replace(STARTED, paid_units=10, spent=1_060)
 
 
 def record(contract, status="open", **more):

@@ -187,7 +187,8 @@ class FullDisk(MemoryJournal):
 
     def __init__(self, *, notes_too: bool) -> None:
         super().__init__()
-        self.notes_too, self.durable = notes_too, list[bytes]()
+        self.notes_too = notes_too
+        self.durable = list[bytes]()
 
     def put(self, key: bytes, value: bytes) -> None:
         self.durable.append(key)
