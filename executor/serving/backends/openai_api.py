@@ -1,6 +1,6 @@
 """Requests and responses of OpenAI's API, as model servers implement it.
 
-Each server omits some fields and adds its own. `tests/unit/executor/serving/backends/test_makes.py` has responses of
+Each server omits some fields and adds its own. `test_server_quirks.py` has responses of
 several of them.
 """
 
