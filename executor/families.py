@@ -21,6 +21,7 @@ class Family:
     """Whether conversations may share a row. Recurrent and convolutional layers would leak state between them."""
     repeats_layers: bool = True  # Whether capture may trace a few layers, and copy their graph for the others.
     excluded_targets: tuple[str, ...] = ()  # The linear layers that PEFT refuses to adapt.
+    supports_nf4: bool = True  # NF4 replaces `nn.Linear` layers, which GPT-2 does not use.
     router: str = ""
     """The module that selects experts, if the family has any. NF4 covers linear layers and experts, but not this."""
 
@@ -33,7 +34,7 @@ FAMILIES = (
     Family("Gemma 3", "gemma3_text", "gemma3", gguf="gemma3"),
     Family("Gemma 4", "gemma4_text", "gemma4", gguf="gemma4", repeats_layers=False),
     Family("Gemma 4 12B", "gemma4_unified_text", "gemma4_unified", gguf="gemma4", repeats_layers=False),
-    Family("GPT-2", "gpt2"),
+    Family("GPT-2", "gpt2", supports_nf4=False),
     Family("GPT-NeoX", "gpt_neox"),
     Family("gpt-oss", "gpt_oss", gguf="gpt-oss", packs=False, repeats_layers=False, router="router"),
     Family("Granite 3", "granite", gguf="granite"),

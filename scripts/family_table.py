@@ -15,5 +15,6 @@ def family_table() -> str:
         model_types = ", ".join(f"`{name}`" for name in (family.model_type, family.multimodal_type) if name)
         features = ("yes" if feature else "no" for feature in (family.gguf, family.packs, family.repeats_layers))
         layers = "linear layers, experts" if family.router else "linear layers"
+        layers = layers if family.supports_nf4 else "nothing"
         lines.append(f"| {family.title} | {model_types} | {' | '.join(features)} | {layers} |")
     return "\n".join(lines)

@@ -66,7 +66,7 @@ def push_adapter(
         if not (public or api.model_info(url.repo_id).private):
             fix = "choose another name, or ask for a public push (--public)"
             raise LocalError(f"{url.repo_id} exists and is public", field="repository", fix=fix)
-        uploads["README.md"] = _model_card(url.repo_id, json.loads(uploads[CONFIG]), receipts).encode()
+        uploads["README.md"] = _model_card(url.repo_id, uploads, receipts).encode()
         operations = [CommitOperationAdd(name, content) for name, content in sorted(uploads.items())]
         api.create_commit(url.repo_id, operations, commit_message="Upload a LoRA adapter")
     return str(url)
@@ -85,7 +85,10 @@ def _find_receipts(folder: Path, weights: bytes) -> list[Path]:
 
 
 def _without_private_details(files: Mapping[str, bytes], base: str | None) -> dict[str, bytes]:
-    """Remove local paths, and the tool definitions and template texts that were taken from the training data."""
+    """Remove local paths, and what the prompting file has taken from the training data.
+
+    The chat template keeps the arguments that all conversations shared, because the adapter needs them in its prompt.
+    """
     uploads = {name: content for name, content in files.items() if name != LIMITATIONS_FILE}  # It quotes errors.
     for name in files.keys() & {CONFIG, TOKENIZER_CONFIG, GENERATION_CONFIG, PROMPTING_FILE}:
         try:
@@ -110,7 +113,8 @@ def _is_hub_name(name: object) -> bool:
     return isinstance(name, str) and bool(re.match(REPOSITORY_PATTERN, name)) and not os.path.lexists(name)
 
 
-def _model_card(repository: str, config: Mapping[str, Any], receipts: Sequence[Path]) -> str:
+def _model_card(repository: str, files: Mapping[str, bytes], receipts: Sequence[Path]) -> str:
+    config = json.loads(files[CONFIG])
     base = config[_BASE_KEY]
     metadata = "library_name: peft\npipeline_tag: text-generation\ntags: [lora, cyxnode]\n"
     if base:
@@ -120,7 +124,13 @@ def _model_card(repository: str, config: Mapping[str, Any], receipts: Sequence[P
         f"# {repository}",
         f"A LoRA adapter of rank {config.get('r')} for {base or 'a local model'}, whose licence also applies.",
     ]
-    if base:
+    if base and b".language_model." in files[WEIGHTS]:  # A text-only class has other names for these tensors.
+        imports = "from peft import PeftModel\nfrom transformers import AutoModelForImageTextToText"
+        loading = f'base = AutoModelForImageTextToText.from_pretrained("{base}")'
+        sections.append(
+            f'```python\n{imports}\n\n{loading}\nmodel = PeftModel.from_pretrained(base, "{repository}")\n```'
+        )
+    elif base:
         loading = f'model = AutoPeftModelForCausalLM.from_pretrained("{repository}")'
         sections.append(f"```python\nfrom peft import AutoPeftModelForCausalLM\n\n{loading}\n```")
     if receipts:

@@ -99,3 +99,14 @@ def test_a_model_may_be_given_by_its_address():
     for suffix in ("", "/", "?library=peft", "/blob/main/config.json"):
         assert FinetuneSpec(model=f"https://huggingface.co/me/tiny{suffix}") == FinetuneSpec(model="me/tiny")
     assert FinetuneSpec(model="hf.co/me/tiny/tree/v2") == FinetuneSpec(model="me/tiny", revision="v2")
+
+
+def test_the_card_of_a_multimodal_adapter_loads_the_repositorys_own_class(hub, adapter):
+    save_token(TOKEN)
+    weights = write_tensors({"model.language_model.q.lora_A.default.weight": np.ones((2, 2), np.float32)})
+    (adapter / "0.safetensors").write_bytes(weights)
+    write_adapter_weights(weights, adapter)
+    cyxnode.push_to_hub(adapter, "sailor", base="me/towers")
+    assert (
+        'AutoModelForImageTextToText.from_pretrained("me/towers")' in (hub.folder / "me/sailor/README.md").read_text()
+    )
