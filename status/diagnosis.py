@@ -56,6 +56,7 @@ class NodeFacts:
     balances: Balances | None = None
     rate_micro_cyx_per_s: int = 0
     outcomes: Sequence[BidOutcome] = ()
+    ranks_by_price: bool = True
     min_jurors: int = 0
     jurors: OtherJurors | None = None  # None until the registry was read
 
@@ -163,6 +164,9 @@ def _market_findings(facts: NodeFacts) -> Iterator[Diagnosis]:
 
 
 def _outbid(outbid: Sequence[BidOutcome], facts: NodeFacts) -> Diagnosis:
+    if not facts.ranks_by_price:
+        reason = "In a group, a job goes to the node that would finish it first, unless its buyer names one."
+        return Diagnosis("outbid", f"Outbid on {_job_count_text(len(outbid))}.", reason)
     last = outbid[-1]
     text = f"Outbid on {_job_count_text(len(outbid))}. This node last bid {format_cyx(last.price)} CYX"
     if not last.winning_price:

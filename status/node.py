@@ -201,6 +201,7 @@ class NodeObserver:
             balances=self._balances,
             rate_micro_cyx_per_s=node.settings.rate_micro_per_s,
             outcomes=list(node.bidder.bid_log.latest.values()),
+            ranks_by_price=node.party.policy.ranks_by_price,
             min_jurors=node.settings.judges_least,
             jurors=jurors,
         )

@@ -93,7 +93,7 @@ def _job_lines(status: Status) -> list[str]:
     contracts = [
         _contract_line(job, status.shows_prices) for job in status.jobs if job.active and job.paid_units is not None
     ]
-    return [heading, *_table(rows), *["  (--limit shows older ones)"] * status.more_jobs, *contracts]
+    return [heading, *_table(rows), *["  (the latest of each role; --limit shows more)"] * status.more_jobs, *contracts]
 
 
 def _contract_line(job: JobRow, shows_prices: bool) -> str:

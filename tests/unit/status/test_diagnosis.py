@@ -46,6 +46,7 @@ def findings(**facts):
         ),
         ({"balances": Balances(free_stake_micro_cyx=1)}, "no_sol", "transaction fees", "Send SOL"),
         ({"balances": Balances(wallet_lamports=10**9, stake_micro_cyx=10**8)}, "stake", "100.000000", "--name node"),
+        ({"outcomes": [OUTBID], "ranks_by_price": False}, "outbid", "1 job.", "finish it first"),
         ({"outcomes": [OUTBID, WON, OUTBID, OUTBID]}, "outbid", "2 jobs. This node last bid 0.4", "--rate 0.015000"),
         ({"outcomes": [BidOutcome(NOW, BUYER, "outbid", 1, 2)]}, "outbid", "winner 0.000002", "speed"),
         ({"outcomes": [declined(Reason.ROLL, "2 jurors")]}, "declined_roll", "1 job: 2 jurors", "network status"),
