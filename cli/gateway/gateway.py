@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
@@ -128,7 +130,8 @@ async def _serve(options: GatewayOptions, models: list[LocalModel], budget: Micr
             server.publish(url)
         elif other_url := server.url():
             click.echo(f"note: this identity already serves at {other_url}, which keeps its unfinished work", err=True)
-        key = _session_key(key_store)
+        key_name = SESSION_KEY_NAME if is_first else f"{SESSION_KEY_NAME}.pid{os.getpid()}"
+        key = create_session_key(key_store, key_name)
         try:
             # Sort embedding models last, because the greeting uses the first model in a chat example.
             names = [served.name for served in sorted(await market.models(), key=lambda model: model.dimensions)]
@@ -137,7 +140,7 @@ async def _serve(options: GatewayOptions, models: list[LocalModel], budget: Micr
             nursery.cancel_scope.cancel()
         finally:
             server.release()
-            key_store.remove(SESSION_KEY_NAME)
+            key_store.remove(key_name)
 
 
 @asynccontextmanager
@@ -159,11 +162,15 @@ async def _join_network(options: GatewayOptions, models: list[LocalModel]) -> As
         yield service, folder
 
 
-def _session_key(key_store: Keys) -> str:
+def create_session_key(key_store: Keys, name: str) -> str:
     """Create this session's API key, revoking any that a killed gateway left behind."""
-    if any(key.name == SESSION_KEY_NAME for key in key_store.all()):
-        key_store.remove(SESSION_KEY_NAME)
-    return key_store.add(SESSION_KEY_NAME, sees_all=True)
+    import psutil
+
+    for key in key_store.all():
+        further_gateway = re.fullmatch(rf"{SESSION_KEY_NAME}\.pid(\d{{1,9}})", key.name)
+        if key.name == name or (further_gateway and not psutil.pid_exists(int(further_gateway[1]))):
+            key_store.remove(key.name)
+    return key_store.add(name, sees_all=True)
 
 
 def _greeting(url: str, key: str, models: list[str]) -> str:
