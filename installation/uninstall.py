@@ -23,6 +23,7 @@ from .services import Service, commands_outside, find_services, require_permissi
 
 # What venv, pip and make put into an environment. Anything else in its folder is the user's.
 ENVIRONMENT_ENTRIES = ("bin", "etc", "include", "lib64", "lib", "share", ".*ready", ".gitignore", "pyvenv.cfg")
+TEST_ENTRIES = ("cuda", "gguf", "programs", "vulkan")  # what the test targets of make download or build there
 
 
 def uninstall(*, purge: bool, confirmed: bool) -> None:
@@ -84,7 +85,8 @@ def _remove_program() -> None:
 
 
 def _delete_environment(folder: Path) -> None:
-    for path in [path for pattern in (*ENVIRONMENT_ENTRIES, ENVIRONMENT_MARKER) for path in folder.glob(pattern)]:
+    patterns = (*ENVIRONMENT_ENTRIES, *(TEST_ENTRIES if (folder / ".ready").exists() else ()), ENVIRONMENT_MARKER)
+    for path in [path for pattern in patterns for path in folder.glob(pattern)]:
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)
         else:

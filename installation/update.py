@@ -60,7 +60,8 @@ def update(options: argparse.Namespace) -> None:
             fast_forward.apply()
         _replace_package(origin, release)
 
-    print(f"cyxnode {release.version} is installed; it was {old_version}.")
+    history = "from the source's current files" if release.version == old_version else f"in place of {old_version}"
+    print(f"cyxnode {release.version} is installed, {history}.")
     if not exact:
         print("Packages in a supported version were kept. --exact moves them to the tested versions.")
     for command in commands_outside(services):

@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from ...scheduler.buyer.service import BuyerService
 
 
-"""The chat gives up after this many workers have failed without giving any response."""
 NOT_VERIFIED_NOTE = "not verified: no juror checks a chat's responses; `cyxnode submit infer` asks for a jury"
 
 

@@ -56,6 +56,8 @@ def parse_model(text: str) -> str:
     """Validate and return a model's name, or a prefix of its id."""
     if not is_model_name(text):
         fix = f"letters, digits and . _ : / - ({MODEL_NAME_MAX_CHARS} at most), as `cyxnode market models` lists them"
+        if text.startswith((".", "/", "~")):
+            fix = "a job cannot use a folder; ask a provider to serve it with `cyxnode models add NAME --from FOLDER`"
         raise LocalError(f"{text[:MODEL_NAME_MAX_CHARS]!r} is not a valid model name", field="model", fix=fix)
     return text
 

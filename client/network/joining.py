@@ -79,11 +79,12 @@ class JoinResult:
 def funds_advice(invite: Invite) -> str:
     """Say how a newcomer gets the money to stake or to pay."""
     if invite.faucet:
-        return "test money, which nodes and buyers get from the network's faucet by themselves"
-    advice = (
-        "you need this network's CYX, and SOL for fees. `cyxnode wallet balance` shows your address (for a node, add "
-        "`--name node`); give it to the founder, or to anybody who has some"
-    )
+        advice = "test money, which nodes and buyers get from the network's faucet by themselves"
+    else:
+        advice = (
+            "you need this network's CYX, and SOL for fees. `cyxnode wallet balance` shows your address (for a node, "
+            "add `--name node`); give it to the founder, or to anybody who has some"
+        )
     return f'{advice}. The founder says: "{invite.funds}"' if invite.funds else advice
 
 

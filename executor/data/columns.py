@@ -195,7 +195,7 @@ def check_finite(
         suffix = f" (and {len(bad_rows) - 1} more)" if len(bad_rows) > 1 else ""
         location = f"{columns.place(int(bad_rows[0]))}{suffix}"
         if np.isnan(as_numeric(array[bad_rows[0] : bad_rows[0] + 1])).any():
-            fix = "fill it in, or remove the example or the column"
+            fix = "fill it in, or remove the example or the column; --auto-preprocess fills the gaps of a table"
             raise columns.refusal(f"column {name!r} has a missing value in {location}", fix)
         message = f"column {name!r} has a number that is infinite or too large for float32 in {location}"
         raise columns.refusal(message, "scale the column down, or remove the example")

@@ -58,7 +58,7 @@ def test_a_running_job_finishes_after_the_update(machines):
         output = pc.as_friend(f"cd clone && git pull --quiet && {OFFLINE} python3 install.py --update")
         job.wait_for("safetensors")
         assert job.process.wait() == 0
-    assert f"cyxnode {__version__} is installed; it was 0.5.0" in output
+    assert f"cyxnode {__version__} is installed, in place of 0.5.0" in output
     journal = pc.as_root(JOURNAL)
     assert "open contracts continue" in journal and "Traceback" not in journal
     assert journal.rindex("Stopped cyxnode.service") < journal.rindex("Stopping cyxnode-network.service")
