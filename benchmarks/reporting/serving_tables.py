@@ -54,6 +54,12 @@ TABLES = {
         Figure("Drawing five runs of 100,000 steps", "studio", "curves_s", "{:.2f} s", at_most=1),
         Figure("A new quote after another learning rate or epoch count", "studio", "requote_s", "{:.2f} s", at_most=1),
     ],
+    "banking": [
+        Figure("Five categories of Banking77: exact match of the fine-tune", "banking77", "tuned_accuracy", "{:.1%}"),
+        Figure("The lower end of its 95 % confidence interval", "banking77", "tuned_accuracy_low", "{:.1%}"),
+        Figure("The base model", "banking77", "base_accuracy", "{:.1%}"),
+        Figure("Guessing the most common category", "banking77", "guessing_accuracy", "{:.1%}"),
+    ],
     "editor": [
         Figure(
             "Palmer penguins: accuracy of the species", "editor", "penguins_accuracy_percent", "{:.1f} %", at_least=95
