@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 import re
+from collections import Counter
+from collections.abc import Sequence
 
 
 def category_of(cell: object) -> str:
@@ -16,6 +18,25 @@ def category_of(cell: object) -> str:
     if text.lower() in ("true", "false"):
         return text.lower()
     return re.sub(r"^(-?\d+)\.0+$", r"\1", text)
+
+
+def category_index(category: str, categories: Sequence[str]) -> int:
+    """Return the index of a category, or of the only one that differs from it just in case, or else -1."""
+    if category in categories:
+        return categories.index(category)
+    matches = [index for index, known in enumerate(categories) if known.casefold() == category.casefold()]
+    return matches[0] if len(matches) == 1 else -1
+
+
+def unknown_notes(column: str, values: Sequence[str], categories: Sequence[str], limit: int = 5) -> list[str]:
+    """Return a note with a column's most frequent unknown categories and their row counts, if it has any."""
+    counts = {value: count for value, count in Counter(values).most_common() if category_index(value, categories) < 0}
+    if not counts:
+        return []
+    names = [f"{repr(value[:60]) if value else 'an empty cell'} ({count:,})" for value, count in counts.items()]
+    listing = ", ".join(names[:limit]) + (f" and {len(names) - limit:,} more" if len(names) > limit else "")
+    rows = f"{sum(counts.values()):,} of {len(values):,} rows"
+    return [f"column {column!r} is ignored in {rows}, since the model does not know {listing}"]
 
 
 def number_of(cell: object) -> float:

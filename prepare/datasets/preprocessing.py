@@ -17,7 +17,7 @@ from ...executor.data.columns import Columns, check_finite
 from ...executor.data.scratch import compute_in_chunks
 from ...executor.data.tensors import Array, as_numeric
 from ...protocol.errors import LocalError
-from .cell_values import category_of
+from .cell_values import category_index, category_of
 from .notes import summarize_names
 
 RECORD = "cyxnode:preprocessing"
@@ -44,7 +44,9 @@ class ColumnEncoding(msgspec.Struct, frozen=True):
     def indices(self, columns: Columns) -> Array:
         """Return the index of each row's category, or -1 if it is unknown."""
         positions = {category: index for index, category in enumerate(self.categories)}
-        return np.array([positions.get(category, -1) for category in categories_in(columns, self.name)], np.int64)
+        values = categories_in(columns, self.name)
+        positions |= {value: category_index(value, self.categories) for value in set(values) - positions.keys()}
+        return np.array([positions[value] for value in values], np.int64)
 
 
 class Preprocessing(msgspec.Struct, frozen=True, kw_only=True):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import re
 from collections.abc import Mapping
 from io import StringIO
 from pathlib import Path
@@ -14,21 +15,24 @@ from torch import Tensor
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array
 from ...protocol.errors import LocalError
-from ..datasets.cell_values import number_of
+from ..datasets.cell_values import number_of, unknown_notes
 from ..datasets.export import escape_formula
 from ..datasets.notes import summarize_names
-from ..datasets.preprocessing import Preprocessing, recorded_preprocessing
+from ..datasets.preprocessing import Preprocessing, categories_in, recorded_preprocessing
 from ..graphs.modules import build_model
 from ..graphs.reader import parse_graph
 from ..jobs.fitting import tensors_of
 from ..jobs.module import load_weights, read_weights
 from ..jobs.predictions import BATCH, load_raw, preprocessed_inputs
+from ..readers.archives import is_archive
 from ..readers.pictures import SUFFIXES, ImageReader
+from .image_archive import read_image_archive
 from .reports import ModelTrial, TrialPrediction
 
 EXAMPLES_MAX = 100_000
 _PREDICTIONS_SHOWN = 20
 _OUTPUTS_SHOWN = 20
+_THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")  # 1,200 may be 1.2 or 1200.
 
 
 def try_model(definition: str, weights: Path, source: Mapping[str, str] | str) -> ModelTrial:
@@ -37,7 +41,7 @@ def try_model(definition: str, weights: Path, source: Mapping[str, str] | str) -
     load_weights(model, weights)
     preprocessing = recorded_preprocessing(read_weights(weights))
     assert preprocessing is not None
-    columns = _read_file(source, preprocessing) if isinstance(source, str) else _read_row(source, preprocessing)
+    columns, file_names = _read_source(source, preprocessing)
     if columns.rows > EXAMPLES_MAX:
         raise columns.refusal(f"has over {EXAMPLES_MAX:,} examples", "split it, or use the exported PyTorch code")
     examples = preprocessed_inputs(model, columns, preprocessing)
@@ -46,15 +50,18 @@ def try_model(definition: str, weights: Path, source: Mapping[str, str] | str) -
         with torch.no_grad():
             outputs = examples.run_with_diagnosis(model, tensors_of(examples.columns, slice(start, start + BATCH)))
         for row, output in enumerate(outputs, start):
-            predictions.append(_prediction(columns.place(row), output.flatten(), preprocessing.target.categories))
+            place = file_names[row] if file_names else columns.place(row)
+            predictions.append(_prediction(place, output.flatten(), preprocessing.target.categories))
     text = StringIO()
     writer = csv.writer(text)
     writer.writerow(["example", "prediction", "probability"])
     for prediction in predictions:
         value = prediction.value if prediction.probability is None else escape_formula(prediction.value)
-        writer.writerow([prediction.place, value, prediction.probability])
-    names = [column.name for column in preprocessing.columns if column.categories and column.indices(columns).min() < 0]
-    notes = [f"empty or unknown categories are ignored in {summarize_names(names)}"] if names else []
+        writer.writerow([escape_formula(prediction.place), value, prediction.probability])
+    notes = list(columns.notes) if file_names else []
+    for column in preprocessing.columns:
+        if column.categories:
+            notes += unknown_notes(column.name, categories_in(columns, column.name), column.categories)
     return ModelTrial(
         predictions=predictions[:_PREDICTIONS_SHOWN], count=columns.rows, csv=text.getvalue(), notes=notes
     )
@@ -66,6 +73,16 @@ def _prediction(place: str, output: Tensor, classes: tuple[str, ...]) -> TrialPr
         return TrialPrediction(place=place, value=summarize_names(numbers, _OUTPUTS_SHOWN))
     probability, index = output[: len(classes)].softmax(0).max(0)
     return TrialPrediction(place=place, value=classes[int(index)], probability=round(float(probability), 4))
+
+
+def _read_source(source: Mapping[str, str] | str, preprocessing: Preprocessing) -> tuple[Columns, list[str]]:
+    """Return the examples, and their file names if they are the images of an archive."""
+    if not isinstance(source, str):
+        return _read_row(source, preprocessing), []
+    shape = preprocessing.image_shape
+    if shape is not None and is_archive(source) and (images := read_image_archive(source, shape[1:])):
+        return images
+    return _read_file(source, preprocessing), []
 
 
 def _read_file(path: str, preprocessing: Preprocessing) -> Columns:
@@ -90,7 +107,7 @@ def _read_row(row: Mapping[str, str], preprocessing: Preprocessing) -> Columns:
 
 def _number(name: str, cell: str) -> Array:
     try:
-        return np.array([number_of(cell)])
+        return np.array([number_of(cell if _THOUSANDS.fullmatch(cell.strip()) else cell.replace(",", "."))])
     except ValueError:
         fix = "write a number like 1234.5, or leave it empty"
         raise LocalError(f"column {name!r} has {cell[:40]!r}", field="row", fix=fix) from None

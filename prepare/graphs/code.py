@@ -54,7 +54,9 @@ To use the weights of a training with auto_preprocess:
 PREDICTOR_IMPORTS = """import json
 import math
 import re
-from collections.abc import Iterable, Mapping
+import warnings
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 """
 

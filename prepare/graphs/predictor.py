@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import math
+import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
-from ..datasets.cell_values import category_of, number_of
+from ..datasets.cell_values import category_index, category_of, number_of, unknown_notes
 
 
 class Predictor:
@@ -26,6 +27,8 @@ class Predictor:
 
     def __call__(self, examples: Iterable[Any]) -> list[Any]:
         """Return the class name or the numbers of each example: a row as a dict, an image's path, or an array."""
+        examples = list(examples)
+        self._warn_of_unknown_categories(examples)
         with torch.no_grad():
             outputs = self.model(torch.stack([self.encode(example) for example in examples]))
         if self.classes:
@@ -41,13 +44,20 @@ class Predictor:
         array = self._read_image(example) if is_file else torch.as_tensor(example)
         return array.float() / (255 if self.preprocessing["pixels"] else 1)
 
+    def _warn_of_unknown_categories(self, rows: list[Any]) -> None:
+        for column in self.preprocessing["columns"]:
+            if column["categories"]:
+                values = [category_of(row[column["name"]]) for row in rows]
+                for note in unknown_notes(column["name"], values, column["categories"]):
+                    warnings.warn(note, stacklevel=3)
+
     def _encode_row(self, row: Mapping[str, Any]) -> Tensor:
         features: list[float] = []
         for column in self.preprocessing["columns"]:
             cell = row[column["name"]]
             if column["categories"]:
-                category = category_of(cell)
-                features += [float(category == known) for known in column["categories"]]
+                position = category_index(category_of(cell), column["categories"])
+                features += [float(index == position) for index in range(len(column["categories"]))]
             else:
                 number = number_of(cell)
                 features.append(0.0 if math.isnan(number) else (number - column["mean"]) / column["scale"])

@@ -101,11 +101,29 @@ def test_a_regression_predicts_in_the_unit_of_its_target(tmp_path):
     assert (data.train["y"].mean(), data.train["y"].std()) == pytest.approx((0, 1), abs=1e-5)
     row = {"RowId": "", "town": "Paris"}
     trial = try_on(row)
-    assert 3000 < float(trial.predictions[0].value) == pytest.approx(predict([row])[0], rel=1e-5)
-    assert trial.notes == ["empty or unknown categories are ignored in town"]
+    with pytest.warns(match="'Paris'"):
+        assert 3000 < float(trial.predictions[0].value) == pytest.approx(predict([row])[0], rel=1e-5)
+    assert trial.notes == ["column 'town' is ignored in 1 of 1 rows, since the model does not know 'Paris' (1)"]
+    assert try_on({"RowId": "38,5"}) == try_on({"RowId": "38.5"})
+    with pytest.raises(LocalError, match="has '1,200'"):
+        try_on({"RowId": "1,200"})
     for cells, message in (({"RowId": "9 kg"}, "has '9 kg'"), ({"RowId": "inf"}, "infinite"), ({"a": ""}, "unknown")):
         with pytest.raises(LocalError, match=message):
             try_on(cells)
+
+
+@pytest.mark.filterwarnings("ignore:.*become two classes")
+def test_categories_match_in_any_case_and_unknown_ones_are_counted(tmp_path):
+    FRAME.assign(town=["Ulm", "Bonn", "BONN", "Ulm"] * 10).to_csv(path := tmp_path / "towns.csv", index=False)
+    _, predict, try_on = fitted(tmp_path, dataset_uri=str(path), target="grams", inputs=["town"])
+    towns = ["Ulm", " ULM ", "Bonn", "BONN", "bonn", "Rom", "Rom"]
+    path.write_text("\n".join(["town", *towns]))
+    trial = try_on(str(path))
+    with pytest.warns(match=r"in 3 of 7 rows, .* 'Rom' \(2\), 'bonn' \(1\)") as warnings:
+        values = predict({"town": town} for town in towns)
+    assert trial.notes == [str(warning.message) for warning in warnings]
+    assert [values.index(pytest.approx(value)) for value in values] == [0, 0, 2, 3, 4, 4, 4]
+    assert [float(entry.value) for entry in trial.predictions] == pytest.approx(values, rel=1e-5)
 
 
 def test_numbered_classes_are_not_scaled(tmp_path):
@@ -141,6 +159,15 @@ def test_a_zip_of_images_gives_its_classes_and_size(tmp_path, growth, shape):
     probability = predict.model(predict.encode(paths[1])[None]).softmax(1).max().item()
     assert try_on(str(paths[1])).predictions[0].probability == pytest.approx(probability, abs=1e-3)
     assert [entry.value for entry in try_on(archive).predictions] == predict(paths)
+    with ZipFile(archive, "a") as file:
+        file.write(paths[0], "=loose.PNG")
+        file.writestr("__MACOSX/cat/._0.png", "")
+        file.writestr("photo.heic", "")
+    trial = try_on(archive)
+    names = [f"{path.parent.name}/{path.name}" for path in paths]
+    assert [entry.place for entry in trial.predictions] == ["=loose.PNG", *names]
+    assert [line.split(",")[0] for line in trial.csv.splitlines()] == ["example", "'=loose.PNG", *names]
+    assert trial.notes == ["left out as not a supported image: photo.heic"]
 
 
 def test_a_damaged_record_is_refused():

@@ -17,6 +17,7 @@ import {
   Grid,
   Input,
   Loaded,
+  Notice,
   Progress,
   Row,
   Select,
@@ -83,12 +84,12 @@ function Predictions({ trial }: { trial: Schemas["ModelTrial"] }) {
   ].filter((column) => column !== false);
   return (
     <>
-      <Table label="Predictions" rows={trial.predictions} rowKey={(_, index) => index} columns={columns} />
       {trial.notes.map((note) => (
-        <p key={note} className="muted small">
+        <Notice key={note} tone="warn">
           Note: {note}.
-        </p>
+        </Notice>
       ))}
+      <Table label="Predictions" rows={trial.predictions} rowKey={(_, index) => index} columns={columns} />
       {trial.count > 1 && (
         <Row>
           <Button icon={Download} onClick={() => saveText("predictions.csv", trial.csv)}>
