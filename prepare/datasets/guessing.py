@@ -5,12 +5,16 @@ from __future__ import annotations
 import numpy as np
 
 from ...executor.data.columns import Columns
+from .preprocessing import Preprocessing
 
 
-def guessing_metrics(train: Columns, validation: Columns | None, loss: object) -> dict[str, float]:
-    """Return the validation `accuracy` of the most common training class, or the `loss` of the training mean.
+def guessing_metrics(
+    train: Columns, validation: Columns | None, loss: object, preprocessing: Preprocessing | None = None
+) -> dict[str, float]:
+    """Return the `accuracy` of the validation set's most common class, or the `loss` of the training mean.
 
-    `targets` is the number of values that are scored. The result is empty for any other task.
+    `targets` is the number of values that are scored. `mse_scale` or `mae_scale`, after the loss, is the factor that
+    gives a regression's errors the target's unit. The result is empty for any other task.
     """
     if validation is None or "y" not in train or "y" not in validation:
         return {}
@@ -20,11 +24,14 @@ def guessing_metrics(train: Columns, validation: Columns | None, loss: object) -
         return {}
     if loss in ("mse", "mae") or (loss is None and known.dtype.kind == "f"):
         errors = np.abs(targets - known.mean(axis=0, dtype=np.float64))
-        return {"loss": float((errors if loss == "mae" else errors**2).mean()), "targets": targets.size}
+        metrics = {"loss": float((errors if loss == "mae" else errors**2).mean()), "targets": targets.size}
+        if preprocessing is not None:
+            metrics["mae_scale" if loss == "mae" else "mse_scale"] = preprocessing.target.scale
+        return metrics
     if known.dtype.kind == "f" and (known.size != len(known) or (known % 1).any()):
         return {}
-    classes, counts = np.unique(known[known >= 0], return_counts=True)
     targets = targets[targets >= 0]
-    if not (classes.size and targets.size):
+    if not targets.size:
         return {}
-    return {"accuracy": float((targets == classes[counts.argmax()]).mean()), "targets": targets.size}
+    _, counts = np.unique(targets, return_counts=True)
+    return {"accuracy": float(counts.max() / targets.size), "targets": targets.size}

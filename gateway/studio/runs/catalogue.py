@@ -32,8 +32,13 @@ class Training:
     @property
     def id(self) -> str:
         """The id of the stored run, or else the first id of the first job, which a change of workers does not alter."""
-        if self.stored is not None:
-            return self.stored.id
+        return self.job_id if self.stored is None else self.stored.id
+
+    @property
+    def job_id(self) -> str:
+        """The first id of the first job, or "" if there is none yet."""
+        if not self.job_logs:
+            return ""
         first_log = self.job_logs[0]
         return base58(first_log.jobs[0].job) if first_log.jobs else first_log.name
 

@@ -100,6 +100,7 @@ class RunRow(Struct, kw_only=True):
     """What the list shows of a training."""
 
     id: str
+    job_id: str | None  # the id that commands accept, once the run has a job
     name: str
     kind: str
     what: str

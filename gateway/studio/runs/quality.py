@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 
 from ....client.evaluation.evaluator import Evaluation
@@ -9,7 +10,7 @@ from ....client.evaluation.scoring import guessing_warning, score_of
 from ....client.record.curve_reader import CurveReader
 from ....common.records import report_damage
 from ....protocol.errors import LocalError
-from ....protocol.loss_curve import metric_text
+from ....protocol.loss_curve import LOSS_MAX, metric_text
 from .catalogue import Training
 from .evaluations import SCORES_DOCUMENT
 from .objects import QualityFigure, RunQuality
@@ -70,6 +71,8 @@ def validation_quality(
         for name, label in _LABELS.items()
         if name in metrics
     }
+    if "loss" in figures and guessing.keys() & {"mse_scale", "mae_scale"}:
+        figures = {"error": _error_figure(figures["loss"], guessing)} | figures
     warning = ""
     if "accuracy" in guessing and 0 <= metrics.get("accuracy", -1) <= 1:  # A worker may report any number.
         score = score_of(round(metrics["accuracy"] * guessing["targets"]), int(guessing["targets"]))
@@ -85,6 +88,25 @@ def validation_quality(
         warning = "The model is no better than guessing: it prefers the chosen answer in at most half of the pairs."
     warnings = [warning] if warning and has_ended else []
     return RunQuality(figures=list(figures.values()), warnings=[*warnings, *_overfitting(validations, step)])
+
+
+def _error_figure(loss: QualityFigure, guessing: Mapping[str, float]) -> QualityFigure:
+    """Convert a regression's loss to an error in the target's unit."""
+    is_squared = "mse_scale" in guessing
+
+    def error_of(value: float) -> float:
+        if not 0 <= value < LOSS_MAX:  # The page shows LOSS_MAX as "diverged".
+            return LOSS_MAX
+        return math.sqrt(value) * guessing["mse_scale"] if is_squared else value * guessing["mae_scale"]
+
+    return QualityFigure(
+        label=f"Error in the target's unit ({'RMSE' if is_squared else 'MAE'})",
+        is_share=False,
+        before=None if loss.before is None else error_of(loss.before),
+        after=error_of(loss.after),
+        guessing=error_of(guessing["loss"]),
+        step=loss.step,
+    )
 
 
 def _overfitting(validations: Validations, result_step: int) -> Iterator[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import PurePath
@@ -68,6 +69,7 @@ def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -
     view = training.view
     return RunRow(
         id=training.id,
+        job_id=training.job_id or None,
         name=training.name,
         kind=training.kind,
         what="" if current is None else current.what,
@@ -183,6 +185,12 @@ def _source_name(training: Training, source: object) -> str:
     return PurePath(source).name if PurePath(source).is_absolute() else source
 
 
+def _with_file_names(training: Training, text: str) -> str:
+    """Replace the path or id of each upload in `text` with the name under which it was uploaded."""
+    text = training.runs.without_paths(text)
+    return re.sub(r"\bfile-[0-9a-f]+\b", lambda match: _source_name(training, match[0]), text)
+
+
 def _shown_settings(training: Training, settings: dict[str, Any]) -> dict[str, Any]:
     if "run_name" in settings:  # It may have been renamed.
         settings = settings | {"run_name": training.name}
@@ -207,8 +215,7 @@ def _warnings(training: Training, current: JobSummary | None) -> dict[str, str]:
             fixes[current.start_comparison.warning] = current.start_comparison.fix
         fixes |= dict.fromkeys(current.notes, "")
     fixes |= {warning: "" for job_log in training.job_logs for warning in claim_warnings(job_log)}
-    without_paths = training.runs.without_paths
-    return {without_paths(text): without_paths(fix) for text, fix in fixes.items() if text}
+    return {_with_file_names(training, text): _with_file_names(training, fix) for text, fix in fixes.items() if text}
 
 
 def _actions(training: Training, summaries: list[JobSummary], outputs: dict[int | None, Output]) -> Iterator[RunAction]:
@@ -264,4 +271,4 @@ def _run_job(training: Training, summary: JobSummary) -> RunJob:
 
 def _event_text(training: Training, event: RunEvent, display: Display) -> str:
     line = stage_text(event, display) if event.kind == "stage" else ("", event.detail)
-    return training.runs.without_paths(": ".join(filter(None, line)))
+    return _with_file_names(training, ": ".join(filter(None, line)))

@@ -7,14 +7,17 @@ import numpy as np
 import pytest
 import trio
 
+from cyxnode.client.chat.job_adapter import find_job
 from cyxnode.executor.data.columns import Columns
 from cyxnode.gateway.app import GatewayContext
 from cyxnode.gateway.auth.keys import Keys
+from cyxnode.gateway.capture.process import CaptureProcess
 from cyxnode.gateway.runs.adapters import store_adapter
 from cyxnode.gateway.runs.key_models import KeyModels, StoredAdapters
 from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
 from cyxnode.gateway.studio.runs.quality import validation_quality
 from cyxnode.prepare.datasets.guessing import guessing_metrics
+from cyxnode.prepare.datasets.preprocessing import ColumnEncoding, Preprocessing
 from support.gateway.runs_world import run_with, runs_world, start_run
 from support.serving.scripted_hosts import save_adapter
 
@@ -27,13 +30,35 @@ def warnings_of(losses, guessing=None, best_step=None, **metrics):
 def test_a_graph_is_compared_with_the_majority_class_or_the_mean():
     train, validation = (Columns({"y": np.array(values)}) for values in ([1, 1, 4], 44 * [1] + 56 * [4]))
     majority = guessing_metrics(train, validation, None)
-    assert majority == {"accuracy": 0.44, "targets": 100}
+    assert majority == {"accuracy": 0.56, "targets": 100}
     assert "no better than guessing" in warnings_of([269, 2], majority, accuracy=0.41)
-    assert "not clearly better" in warnings_of([269, 2], majority, accuracy=0.48)
+    assert "not clearly better" in warnings_of([269, 2], majority, accuracy=0.6)
     assert warnings_of([269, 2], majority, accuracy=0.98) == warnings_of([269, 2], majority, accuracy=7) == ""
     mean = guessing_metrics(train, validation, "mse")
     assert mean["loss"] == pytest.approx(2.68)
     assert "predicting the mean" in warnings_of([9, 3], mean) and not warnings_of([9, 1], mean)
+
+
+@pytest.mark.parametrize(("loss", "errors"), [(None, (30, 5, 20)), ("mae", (90, 2.5, 20))])
+def test_a_regression_begins_with_its_error_in_the_unit_of_the_target(loss, errors):
+    columns = Columns({"y": np.array([-2.0, 2.0])})
+    guessing = guessing_metrics(columns, columns, loss, Preprocessing(target=ColumnEncoding("mpg", scale=10)))
+    figure = validation_quality({0: {"loss": 9}, 1: {"loss": 0.25}}, guessing, None, has_ended=True).figures[0]
+    assert (figure.before, figure.after, figure.guessing) == errors
+
+
+@pytest.mark.slow
+async def test_a_run_shows_an_id_for_commands_and_the_name_of_its_upload(tmp_path, monkeypatch, autojump_clock):
+    async def capture(process, task):
+        process._on_note(f"{task.spec.data}: has a long row")
+        return await world.capture(task)
+
+    async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
+        monkeypatch.setattr(CaptureProcess, "capture", capture)
+        run = await run_with(http, await start_run(http))
+        detail = (await http.get(f"/studio/runs/{run['id']}")).json()
+        assert "chats.jsonl: has a long row" in detail["notes"]
+        assert find_job(world.session.job_index, detail["job_id"][:8]).name == detail["jobs"][0]["job_id"]
 
 
 def test_overfitting_is_named_unless_the_best_step_is_the_result_or_the_rise_is_tiny():

@@ -33,7 +33,7 @@ function subjectOfRun(run: Run, curves: Curves, color: number): Subject {
     color,
     curves,
     label: run.name,
-    subtitle: shortRunId(run.id),
+    subtitle: shortRunId(run),
     href: `#/runs/${run.id}`,
     state: runState(run),
     amount: (run.cost_micro_cyx ? "−" : "") + costText(run),

@@ -6,14 +6,15 @@ import type { Job, NamedNode, Output, RunRow, Status } from "./types";
 
 const KINDS: Record<string, string> = { finetune: "Fine-tuning", graph: "Model graph" };
 
-export const shortRunId = (id: string) => (/^(ftjob|run)-/.test(id) ? id.slice(-8) : shortId(id));
+/** Commands know a run by its job's id, so a run shows no id until it has a job. */
+export const shortRunId = (run: RunRow) => (run.job_id ? shortId(run.job_id) : "");
 export const dotted = (...parts: (string | false)[]) => parts.filter(Boolean).join(" · ");
 export const chatLink = (model: string) => `#/chat?model=${encodeURIComponent(model)}`;
 export const outputPath = (id: string, { step }: Output) =>
   urlOf("/v1/studio/runs/{name}/output", { name: id, query: { step: step || undefined } });
 
 export function runSubtitle(run: RunRow): string {
-  const parts = [run.model, run.model ? "" : (KINDS[run.kind] ?? run.what), run.data, shortRunId(run.id)];
+  const parts = [run.model, run.model ? "" : (KINDS[run.kind] ?? run.what), run.data, shortRunId(run)];
   return dotted(...parts.filter((part) => part !== run.name));
 }
 
