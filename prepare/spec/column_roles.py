@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from .value_types import Names
 
 ROLES = ("prompt", "answer", "system", "rejected", "text", "messages")
+_ENTRY = re.compile(rf"(.*?=\s*(?:{'|'.join(ROLES)})\s*(?=,)|.+),?", re.DOTALL)
 
 
 class ColumnRoles(Names):
@@ -16,6 +18,12 @@ class ColumnRoles(Names):
     def __init__(self) -> None:
         super().__init__(f"COLUMN=ROLE for each column that is used; the roles are {', '.join(ROLES)}")
         self.schema["anyOf"].append({"type": "object", "additionalProperties": {"type": "string", "enum": [*ROLES]}})
+
+    def from_text(self, text: str) -> Any:
+        """Split a flag only at commas that follow a role, since a column's name may contain commas too."""
+        if text.startswith("[") and text.rstrip().endswith("]"):
+            return super().from_text(text)
+        return [entry.strip() for entry in _ENTRY.findall(text)]
 
     def canonical(self, value: Any) -> Any:
         if isinstance(value, Mapping):

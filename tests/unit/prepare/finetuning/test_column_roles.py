@@ -46,6 +46,7 @@ def report_of(model, path, **settings):
             {"prompt": "a: 1\nc: 3", "completion": "0"},
         ),
         ({"a=b": "messages", "s": "system"}, {"a=b": CHAT, "s": "Be"}, {"messages": CHAT, "system": "Be"}),
+        ("a (b, c)=prompt, d = e=answer", {"a (b, c)": "x", "d = e": "y"}, {"prompt": "x", "completion": "y"}),
         ("text=text", {"text": "Once", "label": 1}, {"text": "Once"}),
         (
             "a=prompt,b=answer,c=rejected",
@@ -90,6 +91,7 @@ def test_roles_are_guessed_from_names_and_cells(row, prompts, answer):
         ("a=prompt,c=answer", "has no column 'c'"),
         ("a=prompt", "do not make an example"),
         ("a=answer,b=answer", "several columns"),
+        ("a=prompt,b=anser", "is not allowed"),
         ("prompt=a", "is not allowed"),
         ("a=prompt,b=answer", "has bytes in a chosen column"),
     ],
