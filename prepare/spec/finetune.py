@@ -22,7 +22,7 @@ BATCH_SIZE = 4  # The default batch has about the tokens of this many average co
 RANK = 8
 BETA = 0.1  # TRL's default.
 DPO_LEARNING_RATE = 1e-5  # Ten times TRL's default, which is meant for full fine-tuning.
-HOLD_OUT_PROMPTS_MIN = 200  # A smaller file needs all its rows, and a tenth of it would measure little.
+HOLD_OUT_PROMPTS_MIN = 100  # A smaller file needs all its rows, and a tenth of it would measure little.
 ALL_LINEAR = "all-linear"
 _MODEL_ADDRESS = re.compile(
     r"(?:https?://)?(?:www\.)?(?:huggingface|hf)\.co/(?!datasets/|spaces/)(?P<name>\w[\w.-]*(?:/\w[\w.-]*)??)"

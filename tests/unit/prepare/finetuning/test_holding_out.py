@@ -41,8 +41,9 @@ def test_a_tenth_is_held_out_with_its_duplicates_in_any_order(split):
 
 
 def test_a_small_file_is_learnt_whole_and_holding_out_can_be_declined(split):
-    train, validation, data = split(ROWS[:199] + VARIANTS[:9])
-    assert (len(train), validation) == (199, set()) and "nothing is held out" in str(data.notes)
+    train, validation, data = split(ROWS[:99] + VARIANTS[:9])
+    assert (len(train), validation) == (99, set()) and "nothing is held out" in str(data.notes)
+    assert len(split(ROWS[:100])[1]) == 10
     assert split(ROWS, 0)[1] == split(ROWS, hold_out=False)[1] == set()
 
 

@@ -168,7 +168,7 @@ function Form({ settings, onEdit }: { settings: Settings; onEdit: (edit: (settin
         />
         <Card
           title="Settings"
-          description="An empty field has its default. From 200 distinct prompts on, up to a tenth are held out to test the result, unless Validation is 0. A smaller file is learnt whole."
+          description="An empty field has its default. From 100 distinct prompts on, up to a tenth are held out to test the result, unless Validation is 0. A smaller file is learnt whole."
         >
           <SchemaForm
             kind="finetune"

@@ -39,7 +39,7 @@ export function Quality({ run }: { run: Run }) {
       run.result && (
         <Notice>
           This run has no validation figures, so it is not known how well it does on new data.
-          {run.settings?.hold_out === true && " By default, data with fewer than 200 distinct prompts is learnt whole."}
+          {run.settings?.hold_out === true && " By default, data with fewer than 100 distinct prompts is learnt whole."}
         </Notice>
       )
     );
