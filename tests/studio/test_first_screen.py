@@ -48,6 +48,10 @@ def test_a_home_tries_it_and_starts_a_group_which_a_friend_joins_and_shares_with
         press(page, "Invite")
         with page.expect_download() as download:
             press(page, "Save the invite")
+        page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+        press(page, "Copy its text")
+        page.get_by_text("Copied").wait_for()
+        assert page.evaluate("navigator.clipboard.readText()") == download.value.path().read_text()
         mangled = download.value.path().read_text().replace("\n", "\n> ").replace('"', "\u201d")
 
         page.goto(friend.link("/group"))
@@ -56,6 +60,8 @@ def test_a_home_tries_it_and_starts_a_group_which_a_friend_joins_and_shares_with
         page.get_by_text("You may close your laptop").wait_for()
         press(page, "Show prices")
         page.get_by_text("CYX is test money in this group").wait_for()
+        page.get_by_text("“Share this GPU” starts one.").wait_for()
+        assert page.get_by_text("This machine", exact=True).count() == 1
         choose(page, friend, "Share this GPU")
         choose(page, friend, "Stop sharing")
         status = friend.http.get("/dashboard/status").json()

@@ -1,7 +1,20 @@
 import { Download, UserPlus } from "lucide-react";
 import { useState } from "react";
 import { api, saveText, useAction, useResource } from "../../api";
-import { Button, CodeBlock, ConfirmDialog, Dialog, ErrorNotice, Loaded, Notice, Prose, Stack, toast } from "../../ui";
+import {
+  Button,
+  CodeBlock,
+  ConfirmDialog,
+  CopyButton,
+  Dialog,
+  ErrorNotice,
+  Loaded,
+  Notice,
+  Prose,
+  Row,
+  Stack,
+  toast,
+} from "../../ui";
 import type { Controls, Group, Invite } from "./group";
 
 const INVITE_PATH = "/v1/group/invite";
@@ -18,6 +31,7 @@ export function InviteButton({ controls: { group, reload } }: { controls: Contro
     const change = await api.post("/v1/group/invite/replace");
     setWarnings(change.warnings);
     reload();
+    invite.reload();
     toast("The old invite is revoked");
   }
 
@@ -95,24 +109,27 @@ function Steps({ invite }: { invite: Invite }) {
     <ol className="group-steps">
       <li>
         <p>
-          <strong>Send the file privately.</strong> Whoever has it can join.
+          <strong>Send the file or its text privately.</strong> Whoever has it can join.
         </p>
-        <Button
-          variant="primary"
-          icon={Download}
-          busy={save.busy}
-          onClick={() => {
-            save.run();
-          }}
-        >
-          Save the invite
-        </Button>
+        <Row>
+          <Button
+            variant="primary"
+            icon={Download}
+            busy={save.busy}
+            onClick={() => {
+              save.run();
+            }}
+          >
+            Save the invite
+          </Button>
+          <CopyButton text={invite.text} label="Copy its text" />
+        </Row>
         <ErrorNotice error={save.error} />
       </li>
       <li>
         <p>
-          <strong>Your friend joins</strong> by dropping it on the studio's first screen, or in a terminal, either to
-          share a GPU:
+          <strong>Your friend joins</strong> by dropping or pasting it on the studio's first screen, or in a terminal,
+          either to share a GPU:
         </p>
         <CodeBlock text={invite.sell_command} label="Command to sell compute" />
         <p>or only to train and chat:</p>

@@ -157,7 +157,7 @@ function countStates(providers: Provider[]): string {
 function whyNoProviders(network: NetworkStatus): string {
   if (network.checked_at_ms === null) return "Looking for providers…";
   if (network.problems.length > 0) return "No provider is known, and the network cannot be reached.";
-  return "No provider has joined yet. Start one with `cyxnode up`.";
+  return "No provider has joined yet.";
 }
 
 function whyNoControls(group: Group): string {

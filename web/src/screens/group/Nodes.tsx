@@ -1,5 +1,6 @@
 import { useShowsPrices } from "../../api";
 import { Card, Row, formatCount, formatCyx, formatDuration, shortId } from "../../ui";
+import { useSetup } from "../setup/useSetup";
 import { Findings } from "./Findings";
 import { joinFacts } from "./format";
 import type { Controls } from "./group";
@@ -17,12 +18,13 @@ interface Props {
 /** Shows the home's own nodes: their state, why they have no work, their slots and their controls. */
 export function Nodes({ status, controls }: Props) {
   const nodes = status.identities.filter((identity) => identity.is_node);
+  const advice = useSetup() ? "“Share this GPU” starts one." : "`cyxnode up` starts one.";
   const reason =
     controls?.group.can.control === false
       ? "Nodes run only on Linux and in WSL2, so there is nothing to pause here."
-      : "This home has no node, so there is nothing to pause and no hours to set. `cyxnode up` starts one.";
+      : `This home has no node, so there is nothing to pause and no hours to set. ${advice}`;
   return (
-    <Card title="This machine" flush>
+    <Card title="Your nodes" flush>
       <ul className="group-list">
         {nodes.map((node) => (
           <OwnNode key={node.name} node={node} status={status} controls={controls} />
