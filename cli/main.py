@@ -176,7 +176,10 @@ def error_problem(error: CyxError, home: Path | None = None) -> Problem:
             f"error: rpc: {plain(str(error))}", "give --rpc the URL of an endpoint that serves this"
         )
     if isinstance(error, ChainUnreachable) and home is not None and (outage := _group_outage(home, error)):
-        fix = "try again when it runs `cyxnode network run`; started jobs go on, and `cyxnode job checkpoint` works"
+        fix = (
+            "try again when it runs `cyxnode network run` or its studio; "
+            "started jobs go on, and `cyxnode job checkpoint` works"
+        )
         return Problem.with_fix(f"error: rpc: {plain(outage)}: {plain(str(error))}", fix)
     if isinstance(error, ChainUnreachable):
         fix = (

@@ -54,7 +54,7 @@ from .members import member_rows, waiting_job, with_activity
 from .releases import incompatibility, release_warnings, with_releases
 from .status import Diagnosis, JobRow, MemberRow, NetworkStatus
 
-RESTART = "If it is a private network, its founder starts it with `cyxnode network run`."
+RESTART = "If it is a private network, its founder opens the studio again, or runs `cyxnode network run`."
 NO_NETWORK = Diagnosis(
     "no_network", "No network is known.", "Join one with `cyxnode network join INVITE`, or give --bootstrap ADDRESS."
 )

@@ -129,7 +129,9 @@ class ModelService:
             rounds=0 if rounds is None else rounds.rounds,
             first_round=[] if rounds is None else rounds.first_round,
             cases=() if prepared.tokens is None else prepared.tokens.cases,
-            guessing={} if adapter else guessing_metrics(prepared.train, prepared.held_out, spec.value("loss")),
+            guessing={}
+            if adapter
+            else guessing_metrics(prepared.train, prepared.held_out, spec.value("loss"), prepared.preprocessing),
         )
 
     def advise(self, refusal: NoNodeFits) -> LocalError:
