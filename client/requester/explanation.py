@@ -335,8 +335,8 @@ def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActiv
         return Explanation(why, advice=(f"announce it again: cyxnode job result {job_log.name}",))
     contract = chain.contract
     if contract is None:
-        advice = f"download what was finished, and offer any remaining work again: cyxnode job result {job_log.name}"
-        return Explanation(f"{preamble}; its contract has ended", advice=(advice,))
+        choice = f"download what was finished, and offer any remaining work again: cyxnode job result {job_log.name}"
+        return Explanation(f"{preamble}; its contract has ended", advice=(choice,))
     payment_text = f"{contract.paid_units} of {contract.terms.units} units are {'paid' if shows_prices else 'done'}"
     if contract.closed:
         choices = (

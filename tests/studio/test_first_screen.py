@@ -1,5 +1,6 @@
 """Takes each path of the first screen in Chromium, with real processes on loopback."""
 
+import httpx
 import pytest
 
 from support.gateway.browsers import assert_readable
@@ -23,12 +24,19 @@ def press(page, name):
 def choose(page, studio, name):
     with page.expect_response(lambda response: "/setup/" in response.url and response.status == 204):
         press(page, name)
-    until(lambda: not setup_of(studio)["activity"], f"{name} is done")
-    assert setup_of(studio)["failure"] == ""
+    until(lambda: has_finished(studio), f"{name} is done")
 
 
-def setup_of(studio):
-    return studio.http.get("/v1/studio/setup").json()
+def has_finished(studio):
+    try:
+        response = studio.http.get("/v1/studio/setup")
+    except (httpx.NetworkError, httpx.RemoteProtocolError):  # A change of network closes the open connections.
+        return False
+    if response.status_code == 503:
+        return False
+    setup = response.json()
+    assert setup["activity"] or setup["failure"] == ""
+    return not setup["activity"]
 
 
 def test_a_home_tries_it_and_starts_a_group_which_a_friend_joins_and_shares_with(tmp_path, page):
