@@ -163,7 +163,7 @@ def loss_with(step):
 )
 def test_other_state_that_results_depend_on_is_refused(step):
     state, loss = loss_with(step)
-    with pytest.raises(LocalError, match=r"(HIDDEN|kept\.\w+).*: changes from step to step.*register_buffer"):
+    with pytest.raises(LocalError, match=r"(HIDDEN|state\.\w+).*: changes from step to step.*register_buffer"):
         capture(nn.Linear(3, 3), loss, BATCH)
     assert (state.mean, state.history, state.array[0], state.tensor, HIDDEN.grad_fn) == (None, [], 0, 1, None)
 
