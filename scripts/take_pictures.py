@@ -119,7 +119,8 @@ def main() -> None:
     parser.add_argument("--model", default=MODEL, help="the base model (default: %(default)s)")
     parser.add_argument("--output", type=Path, default=ROOT / "docs" / "pictures", help="the folder for the pictures")
     arguments = parser.parse_args()
-    chromium = shutil.which("chromium") or shutil.which("google-chrome") or sys.exit("install Chromium first")
+    browsers = map(shutil.which, ("chromium", "google-chrome", "chromium-headless-shell"))
+    chromium = next(filter(None, browsers), None) or sys.exit("install Chromium first")
     with (
         local_studio() as url,
         sync_playwright() as driver,
