@@ -147,8 +147,8 @@ def test_a_dialogue_that_is_too_long_is_refused(gateway: dict[str, Any]) -> None
     from openai import BadRequestError, OpenAI
 
     with OpenAI(base_url=f"{gateway['url']}/v1", api_key=gateway["key"], timeout=HANG_S) as client:
-        messages: list[Any] = [{"role": "user", "content": "boat " * 5_000}]
-        with pytest.raises(BadRequestError, match="the context of the model is 4096") as refused:
+        messages: list[Any] = [{"role": "user", "content": "boat " * 9_000}]
+        with pytest.raises(BadRequestError, match="the context of the model is 8192") as refused:
             client.chat.completions.create(model="smollm2", messages=messages)
         assert refused.value.message.count("(fix: ") == 1
 
