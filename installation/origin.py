@@ -10,6 +10,8 @@ from pathlib import Path
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
+from ..common.files import write_output
+
 
 @dataclass(frozen=True, slots=True)
 class Origin:
@@ -61,6 +63,6 @@ def write_origin(origin: Origin, commit: str) -> None:
     for file in metadata.files("cyxnode") or ():
         path = Path(file.locate())
         if file.match("*.dist-info/direct_url.json"):
-            path.write_text(json.dumps(origin_record(origin, commit)), "utf-8")
+            write_output(path, json.dumps(origin_record(origin, commit)))
         elif file.match("*.dist-info/RECORD"):  # It has the hash of the former contents.
-            path.write_text(re.sub(r"(/direct_url\.json),.*", r"\1,,", path.read_text("utf-8")), "utf-8")
+            write_output(path, re.sub(r"(/direct_url\.json),.*", r"\1,,", path.read_text("utf-8")))
