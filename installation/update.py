@@ -85,8 +85,10 @@ def installer_arguments(options: argparse.Namespace, valid_extras: Sequence[str]
 def _choose_origin(source: str | None) -> Origin:
     recorded = read_origin()
     if source is not None:
-        given = Origin(install.pip_source(source))
-        return Origin(given.source, is_editable=bool(recorded and recorded.is_editable and given.folder))
+        chosen_origin = Origin(install.pip_source(source))
+        return Origin(
+            chosen_origin.source, is_editable=bool(recorded and recorded.is_editable and chosen_origin.folder)
+        )
     fix = "give the new wheel, a checkout or a git URL: --update SOURCE"
     if recorded is None:
         raise InstallError("--update: there is no record of where cyxnode came from", fix=fix)

@@ -122,7 +122,13 @@ class JobSession:
         quote = await service.with_jury(Quote.of(request))
         if not service.offers(quote.request) and (absence := await service.offline_fit(quote.request)) is not None:
             return Estimate(reason=absence.message, fix=absence.fix)
+        return await self.estimate_on_known_nodes(quote)
+
+    async def estimate_on_known_nodes(self, quote: Quote) -> Estimate:
+        """Estimate a job that has its jury, without waiting for further nodes to appear."""
+        service = self.service
         estimate = estimate_of(service, quote)
+        is_program = isinstance(quote.request.order, ProgramOrder)
         if is_program and service.party.policy.queues_jobs and service.providers.online(quote.request):
             starts_in_s = await service.providers.starts_in_s(quote.request)
             return replace(estimate, starts_in_s=starts_in_s, is_paused=starts_in_s is None)

@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec import convert, structs
 
-from ....client.requester.estimate import Estimate, estimate_of, scale_estimate
+from ....client.requester.estimate import Estimate, scale_estimate
 from ....prepare.spec import JobSpec
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import CyxError, LocalError
@@ -179,22 +179,14 @@ class Quotes:
         # An edit uses the nodes that the last quote has waited for. Its refresh and its start wait again.
         is_edit = capture.last_estimated not in (None, spec) and not is_start
         capture.last_estimated = spec
-        estimate = await self._estimate_on_known_nodes(request) if is_edit else None
-        estimate = scale_estimate(estimate or await self._session.estimate(request), capture.jobs, run.rounds or 1)
+        estimate = None
+        if is_edit:
+            estimate = await self._session.estimate_on_known_nodes(await service.with_jury(Quote.of(request)))
+        if estimate is None or estimate.reason:
+            estimate = await self._session.estimate(request)
+        estimate = scale_estimate(estimate, capture.jobs, run.rounds or 1)
         service.providers.remember()
         return (await service.with_jury(Quote.of(request))).request, estimate
-
-    async def _estimate_on_known_nodes(self, request: JobRequest) -> Estimate | None:
-        """Estimate a job without waiting for further nodes to appear. Returns None if no known node can run it."""
-        service = self._session.service
-        quote = await service.with_jury(Quote.of(request))
-        estimate = estimate_of(service, quote)
-        if estimate.reason:
-            return None
-        if service.party.policy.queues_jobs and service.providers.online(quote.request):
-            starts_in_s = await service.providers.starts_in_s(quote.request)
-            return replace(estimate, starts_in_s=starts_in_s, is_paused=starts_in_s is None)
-        return estimate
 
     def _offer(self, runs: KeyRuns, spec: JobSpec, request: JobRequest, estimate: Estimate) -> Offer:
         """Return the offer for a run at live prices. Raises LocalError if it could not be bought."""
