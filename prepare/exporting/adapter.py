@@ -8,12 +8,12 @@ from typing import Any
 
 import msgspec
 
+from ...common.hub_errors import NoAccess
 from ...protocol.errors import LocalError
 from ..finetuning.base_model import BaseModel
 from ..finetuning.saved_adapter import SavedAdapter
 from ..finetuning.saved_adapter import adapter_error as adapter_error
 from ..finetuning.settings import CONFIG
-from ..jobs.hub_index import NoAccess
 
 _WHOLE_EMBEDDING = re.compile(r"\.(embed_tokens|wte|embed_in|lm_head)(\.token_adapter)?(\.base_layer)?\.weight$")
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from ...common.hints import extra_command
+from ...common.hub_errors import NoAccess, hub_error
 from ...common.proxies import route_hugging_face
 from ...executor.data.quantized import BadQuantization
 from ...executor.families import find_family
@@ -22,7 +23,6 @@ from ...protocol.units import Precision
 try:
     import peft  # noqa: F401 -- needed next, so its absence is reported before anything is downloaded
     import torch
-    from huggingface_hub.errors import GatedRepoError
     from transformers import (
         MODEL_FOR_CAUSAL_LM_MAPPING,
         MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING,
@@ -39,7 +39,7 @@ except ImportError as _error:
 from ...common.screen import is_watched
 from ...protocol.causes import cause_of
 from ..capture.fused_layers import fuse_layers
-from ..jobs.hub_index import WEIGHTS, NoAccess, no_access, read_index
+from ..jobs.hub_index import WEIGHTS, read_index
 from ..jobs.hub_model import from_configuration, from_hub, shapes_only
 from ..jobs.hub_names import StoredWeights, WrongCheckpoint, warn_of_unused
 from ..jobs.quantized_checkpoint import take_quantization
@@ -308,8 +308,8 @@ def _errors_explained(name: str) -> Iterator[None]:
     try:
         yield
     except Exception as error:  # Each file format raises its own exception type.
-        if isinstance(error.__cause__, GatedRepoError):
-            raise no_access(name) from None
+        if explained_error := hub_error(error, name, "model"):
+            raise explained_error from None
         if "Repo id must" in str(error):
             raise LocalError("cannot be loaded: it is not a model's name", field="model", fix=_MODEL_FIX) from None
         if "trust_remote_code" in str(error):

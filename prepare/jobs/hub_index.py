@@ -19,12 +19,12 @@ import msgspec
 from msgspec import Meta
 
 from ...common.hints import extra_command
-from ...common.proxies import route_hugging_face
+from ...common.hub_errors import hub_errors_explained
 from ...executor.data.tensors import CHECKPOINT_TYPES, CHECKPOINT_TYPES_BY_CODE
 from ...executor.limits import WEIGHTS_HEADER_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.envelope.codec import read_json
-from ...protocol.errors import LocalError, TransientError
+from ...protocol.errors import LocalError
 from ...protocol.hub import PATH_PATTERN, REPOSITORY_PATTERN, HubFile, access_key
 from ...protocol.limits.data import HUB_FILES_MAX, HUB_RETRY_DELAYS_S, HUB_TIMEOUT_S, STORED_MAX_BYTES
 from ...protocol.order import AnyOrder
@@ -186,18 +186,6 @@ def read_access_key(order: AnyOrder) -> bytes:
         return access_key(pool.map(lambda sample: _read_part(*sample), samples))
 
 
-def no_access(repository: str) -> LocalError:
-    """Return the error for a gated repository that the user cannot read."""
-    fix = f"request access on {hf.constants.ENDPOINT}/{repository}"
-    if hf.get_token() is None:
-        return NoAccess(f"{repository} is gated", field="model", fix=f"{fix}, and log in with `hf auth login`")
-    return NoAccess(f"{repository} is gated, and your account has no access", field="model", fix=fix)
-
-
-class NoAccess(LocalError):
-    """The user cannot read a gated repository."""
-
-
 def _read_files(repository: str, revision: str, weights: str, *, gated: bool) -> list[RemoteFile]:
     try:
         return [_read_file(repository, revision, weights, gated)]
@@ -299,18 +287,9 @@ def _unreadable(name: str, cause: object) -> LocalError:
 
 @contextmanager
 def _errors_explained(repository: str) -> Iterator[None]:
-    route_hugging_face()
-    try:
-        yield
-    except errors.GatedRepoError:
-        raise no_access(repository) from None
-    except errors.RepositoryNotFoundError:
-        raise LocalError(f"the hub has no public repository {repository}", field="hub", fix="check its name") from None
-    except errors.RevisionNotFoundError:
-        raise LocalError(f"{repository} has no such revision", field="revision", fix="check its name") from None
-    except errors.RemoteEntryNotFoundError:
-        fix = "name its safetensors file as weights=..."
-        raise LocalError(f"{repository} has no such safetensors file", field="weights", fix=fix) from None
-    except (errors.HTTPError, OSError) as error:
-        reason = cause_of(error)
-        raise TransientError(f"the hub does not serve {repository} now: {reason}") from None
+    with hub_errors_explained(repository, "hub", reads_private=False):
+        try:
+            yield
+        except errors.RemoteEntryNotFoundError:
+            fix = "name its safetensors file as weights=..."
+            raise LocalError(f"{repository} has no such safetensors file", field="weights", fix=fix) from None

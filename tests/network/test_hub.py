@@ -86,7 +86,7 @@ def test_a_file_is_downloaded_once_and_its_size_is_announced(
     ("place", "kind", "problem"),
     [
         ("me/gated", LocalError, "hf auth login"),
-        ("me/none", LocalError, "has no me/none"),
+        ("me/none", LocalError, "has no public repository me/none"),
         ("me/plain/other.gguf", LocalError, "has no other.gguf"),
         ("me/plain/big-00001-of-00002.gguf", LocalError, "has no big-00001-of-00002.gguf"),
         ("me/plain", LocalError, "config.json"),
