@@ -15,7 +15,7 @@ from threading import Lock
 from ...common.files import link_or_copy
 from ...prepare.graphs.reader import parse_graph
 from ...prepare.ipfs.uri import is_ipfs, parse_uri
-from ...prepare.readers.sources import JSON_SUFFIXES, data_suffix
+from ...prepare.readers.sources import EXCEL_SUFFIXES, JSON_SUFFIXES, data_suffix, split_sheet
 from ...prepare.spec import FinetuneSpec, GraphSpec, JobSpec
 from ...protocol.errors import LocalError
 from ...protocol.hub import REPOSITORY_PATTERN
@@ -67,7 +67,7 @@ def with_local_paths(spec: JobSpec, runs: KeyRuns) -> JobSpec:
         if name in MODEL_SETTINGS:
             settings[name] = unpack_adapter(file, runs.files, name)
         else:
-            settings[name] = _link_data(file, runs.files, spec)
+            settings[name] = f"{_link_data(file, runs.files, spec)}{split_sheet(settings[name])[1]}"
     return type(spec)(**settings)
 
 
@@ -87,9 +87,13 @@ def _check_source(name: str, value: str, runs: KeyRuns) -> File | None:
 
 
 def _check_data(name: str, value: str, runs: KeyRuns) -> File | None:
+    file_id, sheet_suffix = split_sheet(value)
     try:
-        if _FILE_ID.fullmatch(value):
-            return runs.files.records.get(value)
+        if _FILE_ID.fullmatch(file_id):
+            file = runs.files.records.get(file_id)
+            if sheet_suffix and data_suffix(file.filename) not in EXCEL_SUFFIXES:
+                raise LocalError("is not an Excel file, so it has no sheets", fix="give the file's id alone")
+            return file
         if is_ipfs(value):
             parse_uri(value)
             return None

@@ -30,7 +30,7 @@ def folder_of(home: Path, name: str) -> Path:
 def name_for(source: str) -> str:
     """Return the default dataset name for a source: its file stem, with invalid characters replaced."""
     source = (parse_uri(source).name or source) if is_ipfs(source) else source
-    source = re.sub(r"(\?(config|split)=.*|\.(gz|bz2|xz|zst|zip))\Z", "", source)
+    source = re.sub(r"(\?(config|split|sheet)=.*|\.(gz|bz2|xz|zst|zip))\Z", "", source)
     return re.sub(r"[^\w.-]+", "-", Path(source).resolve().stem).strip(".-")[:DATASET_NAME_MAX_CHARS]
 
 

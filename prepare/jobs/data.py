@@ -38,7 +38,7 @@ from ..readers.opening import is_indirect
 from ..readers.pictures import height_and_width
 from ..readers.redrawing import differs_when_read_again, random_state, record_dataset
 from ..readers.sampling import is_plain, origins_of, split_loader, with_batch_size
-from ..readers.sources import format_suffix
+from ..readers.sources import format_suffix, split_sheet
 from ..trainers.settings import TrainerData
 from .auto_preprocess import for_model, unscaled_notes
 from .columns import validation_column_notes, with_model_columns
@@ -71,6 +71,7 @@ class TokenData:
     notes: tuple[str, ...]
     preview: Preview | None
     cases: tuple[EvalCase, ...] = ()  # held-out prompts with their answers
+    trained_keys: bytes | None = None  # see `TrainedPrompts`
 
     def first_batches(self) -> TrainingData:
         """Return the first training and validation batch as columns, which show what inputs the model gets."""
@@ -102,7 +103,7 @@ def training_encoding(job: Job) -> Columns | None:
     if job.target is not None:
         return with_pixels(load_job_data(job))
     source = resolve_source(job.data)
-    is_gone = isinstance(source, str | Path) and not is_indirect(source) and not Path(source).exists()
+    is_gone = isinstance(source, str | Path) and not is_indirect(source) and not Path(split_sheet(source)[0]).exists()
     if isinstance(source, DataLoader | Iterator) or is_gone:
         return None
     first = next(

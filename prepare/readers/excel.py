@@ -6,8 +6,11 @@ import re
 import warnings
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from dataclasses import dataclass
 from datetime import datetime, time
+from decimal import ROUND_HALF_UP, Decimal, localcontext
 from itertools import chain, islice
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
@@ -15,15 +18,40 @@ from ...common.hints import extra_command
 from ...executor.limits import COLUMNS_MAX
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, LocatedError
+from ..datasets.class_checks import check_names
 from ..datasets.notes import summarize_names
 from .archives import open_archive
 from .record import ChatRecord
+from .sources import SHEET_QUERY, split_sheet
 
 Row = tuple[int, list[str]]  # the row's number in the sheet, and its cells
 _ROWS_MAX = 1_048_576  # Excel's own limit
 _TITLE_ROWS_MAX = 10
+_COUNTED_ROWS_MAX = 1_000
 _OLD_FORMAT = b"\xd0\xcf\x11\xe0"
 _PLAIN_FORMAT = re.compile(r"(0+)(?:\.(0+))?(%?)")
+
+
+@dataclass(frozen=True, slots=True)
+class Sheets:
+    """The sheets that a user may choose from, and the one that is read."""
+
+    names: tuple[str, ...]
+    chosen: str
+    row_counts: tuple[int, ...]  # The filled rows of each sheet, with its header, up to `_COUNTED_ROWS_MAX`.
+
+
+def list_sheets(path: Path) -> Sheets:
+    """Return a workbook's visible sheets that have content, and the sheet that `path` stands for. Raises LocalError."""
+    with _open_workbook(path) as workbook:
+        chosen = _choose_sheet(workbook, path)
+        row_counts = {
+            sheet.title: sum(1 for _ in islice(_filled_rows(sheet, path, False), _COUNTED_ROWS_MAX))
+            for sheet in workbook.worksheets
+            if sheet.sheet_state == "visible" or sheet is chosen
+        }
+    row_counts = {name: count for name, count in row_counts.items() if count or name == chosen.title}
+    return Sheets(tuple(row_counts), chosen.title, tuple(row_counts.values()))
 
 
 @contextmanager
@@ -36,9 +64,13 @@ def open_sheet(path: Path, *, as_shown: bool = False) -> Iterator[tuple[Iterator
         sheet = _choose_sheet(workbook, path)
         rows = _filled_rows(sheet, path, as_shown)
         head = list(islice(rows, 2 * _TITLE_ROWS_MAX))
+        if not head:
+            raise LocalError(f"the sheet {sheet.title!r} is empty", field=str(path), fix="choose another sheet")
         notes = []
-        if others := [repr(other.title) for other in workbook.worksheets if other is not sheet]:
-            notes.append(f"the sheet {sheet.title!r} is read; left out: {summarize_names(others)}")
+        others = [repr(other.title) for other in workbook.worksheets if other is not sheet]
+        if others and not split_sheet(path)[1]:
+            choice = f"to read another, add {SHEET_QUERY}NAME to the file's name"
+            notes.append(f"the sheet {sheet.title!r} is read; left out: {summarize_names(others, 12)}; {choice}")
         if title_rows := _count_title_rows(head):
             notes.append(f"row {head[title_rows][0]} is read as the header, and the title above it is left out")
         width = len(head[title_rows][1])
@@ -50,8 +82,7 @@ def excel_records(path: Path) -> Iterator[ChatRecord]:
     """Yield each row below the header as a record."""
     with open_sheet(path, as_shown=True) as (rows, notes):
         names = [name.strip() for name in next(rows)[1]]
-        if len(set(filter(None, names))) != len(list(filter(None, names))):
-            raise LocalError("has two columns of the same name", field=str(path), fix="rename one of them")
+        check_names(names, str(path))
         for number, cells in rows:
             labels = [name or f"Unnamed: {index}" for index, name in enumerate(names + [""] * len(cells[len(names) :]))]
             row = {label: cell for label, cell in zip(labels, cells, strict=True) if cell or label in names}
@@ -59,7 +90,14 @@ def excel_records(path: Path) -> Iterator[ChatRecord]:
 
 
 def _choose_sheet(workbook: Any, path: Path) -> Any:
-    """Return the first visible sheet with a table of several columns, or else the first with any content."""
+    """Return the sheet that `path` names, or the first visible one with several columns, or else with any content."""
+    if sheet_suffix := split_sheet(path)[1]:
+        name = sheet_suffix.removeprefix(SHEET_QUERY)
+        for sheet in workbook.worksheets:
+            if sheet.title.casefold() == name.casefold():  # Excel also ignores case in these names.
+                return sheet
+        names = summarize_names([repr(sheet.title) for sheet in workbook.worksheets], 12)
+        raise LocalError(f"has no sheet {name[:60]!r}", field=str(path), fix=f"it has {names}")
     narrow_sheets = []
     for sheet in (sheet for sheet in workbook.worksheets if sheet.sheet_state == "visible"):
         head = list(islice(_filled_rows(sheet, path, False), 2 * _TITLE_ROWS_MAX))
@@ -86,13 +124,17 @@ def _open_workbook(path: Path) -> Iterator[Any]:
         from openpyxl import load_workbook
     except ImportError:
         raise LocalError("Excel files need openpyxl", field=str(path), fix=extra_command("data")) from None
+    file_path = Path(split_sheet(path)[0])
     with _reporting_damage(path):
-        file = path.open("rb")
+        file = file_path.open("rb")
     with file:
         if file.peek(4).startswith(_OLD_FORMAT):
             fix = "save it as .xlsx without a password, or as CSV"
             raise LocalError("has a password, or the format of Excel 2003", field=str(path), fix=fix)
-        open_archive(path).close()
+        try:
+            open_archive(file_path).close()
+        except LocalError as error:
+            raise error.for_field(str(path)) from None
         with _reporting_damage(path):
             workbook = load_workbook(file, read_only=True, data_only=True, keep_links=False)
         with closing(workbook):
@@ -112,20 +154,25 @@ def _reporting_damage(path: Path) -> Iterator[None]:
 
 
 def _filled_rows(sheet: Any, path: Path, as_shown: bool) -> Iterator[Row]:
+    """Yield the rows that have content. Empty cells may reach to the sheet's edges, so they must cost little."""
+    from openpyxl.cell.read_only import EMPTY_CELL
+
     sheet.reset_dimensions()  # Some programs declare a wrong size, which would cut the table short.
-    rows = sheet.iter_rows()
-    for number in range(1, _ROWS_MAX + 2):
+    numbered_rows = enumerate(sheet.iter_rows(), 1)
+    stored_rows = filter(itemgetter(1), islice(numbered_rows, _ROWS_MAX))
+    while True:
         with _reporting_damage(path):
-            if (row := next(rows, None)) is None:
-                return
-            cells = [_cell_text(cell, as_shown) for cell in row]
-        while cells and not cells[-1].strip():
-            cells.pop()
-        if len(cells) > COLUMNS_MAX:
+            number, row = next(stored_rows, None) or next(numbered_rows, (0, ()))
+            texts = {cell.column: _cell_text(cell, as_shown) for cell in row if cell is not EMPTY_CELL}
+        if not number:
+            return
+        if number > _ROWS_MAX:
+            raise LocalError(f"has over {_ROWS_MAX:,} rows", field=str(path), fix="save it as CSV")
+        width = max((column for column, text in texts.items() if text.strip()), default=0)
+        if width > COLUMNS_MAX:
             raise LocatedError(f"row {number}", f" has over {COLUMNS_MAX} columns", field=str(path), fix="remove some")
-        if cells:
-            yield number, cells
-    raise LocalError(f"has over {_ROWS_MAX:,} rows", field=str(path), fix="save it as CSV")
+        if width:
+            yield number, [texts.get(column, "") for column in range(1, width + 1)]
 
 
 def _cell_text(cell: Any, as_shown: bool) -> str:
@@ -137,8 +184,10 @@ def _cell_text(cell: Any, as_shown: bool) -> str:
         return str(value).upper()
     if isinstance(value, int | float):
         if as_shown and (match := _PLAIN_FORMAT.fullmatch(cell.number_format)):
-            decimals = len(match[2] or "")
-            return f"{value * (100 if match[3] else 1):0{len(match[0]) - len(match[3])}.{decimals}f}{match[3]}"
+            number = Decimal(f"{value:.15g}" if isinstance(value, float) else value) * (100 if match[3] else 1)
+            width = len(match[0]) - len(match[3]) + (number < 0)
+            with localcontext(rounding=ROUND_HALF_UP):  # Excel shows 2.5 as 3, where Python rounds to even.
+                return f"{number:z0{width}.{len(match[2] or '')}f}{match[3]}"
         return str(value) if isinstance(value, int) else f"{value:.15g}"
     if isinstance(value, datetime) and value.time() == time():
         return str(value.date())

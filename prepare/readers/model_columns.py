@@ -14,7 +14,7 @@ from .chat_records import has_splits, read_records
 from .detection import has_text, is_chats, is_row_container
 from .load import is_indexed_dataset, load
 from .opening import opened
-from .sources import RECORD_SUFFIXES, format_suffix, is_instance
+from .sources import RECORD_SUFFIXES, format_suffix, is_instance, split_sheet
 
 _LABEL_NAMES = ("label", "label_ids")
 
@@ -24,7 +24,7 @@ def first_row(source: Any) -> Mapping[str, Any]:
     with opened(source) as content:
         table = next(iter(content.values()), None) if has_splits(content) else content
         if isinstance(table, str | Path):
-            is_table = format_suffix(table) in RECORD_SUFFIXES and Path(table).is_file()
+            is_table = format_suffix(table) in RECORD_SUFFIXES and Path(split_sheet(table)[0]).is_file()
         else:
             is_stream = is_instance(table, "datasets", "IterableDataset")
             is_table = is_row_container(table) and not (is_stream or is_indexed_dataset(table))

@@ -20,6 +20,8 @@ ARROW_SUFFIXES = (".arrow", ".feather")
 TEXT_SUFFIXES = (*JSON_SUFFIXES, *CSV_SUFFIXES, ".txt")
 RECORD_SUFFIXES = (*TEXT_SUFFIXES, *EXCEL_SUFFIXES, ".parquet", *ARROW_SUFFIXES)
 _COMPRESSED_SUFFIXES = (".gz", ".bz2", ".xz", ".zst", ".zip")
+SHEET_QUERY = "?sheet="
+_SHEET_CHOICE = re.compile(r"(.*\.(?i:xls[xm]?)|file-[0-9a-f]+)(\?sheet=[^/\\]*)", re.DOTALL)
 _FILE_ENDING = re.compile(r"\.([a-z]{2,8}|bz2|h5)\Z", re.IGNORECASE)
 
 
@@ -29,9 +31,15 @@ def is_instance(value: Any, module: str, name: str) -> bool:
     return isinstance(kind, type) and isinstance(value, kind)
 
 
+def split_sheet(source: str | Path) -> tuple[str, str]:
+    """Split `book.xlsx?sheet=NAME`, or an upload's id with that ending, before the `?`. Other sources end with ""."""
+    match = _SHEET_CHOICE.fullmatch(str(source))
+    return (match[1], match[2]) if match else (str(source), "")
+
+
 def format_suffix(path: str | Path) -> str:
     """Return the suffix that names a file's format, such as ".jsonl" for `chats.JSONL.gz`."""
-    stem, suffix = os.path.splitext(str(path).lower())
+    stem, suffix = os.path.splitext(split_sheet(path)[0].lower())
     inner_suffix = os.path.splitext(stem)[1]
     return inner_suffix if suffix in _COMPRESSED_SUFFIXES and inner_suffix in TEXT_SUFFIXES else suffix
 
@@ -39,7 +47,7 @@ def format_suffix(path: str | Path) -> str:
 def data_suffix(filename: str) -> str:
     """Return the whole suffix of a data file, such as ".jsonl.gz", or "" if no reader knows it."""
     suffix = format_suffix(filename)
-    if suffix not in (*RECORD_SUFFIXES, ".npz", ".npy", ".zip"):
+    if suffix not in (*RECORD_SUFFIXES, ".npz", ".npy", ".zip") or split_sheet(filename)[1]:
         return ""
     return suffix + filename.lower().rpartition(suffix)[2]
 
@@ -75,7 +83,7 @@ def source_name(source: object) -> str | None:
     name = str(source)
     if is_hub_dataset(source):
         return name if name.startswith("hf://") else HUB_PREFIX + name
-    return os.path.abspath(name) if source != "digits" and os.path.exists(name) else name
+    return os.path.abspath(name) if source != "digits" and os.path.exists(split_sheet(name)[0]) else name
 
 
 def source_hash(source: object) -> str | None:
@@ -89,7 +97,7 @@ def source_hash(source: object) -> str | None:
         return str(source)
     if is_hub_dataset(source):
         return f"hf:{HubDataset.parse(str(source)).info().sha}"
-    path = Path(source)
+    path = Path(split_sheet(source)[0])
     try:
         if path.is_dir():
             return f"sha256:{_folder_digest(path)}"

@@ -13,6 +13,7 @@ from ....client.record.repeating import unused_name
 from ....client.record.sources import hashed_source
 from ....client.record.views import NOT_RECORDED
 from ....client.requester.adapter import CONFIG
+from ....prepare.readers.sources import split_sheet
 from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ...files.files import Files, Purpose
@@ -54,7 +55,8 @@ def draft_of(training: Training, adapter: Output | None, used_names: set[str], s
     for name in _DATA_SETTINGS:
         if isinstance(source := settings.get(name), str):
             try:
-                settings[name] = _data_source(training, source, earlier.data.get(name), notes)
+                file, sheet_suffix = split_sheet(source)
+                settings[name] = _data_source(training, file, earlier.data.get(name), notes) + sheet_suffix
             except (OSError, LocalError) as error:
                 del settings[name]
                 notes.append(f"Choose {name} again: {error}")

@@ -40,6 +40,16 @@ def test_no_setting_names_a_local_path_or_another_keys_file(runs, tmp_path, monk
         assert refusal.value.field == FinetuneSpec.synonyms().get(key, key)
 
 
+def test_a_sheet_is_chosen_by_a_suffix_on_the_id_of_a_workbook(runs):
+    file_id = spec_with_upload(runs, "book.xlsx", b"PK").data
+    spec = FinetuneSpec(model="me/tiny", data=f"{file_id}?sheet=Sheet 2")
+    path = with_local_paths(spec, runs).data
+    assert path.endswith(f"{file_id}.xlsx?sheet=Sheet 2") and runs.without_paths(path) == spec.data
+    for value in (f"{file_id}?sheet=/../a.csv", f"{spec_with_upload(runs).data}?sheet=a"):
+        with pytest.raises(LocalError, match=r"^data: is not"):
+            check_spec(spec.updated({"data": value}), runs)
+
+
 def test_other_settings_that_reach_the_gateways_machine_are_refused(runs):
     spec = spec_with_upload(runs)
     refused = {"pin": True, "report_to": "wandb", "revision": "a/../../b", "adapter": spec.data, "kind": "train"}

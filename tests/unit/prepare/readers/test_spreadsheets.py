@@ -3,14 +3,17 @@
 import io
 import zipfile
 from datetime import date
+from unittest.mock import Mock
 
 import pytest
 from openpyxl import Workbook
+from openpyxl.styles import Font
 from PIL import Image
 
-from cyxnode.prepare.readers import archives, compression
+from cyxnode.prepare.readers import archives, compression, excel
 from cyxnode.prepare.readers.chat_records import read_records
 from cyxnode.prepare.readers.load import load
+from cyxnode.prepare.readers.sources import source_hash, source_name
 from cyxnode.protocol.errors import LocalError
 
 pytestmark = pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning")
@@ -65,6 +68,52 @@ def test_an_excel_sheet_gives_shown_texts_to_records_and_values_to_tables(tmp_pa
     assert "'Orders' is read" in first.source_notes[0] and "row 3 is read as the header" in first.source_notes[1]
     columns = load(path, target="share", inputs=["zip"])
     assert columns["x"].ravel().tolist() == [501, 7] and columns["y"].tolist() == pytest.approx([0.125, 1.234])
+
+
+def test_a_sheet_is_chosen_by_a_suffix_on_the_path(tmp_path, monkeypatch):
+    workbook = Workbook()
+    for name, rows in {"Months": [["a", "b"], [1, 2]], "Days v1.csv": [["a", "b"], [3, 4], [5, 6]]}.items():
+        sheet = workbook.create_sheet(name)
+        for row in rows:
+            sheet.append(row)
+    workbook.save(path := tmp_path / "book.xlsx")
+    monkeypatch.chdir(tmp_path)
+    source = "book.xlsx?sheet=days v1.csv"
+    assert load(path)["a"].tolist() == [1]
+    assert "left out: 'Sheet', 'Days v1.csv'; to read another, add ?sheet=NAME" in load(path).notes[0]
+    assert (load(source)["a"].tolist(), load(source).notes) == ([3, 5], ())
+    assert [record.value["b"] for record in read_records(source)] == ["4", "6"]
+    assert excel.list_sheets(tmp_path / source) == excel.Sheets(("Months", "Days v1.csv"), "Days v1.csv", (2, 3))
+    assert (source_name(source), source_hash(source)) == (str(tmp_path / source), source_hash(path))
+    with pytest.raises(LocalError, match=r"has no sheet 'Weeks' \(fix: it has 'Sheet', 'Months', 'Days v1.csv'"):
+        load("book.xlsx?sheet=Weeks")
+    with pytest.raises(LocalError, match="the sheet 'Sheet' is empty"):
+        load("book.xlsx?sheet=Sheet")
+
+
+def test_only_stored_cells_of_a_sheet_are_looked_at(tmp_path, monkeypatch):
+    workbook = Workbook()
+    workbook.active.append(["a", "b"])
+    workbook.active.append([1, 2])
+    for place in ("XFD2", "A1048576"):
+        workbook.active[place].font = Font(bold=True)
+    workbook.save(path := tmp_path / "book.xlsx")
+    spies = {name: Mock(wraps=getattr(excel, name)) for name in ("_cell_text", "_reporting_damage")}
+    for name, spy in spies.items():
+        monkeypatch.setattr(excel, name, spy)
+    assert [record.value for record in read_records(path)] == [{"a": "1", "b": "2"}]
+    assert max(spy.call_count for spy in spies.values()) < 20
+
+
+def test_shown_numbers_are_rounded_as_excel_rounds_them(tmp_path):
+    shown_numbers = {(2.5, "0"): "3", (0.125, "0%"): "13%", (1.005, "0.00"): "1.01", (-5, "000"): "-005"}
+    workbook = Workbook()
+    workbook.active.append(["text"])
+    for value, number_format in shown_numbers:
+        workbook.active.append([value])
+        workbook.active.cell(workbook.active.max_row, 1).number_format = number_format
+    workbook.save(path := tmp_path / "book.xlsx")
+    assert [record.value["text"] for record in read_records(path)] == list(shown_numbers.values())
 
 
 def write_zip(path, files):
