@@ -34,8 +34,9 @@ With `--metric exact`, a response must equal the answer, apart from case, spacin
 number`, their last numbers must be equal, and a comma separates thousands. That is the default for answers that are
 numbers, or end with one after `####`, `\\boxed` or "answer is".
 
-The same prompts are drawn each time, from the validation split if there is one. A conversation is scored on its last
-answer. Plain texts, preference pairs and tool calls cannot be scored.
+The same prompts are drawn each time, from the validation split if there is one. Those that the adapter was
+trained on are left out. A conversation is scored on its last answer.
+Plain texts, preference pairs and tool calls cannot be scored.
 """
 
 
@@ -69,7 +70,7 @@ class EvalOptions(BuyerOptions):
 @option(
     "--max-tokens",
     type=int,
-    help="Maximum tokens of a response (default: by the longest expected answer).",
+    help="Maximum tokens of a response (default: by the longest answer and its reasoning).",
     group=Heading.GENERATION,
 )
 @option("--json", "as_json", is_flag=True, help="Print one JSON object, with every response.")

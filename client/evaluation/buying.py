@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 
 import trio
 
+from ...common.screen import print_notes
 from ...protocol.contract.money import earned
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.inference import InferTask, max_billable_tokens
@@ -19,6 +20,7 @@ from ..chat.job_adapter import AdapterName
 from ..chat.naming import resolve_model
 from ..requester.session import JobSession
 from .evaluator import CONCURRENCY_MAX, Evaluation, Evaluator, TaskQueue
+from .trained import find_trained_prompts
 
 FAILED_ATTEMPTS_MAX = 3
 _TASKS_PER_CONTRACT_MIN = 8  # Fewer are not worth another contract's fees.
@@ -38,6 +40,11 @@ async def buy_evaluation(
     ):
         fix = "give an adapter's folder, or a fine-tuning's id or run name"
         raise LocalError("is a model without an adapter", field="adapter", fix=fix)
+    evaluator.leave_out(find_trained_prompts(session.job_index, adapter.name))
+    if evaluator.is_trained_on:
+        print_notes(
+            ["the adapter was trained on these prompts, so there will be no verdict; give data that it has not seen"]
+        )
     base = AdapterName.parse(f"{adapter.name}:base").select(adapter)
     for model, queue in (adapter, evaluator.tuned), (base, evaluator.base):
         connector = ChatConnector(session.service, model, sellers, started_at)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from ...prepare.datasets.eval_cases import CASES_DEFAULT
-from ...prepare.finetuning.eval_data import read_cases
+from ...prepare.finetuning.eval_data import read_pool
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import terms_of
 from ..chat.naming import is_path, read_folder
@@ -34,8 +35,9 @@ def evaluate(
     """Ask an adapter and its base model up to `limit` prompts of `data` on the network, and return the `Evaluation`.
 
     `adapter`, `node` and `budget` are as in `chat`, and `data`, `columns` and `skip_invalid` as in `finetune`. `metric`
-    is "exact" or "number" (the final number); it and `max_tokens` follow the expected answers by default. Jurors do not
-    verify the responses. Raises LocalError for invalid input, and TransientError if the nodes are busy or fail.
+    is "exact" or "number" (the final number); it and `max_tokens` follow the expected answers by default. Prompts that
+    the adapter was trained on are left out, unless there are no others. Jurors do not verify the responses.
+    Raises LocalError for invalid input, and TransientError if the nodes are busy or fail.
     """
     terms = terms_of({"node": node, "budget": budget})
     evaluator = evaluator_for(
@@ -55,4 +57,4 @@ def evaluator_for(data: Any, **fields: object) -> Evaluator:
     except msgspec.ValidationError as error:
         problem, _, path = str(error).partition(" - at `$.")
         raise LocalError(problem, field=path.rstrip("`"), fix="see cyxnode eval --help") from None
-    return Evaluator(*read_cases(data, settings.data_spec(), settings.limit), settings)
+    return Evaluator(partial(read_pool(data, settings.data_spec()).draw, settings.limit), settings)

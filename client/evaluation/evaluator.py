@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from ...executor.text.model import check_task
-from ...prepare.datasets.eval_cases import CASES_DEFAULT, EvalCase
+from ...prepare.datasets.eval_cases import CASES_DEFAULT, CaseDraw, EvalCase, TrainedPrompts, without_reasoning
 from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError, PromptError
 from ...protocol.inference import InferTask, Turn
@@ -21,7 +21,9 @@ from .scoring import Metric, Score
 
 CASES_MAX = 10_000
 CONCURRENCY_MAX = 4
-_DEFAULT_TOKENS_MAX = 1_024
+TRAINED_ON = "The adapter was trained on these prompts, so its score does not show how well it does on new data."
+_ANSWER_TOKENS_MAX = 1_024
+_REASONING_TOKENS_MAX = 8_192
 _SPARE_TOKENS = {"exact": 16, "number": 256}  # A model may work a number out before it states it.
 Ask = Callable[[InferTask], Awaitable[tuple[str, bool]]]
 """Returns a response's text, and whether a limit has cut it off."""
@@ -57,7 +59,7 @@ class EvaluatedRow:
 
 @dataclass(frozen=True, slots=True)
 class Evaluation:
-    """The scores of an adapter, its base model and guessing. `is_good` is None if the metric cannot tell."""
+    """The scores of an adapter, its base model and guessing. If they allow no verdict, `is_good` is None."""
 
     metric: Metric
     tuned: Score
@@ -72,7 +74,8 @@ class Evaluation:
     def __str__(self) -> str:
         title = "exact match" if self.metric == "exact" else "final number"
         lines = [f"metric    {title}", f"tuned     {self.tuned}", f"base      {self.base}"]
-        lines += [f"guessing  {self.guessing.accuracy:.1%} (always the most common answer)", self.verdict]
+        lines += [f"guessing  {self.guessing.accuracy:.1%} (always the most common answer)"]
+        lines.insert(0 if self.is_good is None else len(lines), self.verdict)
         return "\n".join([*lines, *(f"note: {note}" for note in self.notes)])
 
 
@@ -83,6 +86,7 @@ class TaskQueue:
         self.pending = deque(enumerate(tasks))
         self.responses = dict[int, str]()
         self.cut_off = 0
+        self.cut_before_answer = 0
         self.too_long = 0
 
     async def drain(self, ask: Ask, covers: Callable[[InferTask], bool] = lambda task: True) -> None:
@@ -90,8 +94,10 @@ class TaskQueue:
         while self.pending and covers(self.pending[0][1]):
             index, task = self.pending.popleft()
             try:
-                self.responses[index], is_cut_off = await ask(task)
+                response, is_cut_off = await ask(task)
+                self.responses[index] = without_reasoning(response)
                 self.cut_off += is_cut_off
+                self.cut_before_answer += is_cut_off and not self.responses[index].strip()
             except PromptError as error:
                 if not error.is_too_long:
                     raise
@@ -103,19 +109,30 @@ class TaskQueue:
 
 
 class Evaluator:
-    """One evaluation. Drain `tuned` and `base`, and then take the `result`. The constructor raises LocalError."""
+    """One evaluation. Drain `tuned` and `base`, and then take the `result`.
 
-    def __init__(self, cases: Sequence[EvalCase], notes: Sequence[str], settings: EvalSettings) -> None:
+    `draw` returns the cases, without those that it is told were trained on. The constructor raises LocalError.
+    """
+
+    def __init__(self, draw: Callable[[TrainedPrompts | None], CaseDraw], settings: EvalSettings) -> None:
+        self._draw = draw
+        self._settings = settings
+        self.cost_micro_cyx = 0
+        self.leave_out(None)
+
+    def leave_out(self, trained: TrainedPrompts | None) -> None:
+        """Draw the cases again, before any is asked. Raises LocalError."""
+        cases, self._notes, self.is_trained_on = self._draw(trained)
         self._cases = cases
-        self._notes = notes
         self._answers = [case.expected for case in cases]
-        self._metric = settings.metric or scoring.metric_for(self._answers)
+        self._metric = self._settings.metric or scoring.metric_for(self._answers)
         longest = max(len(answer.encode()) for answer in self._answers)  # A token has at least one byte.
-        self._max_tokens = settings.max_tokens or min(longest + _SPARE_TOKENS[self._metric], _DEFAULT_TOKENS_MAX)
+        answer_tokens = min(longest + _SPARE_TOKENS[self._metric], _ANSWER_TOKENS_MAX)
+        reasoning_tokens = min(2 * max(case.reasoning_bytes for case in cases), _REASONING_TOKENS_MAX)
+        self._max_tokens = self._settings.max_tokens or reasoning_tokens + answer_tokens
         tasks = list(map(self._task, cases))
         self.tuned = TaskQueue(tasks)
         self.base = TaskQueue(tasks)
-        self.cost_micro_cyx = 0
 
     @property
     def progress(self) -> float:
@@ -134,9 +151,9 @@ class Evaluator:
         warning = scoring.guessing_warning(tuned, guessing.accuracy) or scoring.base_warning(gains, losses)
         is_good: bool | None = not warning
         verdict = warning or "The adapter is better than its base model, and better than guessing."
-        if max(tuned.low, base.low) <= guessing.accuracy and scoring.is_free_text(self._answers, self._metric):
+        if reason := self._reason_to_withhold(beats_guessing=max(tuned.low, base.low) > guessing.accuracy):
             is_good = None
-            verdict = "The answers are free text, so exact match says little. Read the responses to judge them."
+            verdict = reason
         notes = list(self._notes)
         for model, queue in ("adapter", self.tuned), ("base model", self.base):
             if queue.cut_off:
@@ -146,6 +163,20 @@ class Evaluator:
         if self.tuned.too_long:
             notes.append(f"prompts that exceed the model's context count as wrong: {self.tuned.too_long:,}")
         return Evaluation(self._metric, tuned, base, guessing, is_good, verdict, notes, self.cost_micro_cyx, rows)
+
+    def _reason_to_withhold(self, *, beats_guessing: bool) -> str:
+        if self.is_trained_on:
+            return TRAINED_ON
+        if not beats_guessing and scoring.is_free_text(self._answers, self._metric):
+            return "The answers are free text, so exact match says little. Read the responses to judge them."
+        # A base model often goes on after its answer, which is a real fault.
+        for model, count in ("adapter", self.tuned.cut_off), ("base model", self.base.cut_before_answer):
+            if 2 * count > len(self._cases):
+                return (
+                    f"There is no verdict, since the limit of {self._max_tokens:,} tokens cut off most of the "
+                    f"{model}'s responses. Raise max_tokens, or read the responses to see why they do not end."
+                )
+        return ""
 
     def _task(self, case: EvalCase) -> InferTask:
         if scoring.compared_value(case.expected, self._metric) is None:

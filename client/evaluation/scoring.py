@@ -11,11 +11,12 @@ from decimal import Decimal
 from statistics import median
 from typing import Literal
 
+from ...prepare.datasets.eval_cases import LABEL_WORDS_MAX, normalized
+
 Metric = Literal["exact", "number"]
 _Z = 1.959964  # for 95 % confidence
 _NUMBER = re.compile(r"(?:(?<![\w)])-)?(?:(?:\d{1,3}(?:,\d{3})+(?!\d)|\d+)(?:\.\d+)?|(?<![\w.])\.\d+)", re.ASCII)
 _NUMERIC_ANSWER = re.compile(rf"(?:\A|####|\\boxed\{{|answer is:?)[\s$]*{_NUMBER.pattern}[\s.%$}}]*\Z", re.ASCII)
-_LABEL_WORDS_MAX = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +47,7 @@ def metric_for(answers: Sequence[str]) -> Metric:
 def compared_value(text: str, metric: Metric) -> str | Decimal | None:
     """Return a text without case, extra spaces and a final full stop, or else its last number if it has one."""
     if metric == "exact":
-        return " ".join(text.casefold().split()).removesuffix(".")
+        return normalized(text).removesuffix(".")
     numbers = _NUMBER.findall(text.replace("\N{MINUS SIGN}", "-").replace("$", ""))
     return Decimal(numbers[-1].replace(",", "")) if numbers else None
 
@@ -58,7 +59,7 @@ def guessing_score(answers: Sequence[str], metric: Metric) -> Score:
 
 def is_free_text(answers: Sequence[str], metric: Metric) -> bool:
     """Return whether the answers are mostly distinct sentences, which a correct response may word differently."""
-    is_long = median(len(answer.split()) for answer in answers) > _LABEL_WORDS_MAX
+    is_long = median(len(answer.split()) for answer in answers) > LABEL_WORDS_MAX
     return metric == "exact" and is_long and 2 * len(set(answers)) > len(answers)
 
 

@@ -24,7 +24,7 @@ from ...client.requester.adapter import AdapterPlan
 from ...common.garbage import collecting_rarely
 from ...common.phases import begin_phase, reporting_phases
 from ...common.platforms import is_linux
-from ...prepare.datasets.eval_cases import EvalCase
+from ...prepare.datasets.eval_cases import CaseDraw, TrainedPrompts
 from ...prepare.editor.reports import GraphData, ModelTrial
 from ...prepare.ipfs.uri import is_ipfs
 from ...prepare.spec import FinetuneSpec, GraphSpec, JobSpec
@@ -84,11 +84,11 @@ class ModelService:
         _download_from_ipfs(spec)
         return try_model(spec.value("model_definition"), weights, spec.dataset_uri or row)
 
-    def read_cases(self, spec: FinetuneSpec, limit: int) -> tuple[list[EvalCase], list[str]]:
+    def read_cases(self, spec: FinetuneSpec, limit: int, trained: TrainedPrompts) -> CaseDraw:
         from ...prepare.finetuning.eval_data import read_cases
 
         _download_from_ipfs(spec)
-        return read_cases(spec.value("data"), spec, limit)
+        return read_cases(spec.value("data"), spec, limit, trained)
 
     def capture(self, task: CaptureTask) -> CapturedRun:
         begin_phase(IMPORTING)
@@ -134,6 +134,7 @@ class ModelService:
             rounds=0 if rounds is None else rounds.rounds,
             first_round=[] if rounds is None else rounds.first_round,
             cases=() if prepared.tokens is None else prepared.tokens.cases,
+            trained_keys=None if prepared.tokens is None else prepared.tokens.trained_keys,
             guessing={}
             if adapter
             else guessing_metrics(prepared.train, prepared.held_out, spec.value("loss"), prepared.preprocessing),

@@ -45,6 +45,7 @@ class CapturedRun:
     first_round: list[JobRequest]
     cases: tuple[EvalCase, ...] = ()  # the held-out prompts of a fine-tuning
     guessing: dict[str, float] = field(default_factory=dict)  # see `guessing_metrics`
+    trained_keys: bytes | None = None  # see `TrainedPrompts`
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,7 @@ from ...client.runs.driver import Driver, RunOutcome
 from ...client.runs.events import RunEvent, Submitted
 from ...client.runs.hosts import SessionHost
 from ...client.runs.plan import RunPlan
+from ...prepare.datasets.eval_cases import TRAINED_DOCUMENT
 from ...prepare.spec import SPECS, FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...scheduler.buyer.capacity import NoNodeFits
@@ -150,6 +151,8 @@ class ActiveRun:
         settings = captured.settings
         if captured.cases:
             self._record.set_documents({CASES_DOCUMENT: captured.cases})
+        if captured.trained_keys is not None:
+            self._record.set_documents({TRAINED_DOCUMENT: captured.trained_keys})
         given_settings = {name: value for name, value in settings.given.items() if name in self.run.given}
         self._record.set_settings(replace(settings, given=given_settings))
         steps = plan.request.units

@@ -1,12 +1,26 @@
-"""Defines a prompt with its expected answer, and draws a sample of them."""
+"""Defines a prompt with its expected answer, tells whether it was trained on, and draws a sample of them."""
 
 from __future__ import annotations
 
 import hashlib
 import heapq
+from bisect import bisect_left
+from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 CASES_DEFAULT = 200  # The 95 % confidence interval of an accuracy is then at most 7 points to either side.
+TRAINED_DOCUMENT = "trained_keys"  # the name of `TrainedPrompts.keys` in a run's record
+KEY_BYTES = 7
+LABEL_WORDS_MAX = 4  # A longer answer is not the name of a class.
+
+
+class AnswerKey(NamedTuple):
+    """The hashes that identify an answer. They ignore case, spacing and reasoning."""
+
+    prompt: int  # of all messages before the answer
+    exchange: int  # of the answer and the message before it
+    question: int  # of that message alone if the answer may be a class, and otherwise the same as `exchange`
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,11 +30,44 @@ class EvalCase:
     place: str
     messages: tuple[tuple[str, str], ...]
     expected: str
+    reasoning_bytes: int = 0  # the size of the reasoning before the expected answer
+
+    @property
+    def answer_key(self) -> AnswerKey:
+        return answer_keys([*self.messages, ("assistant", self.expected)])[len(self.messages)]
 
     @property
     def key(self) -> int:
         """A hash that is equal for prompts that differ only in case and spacing."""
-        return hash_key("\n".join(" ".join(text.casefold().split()) for _, text in self.messages).encode())
+        return self.answer_key.prompt
+
+
+@dataclass(frozen=True, slots=True)
+class TrainedPrompts:
+    """What is known about the data of a fine-tuning. Without `keys`, only its file can be recognized."""
+
+    keys: bytes | None = None  # sorted, with KEY_BYTES each
+    data_hash: str = ""
+    holds_out_tenth: bool = False  # whether `hold_out` chose the validation set, by its default share
+    continues_adapter: bool = False
+
+    def has(self, case: EvalCase) -> bool:
+        """Return whether the keys have a case's prompt, or its answer to the same last message."""
+        keys = self.keys or b""
+
+        def key_at(index: int) -> int:
+            return int.from_bytes(keys[index * KEY_BYTES : (index + 1) * KEY_BYTES])
+
+        indices = range(len(keys) // KEY_BYTES)
+        return any(key_at(bisect_left(indices, key, key=key_at)) == key for key in case.answer_key[:2])
+
+
+class CaseDraw(NamedTuple):
+    """The cases of an evaluation, and notes on what is left out."""
+
+    cases: list[EvalCase]
+    notes: list[str]
+    is_trained_on: bool = False  # True if the source had only prompts that were trained on.
 
 
 @dataclass(slots=True)
@@ -42,5 +89,32 @@ class CaseSample:
         return [self._cases[key] for key in sorted(self._cases)]
 
 
+def answer_keys(messages: Sequence[tuple[str, str]]) -> dict[int, AnswerKey]:
+    """Return the key of each of the assistant's messages by its index. A message is a role and a text."""
+    keys = {}
+    history = hashlib.sha256()
+    question = b""
+    for index, (role, text) in enumerate(messages):
+        content = normalized(without_reasoning(text) if role == "assistant" else text).encode(errors="replace")
+        if role == "assistant":
+            exchange = hash_key(question + b"\0" + content)
+            is_label = content.count(b" ") < LABEL_WORDS_MAX
+            prompt = int.from_bytes(history.digest()[:KEY_BYTES])
+            keys[index] = AnswerKey(prompt, exchange, hash_key(question) if is_label else exchange)
+        history.update(b"\n" + content if index else content)
+        question = content
+    return keys
+
+
+def without_reasoning(answer: str) -> str:
+    """Return what follows an answer's reasoning, which is nothing if that does not end."""
+    text = answer.rpartition("</think>")[2]
+    return "" if text.lstrip().startswith("<think>") else text
+
+
+def normalized(text: str) -> str:
+    return " ".join(text.casefold().split())
+
+
 def hash_key(content: bytes) -> int:
-    return int.from_bytes(hashlib.sha256(content).digest()[:7])
+    return int.from_bytes(hashlib.sha256(content).digest()[:KEY_BYTES])

@@ -11,6 +11,7 @@ from ...executor.data.columns import IGNORED, Columns, check_validation_fraction
 from ...executor.data.scratch import allocate_arrays, in_pieces
 from ...executor.data.tensors import Array
 from ...executor.data.token_stream import TokenStream, ids_and_labels, masked_tokens
+from .answer_keys import AnswerKeys
 
 _TOKEN_ID_MAX = np.iinfo(np.int32).max
 
@@ -29,6 +30,7 @@ class TokenExamples:
     in_lines: bool
     held_out: int
     notes: tuple[str, ...] = ()
+    keys: AnswerKeys | None = None  # Data that came already tokenized has none.
 
     @property
     def rows(self) -> int:
@@ -50,7 +52,25 @@ class TokenExamples:
 
     def take(self, rows: Array) -> TokenExamples:
         """Select some examples without copying their tokens."""
-        return replace(self, stream=self.stream.take(self.sequence_numbers(rows)), places=self.places[rows], held_out=0)
+        stream = self.stream.take(self.sequence_numbers(rows))
+        return replace(
+            self, stream=stream, places=self.places[rows], held_out=0, keys=self.keys and self.keys.take(rows)
+        )
+
+    def without_answers(self, answers: Array) -> TokenExamples:
+        """Copy the examples without the labels of some rows of `keys`. A preference pair is dropped as a whole."""
+        if self.sequences > 1:
+            return self.take(np.setdiff1d(np.arange(self.rows), answers["example"]))
+        lengths = self.stream.lengths
+        tokens = np.concatenate([self.stream.sequence(number) for number in range(self.rows)])
+        stream = TokenStream(tokens, np.cumsum(lengths) - lengths, lengths)
+        for example, span in np.sort(answers, order="span")[::-1][["example", "span"]].tolist():
+            sequence = stream.sequence(example)
+            edges = np.flatnonzero(np.diff(sequence >= 0, prepend=False, append=False)).reshape(-1, 2)
+            for start, end in edges[span : span + 1]:  # A truncated example lacks its last answers.
+                sequence[start:end] = masked_tokens(sequence[start:end], np.array(IGNORED))
+        masked = replace(self, stream=stream).up_to_last_labels()
+        return masked.take(np.flatnonzero(masked.stream.lengths))
 
     def split(self, share: float) -> tuple[TokenExamples, TokenExamples | None]:
         """Return the training and the validation set, as `columns.split` chooses them. Raises LocalError."""
@@ -71,7 +91,7 @@ class TokenExamples:
 
     def padded(self, rows: range, width: int) -> Columns:
         """Return consecutive examples as `input_ids` and `labels`, padded on the right."""
-        part = self.take(np.array(rows))
+        part = replace(self, keys=None).take(np.array(rows))
         token_ids, labels = map(np.asarray, allocate_arrays(len(part.stream), [(np.dtype(np.int64), (width,))] * 2))
         labels[:] = IGNORED
         for number, length in enumerate(part.stream.lengths):

@@ -24,6 +24,7 @@ from ..jobs.recipe import warn
 from ..spec import FinetuneSpec
 from ..spec.finetune import BATCH_SIZE
 from .batch_support import batch_support
+from .holding_out import overlap_note, split_fraction
 from .loss import ModelLoss, Packing
 from .objectives import SFT, Objective
 from .outliers import outlier_threshold
@@ -92,7 +93,8 @@ def plan_batches(
     validation_batches = None if validation is None else planner.validation_batches(validation, batches)
     first_example = train.padded(range(1), int(train.lengths[0].max()))
     preview = preview_of(first_example, job.tokenizer, objective.title, objective.sequences)
-    data = TokenData(batches, validation_batches, (*notes, *planner.notes), preview)
+    trained_keys = None if train.keys is None else train.keys.packed()
+    data = TokenData(batches, validation_batches, (*notes, *planner.notes), preview, trained_keys=trained_keys)
     parts = [batches] if validation_batches is None else [batches, validation_batches]
     sequences = max(int(part.entries[..., 2].max()) for part in parts) if objective.sequences else 0
     loss = replace(loss, packing=_packing_of(parts) if support.fused else None, sequences=sequences)
@@ -119,7 +121,9 @@ def _split(job: Job, notes: list[str]) -> tuple[TokenExamples, TokenExamples | N
             raise LocalError("does not apply to text", field=name, fix="leave it out")
     examples = _unpadded(job.data)
     share = validation_fraction(job.validation)
-    train, validation = examples.split(share or 0)
+    split = split_fraction(examples, share or 0)
+    train = split.train
+    validation = split.validation
     if examples.held_out and not share:
         notes.append(f"the source's own validation set of {examples.held_out:,} examples is not used")
     if share is None:
@@ -127,6 +131,7 @@ def _split(job: Job, notes: list[str]) -> tuple[TokenExamples, TokenExamples | N
             fix = "give a fraction such as 0.1, or conversations"
             raise LocalError(f"is {type(job.validation).__name__}", field="validation", fix=fix)
         validation = _unpadded(job.validation)
+    notes += filter(None, [split.note, overlap_note(train, validation)])
     return _drop_unlabelled(train, "training", notes), validation and _drop_unlabelled(validation, "validation", notes)
 
 

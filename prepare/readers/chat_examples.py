@@ -26,7 +26,7 @@ def supervised_examples(record: ChatRecord, encoder: ChatEncoder, changes: Chang
     if is_text(record.value):
         return [(example,) for example in _text_windows(record, encoder, changes)]
     conversation = parse_conversation(record.value)
-    changes.count(record, "conversation")
+    changes.count(record, "conversation", [conversation])
     changes.labels.add(conversation.label, [message["content"] for message in conversation.messages], record.place)
     return [
         (example,)
@@ -37,7 +37,7 @@ def supervised_examples(record: ChatRecord, encoder: ChatEncoder, changes: Chang
 def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> list[Example]:
     """Split a text into windows that overlap by one token, so that every token is predicted exactly once."""
     text = parse_text(record.value)
-    changes.count(record, "text")
+    changes.count(record, "text", text)
     tokens = encoder.plain("", text).tokens if text.strip() else []
     length = changes.length or SEQUENCE_MAX
     changes.add(_NO_TEXT, record, len(tokens) < 2)
@@ -98,7 +98,7 @@ def truncate_examples(examples: list[Example], record: ChatRecord, changes: Chan
     if length is None or longest <= length:
         return examples
     trainable = [
-        Example(example.tokens[:length], example.labels[:length])
+        Example(example.tokens[:length], example.labels[:length], answers=example.answers)
         for example in examples
         if _is_trainable(example.labels[:length])
     ]
@@ -154,6 +154,7 @@ class Changes:
     shortest_prompt: int | None = None  # The shortest prompt among the conversations that were dropped.
     labels: LabelColumn = field(default_factory=LabelColumn)
     uncut: list[list[int]] | None = None  # The current record's whole sequences, if they were cut or split.
+    content: str | Sequence[ChatTranscript] = ""  # The current record's text or conversations.
     _total: int = 0
     _first: tuple[str, str] = ("", "")  # the kind of the first record, and its place
     _findings: dict[str, tuple[str, str]] = field(default_factory=dict)
@@ -161,7 +162,7 @@ class Changes:
     _last: dict[str, int] = field(default_factory=dict)
     _places: dict[str, list[str]] = field(default_factory=dict)
 
-    def count(self, record: ChatRecord, kind: str) -> None:
+    def count(self, record: ChatRecord, kind: str, content: str | Sequence[ChatTranscript]) -> None:
         """Count a new record. Raises ConversationError if its kind differs from that of the first record."""
         if not self._total:
             self._first = (kind, record.place)
@@ -170,6 +171,7 @@ class Changes:
             raise ConversationError(f" is a {kind}, and {place} is a {first}", "train on one kind of record at a time")
         self._total += 1
         self.uncut = None
+        self.content = content
 
     def add(self, change: str, record: ChatRecord, applies: bool) -> None:
         """Record that `change` affects the current record, if `applies`. A record counts once per change."""

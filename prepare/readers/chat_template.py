@@ -55,6 +55,7 @@ class Example:
     tokens: Tokens
     labels: Tokens
     notes: tuple[str, ...] = ()  # What the user should know about how it was encoded.
+    answers: tuple[int, ...] = ()  # The indices of its labelled messages, if it has only some of the answers.
 
 
 class ChatEncoder:
@@ -102,7 +103,9 @@ class ChatEncoder:
             trained = {index: (answers.pop(index), span) for index, span in spans.items() if span is not None}
             if trained:
                 self._check_rendered(conversation, count, {index: answer for index, (answer, _) in trained.items()})
-                examples.append(self._example(conversation, tokens, trained.values(), notes))
+                example = self._example(conversation, tokens, trained.values(), notes)
+                is_whole = len(trained) == len(conversation.answers)
+                examples.append(example if is_whole else replace(example, answers=tuple(trained)))
             count = max(answers, default=0) + 1
         self._record_prompting(conversation)
         return examples[::-1]

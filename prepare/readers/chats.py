@@ -30,6 +30,7 @@ from .audit import RecordAudit
 from .chat_examples import SKIPPED, Changes, Examples, RecordFormat, supervised_examples
 from .chat_forms import ConversationError
 from .chat_forms import Message as Message
+from .chat_keys import KeyCollector
 from .chat_masks import PREFERENCE_FIX
 from .chat_records import ChatRecord, read_records
 from .chat_template import ChatEncoder, Example
@@ -55,8 +56,8 @@ class RecordEncoder:
         self._name = name
         self._format = record_format
         self._encoder = ChatEncoder(tokenizer)
-        self._changes = Changes(length)
-        self._audit = RecordAudit(tokenizer, record_format, self._changes)
+        self.changes = Changes(length)
+        self._audit = RecordAudit(tokenizer, record_format, self.changes)
         self._source_notes = dict[str, None]()
 
     def reject(self, error: LocalError) -> None:
@@ -69,7 +70,7 @@ class RecordEncoder:
         """Return the examples of the next record. A bad one is passed to `reject` with its line or row."""
         try:
             record = decoded_record(self._rules.apply(stored))
-            examples = self._format(record, self._encoder, self._changes)
+            examples = self._format(record, self._encoder, self.changes)
             self._audit.check(record, examples)
         except ConversationError as error:
             cause = error if self._rules.roles else null_cell_error(stored.value) or error
@@ -83,11 +84,11 @@ class RecordEncoder:
 
     def notes(self) -> tuple[str, ...]:
         """Return a sentence for each kind of change so far."""
-        return (*(group.skipping_note() for group in self.skipped), *self._changes.notes(), *self._source_notes)
+        return (*(group.skipping_note() for group in self.skipped), *self.changes.notes(), *self._source_notes)
 
     def check_learnable(self, examples: int) -> None:
         """Raise LocalError if the whole source, which gave this many examples, cannot be trained on."""
-        changes = self._changes
+        changes = self.changes
         name = self._name
         if place := changes.labels.first_bad_answer:
             fix = f"{PREFERENCE_FIX}; if the column label means something else, remove it"
@@ -144,10 +145,15 @@ def chat_tokens(
     encoder = RecordEncoder(name, tokenizer_of(tokenizer), length, record_format or supervised_examples, rules)
     lengths = array("q")
     places = array("q")
+    keys = KeyCollector()
+    # The windows of a text file count as separate rows, so that some can be held out for validation.
+    is_document = format_suffix(name) == ".txt"
     validation_rows = 0
     with tempfile.TemporaryFile(dir=folder(), buffering=0) as file:
         for count, record in enumerate(rules.checked(read_records(source, encoder.reject), name), 1):
-            for example in encoder.encode(record):
+            examples = encoder.encode(record)
+            keys.add(examples, encoder.changes.content, is_document=is_document)
+            for example in examples:
                 for sequence in example:
                     _append(file, sequence)
                     lengths.append(len(sequence.tokens))
@@ -165,8 +171,6 @@ def chat_tokens(
             tokens = np.asarray(np.memmap(file, np.int32, "r"))
         except OSError as error:
             raise no_space_error(error, file.tell()) from None
-    # The windows of a text file count as separate rows, so that some can be held out for validation.
-    is_document = format_suffix(name) == ".txt"
     return TokenExamples(
         stream=TokenStream(tokens, np.cumsum(lengths) - np.array(lengths), np.array(lengths)),
         sequences=len(lengths) // len(places),
@@ -175,6 +179,7 @@ def chat_tokens(
         in_lines=record.in_lines and not (is_document or record.file),
         held_out=validation_rows,
         notes=encoder.notes(),
+        keys=keys.result(),
     )
 
 

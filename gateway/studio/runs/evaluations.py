@@ -11,10 +11,11 @@ import trio
 
 from ....client.evaluation.evaluator import CONCURRENCY_MAX, EvalSettings, Evaluation, Evaluator
 from ....client.evaluation.scoring import is_free_text, metric_for
+from ....client.evaluation.trained import trained_prompts
 from ....client.limits import JOBS_LISTED_MAX
 from ....client.record.store import CASES_DOCUMENT, RunRecord
 from ....client.requester.offline import Offline
-from ....prepare.datasets.eval_cases import EvalCase
+from ....prepare.datasets.eval_cases import CaseDraw, EvalCase
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask
@@ -32,6 +33,8 @@ from .outputs import find_output
 
 SCORES_DOCUMENT = "evaluation_scores"  # without the rows, for the list of runs
 _RESULT_DOCUMENT = "evaluation"
+_STARTED_DOCUMENT = "evaluation_started"  # true from its start until it has a result or is stopped
+_INTERRUPTED = "The evaluation was interrupted before it had a result, for example by a restart. Start it again."
 _FREE_TEXT_CASES = 10  # Long responses take long, and are there to be read.
 
 
@@ -60,12 +63,13 @@ class Evaluations:
     def state(self, training: Training) -> EvaluationState:
         record = training.record
         active = self._active.get(training.id)
+        is_interrupted = active is None and record is not None and record.document(_STARTED_DOCUMENT, bool)
         return EvaluationState(
             prompts=0 if record is None else len(_held_out_cases(record)),
             is_free=_has_test_funds(training),
             is_active=active is not None,
             progress=active.evaluator.progress if active and active.evaluator else 0.0,
-            error=self._errors.get(training.id, ""),
+            error=self._errors.get(training.id, _INTERRUPTED if is_interrupted else ""),
             result=None if record is None else record.document(_RESULT_DOCUMENT, Evaluation),
         )
 
@@ -94,15 +98,18 @@ class Evaluations:
         runs = training.runs
         assert record is not None
         try:
+            record.set_documents({_STARTED_DOCUMENT: True})
             with active.scope:
                 if fields.data:
-                    active.evaluator = Evaluator(*await self._read(runs, fields), fields)
+                    draw = await self._read(runs, record, fields)
                 else:
-                    active.evaluator = Evaluator(_held_out_cases(record)[: fields.limit], [], fields)
+                    draw = CaseDraw(_held_out_cases(record)[: fields.limit], [])
+                active.evaluator = Evaluator(lambda _: draw, fields)
                 result = await self._evaluate(runs.key, model, active.evaluator)
                 record.set_documents({_RESULT_DOCUMENT: result, SCORES_DOCUMENT: replace(result, rows=[])})
             if active.scope.cancelled_caught:
                 self._errors[training.id] = "The evaluation was stopped."
+            record.set_documents({_STARTED_DOCUMENT: False})
         except CyxError as error:
             cause = runs.public_error(error, {"data": fields.data}) if isinstance(error, LocalError) else error
             self._errors[training.id] = str(cause)
@@ -123,18 +130,19 @@ class Evaluations:
                     nursery.start_soon(queue.drain, partial(ask, name))
         return evaluator.result()
 
-    async def _read(self, runs: KeyRuns, fields: EvaluationFields) -> tuple[list[EvalCase], list[str]]:
+    async def _read(self, runs: KeyRuns, record: RunRecord, fields: EvaluationFields) -> CaseDraw:
         """Read a source in another process, since an upload may unpack to more than the gateway's memory."""
         spec = await trio.to_thread.run_sync(with_local_paths, fields.data_spec().updated({"data": fields.data}), runs)
         folder = runs.work_folder(f"evaluation-{secrets.token_hex(12)}")
         async with self._reading:
-            cases, notes = await CaptureProcess(folder, lambda note: None).call_once("read_cases", spec, fields.limit)
+            process = CaptureProcess(folder, lambda note: None)
+            draw: CaseDraw = await process.call_once("read_cases", spec, fields.limit, trained_prompts(record))
         uploads = runs.files.records
         name = uploads.get(fields.data).filename if uploads.has(fields.data) else fields.data
-        return cases, [
-            f"the prompts are from {name}, and were not compared with the training data",
-            *map(runs.without_paths, notes),
-        ]
+        if draw.is_trained_on:
+            message = f"the run was trained on the prompts of {name}, so a score would not show what it has learnt"
+            raise LocalError(message, field="data", fix="give a file with other prompts")
+        return CaseDraw(draw.cases, [f"the prompts are from {name}", *map(runs.without_paths, draw.notes)])
 
 
 def _has_test_funds(training: Training) -> bool:

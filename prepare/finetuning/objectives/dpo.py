@@ -87,7 +87,7 @@ def _encode_pair(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> 
     has_prompt = any(columns.get(name) for name in _PROMPT_COLUMNS)
     shared, answers = _split(columns)
     conversations = [parse_conversation(shared | {"completion": answer}) for answer in answers]
-    changes.count(record, "preference pair")
+    changes.count(record, "preference pair", conversations)
     examples = list[Example]()
     for conversation in conversations:
         # A prompt that is only the answers' common beginning may end in the middle of a turn.

@@ -1,6 +1,8 @@
 """Reading, scoring and buying an evaluation, on simulated nodes in virtual time."""
 
+import json
 from itertools import cycle
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -9,7 +11,11 @@ from cyxnode.client.chat.adapter_folder import read_adapter
 from cyxnode.client.evaluation.buying import buy_evaluation
 from cyxnode.client.evaluation.evaluate import evaluator_for
 from cyxnode.client.evaluation.scoring import compared_value, metric_for, score_of
+from cyxnode.client.evaluation.trained import find_trained_prompts
+from cyxnode.client.record.config_copy import write_config
+from cyxnode.client.record.describing import spec_settings
 from cyxnode.client.requester.session import JobSession
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError, PromptError, TransientError
 from cyxnode.protocol.messages.hosting import HostStatus
 from cyxnode.scheduler.buyer.conversation import Conversation
@@ -21,12 +27,15 @@ from support.serving.scripted_hosts import run_threads_inline, save_adapter, scr
 ROWS = [{"prompt": f"{'abcd'[number % 4]} {number}", "completion": "abcd"[number % 4]} for number in range(16)]
 
 
-async def evaluated(tuned, base, rows=ROWS):
+async def evaluated(tuned, base, rows=ROWS, trained=None):
+    """Ask two functions, as models whose every character is a token."""
     evaluator = evaluator_for(rows)
+    evaluator.leave_out(trained)
     for queue, model in (evaluator.tuned, tuned), (evaluator.base, base):
 
         async def ask(task, model=model):
-            return model(task.prompts[0]), False
+            text = model(task.prompts[0])
+            return text[: task.num_predict], len(text) > task.num_predict
 
         await queue.drain(ask)
     return evaluator.result()
@@ -65,6 +74,50 @@ async def test_a_prompt_that_exceeds_the_context_counts_as_wrong():
 
     result = await evaluated(tuned, str)
     assert (result.tuned.correct, result.tuned.total) == (15, 16) and "context" in result.notes[0]
+
+
+def thinking(prompt):
+    return f"<think>{'Hmm. ' * 200}</think>{prompt[0]}"
+
+
+@pytest.mark.parametrize(
+    "answer", [{"content": thinking("?")[:-1]}, {"content": "", "reasoning_content": "Hmm. " * 200}]
+)
+async def test_the_limit_leaves_room_for_the_reasoning(answer):
+    rows = [
+        row | {"completion": [answer | {"role": "assistant", "content": answer["content"] + row["completion"]}]}
+        for row in ROWS
+    ]
+    result = await evaluated(thinking, str, rows)
+    assert (result.tuned.accuracy, result.is_good, result.notes) == (1, True, [])
+
+
+async def test_there_is_no_verdict_if_most_responses_are_cut_off():
+    for models, name in ((thinking, str), "adapter's"), ((right, thinking), "base model's"):
+        result = await evaluated(*models)
+        assert result.is_good is None and f"17 tokens cut off most of the {name}" in str(result).splitlines()[0]
+    assert (await evaluated(right, lambda prompt: 9 * prompt)).is_good
+
+
+async def test_the_training_file_of_a_folder_is_recognized_by_its_digest(tmp_path):
+    data = tmp_path / "train.jsonl"
+    rows = [{"prompt": f"{'abcd'[number % 4]} {number}", "completion": "abcd"[number % 4]} for number in range(120)]
+    data.write_text("\n".join(map(json.dumps, rows)))
+
+    def trained(name, **settings):
+        spec = FinetuneSpec(model="me/small", data=str(data), **settings)
+        (tmp_path / name).mkdir()
+        write_config(spec_settings(spec, spec.resolved()), "1", tmp_path / name)
+        return find_trained_prompts(SimpleNamespace(journal=None), str(tmp_path / name))
+
+    whole = trained("whole")
+    result = await evaluated(right, str, data, whole)
+    assert (result.tuned.correct, result.is_good) == (120, None)
+    assert str(result).startswith("The adapter was trained on these prompts")
+    result = await evaluated(right, str, data, trained("tenth", hold_out=True))
+    assert (result.tuned.total, result.is_good) == (12, True) and "108 of 120" in str(result.notes)
+    result = await evaluated(right, str, ROWS, whole)
+    assert result.is_good and result.notes == ["it is not known whether the adapter was trained on these prompts"]
 
 
 def test_a_table_is_read_with_roles_and_checked_before_the_network_is_joined(tmp_path):

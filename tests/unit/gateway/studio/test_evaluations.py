@@ -1,0 +1,64 @@
+"""The studio leaves trained prompts out of an evaluation, and does not forget one that was interrupted."""
+
+import json
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from cyxnode.gateway.app import GatewayContext
+from cyxnode.gateway.capture.child import ModelService
+from cyxnode.gateway.capture.process import CaptureProcess
+from cyxnode.prepare.datasets.eval_cases import KEY_BYTES
+from support.gateway.runs_world import HELD_OUT, run_with, runs_world, start_run, upload
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def echoing_model(monkeypatch):
+    async def answer(context, key, request, stream):
+        await trio.sleep(1)
+        return SimpleNamespace(text=request.task.prompts[0], ended="end")
+
+    monkeypatch.setattr(GatewayContext, "answer", answer)
+
+
+async def test_trained_prompts_are_left_out_and_alone_give_no_score(tmp_path, monkeypatch, autojump_clock):
+    async def capture(_, task):
+        keys = b"".join(sorted(case.key.to_bytes(KEY_BYTES) for case in HELD_OUT[:3]))
+        return replace(await world.capture(task), trained_keys=keys)
+
+    async def call_once(_, method, *arguments):
+        return getattr(ModelService(), method)(*arguments)
+
+    async def evaluated(letters):
+        rows = "\n".join(json.dumps({"prompt": letter, "completion": letter}) for letter in letters)
+        await http.post(f"{path}/evaluation", json={"data": await upload(http, "test.jsonl", rows.encode())})
+        await trio.sleep(10)
+        return (await http.get(f"{path}/evaluation")).json()
+
+    async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
+        monkeypatch.setattr(CaptureProcess, "capture", capture)
+        monkeypatch.setattr(CaptureProcess, "call_once", call_once)
+        path = f"/studio/runs/{(await run_with(http, await start_run(http)))['id']}"
+        state = await evaluated("ABC")
+        assert state["result"] is None and "was trained on the prompts of test.jsonl" in state["error"]
+        assert (await http.get(path)).json()["quality"]["figures"] == []
+        result = (await evaluated("abcde"))["result"]
+        assert {row["prompt"] for row in result["rows"]} == {"d", "e"} and "3 of 5" in result["notes"][1]
+
+
+async def test_an_evaluation_that_a_restart_ends_is_reported(tmp_path, monkeypatch, autojump_clock):
+    async with runs_world(tmp_path, monkeypatch) as world:
+        async with world.gateway() as http:
+            path = f"/studio/runs/{(await run_with(http, await start_run(http, hold_out=True)))['id']}/evaluation"
+            await http.post(path, json={})
+            await trio.sleep(2)
+        async with world.gateway() as http:
+            assert "interrupted" in (await http.get(path)).json()["error"]
+            await http.post(path, json={})
+            await trio.sleep(10)
+            state = (await http.get(path)).json()
+            assert state["result"] and not state["error"]
