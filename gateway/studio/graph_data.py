@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import trio
-from msgspec import Struct, convert
+from msgspec import UNSET, Struct, UnsetType, convert, to_builtins
 from starlette.requests import Request
 
 from ...common.files import read_or_map
@@ -44,13 +44,20 @@ class TrialFields(Struct, kw_only=True):
     file: str | None = None
 
 
+class TrainedDate(Struct, kw_only=True):
+    """How a column of dates is read: "ymd", "dmy", "mdy", or "time" for times without a date."""
+
+    order: str
+
+
 class TrainedColumn(Struct, kw_only=True):
-    """A column's categories, or else the mean and the standard deviation of its training rows."""
+    """A column's categories, or else the mean and the standard deviation of its training rows, for dates in days."""
 
     name: str
     categories: tuple[str, ...]
     mean: float
     scale: float
+    date: TrainedDate | UnsetType = UNSET
 
 
 class TrainedPreprocessing(Struct, kw_only=True):
@@ -98,6 +105,7 @@ async def describe_graph_data(screen: RunsScreen, processes: GraphProcesses, req
     runs = screen.runner.runs_of(request.scope["key"])
     report: GraphData = await processes.call(request, runs, "describe_data", spec)
     report.problem = runs.without_paths(report.problem)
+    report.notes = list(map(runs.without_paths, report.notes))
     return report
 
 
@@ -129,6 +137,7 @@ async def try_trained_graph(screen: RunsScreen, processes: GraphProcesses, reque
         if error.field != "dataset_uri":
             raise
         raise LocalError(error.message, field="file", fix=error.fix) from None
+    trial.notes = list(map(training.runs.without_paths, trial.notes))
     return trial
 
 
@@ -146,5 +155,5 @@ async def _trained_graph(training: Training) -> tuple[str, Path, TrainedPreproce
         except (OSError, BadTensors):
             raise LocalError("its result cannot be read", field="run_id", fix="restore the run's files") from None
         if preprocessing := recorded_preprocessing(weights):
-            return definition, path, convert(preprocessing, TrainedPreprocessing, from_attributes=True)
+            return definition, path, convert(to_builtins(preprocessing), TrainedPreprocessing)
     raise LocalError("has not trained a graph with auto_preprocess", field="run_id", fix="train one in the editor")

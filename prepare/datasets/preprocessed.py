@@ -3,11 +3,33 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+import numpy as np
+from msgspec import UNSET
 
 from ...executor.data.columns import Columns
-from .preprocessing import ColumnEncoding, Preprocessing, fit_column, fit_target, table_notes, with_targets
+from ...executor.data.tensors import Array, as_numeric
+from .cell_values import category_of
+from .class_checks import first_date
+from .class_spellings import merged_spellings
+from .date_columns import days_in
+from .leaks import SAMPLED_ROWS, find_leaks, leak_note
+from .notes import summarize_names
+from .preprocessing import (
+    ColumnEncoding,
+    Preprocessing,
+    categories_in,
+    fit_column,
+    fit_dates,
+    fit_target,
+    table_notes,
+    with_targets,
+)
 from .targets import check_classes, input_names
+
+_LEAKS_SHOWN = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,6 +39,7 @@ class FittedTable:
     preprocessing: Preprocessing
     parts: list[Columns]
     notes: list[str]
+    leak_notes: list[str]
 
 
 def is_scalar_table(columns: Columns) -> bool:
@@ -31,11 +54,62 @@ def fit_table(
     names = input_names(parts[0], target, inputs)
     for part in parts[1:]:
         input_names(part, target, names)
-    check_classes(parts[0], target, names, categorical)
+    dates = [name for name in names if holds_dates(parts[0], name, categorical)]
+    check_classes(parts[0], target, [name for name in names if name not in dates], categorical)
     kept_parts, notes = with_targets(parts, target, skips)
-    encodings = tuple(fit_column(kept_parts[0], name) for name in names)
-    preprocessing = Preprocessing(target=fit_target(kept_parts, target), columns=encodings)
-    return FittedTable(preprocessing, kept_parts, notes + table_notes(encodings, kept_parts))
+    kept_parts, spelling_notes = _with_merged_classes(kept_parts, target)
+    encodings = tuple((fit_dates if name in dates else fit_column)(kept_parts[0], name) for name in names)
+    target_encoding = fit_target(kept_parts, target)
+    leaks = _leaks(kept_parts[0], encodings, target_encoding)
+    leaking_names = tuple(name for group in leaks for name in group)
+    preprocessing = Preprocessing(target=target_encoding, columns=encodings, leaks=leaking_names or UNSET)
+    notes += spelling_notes + table_notes(encodings, kept_parts)
+    return FittedTable(preprocessing, kept_parts, notes, [leak_note(group, target) for group in leaks[:_LEAKS_SHOWN]])
+
+
+def holds_dates(columns: Columns, name: str, categorical: Collection[str]) -> bool:
+    """Return whether a column has dates or times that its user has not declared to be categories."""
+    return name not in categorical and first_date(columns.classes.get(name, ())) is not None
+
+
+def _with_merged_classes(parts: list[Columns], target: str) -> tuple[list[Columns], list[str]]:
+    if any(target not in part.classes for part in parts):
+        return parts, []
+    spellings = merged_spellings(category for part in parts for category in categories_in(part, target))
+    if not spellings:
+        return parts, []
+    merged_parts = []
+    for part in parts:
+        labels = tuple(spellings.get(category_of(label), label) for label in part.classes[target])
+        merged_parts.append(replace(part, classes={**part.classes, target: labels}))
+    listing = summarize_names([f"{other!r} into {usual!r}" for other, usual in sorted(spellings.items())], 8)
+    return merged_parts, [f"classes of {target!r} that differ only in case or spaces are merged: {listing}"]
+
+
+def _leaks(train: Columns, encodings: Sequence[ColumnEncoding], target: ColumnEncoding) -> list[list[str]]:
+    sample = train.take(np.linspace(0, train.rows - 1, min(train.rows, SAMPLED_ROWS), dtype=np.int64))
+    values = {}
+    unordered = []
+    for column in (*encodings, target):
+        numbers = _as_numbers(sample, column)
+        if numbers is None:
+            numbers = np.unique(categories_in(sample, column.name), return_inverse=True)[1].astype(np.float64)
+            unordered.append(column.name)
+        values[column.name] = numbers
+    return find_leaks(values, target.name, unordered)
+
+
+def _as_numbers(columns: Columns, column: ColumnEncoding) -> Array | None:
+    """Return a column's values as numbers, or None if it has categories that are not numbered."""
+    if column.date is not UNSET:
+        return days_in(columns, column.name, column.date.order)
+    if not column.categories:
+        return as_numeric(columns[column.name]).astype(np.float64)
+    with suppress(ValueError, OverflowError):
+        return np.array([int(category) for category in categories_in(columns, column.name)], np.int32).astype(
+            np.float64
+        )
+    return None
 
 
 def array_preprocessing(train: Columns) -> Preprocessing:

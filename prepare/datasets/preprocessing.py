@@ -12,12 +12,15 @@ from typing import Annotated
 
 import msgspec
 import numpy as np
+from msgspec import UNSET, UnsetType
 
 from ...executor.data.columns import Columns, check_finite
 from ...executor.data.scratch import compute_in_chunks
 from ...executor.data.tensors import Array, as_numeric
 from ...protocol.errors import LocalError
 from .cell_values import category_index, category_of
+from .date_columns import DateEncoding, date_order, days_in, fit_periods
+from .date_values import date_features
 from .notes import summarize_names
 
 RECORD = "cyxnode:preprocessing"
@@ -27,17 +30,21 @@ _Scale = Annotated[float, msgspec.Meta(gt=0)]
 
 
 class ColumnEncoding(msgspec.Struct, frozen=True):
-    """How one column is encoded: by its `categories` if it has any, or else as `(number - mean) / scale`."""
+    """How one column is encoded: by its `categories`, as a `date`, or else as `(number - mean) / scale`."""
 
     name: str
     categories: tuple[str, ...] = ()
     mean: float = 0.0
     scale: _Scale = 1.0
+    date: DateEncoding | UnsetType = UNSET  # With it, `mean` and `scale` are in days.
 
     def encode(self, columns: Columns) -> Array:
         """Return the features of each row. A missing number and an unknown category become zeros."""
         if self.categories:
             return np.equal.outer(self.indices(columns), np.arange(len(self.categories))).astype(np.float32)
+        if self.date is not UNSET:
+            days = days_in(columns, self.name, self.date.order).tolist()
+            return np.array([date_features(day, self.mean, self.scale, self.date.periods) for day in days], np.float32)
         features: Array = np.nan_to_num((_numbers(columns, self.name) - self.mean) / self.scale)
         return features.astype(np.float32)[:, None]
 
@@ -57,6 +64,7 @@ class Preprocessing(msgspec.Struct, frozen=True, kw_only=True):
     array_column: str = "x"
     pixels: bool = False  # whether the arrays are bytes that the model gets divided by 255
     image_shape: tuple[int, int, int] | None = None  # channels, height and width
+    leaks: tuple[str, ...] | UnsetType = UNSET  # the inputs that give the target away
 
     def inputs(self, columns: Columns) -> Array:
         """Return the input matrix for a table's rows. Raises LocalError."""
@@ -96,7 +104,18 @@ def fit_column(train: Columns, name: str) -> ColumnEncoding:
     if name in train.classes:
         counts = Counter(categories_in(train, name))
         return ColumnEncoding(name, tuple(sorted(category for category, _ in counts.most_common(CATEGORIES_MAX))))
-    numbers = _numbers(train, name)
+    return _fit_numbers(train, name, _numbers(train, name))
+
+
+def fit_dates(train: Columns, name: str) -> ColumnEncoding:
+    """Return the encoding of a column of dates or times. Raises LocalError."""
+    order = date_order(train, name)
+    days = days_in(train, name, order)
+    encoding = _fit_numbers(train, name, days)
+    return msgspec.structs.replace(encoding, date=DateEncoding(order, fit_periods(days[~np.isnan(days)])))
+
+
+def _fit_numbers(train: Columns, name: str, numbers: Array) -> ColumnEncoding:
     numbers = numbers[~np.isnan(numbers)]
     if not len(numbers):
         raise train.refusal(f"column {name!r} is empty in all training rows", "leave it out of the inputs")
@@ -133,17 +152,19 @@ def with_targets(parts: Sequence[Columns], target: str, skips: bool) -> tuple[li
 def table_notes(encodings: Sequence[ColumnEncoding], parts: Sequence[Columns]) -> list[str]:
     """Describe what happens to the input columns of the training set and of any validation set after it."""
     train = parts[0]
-    numbers = [column.name for column in encodings if not column.categories]
+    numbers = [column.name for column in encodings if not column.categories and column.date is UNSET]
     categories = [column for column in encodings if column.categories]
     names_by_change = {
-        "scaled to mean 0 and standard deviation 1": numbers,
+        "numbers scaled to a common range": numbers,
         "gaps filled with the mean": [name for name in numbers if any(gaps_in(part, name).any() for part in parts)],
-        "one-hot encoded": [column.name for column in categories],
+        "one input for each category": [column.name for column in categories],
         f"only the {CATEGORIES_MAX} most frequent categories are distinguished": [
             column.name for column in categories if (column.indices(train) < 0).any()
         ],
     }
-    return [f"{change}: {summarize_names(names, 8)}" for change, names in names_by_change.items() if names]
+    notes = [f"{change}: {summarize_names(names, 8)}" for change, names in names_by_change.items() if names]
+    dates = {column.name: column.date for column in encodings if column.date is not UNSET}
+    return notes + [f"inputs from the dates or times in {name!r}: {date.summary()}" for name, date in dates.items()]
 
 
 def categories_in(columns: Columns, name: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Guesses which columns of a table are inputs, and which one is the target."""
+"""Guesses which columns of a table are inputs, which one is the target, and why the others are of no use."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ from ..datasets.class_checks import first_date
 from ..datasets.preprocessing import CATEGORIES_MAX
 from ..readers.labels import MISSING, PLAIN_NUMBER, is_quantity
 from .reports import ColumnRole
+from .table_cells import ARRAY_CELL
 
-ARRAY_CELL = "[…]"  # stands for an image or a list
 _CLASS_NAMES = ("label", "labels", "survived", "churn", "diagnosis", "species", "class")
 _TARGET_NAMES = ("target", *_CLASS_NAMES, "outcome", "price", "y")
 _ID_NAME = re.compile(r"(?i:(.*[ _.])?id|index|rownames|unnamed: 0)|.*[a-z]I[dD]")
 _NUMBERED_CLASSES_MAX = 10
+_CATEGORY_WORDS_MAX = 3  # on average
 
 
 def guess_roles(cells: Mapping[str, Sequence[str]]) -> dict[str, ColumnRole]:
@@ -23,7 +24,7 @@ def guess_roles(cells: Mapping[str, Sequence[str]]) -> dict[str, ColumnRole]:
     values = {name: _values(column) for name, column in cells.items()}
     roles = {name: _input_role(name, column) for name, column in values.items()}
     arrays = [name for name in cells if values[name][:1] == [ARRAY_CELL]]
-    names = [name for name in cells if roles[name]]
+    names = [name for name in cells if roles[name] and not first_date(values[name])]
     candidates = [name for word in _TARGET_NAMES for name in cells if name.lower() == word]
     candidates += [name for name in names[-1:] if roles[name] == "category" or len(set(values[name])) == 2]
     candidates += [name for name in names[:1] if roles[name] == "category"] + names[-1:]
@@ -32,6 +33,23 @@ def guess_roles(cells: Mapping[str, Sequence[str]]) -> dict[str, ColumnRole]:
     for target in candidates[:1]:
         roles[target] = "class" if _are_classes(target, values[target]) else "number"
     return roles
+
+
+def unused_reason(name: str, cells: Sequence[str]) -> str:
+    """Return why a model cannot learn from a column, or "" if it can."""
+    values = _values(cells)
+    distinct_count = len(set(values))
+    if values[:1] == [ARRAY_CELL]:
+        return "images or lists, which must be the only input"
+    if distinct_count < 2:
+        return "constant" if values else "empty"
+    if _ID_NAME.fullmatch(name):
+        return "identifier"
+    if _are_numbers(values) or first_date(values) or distinct_count <= min(CATEGORIES_MAX, max(2, len(values) // 2)):
+        return ""
+    if sum(len(value.split()) for value in values) > _CATEGORY_WORDS_MAX * len(values):
+        return "free text"
+    return "identifier" if distinct_count == len(values) else "too many categories"
 
 
 def _values(cells: Sequence[str]) -> list[str]:
@@ -53,13 +71,9 @@ def _are_numbers(values: Sequence[str]) -> bool:
 
 
 def _input_role(name: str, values: Sequence[str]) -> ColumnRole:
-    """Return "" for what a model cannot learn from: constants, identifiers, dates and free text."""
-    distinct_count = len(set(values))
-    if distinct_count < 2 or _ID_NAME.fullmatch(name):
+    if unused_reason(name, values):
         return ""
-    if _are_numbers(values):
-        return "input"
-    return "" if distinct_count > min(CATEGORIES_MAX, max(2, len(values) // 2)) or first_date(values) else "category"
+    return "input" if _are_numbers(values) or first_date(values) else "category"
 
 
 def _are_classes(name: str, values: Sequence[str]) -> bool:

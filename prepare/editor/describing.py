@@ -10,28 +10,33 @@ from pathlib import Path
 from typing import Any
 
 from ...executor.data.columns import Columns
+from ...executor.limits import CLASSES_MAX
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
+from ..datasets.class_checks import first_date
+from ..datasets.date_columns import date_order
 from ..datasets.distinct_split import split_distinct
 from ..datasets.encoding import are_pixels
-from ..datasets.preprocessed import array_preprocessing, fit_table, is_scalar_table
+from ..datasets.joining import join
+from ..datasets.notes import summarize_names
+from ..datasets.preprocessed import array_preprocessing, fit_table, holds_dates, is_scalar_table
 from ..datasets.preprocessing import gaps_in
 from ..datasets.problem_groups import valid_unicode
 from ..datasets.targets import select_columns
-from ..readers.chat_records import read_records
-from ..readers.csv_records import open_csv
-from ..readers.load import ReadOptions, load, pieces
+from ..readers.excel import list_sheets
+from ..readers.load import ReadOptions, pieces
 from ..readers.opening import opened
-from ..readers.record import plain_value
-from ..readers.sources import CSV_SUFFIXES, EXCEL_SUFFIXES, RECORD_SUFFIXES, format_suffix
-from ..readers.split_files import split_files
+from ..readers.raw_tables import load_raw_table
+from ..readers.sources import EXCEL_SUFFIXES, SHEET_QUERY, format_suffix
 from ..spec import GraphSpec
-from .column_guesses import ARRAY_CELL, guess_roles
+from .column_guesses import guess_roles, unused_reason
 from .reports import ColumnRole, GraphData
+from .table_cells import table_cells
 
 _SAMPLED_ROWS = 5_000
 _ROWS_SHOWN = 5
 _CLASSES_SHOWN = 20
+_UNUSED_SHOWN = 30  # for each reason
 _CELL_MAX_CHARS = 80
 _IMAGE_SIDE = 64  # Larger images, and images of different sizes, are resized to this.
 _BYTE_TOKENS = 257
@@ -43,16 +48,38 @@ def describe_data(spec: GraphSpec) -> GraphData:
     report = GraphData()
     try:
         with opened(spec.dataset_uri) as content:
-            cells = _sampled_cells(content)
+            if isinstance(content, str | Path) and format_suffix(content) in EXCEL_SUFFIXES:
+                sheets = list_sheets(Path(content))
+                report.sheet = sheets.chosen
+                report.sheets = list(sheets.names)
+            cells = {
+                name: [shortened(cell, _CELL_MAX_CHARS) if len(cell) > _CELL_MAX_CHARS else cell for cell in column]
+                for name, column in table_cells(content, _SAMPLED_ROWS).items()
+                if name
+            }
+            date_problems = {
+                name: problem
+                for name in cells
+                if name not in (spec.inputs or ())
+                and first_date(cells[name])
+                and (problem := _date_problem(content, name))
+            }
             if cells and not (spec.target or spec.inputs):
-                report.guessed_settings = _settings_of(guess_roles(cells))
+                usable_cells = {name: column for name, column in cells.items() if name not in date_problems}
+                report.guessed_settings = _settings_of(guess_roles(usable_cells))
             spec = spec.updated(report.guessed_settings)
             report.columns = list(cells)
             report.roles = [_role_of(name, spec) for name in cells]
             report.rows = [list(row) for row in islice(zip(*cells.values(), strict=True), _ROWS_SHOWN)]
             if cells and not spec.target:
                 raise LocalError("no column is the target", fix="choose the column that the model should predict")
-            _add_shapes(report, _read(content, spec, report), spec)
+            columns = _read(content, spec, report)
+            # The page offers the other sheets itself.
+            report.notes = [valid_unicode(note) for note in columns.notes if SHEET_QUERY not in note]
+            report.notes += _unused_notes(
+                {name: cells[name] for name in cells if not _role_of(name, spec)}, date_problems
+            )
+            _add_shapes(report, columns, spec)
     except LocalError as error:
         is_inner_file = Path(str(spec.dataset_uri)) in Path(error.field).parents
         place = f"{Path(error.field).name}: " if is_inner_file else ""
@@ -60,37 +87,29 @@ def describe_data(spec: GraphSpec) -> GraphData:
     return report
 
 
-def _sampled_cells(content: Any) -> dict[str, list[str]]:
-    """Return the first cells of each column as text, or nothing if the source is not a table."""
-    if isinstance(content, str | Path):
-        files = split_files(content)
-        content = files.train[0] if files else Path(content)
-        suffix = format_suffix(content)
-        if suffix in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):
-            file = open_csv(content)
-            places = {name: place for place, name in enumerate(file.names) if name}
-            cells: dict[str, list[str]] = {name: [] for name in places}
-            for lines, columns in file.pieces(list(places.values())):
-                for name, column in zip(places, columns, strict=True):
-                    cells[name] += (cell[:_CELL_MAX_CHARS] for cell in column)
-                if lines[-1] > _SAMPLED_ROWS:
-                    break
-            return cells
-        if suffix == ".txt" or suffix not in RECORD_SUFFIXES:
-            return {}
-    rows = [
-        {valid_unicode(str(name)): _cell_text(cell) for name, cell in record.value.items()}
-        for record in islice(read_records(content), _SAMPLED_ROWS)
-        if isinstance(record.value, Mapping)
+def _date_problem(content: Any, name: str) -> str:
+    """Return why a column of dates cannot be an input, or "". Any of its rows may settle the order of day and month."""
+    try:
+        columns = join(pieces(content, ReadOptions(keep=[name], categorical=[name])))
+    except LocalError:
+        return f"column {name!r} needs its dates as text, with at most {CLASSES_MAX:,} different ones"
+    try:
+        date_order(columns, name)
+    except LocalError as error:
+        return f"{error.message} (fix: {error.fix})"
+    return ""
+
+
+def _unused_notes(unused_cells: Mapping[str, list[str]], date_problems: Mapping[str, str]) -> list[str]:
+    """Name each unused column once, with the reason."""
+    names_by_reason: dict[str, list[str]] = {}
+    for name, cells in unused_cells.items():
+        if name not in date_problems:
+            names_by_reason.setdefault(unused_reason(name, cells) or "not chosen", []).append(repr(name))
+    notes = [
+        f"not used ({reason}): {summarize_names(names, _UNUSED_SHOWN)}" for reason, names in names_by_reason.items()
     ]
-    names = dict.fromkeys(name for row in rows for name in row if not name.startswith("__index_level"))
-    return {name: [row.get(name, "") for row in rows] for name in names}
-
-
-def _cell_text(cell: Any) -> str:
-    if isinstance(cell, list | Mapping | bytes):
-        return ARRAY_CELL
-    return "" if plain_value(cell) is None else valid_unicode(shortened(str(cell), _CELL_MAX_CHARS))
+    return notes + [f"not used: {date_problems[name]}" for name in unused_cells if name in date_problems]
 
 
 def _settings_of(roles: Mapping[str, ColumnRole]) -> dict[str, Any]:
@@ -117,19 +136,20 @@ def _read(content: Any, spec: GraphSpec, report: GraphData) -> Columns:
         "categorical": spec.categorical or (),
         "target_column": spec.value("target"),
     }
-    columns = load(content, size=spec.size or _IMAGE_SIDE, **options)
+    columns = load_raw_table(content, size=spec.size or _IMAGE_SIDE, **options)
     if spec.size or columns.size is None:
         return columns
     with suppress(LocalError):  # The images have different sizes.
         first_piece = next(pieces(content, ReadOptions(**options)))
         if max(side for column in first_piece.values() for side in column.shape[1:]) <= _IMAGE_SIDE:
-            return load(content, **options)
+            return load_raw_table(content, **options)
     report.guessed_settings["size"] = _IMAGE_SIDE
     return columns
 
 
 def _add_shapes(report: GraphData, columns: Columns, spec: GraphSpec) -> None:
-    report.roles = [_role_of(name, spec, name in columns.classes) for name in report.columns]
+    text_names = [name for name in columns.classes if not holds_dates(columns, name, ())]
+    report.roles = [_role_of(name, spec, name in text_names) for name in report.columns]
     target = spec.value("target")
     selection = (target, spec.value("inputs"), spec.categorical or ())
     if target in columns and is_scalar_table(columns):
@@ -137,7 +157,8 @@ def _add_shapes(report: GraphData, columns: Columns, spec: GraphSpec) -> None:
         train, validation, notes = split_distinct(columns, spec.value("validation"), target, spec.value("inputs"))
         parts = [train] if validation is None else [train, validation]
         table = fit_table(parts, *selection, spec.value("skip_invalid"))
-        report.notes = [*table.notes, *notes]
+        report.notes += [*table.notes, *notes]
+        report.warnings = table.leak_notes
         examples = table.preprocessing.examples(table.parts[0].take(slice(1)))
     else:
         examples = select_columns(columns, *selection)

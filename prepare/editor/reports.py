@@ -11,7 +11,7 @@ ColumnRole = Literal["", "input", "category", "class", "number"]
 
 
 class GraphData(Struct, kw_only=True):
-    """A dataset's first rows, and the model that it needs. With a `problem`, only the rows and roles are known."""
+    """A dataset's first rows, and the model that it needs. With a `problem`, the shapes are not known."""
 
     columns: list[str] = []
     roles: list[ColumnRole] = []
@@ -25,7 +25,10 @@ class GraphData(Struct, kw_only=True):
     classes: list[str] = []  # the first ones
     is_images: bool = False
     rows_without_target: int = 0
+    sheet: str = ""  # the one that is read, if the file is a workbook
+    sheets: list[str] = []
     notes: list[str] = []
+    warnings: list[str] = []  # about inputs that give the target away
     problem: str = ""
 
 
@@ -38,7 +41,7 @@ class TrialPrediction(Struct, kw_only=True):
 
 
 class ModelTrial(Struct, kw_only=True):
-    """The first predictions, and all `count` of them as CSV."""
+    """The first predictions, and all `count` of them as CSV, followed by the columns of a given table."""
 
     predictions: list[TrialPrediction]
     count: int

@@ -25,14 +25,18 @@ from ..jobs.fitting import tensors_of
 from ..jobs.module import load_weights, read_weights
 from ..jobs.predictions import BATCH, load_raw, preprocessed_inputs
 from ..readers.archives import is_archive
+from ..readers.opening import opened
 from ..readers.pictures import SUFFIXES, ImageReader
 from .image_archive import read_image_archive
 from .reports import ModelTrial, TrialPrediction
+from .table_cells import table_cells
 
 EXAMPLES_MAX = 100_000
 _PREDICTIONS_SHOWN = 20
 _OUTPUTS_SHOWN = 20
 _THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")  # 1,200 may be 1.2 or 1200.
+_NEGATIVE_NUMBER = re.compile(r"-[\d.,]+([eE][-+]?\d+)?")
+_CSV_HEADER = ("example", "prediction", "probability")
 
 
 def try_model(definition: str, weights: Path, source: Mapping[str, str] | str) -> ModelTrial:
@@ -52,19 +56,33 @@ def try_model(definition: str, weights: Path, source: Mapping[str, str] | str) -
         for row, output in enumerate(outputs, start):
             place = file_names[row] if file_names else columns.place(row)
             predictions.append(_prediction(place, output.flatten(), preprocessing.target.categories))
-    text = StringIO()
-    writer = csv.writer(text)
-    writer.writerow(["example", "prediction", "probability"])
-    for prediction in predictions:
-        value = prediction.value if prediction.probability is None else escape_formula(prediction.value)
-        writer.writerow([escape_formula(prediction.place), value, prediction.probability])
-    notes = list(columns.notes) if file_names else []
+    # The readers' notes on single columns are about training.
+    notes = [note for note in columns.notes if not note.startswith("column ")]
+    given_cells = {}
+    if isinstance(source, str) and preprocessing.columns:
+        with opened(source) as content:
+            given_cells = table_cells(content, EXAMPLES_MAX + 1)
+        if any(len(cells) != columns.rows for cells in given_cells.values()):
+            given_cells = {}
+            notes.append("the saved predictions lack the given columns; to keep those, give the table as one file")
     for column in preprocessing.columns:
         if column.categories:
             notes += unknown_notes(column.name, categories_in(columns, column.name), column.categories)
-    return ModelTrial(
-        predictions=predictions[:_PREDICTIONS_SHOWN], count=columns.rows, csv=text.getvalue(), notes=notes
-    )
+    text = _csv_text(predictions, given_cells)
+    return ModelTrial(predictions=predictions[:_PREDICTIONS_SHOWN], count=columns.rows, csv=text, notes=notes)
+
+
+def _csv_text(predictions: list[TrialPrediction], given_cells: Mapping[str, list[str]]) -> str:
+    """Return a line for each prediction, which ends with the cells of its row."""
+    text = StringIO()
+    writer = csv.writer(text)
+    names = [f"given {name}" if name in _CSV_HEADER else name or "index" for name in given_cells]
+    writer.writerow([*_CSV_HEADER, *map(escape_formula, names)])
+    for prediction, *cells in zip(predictions, *given_cells.values(), strict=True):
+        value = prediction.value if prediction.probability is None else escape_formula(prediction.value)
+        texts = [cell if _NEGATIVE_NUMBER.fullmatch(cell) else escape_formula(cell) for cell in cells]
+        writer.writerow([escape_formula(prediction.place), value, prediction.probability, *texts])
+    return text.getvalue()
 
 
 def _prediction(place: str, output: Tensor, classes: tuple[str, ...]) -> TrialPrediction:
@@ -100,7 +118,9 @@ def _read_row(row: Mapping[str, str], preprocessing: Preprocessing) -> Columns:
         raise LocalError("does not apply, since the model was not trained on a table", field="row", fix="give a file")
     for name in sorted(row.keys() - set(names)):
         raise LocalError(f"has the unknown column {name[:60]!r}", field="row", fix=f"use {summarize_names(names, 20)}")
-    classes = {column.name: (row.get(column.name, ""),) for column in preprocessing.columns if column.categories}
+    classes = {
+        column.name: (row.get(column.name, ""),) for column in preprocessing.columns if column.categories or column.date
+    }
     arrays = {name: np.zeros(1, np.int64) if name in classes else _number(name, row.get(name, "")) for name in names}
     return Columns(arrays, "row", classes)
 

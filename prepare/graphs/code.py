@@ -57,6 +57,7 @@ import re
 import warnings
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import date
 from typing import Any
 """
 
@@ -79,7 +80,7 @@ def pytorch_code(graph: JsonGraph, *, with_predictor: bool = False) -> str:
 
 
 def _predictor_sources() -> Iterator[str]:
-    for name in ("datasets/cell_values.py", "graphs/predictor.py"):
+    for name in ("datasets/cell_values.py", "datasets/date_values.py", "graphs/predictor.py"):
         source = (Path(__file__).parents[1] / name).read_text("utf-8")
         for node in ast.parse(source).body:
             if isinstance(node, ast.ClassDef | ast.FunctionDef):

@@ -1,4 +1,4 @@
-"""Runs a trained model on raw examples. Exported models include this class, and the functions of `cell_values`."""
+"""Runs a trained model on raw examples. Exported models include this class, and the functions that it imports."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import torch
 from torch import Tensor, nn
 
 from ..datasets.cell_values import category_index, category_of, number_of, unknown_notes
+from ..datasets.date_values import date_features, days_of
 
 
 class Predictor:
@@ -58,6 +59,9 @@ class Predictor:
             if column["categories"]:
                 position = category_index(category_of(cell), column["categories"])
                 features += [float(index == position) for index in range(len(column["categories"]))]
+            elif "date" in column:
+                days = days_of(cell, column["date"]["order"])
+                features += date_features(days, column["mean"], column["scale"], column["date"]["periods"])
             else:
                 number = number_of(cell)
                 features.append(0.0 if math.isnan(number) else (number - column["mean"]) / column["scale"])

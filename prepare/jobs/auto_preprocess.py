@@ -27,14 +27,15 @@ def for_model(table: FittedTable, job: Job) -> tuple[Preprocessing, list[str]]:
     """Return a table's preprocessing and notes. A numeric target is scaled only for regression: it may be a label."""
     preprocessing = table.preprocessing
     target = preprocessing.target
+    notes = [*table.leak_notes, *table.notes]
     if target.categories:
-        return preprocessing, table.notes
+        return preprocessing, notes
     if job.loss in _REGRESSION_LOSSES or isinstance(job.loss, nn.MSELoss | nn.L1Loss):
         batch = on_model_device(job.model, {"x": torch.tensor(preprocessing.inputs(table.parts[0].take(slice(2))))})
         if math.prod(output_shape(job.model, batch["x"])) == 1:
             note = f"losses and metrics count {target.name!r} in standard deviations of {target.scale:.4g}"
-            return preprocessing, [*table.notes, f"{note}; predictions have its own unit"]
-    return replace(preprocessing, target=ColumnEncoding(target.name)), table.notes
+            return preprocessing, [*notes, f"{note}; predictions have its own unit"]
+    return replace(preprocessing, target=ColumnEncoding(target.name)), notes
 
 
 def with_numbered_classes(preprocessing: Preprocessing, train: Columns) -> Preprocessing:

@@ -36,6 +36,7 @@ from ..readers.load import ReadOptions, is_indexed_dataset, load, pieces, transf
 from ..readers.loaders import has_indices
 from ..readers.opening import is_indirect
 from ..readers.pictures import height_and_width
+from ..readers.raw_tables import load_raw_table
 from ..readers.redrawing import differs_when_read_again, random_state, record_dataset
 from ..readers.sampling import is_plain, origins_of, split_loader, with_batch_size
 from ..readers.sources import format_suffix, split_sheet
@@ -124,7 +125,8 @@ def load_job_data(job: Job, *, paired: bool = True) -> Columns:
     keep = None if names is None else [*names, *filter(None, [job.target])]
     categorical = _column_names("categorical", job.categorical) or ()
     options: dict[str, Any] = {"size": job.size, "categorical": categorical, "keep": keep, "target_column": job.target}
-    columns = load_named(job.data, **options, **text_options(job))
+    read = load_raw_table if job.auto_preprocess else load
+    columns = read(resolve_source(job.data), **options, **text_options(job))
     if job.size is not None and columns.size != height_and_width(job.size):
         fix = "resize in your Dataset, or give a folder or a table of images; for a stored dataset, data add --size"
         raise LocalError("is given, but the data has no image files to resize", field="size", fix=fix)
@@ -211,7 +213,8 @@ def _preprocessed_table(
     """Return a table's preprocessed training and validation examples, the preprocessing, and notes."""
     assert job.target is not None
     if validation_fraction(job.validation) is None:
-        validation_set = load_named(job.validation, keep=list(columns), categorical=list(columns.classes))
+        options = {"keep": list(columns), "categorical": list(columns.classes), "target_column": job.target}
+        validation_set = load_raw_table(resolve_source(job.validation), **options)
         warn_of_joined_splits(validation_set.source, validation_set.held_out)
     parts = [columns] if validation_set is None else [columns, validation_set]
     categorical = _column_names("categorical", job.categorical) or ()

@@ -63,9 +63,10 @@ def read_predictions(
 
     `weights` is the result of training that file. The terms in `overrides` override the file's. Raises LocalError.
     """
-    job, terms = (
-        read_job(path, {"precision": precision}) if weights is None else read_trained_job(path, weights, precision)
-    )
+    if weights is None:
+        job, terms = read_job(path, {"precision": precision}, is_for_training=False)
+    else:
+        job, terms = read_trained_job(path, weights, precision)
     preprocessing = None if weights is None else recorded_preprocessing(read_weights(weights))
     if preprocessing is None and job.auto_preprocess:
         preprocessing = training_data(job).preprocessing
@@ -111,7 +112,7 @@ class ModelInputs:
 def load_raw(source: Any, preprocessing: Preprocessing) -> Columns:
     """Read the columns or images of a source that a model with this preprocessing takes. Raises LocalError."""
     names = [column.name for column in preprocessing.columns] or [preprocessing.array_column]
-    categorical = [column.name for column in preprocessing.columns if column.categories]
+    categorical = [column.name for column in preprocessing.columns if column.categories or column.date]
     image_shape = preprocessing.image_shape
     columns = load_named(source, keep=names, categorical=categorical, size=image_shape and image_shape[1:])
     return columns if "x" in columns and not preprocessing.columns else select_columns(columns, None, names)

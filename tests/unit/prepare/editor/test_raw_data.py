@@ -1,26 +1,21 @@
 """Raw tables and images are described, trained on, tried and exported with one and the same encoding."""
 
-import json
 import shutil
 from zipfile import ZipFile
 
 import numpy as np
 import pandas as pd
 import pytest
-import torch
 from PIL import Image
-from safetensors.torch import save_file
 from sklearn.preprocessing import StandardScaler
 
 from cyxnode.prepare.datasets.preprocessing import RECORD, recorded_preprocessing
 from cyxnode.prepare.editor.describing import describe_data
-from cyxnode.prepare.editor.trying import try_model
-from cyxnode.prepare.graphs.code import pytorch_code
-from cyxnode.prepare.graphs.reader import parse_graph
 from cyxnode.prepare.jobs.data import training_data
 from cyxnode.prepare.jobs.graph_job import graph_job
 from cyxnode.prepare.spec import GraphSpec
 from cyxnode.protocol.errors import LocalError
+from support.training.raw_tables import fitted, linear_graph
 
 FRAME = pd.DataFrame(
     {
@@ -46,41 +41,13 @@ def table(folder, suffix="csv"):
     return str(folder / f"table.{suffix}")
 
 
-def linear_graph(shape, outputs):
-    sizes = {"in_features": int(np.prod(shape)), "out_features": outputs}
-    nodes = [
-        {"id": "flat", "op": "Flatten", "in": ["input"]},
-        {"id": "head", "op": "Linear", "in": ["flat"], "args": sizes},
-    ]
-    return json.dumps({"version": 1, "input": {"shape": shape, "dtype": "float32"}, "nodes": nodes, "output": "head"})
-
-
-def fitted(folder, **settings):
-    """Return the data of a graph with the described shapes, its exported predictor, and a function that tries it."""
-    spec = GraphSpec(auto_preprocess=True, skip_invalid=True, **settings)
-    report = describe_data(spec)
-    assert not report.problem
-    graph = linear_graph(report.input_shape, report.outputs)
-    job, _ = graph_job(spec.updated({"model_definition": graph, **report.guessed_settings}))
-    data = training_data(job)
-    weights = job.model.state_dict() | {RECORD: torch.tensor(data.preprocessing.record())}
-    save_file(weights, folder / "weights")
-    names = {}
-    exec(pytorch_code(parse_graph(graph), with_predictor=True), names)
-    return (
-        data,
-        names["Predictor"](names["Model"](), weights),
-        lambda source: try_model(graph, folder / "weights", source),
-    )
-
-
 @pytest.mark.parametrize("suffix", WRITERS)
 def test_a_raw_table_reaches_the_model_in_one_way(tmp_path, suffix):
     path = table(tmp_path, suffix)
     report = describe_data(GraphSpec(dataset_uri=path))
-    assert report.roles == ["", "", "input", "category", "input", "category", "class"]
+    assert report.roles == ["", "input", "input", "category", "input", "category", "class"]
     assert "'kind' is empty in 2 of 40 rows" in report.problem
-    settings = report.guessed_settings | {"categorical": ["floor", "is_new"]}
+    settings = report.guessed_settings | {"categorical": ["floor", "is_new"], "inputs": list(FRAME)[2:-1]}
     data, predict, try_on = fitted(tmp_path, dataset_uri=path, **settings)
     places = "line 5, line 13" if data.train.in_lines else "row 4, row 12"
     assert f"left out 2 of 40 rows, in which 'kind' is empty: {places}" in data.notes
@@ -211,7 +178,7 @@ def test_duplicates_of_a_given_validation_split_are_left_out(tmp_path):
 
 @pytest.mark.parametrize(
     ("spelling", "is_input", "is_reported"),
-    [("\u2212{}.5", True, False), ("({})", True, True), ("${}", True, True), ("{:02}.01.2024", False, False)],
+    [("\u2212{}.5", True, False), ("({})", True, True), ("${}", True, True), ("{:02}.01.2024", True, False)],
 )
 def test_a_column_of_formatted_numbers_is_read_or_reported_but_not_ignored(tmp_path, spelling, is_input, is_reported):
     rows = "".join(f"{row},{spelling.format(row)},{'ab'[row % 2]}\n" for row in range(1, 21))

@@ -1,0 +1,31 @@
+"""Reads a source for `auto_preprocess`, without the readers' warnings about what that setting takes care of."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from ...executor.data.columns import Columns
+from ..datasets.class_checks import date_note
+from ..datasets.class_spellings import merged_spellings
+from ..datasets.joining import join
+from ..datasets.preprocessed import is_scalar_table
+from ..datasets.preprocessing import categories_in
+from .load import ReadOptions, load, pieces
+
+
+def load_raw_table(source: Any, **options: Any) -> Columns:
+    """Read a source as `load` does. `options` are fields of `ReadOptions`. Raises LocalError."""
+    reading = ReadOptions(**options)
+    columns = join(pieces(source, reading), str(source) if isinstance(source, str | Path) else "data")
+    target = reading.target_column
+    if target is None or not is_scalar_table(columns):
+        return load(columns)
+    dates = tuple(
+        note.partition(", such as")[0] for name in columns.classes for note in date_note(name, columns.classes[name])
+    )
+    notes = [note for note in columns.notes if not note.startswith(dates)]
+    if target in columns.classes and merged_spellings(categories_in(columns, target)):
+        notes = [note for note in notes if not (note.startswith(f"column {target!r}") and "two classes" in note)]
+    return load(replace(columns, notes=tuple(notes)))
