@@ -60,7 +60,7 @@ def settings_in(variables: Mapping[str, Any], path: Path, terms: Collection[str]
 
     Raises LocalError for a name that resembles a setting but is not one, and warns about other unused names.
     """
-    read_names, assigned_names = _names_in(path)
+    read_names, assigned_names = names_in(path)
     setting_names = {*JOB_NAMES, *RECIPE_NAMES, *terms}
     variables = {
         name: value for name, value in variables.items() if name[0] != "_" and not isinstance(value, ModuleType)
@@ -204,12 +204,17 @@ def _optimizer_of(value: Any) -> Optimizer | None:
     return value.optimizer if isinstance(value, LRScheduler) else None
 
 
-def _names_in(path: Path) -> tuple[set[str], set[str]]:
-    """Return the names that a file reads anywhere, and the names that it assigns at the top level."""
+def syntax_tree(path: Path) -> ast.Module:
+    """Parse a file. The tree is empty for a compiled file or an archive, which Python also runs."""
     try:
-        tree = ast.parse(path.read_bytes())
-    except (SyntaxError, ValueError):  # a compiled file or an archive, which Python also runs
-        return set(), set()
+        return ast.parse(path.read_bytes())
+    except (SyntaxError, ValueError):
+        return ast.Module([], [])
+
+
+def names_in(path: Path) -> tuple[set[str], set[str]]:
+    """Return the names that a file reads anywhere, and the names that it assigns at the top level."""
+    tree = syntax_tree(path)
     read_names = {node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)}
     targets: list[ast.expr] = []
     for node in tree.body:

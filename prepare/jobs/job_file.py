@@ -24,17 +24,21 @@ from .frozen_record import check_frozen, recorded_seed, seeded
 from .graph_job import graph_job
 from .job import Job
 from .module import load_weights, read_weights
+from .own_loops import PERMISSION, OwnLoops
 from .script_loading import check_has_adapter, load_for_nodes
 from .settings import job_and_rest, overridden
 
 OTHER_NAMES = (*TERMS, "pin")  # The settings of `train` that are not fields of a Job.
 
 
-def read_job(path: Path, overrides: Mapping[str, Any] | None = None) -> tuple[Job, JobTerms]:
+def read_job(
+    path: Path, overrides: Mapping[str, Any] | None = None, *, is_for_training: bool = True
+) -> tuple[Job, JobTerms]:
     """Run a job file and return its job and terms.
 
     The settings in `overrides` replace the file's values, unless they are None. A JSON or TOML file describes a model
-    graph, and is parsed instead of run. Raises LocalError with the failing line or setting.
+    graph, and is parsed instead of run. Unless the job `is_for_training`, the file may train its model itself. Raises
+    LocalError with the failing line or setting.
     """
     overrides = overrides or {}
     changes = {name: value for name, value in overrides.items() if value is not None and name not in TERMS}
@@ -42,7 +46,7 @@ def read_job(path: Path, overrides: Mapping[str, Any] | None = None) -> tuple[Jo
         job, terms = graph_job(read_request(path).updated(changes))
     else:
         given_terms = {name: overrides[name] for name in TERMS if overrides.get(name) is not None}
-        job, terms = _python_job(path, changes, given_terms)
+        job, terms = _python_job(path, changes, given_terms, OwnLoops(path, changes, only_warns=not is_for_training))
     return job, terms_of({**terms, "run_name": terms.get("run_name") or path.stem}).updated(overrides)
 
 
@@ -52,7 +56,7 @@ def read_trained_job(path: Path, weights: Path, precision: Precision | None = No
     tensors = read_weights(weights)
     seed = recorded_seed(tensors)
     with nullcontext() if seed is None else seeded(seed):
-        job, terms = read_job(path, {"precision": precision})
+        job, terms = read_job(path, {"precision": precision}, is_for_training=False)
     if not isinstance(job.model, nn.Module):
         raise LocalError(f"is {type(job.model).__name__}", field="model", fix="give a torch.nn.Module")
     load_deferred(job.model.parameters())
@@ -61,17 +65,20 @@ def read_trained_job(path: Path, weights: Path, precision: Precision | None = No
     return job, terms
 
 
-def _python_job(path: Path, overrides: Mapping[str, Any], given_terms: Mapping[str, Any]) -> tuple[Job, dict[str, Any]]:
+def _python_job(
+    path: Path, overrides: Mapping[str, Any], given_terms: Mapping[str, Any], own_loops: OwnLoops
+) -> tuple[Job, dict[str, Any]]:
     _check_exists(path)
     overrides = dict(overrides)
-    script = run_file(path, overrides.pop("script_args", ()), load_for_nodes)
+    script = run_file(path, overrides.pop("script_args", ()), load_for_nodes, own_loops.check_step)
     if script.trainer is not None:
         check_has_adapter(script.trainer.model)
         warn_of_ignored_limits(script.variables, given_terms, path, "the file is a Trainer's script")
         patience = given_terms.get("patience")
         job, terms = job_and_rest({"model": script.trainer, "patience": patience, **overrides}, TERMS)
         return replace(job, data=replace(job.data, script=script)), terms
-    variables = script.variables
+    variables = {name: value for name, value in script.variables.items() if name != PERMISSION}
+    own_loops.explain_missing(variables)
     for value in variables.values():
         if isinstance(value, nn.Module):  # The file looked like a Trainer's script, but is a job file.
             load_deferred(value.parameters())

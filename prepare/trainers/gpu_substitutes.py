@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import torch
-from torch.overrides import TorchFunctionMode
+from torch.overrides import TorchFunctionMode, _get_current_function_mode
 
 from ...common.screen import print_notes
 from ..capture.places import is_user_file
@@ -61,6 +61,11 @@ class CpuForCuda(TorchFunctionMode):
         if "device" in kwargs:
             kwargs = kwargs | {"device": self._local(kwargs["device"])}
         return func(*args, **kwargs)
+
+    def __exit__(self, *exception: Any) -> None:
+        # PyTorch removes a mode while it handles a call, and a script may have been stopped within one.
+        if _get_current_function_mode() is not None:  # type: ignore[no-untyped-call]
+            super().__exit__(*exception)  # type: ignore[no-untyped-call]
 
     def _local(self, device: Any) -> Any:
         is_gpu = type(device) is int or (isinstance(device, str | torch.device) and str(device).startswith("cuda"))

@@ -6,10 +6,12 @@ of any part of that loop is refused, unless that part only reports or saves.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from typing import Any
 
 from ...protocol.errors import LocalError
+from .frameworks import framework_fix
 
 HONOURED = frozenset(
     {
@@ -51,7 +53,9 @@ def check_methods(trainer: Any) -> list[str]:
             warnings.append(f"{owner}.{name} is not called during training")
         elif name not in HONOURED | WITHOUT_EFFECT:
             fix = "move the change into compute_loss, the data collator, create_optimizer or create_scheduler"
-            if type(trainer).__module__.startswith("trl."):
+            if "unsloth" in sys.modules:  # It rewrites the classes of TRL and transformers.
+                fix = framework_fix("Unsloth")
+            elif type(trainer).__module__.startswith("trl."):
                 fix = "of TRL's trainers, use SFTTrainer or DPOTrainer"
             message = "overrides a part of the Trainer's loop, which nodes do not run"
             raise LocalError(message, field=f"{owner}.{name}", fix=fix)

@@ -1,4 +1,4 @@
-"""Runs a user's Python file, and pauses it if it calls `trainer.train()`.
+"""Runs a user's Python file, and pauses it if it calls `trainer.train()` or is about to train by itself.
 
 The file runs in a greenlet, which can be suspended without unwinding it. An exception would run its `except` and
 `finally` blocks, where scripts often save the model, and that model would be untrained.
@@ -6,22 +6,30 @@ The file runs in a greenlet, which can be suspended without unwinding it. An exc
 
 from __future__ import annotations
 
+import os
 import runpy
 import sys
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 from greenlet import getcurrent, greenlet
+from torch import Tensor
 
 from ...common.postponed import disable_postponing
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
+from ..capture.places import frames
 from .arguments import REFUSED
+from .frameworks import framework_among, framework_fix
 from .interception import intercepting
+from .weight_updates import watching_updates
 
+StepCheck = Callable[[Sequence[FrameType], Sequence[Tensor]], None]
+"""Gets the stack and the weights of a training step that the file makes itself. Raises LocalError to stop the file."""
 _paused = set[greenlet]()  # Collecting a suspended greenlet would unwind it.
 
 
@@ -34,13 +42,16 @@ class Script:
         name: str,
         arguments: Sequence[str],
         load: Callable[..., Any] | None,
+        check_step: StepCheck,
         *,
         reports_gpu: bool = False,
     ) -> None:
         self.path = path
         self._arguments = arguments
         self._load = load  # The replacement for `from_pretrained`, as `intercepting` takes it.
+        self._check_step = check_step
         self._reports_gpu = reports_gpu
+        self._process = os.getpid()
         self.variables: dict[str, Any] = {}
         """The file's global variables, once it has ended or called `trainer.train()`."""
         self.trainer: Any = None
@@ -68,13 +79,17 @@ class Script:
     def _switch(self, *values: Any) -> None:
         trainers = [] if self.trainer is None else [self.trainer]
         try:
-            with self._environment(), intercepting(self._pause, trainers, self._load, reports_gpu=self._reports_gpu):
+            with (
+                self._environment(),
+                intercepting(self._pause, trainers, self._load, reports_gpu=self._reports_gpu),
+                watching_updates(self._on_update),
+            ):
                 self._greenlet.switch(*values)
         except LocalError:
             raise
         except (Exception, SystemExit) as error:
             if not (isinstance(error, SystemExit) and not error.code and self.trainer is not None):
-                raise self._error_of(error) from error
+                raise (self._refusal or self._error_of(error)) from error
         if self._refusal is not None:
             raise self._refusal
 
@@ -91,6 +106,23 @@ class Script:
             self._refusal = LocalError("is called in a thread", field="Trainer.train", fix="call it directly")
             raise self._refusal
         self.trainer = trainer
+        return self._suspend()
+
+    def _on_update(self, weights: Sequence[Tensor]) -> None:
+        stack = list(frames(sys._getframe()))
+        while stack and stack[-1].f_code.co_filename != str(self.path):
+            stack.pop()
+        if not stack or self.trainer is not None:  # Another thread of this process trains, or the job is over.
+            return
+        try:
+            self._check_step(stack, weights)
+        except LocalError as refusal:
+            self._refusal = refusal
+            if getcurrent() is not self._greenlet or os.getpid() != self._process:
+                raise
+            self._suspend()
+
+    def _suspend(self) -> Any:
         _paused.add(self._greenlet)
         assert self._greenlet.parent is not None
         output = self._greenlet.parent.switch()
@@ -119,8 +151,13 @@ class Script:
 
     def _error_of(self, error: BaseException) -> LocalError:
         fix = "fix the job file"
+        modules = [str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(error.__traceback__)]
+        if isinstance(error, ImportError):
+            modules.append(str(error.name))
         if self.trainer is not None:
             fix = "the job is complete and its model is saved, so run only the remaining lines again"
+        elif framework := framework_among(modules):
+            fix = framework_fix(framework)
         elif isinstance(error, SystemExit):
             fix = "a job file must not exit: give its options defaults, or write its command line arguments after --"
         path = str(self.path)
