@@ -8,12 +8,28 @@ from collections import Counter
 from collections.abc import Sequence
 
 
+def missing_markers() -> set[str]:
+    """Return what pandas, R, databases and spreadsheets write for a missing value."""
+    words = {"", "NA", "N/A", "n/a", "<NA>", "NaN", "nan", "-NaN", "-nan", "NaT", "NULL", "null", "\\N"}
+    errors = {"#N/A", "#N/A N/A", "#NA", "#NULL!", "#VALUE!", "#REF!", "#DIV/0!", "#NAME?", "#NUM!"}
+    return words | errors | {"1.#IND", "-1.#IND", "1.#QNAN", "-1.#QNAN"}
+
+
+def is_missing(text: str) -> bool:
+    """Return whether a cell is empty, or holds a marker for a missing value or a spreadsheet's error."""
+    text = text.strip()
+    return text == "?" or text in missing_markers() or re.fullmatch(r"#[A-Z/0]+!", text) is not None
+
+
+def is_missing_number(text: str) -> bool:
+    """Return whether a cell among numbers is missing. There, words such as "None" cannot be categories."""
+    return text.strip().lower() in ("-", "none", "null", "nan", "na", "n/a", "#n/a") or is_missing(text)
+
+
 def category_of(cell: object) -> str:
     """Return a cell's category in a spelling that no file format changes, or "" if it is missing."""
     text = "" if cell is None else str(cell).strip()
-    if text in ("NA", "NaT", "nan", "NaN", "NULL", "null", "N/A", "n/a", "<NA>", "?", "\\N"):
-        return ""
-    if re.fullmatch(r"#(N/A|NAME\?|[A-Z/0]+!)", text):  # a spreadsheet's error value
+    if is_missing(text):
         return ""
     if text.lower() in ("true", "false"):
         return text.lower()
@@ -42,6 +58,6 @@ def unknown_notes(column: str, values: Sequence[str], categories: Sequence[str],
 def number_of(cell: object) -> float:
     """Return a cell's number, or NaN if it is missing. Raises ValueError for other text."""
     text = category_of(cell).lower()
-    if text in ("", "-", "none", "na", "null"):
+    if is_missing_number(text):
         return math.nan
     return float({"true": "1", "false": "0"}.get(text, text))

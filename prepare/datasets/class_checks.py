@@ -7,12 +7,9 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 
 from ...protocol.errors import LocalError
+from .cell_values import missing_markers
 
-NOT_AVAILABLE = frozenset(
-    {"", "NA", "N/A", "n/a", "#N/A", "#N/A N/A", "#NA", "<NA>", "NaN", "nan", "-NaN", "-nan", "NaT", "NULL", "null"}
-    | {"1.#IND", "-1.#IND", "1.#QNAN", "-1.#QNAN", "\\N", "#NULL!", "#VALUE!", "#REF!", "#DIV/0!", "#NAME?", "#NUM!"}
-)
-"""What pandas, R, databases and spreadsheets write for a missing value."""
+NOT_AVAILABLE = frozenset(missing_markers())
 _PERHAPS_MISSING = frozenset(
     {"none", "null", "nil", "missing", "na", "nan", "n/a", "n.a.", "?", "-", "--", "–", "—", "."}
 )

@@ -22,6 +22,7 @@ from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, NOTE_MAX_CHARS, 
 from ...protocol.causes import shortened
 from ...protocol.envelope.cid import CHUNK_BYTES, cid_of_leaves, leaf_of
 from ...protocol.errors import ExecutionFailed, LocalError
+from .cell_values import is_missing
 from .manifest import Column, Manifest, decode_manifest, encode_manifest
 from .statistics import RunningMoments
 
@@ -49,12 +50,16 @@ def write_dataset(folder: Path, pieces: Iterable[Columns]) -> Manifest:
 def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
     first: Columns | None = None
     moments = dict[str, RunningMoments]()
+    missing_classes = dict[str, list[int]]()
     rows = 0
     size = 0
     validation_rows = 0
     notes = dict[str, None]()
     for piece in pieces:
-        first = first or piece
+        if first is None:
+            first = piece
+            for name, labels in piece.classes.items():
+                missing_classes[name] = [index for index, label in enumerate(labels) if is_missing(label)]
         notes |= dict.fromkeys(
             shortened(note, NOTE_MAX_CHARS).encode(errors="replace").decode() for note in piece.notes
         )
@@ -69,7 +74,7 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
             raise piece.refusal("is too large", f"at most {EXAMPLES_MAX} examples, and {DATASET_MAX_BYTES >> 30} GiB")
         validation_rows += piece.held_out
         for index, (name, array) in enumerate(piece.items()):
-            moments.setdefault(name, RunningMoments()).add(array)
+            moments.setdefault(name, RunningMoments()).add(array, missing_classes.get(name, ()))
             with (folder / _column_filename(index)).open("ab") as file:
                 file.write(bytes_of_array(array))
     if first is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 
 import numpy as np
 
@@ -23,15 +24,15 @@ class RunningMoments:
         self._maximum = -math.inf
         self._missing = 0
 
-    def add(self, array: Array) -> None:
-        """Add the next piece of the column. Non-finite values count as missing."""
+    def add(self, array: Array, missing_classes: Sequence[int] = ()) -> None:
+        """Add the next piece of the column. Non-finite values count as missing, and so do the given class indices."""
         flat = as_numeric(np.ascontiguousarray(array)).reshape(-1)
         if flat.dtype.kind == "c":
             return
         for first in range(0, len(flat), _CHUNK_ELEMENTS):
             numbers = flat[first : first + _CHUNK_ELEMENTS].astype(np.float64)
             finite_values = numbers[np.isfinite(numbers)]
-            self._missing += len(numbers) - len(finite_values)
+            self._missing += len(numbers) - len(finite_values) + int(np.isin(numbers, missing_classes).sum())
             if len(finite_values):
                 self._merge(finite_values)
 

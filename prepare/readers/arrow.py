@@ -20,9 +20,10 @@ from ...executor.data.tensors import Array
 from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX, COLUMNS_MAX, TABLE_CLASSES_MAX
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
+from ..datasets.cell_values import is_missing_number
 from ..datasets.class_checks import HEADER_FIX, date_note
 from .arrow_records import features_of
-from .labels import MISSING, PLAIN_NUMBER, are_quantities, not_a_number, spelling_note
+from .labels import PLAIN_NUMBER, are_quantities, not_a_number, spelling_note
 from .pictures import ImageReader
 from .reading import ReadOptions
 from .values import LEAVE_OUT, Classes, class_names, numbers
@@ -100,7 +101,7 @@ class ArrowSource:
                 notes += spelling_note(name, column_texts, locate)
                 notes += [] if name in reading.categorical else date_note(name, column_texts)
             else:
-                values[name] = {text: math.nan if _is_missing(text) else _number(text) for text in column_texts}
+                values[name] = {text: math.nan if is_missing_number(text) else _number(text) for text in column_texts}
                 notes.append(f"column {name!r} holds numbers as text, and is read as numbers")
             values.setdefault(name, {label: number for number, label in enumerate(classes.get(name, ()))})
         readers = {name: self._image_reader(name, reading) for name in names if is_image(kinds[name])}
@@ -145,7 +146,9 @@ class ArrowSource:
         """Return whether a text column holds plain numbers. Raises LocalError if only most of its values are."""
         if not are_quantities(texts):
             return False
-        non_numbers = [text for text in texts if not _is_missing(text) and not PLAIN_NUMBER.fullmatch(text.strip())]
+        non_numbers = [
+            text for text in texts if not is_missing_number(text) and not PLAIN_NUMBER.fullmatch(text.strip())
+        ]
         if non_numbers:
             raise not_a_number(self.source, name, non_numbers[0], self._row_of(name, non_numbers[0]))
         return name != target or not all(map(str.isdecimal, texts))  # a target of "1", "2", "3" names classes
@@ -221,10 +224,6 @@ def _map_values(column: Any, values: Mapping[str, float]) -> Array:
     with np.errstate(over="ignore"):  # infinity is refused later, by its row
         array: Array = np.array([values.get(text, 0) for text in texts], dtype)[codes]
     return array
-
-
-def _is_missing(text: str) -> bool:
-    return text.strip().lower() in MISSING
 
 
 def _number(text: str) -> float:

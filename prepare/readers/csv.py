@@ -21,9 +21,11 @@ from ...executor.data.tensors import Array
 from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX, TABLE_CLASSES_MAX
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
+from ..datasets.cell_values import is_missing_number
 from ..datasets.class_checks import date_note
+from ..datasets.notes import summarize_names
 from .csv_records import CsvFile, open_csv
-from .labels import MISSING, are_quantities, not_a_number, spelling_note
+from .labels import are_quantities, not_a_number, spelling_note
 from .values import Classes, class_names
 
 _GROUPED = {mark: re.compile(rf"[+-]?[1-9]\d{{0,2}}\{mark}\d{{3}}") for mark in ",."}
@@ -41,6 +43,7 @@ def csv_pieces(
     """Yield a file's columns, or only those in `keep`. Columns in `categorical` are always read as classes."""
     file = open_csv(path, [*(keep or ()), *filter(None, [target])])
     if missing := [name for name in keep or () if name not in file.names]:
+        next(file.pieces([]), None)  # If a title was taken for the header, the rows below it show that.
         fix = f"it has {shortened(', '.join(filter(None, file.names)), 200)}"
         raise LocalError(f"has no column {missing[0]!r}", field=str(path), fix=fix)
     columns = [
@@ -48,22 +51,24 @@ def csv_pieces(
         for place, name in enumerate(file.names)
         if keep is None or name in keep
     ]
-    _scan(file, columns)
+    quote_notes = _scan(file, columns)
     columns = [column for column in columns if column.name]
     decimal_commas = any(column.marks[","].is_decimal for column in columns if not column.text_count)
     mixed_columns = [column for column in columns if column.decide_type(decimal_commas, file.delimiter)]
     if mixed_columns:
         _scan(file, mixed_columns)  # their numbers are class names too
     classes = {column.name: column.number_classes() for column in columns if column.is_text}
-    notes = (*file.notes, *(note for column in columns if column.is_text for note in column.notes()))
+    notes = (*file.notes, *quote_notes, *(note for column in columns for note in column.notes()))
     notes += tuple(note for name in classes if name not in categorical for note in date_note(name, classes[name]))
     for lines, cells_by_column in file.pieces([column.place for column in columns]):
         arrays = {column.name: column.values(cells) for column, cells in zip(columns, cells_by_column, strict=True)}
         yield Columns(arrays, str(path), classes, np.array(lines, np.int64), in_lines=True, notes=notes)
 
 
-def _scan(file: CsvFile, columns: Sequence[_Column]) -> None:
-    for lines, cells_by_column in file.pieces([column.place for column in columns]):
+def _scan(file: CsvFile, columns: Sequence[_Column]) -> list[str]:
+    """Show every cell to its column, and return notes on the rows whose quotes are doubtful."""
+    lines_by_note = dict[str, list[int]]()
+    for lines, cells_by_column in file.pieces([column.place for column in columns], lines_by_note):
         for column, cells in zip(columns, cells_by_column, strict=True):
             column.observe(cells, lines)
             if (
@@ -75,6 +80,7 @@ def _scan(file: CsvFile, columns: Sequence[_Column]) -> None:
         if sum(len(column.texts) for column in columns) > TABLE_CLASSES_MAX:
             message = f"has more than {TABLE_CLASSES_MAX} distinct text values"
             raise LocalError(message, field=str(file.path), fix="choose columns with inputs=[…] (--columns)")
+    return [f"{summarize_names([f'line {line}' for line in lines])}: {note}" for note, lines in lines_by_note.items()]
 
 
 @dataclass(slots=True)
@@ -83,6 +89,7 @@ class _SeparatorEvidence:
 
     is_decimal: bool = False  # whether it was certainly a decimal point somewhere
     first_ambiguous: tuple[int, str] | None = None  # the first line and cell where it could also group thousands
+    has_final_zero: bool = False  # whether such a cell ends with 0, as a decimal does only in a fixed format
 
 
 @dataclass(slots=True)
@@ -120,14 +127,14 @@ class _Column:
             if len(cell) > CLASS_NAME_MAX_CHARS:
                 class_names({cell}, self.name, self.source)  # Raise now, before more long texts accumulate.
             self.all_integers = False
-            self.text_count += 0 if cell.lower() in MISSING else count
+            self.text_count += 0 if is_missing_number(cell) else count
             if len(self.texts) <= CLASSES_MAX:
                 self.texts[cell] = min(first_lines[cell], self.texts.get(cell, first_lines[cell]))
 
     def _all_plain(self, cells: Sequence[str]) -> bool:
         """Return whether all cells are plain Python numbers, and if so record their type. This is the fast path."""
         text = "".join(cells)
-        if "_" in text or "," in text or (self.allows_decimal_comma and "." in text and not self.marks["."].is_decimal):
+        if "_" in text or "," in text or ("." in text and not self.marks["."].is_decimal):
             return False
         try:
             list(map(float, cells))
@@ -146,9 +153,10 @@ class _Column:
         if len(self.number_sample) < _NUMBER_SAMPLE_SIZE:
             self.number_sample.add(cell)
         for mark, evidence in self.marks.items():
-            if self.allows_decimal_comma and mark in cell:
+            if mark in cell:
                 if _GROUPED[mark].fullmatch(cell):
                     evidence.first_ambiguous = evidence.first_ambiguous or (line, cell)
+                    evidence.has_final_zero = evidence.has_final_zero or cell.endswith("0")
                 else:
                     evidence.is_decimal = True
 
@@ -176,7 +184,7 @@ class _Column:
         if self.text_count:
             mostly_numeric = self.number_count > 0 and self.text_count <= self.number_count // 10
             if mostly_numeric or are_quantities([*self.number_sample, *self.texts]):
-                cell = next(text for text in self.texts if text.lower() not in MISSING)
+                cell = next(text for text in self.texts if not is_missing_number(text))
                 raise not_a_number(self.source, self.name, cell, f"line {self.texts[cell]}")
             self.is_text = True
             return self.number_count > 0
@@ -199,7 +207,14 @@ class _Column:
         return labels
 
     def notes(self) -> list[str]:
-        return spelling_note(self.name, self.texts, lambda text: f"line {self.texts[text]}")
+        """Return a note on classes that are spelt in several ways, or on points that seem to group thousands."""
+        if self.is_text:
+            return spelling_note(self.name, self.texts, lambda text: f"line {self.texts[text]}")
+        point = self.marks["."]
+        if not (point.first_ambiguous and point.has_final_zero and self.has_integers) or point.is_decimal:
+            return []
+        line, cell = point.first_ambiguous
+        return [f"column {self.name!r} has {cell!r} in line {line}: if its points group thousands, remove them"]
 
     def values(self, cells: Sequence[str]) -> Array:
         """Convert cells to the column's type. Missing numbers become NaN."""
@@ -210,7 +225,7 @@ class _Column:
         try:
             numbers = list(map(float, cells))
         except ValueError:
-            numbers = [math.nan if cell.lower() in MISSING else self._number(cell) for cell in cells]
+            numbers = [math.nan if is_missing_number(cell) else self._number(cell) for cell in cells]
         with np.errstate(over="ignore"):  # infinity is refused later, by its line
             return np.array(numbers).astype(np.float32)
 

@@ -1,26 +1,24 @@
-"""Splits a CSV or Excel file into records of text cells, detecting its delimiter and its header."""
+"""Finds the header of a CSV or Excel table, and reads the columns below it as text."""
 
 from __future__ import annotations
 
-import csv
 import re
-from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import islice, pairwise
 from pathlib import Path
-from typing import TextIO
 from unicodedata import normalize
 
-from ...executor.limits import COLUMNS_MAX, CSV_RECORD_MAX_CHARS, EXAMPLES_MAX
+from ...executor.limits import COLUMNS_MAX, EXAMPLES_MAX
 from ...protocol.errors import LocalError, LocatedError
-from ..datasets.class_checks import HEADER_FIX, header_key, repeats_header
+from ..datasets.cell_values import is_missing_number
+from ..datasets.class_checks import HEADER_FIX, check_names, header_key, repeats_header
+from .csv_splitting import Row, split_csv
 from .excel import open_sheet
-from .labels import MISSING, PLAIN_NUMBER
+from .labels import PLAIN_NUMBER
 from .sources import EXCEL_SUFFIXES, format_suffix
-from .text import open_text
 
-_DELIMITERS = ",;\t|"
 _CELLS_MAX = 32_768  # The cells per piece. Larger pieces are slower, because they exceed the CPU cache.
 _SAMPLED_CELLS = 20_000  # The cells sampled to decide whether the first line is a header.
 _ESCAPED_FORMULA = re.compile(r"^'(?='*[-=+@])")  # as `export` and spreadsheets write text that looks like a formula
@@ -38,15 +36,17 @@ class CsvFile:
     header_line: int  # 0 if the file has no header
     notes: tuple[str, ...]
 
-    def pieces(self, places: Sequence[int]) -> Iterator[Piece]:
-        """Yield the columns with the indices `places`, a few records at a time, without the header."""
+    def pieces(self, places: Sequence[int], lines_by_note: dict[str, list[int]] | None = None) -> Iterator[Piece]:
+        """Yield the columns with the indices `places`, a few records at a time, without the header.
+
+        `lines_by_note` collects the lines whose quotes are doubtful.
+        """
         lines = list[int]()
         flat = list[str]()
         width = len(self.names)
-        below = (record for record in _records(self.path, self.delimiter) if record[0] > self.header_line)
         has_words = self.header_line and not all(map(_is_number, filter(None, self.names)))
         keys = set(map(header_key, self.names)) if has_words else set()
-        for count, (line, cells) in enumerate(below):
+        for count, (line, cells) in enumerate(self._records(lines_by_note)):
             if header_key(cells[0]) in keys and repeats_header(self.names, _clean(cells)):
                 raise LocatedError(f"line {line}", " repeats the header", field=str(self.path), fix=HEADER_FIX)
             if count == EXAMPLES_MAX:
@@ -65,6 +65,14 @@ class CsvFile:
         message = f"column {place + 1} has no name in line {self.header_line}, but values below it"
         return LocalError(message, field=str(self.path), fix="name it, and remove any lines above the header")
 
+    def _records(self, lines_by_note: dict[str, list[int]] | None) -> Iterator[tuple[int, list[str]]]:
+        with _open_rows(self.path) as (_, rows, _):
+            for line, cells, note in rows:
+                if note and lines_by_note is not None:
+                    lines_by_note.setdefault(note, []).append(line)
+                if line > self.header_line:
+                    yield line, cells
+
     def _trim_record(self, line: int, cells: list[str]) -> list[str]:
         """Remove a record's trailing empty cells. Raises LocalError if its width still differs from the header's."""
         width = len(self.names)
@@ -79,15 +87,14 @@ class CsvFile:
 
 def open_csv(path: Path, expected_names: Collection[str] = ()) -> CsvFile:
     """Read a file's header. `expected_names` lists column names that the user has mentioned."""
-    notes = list[str]()
-    if format_suffix(path) in EXCEL_SUFFIXES:
-        delimiter = ","  # Its numbers have a decimal point.
-        with open_sheet(path) as (_, sheet_notes):
-            notes += sheet_notes
-    else:
-        delimiter = _find_delimiter(path)
-    records = _records(path, delimiter)
-    line, cells = next(records, (0, []))
+    with _open_rows(path) as (delimiter, rows, notes):
+        return _read_header(path, delimiter, rows, list(notes), expected_names)
+
+
+def _read_header(
+    path: Path, delimiter: str, rows: Iterator[Row], notes: list[str], expected_names: Collection[str]
+) -> CsvFile:
+    line, cells, _ = next(rows, (0, [], ""))
     if not cells:
         raise LocalError("is empty", field=str(path), fix="give a table with a header")
     width = len(cells)
@@ -99,7 +106,7 @@ def open_csv(path: Path, expected_names: Collection[str] = ()) -> CsvFile:
     names = list(_clean(cells[:column_count]))
     if any(map(_is_number, names)) and not set(expected_names) & set(names):
         sample = [
-            _clean(cells[: min(width, COLUMNS_MAX)]) for _, cells in islice(records, _SAMPLED_CELLS // column_count)
+            _clean(cells[: min(width, COLUMNS_MAX)]) for _, cells, _ in islice(rows, _SAMPLED_CELLS // column_count)
         ]
         is_header, is_certain = _is_header(names, sample)
         if not is_certain and is_header:
@@ -112,9 +119,7 @@ def open_csv(path: Path, expected_names: Collection[str] = ()) -> CsvFile:
             )
             line = 0
             names = [f"column_{place + 1}" for place in range(column_count)]
-    duplicate = next((name for name, count in Counter(filter(None, names)).items() if count > 1), None)
-    if duplicate is not None:
-        raise LocalError(f"has two columns named {duplicate!r}", field=str(path), fix="rename one of them")
+    check_names(names, str(path))
     return CsvFile(path, delimiter, tuple(names), width, line, tuple(notes))
 
 
@@ -126,9 +131,9 @@ def _is_header(first: Sequence[str], sample: Sequence[Sequence[str]]) -> tuple[b
     """Return whether a first line that contains numbers is a header, and whether that conclusion is certain."""
     below = [{cells[place] for cells in sample if place < len(cells)} for place in range(len(first))]
     texts = [(cell, others) for cell, others in zip(first, below, strict=True) if not _is_number(cell)]
-    texts = [(cell, others) for cell, others in texts if cell.lower() not in MISSING]
+    texts = [(cell, others) for cell, others in texts if not is_missing_number(cell)]
     for _, others in texts:
-        values = [value for value in others if value.lower() not in MISSING]
+        values = [value for value in others if not is_missing_number(value)]
         if values and all(map(_is_number, values)):
             return True, True  # a word above numbers
     if any(cell in others for cell, others in texts):
@@ -144,41 +149,15 @@ def _is_header(first: Sequence[str], sample: Sequence[Sequence[str]]) -> tuple[b
     return is_header, not is_header
 
 
-class _BoundedLines:
-    """Feeds lines to `csv.reader` while limiting the length of a record, which the reader does not do."""
-
-    def __init__(self, file: TextIO) -> None:
-        self._file = file
-        self.remaining_chars = CSV_RECORD_MAX_CHARS
-
-    def __iter__(self) -> Iterator[str]:
-        while line := self._file.readline(self.remaining_chars + 1):
-            self.remaining_chars -= len(line)
-            if self.remaining_chars < 0:
-                raise csv.Error(f"it has more than {CSV_RECORD_MAX_CHARS} characters")
-            yield line
-
-
-def _records(path: Path, delimiter: str) -> Iterator[tuple[int, list[str]]]:
-    """Yield the line number and the cells of each non-empty record."""
+@contextmanager
+def _open_rows(path: Path) -> Iterator[tuple[str, Iterator[Row], tuple[str, ...]]]:
+    """Yield the delimiter, the rows and the notes of a CSV or Excel file."""
     if format_suffix(path) in EXCEL_SUFFIXES:
-        with open_sheet(path) as (rows, _):
-            yield from rows
-        return
-    with open_text(path) as file:
-        lines = _BoundedLines(file)
-        reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True)
-        line = 1
-        try:
-            for cells in reader:
-                if any(cells) and not (line == 1 and cells[0].startswith("sep=")):
-                    yield line, cells
-                line = reader.line_num + 1
-                lines.remaining_chars = CSV_RECORD_MAX_CHARS
-        except csv.Error as error:
-            raise LocatedError(
-                f"line {line}", f" cannot be read: {error}", field=str(path), fix="save it as CSV"
-            ) from None
+        with open_sheet(path) as (sheet_rows, notes):
+            yield ",", ((number, cells, "") for number, cells in sheet_rows), notes  # Its numbers have a decimal point.
+    else:
+        with split_csv(path) as (delimiter, rows):
+            yield delimiter, rows, ()
 
 
 def _clean(cells: Sequence[str]) -> Sequence[str]:
@@ -189,25 +168,3 @@ def _clean(cells: Sequence[str]) -> Sequence[str]:
     if text.isascii():
         return [cell.strip() for cell in cells] if " " in text or "\t" in text else cells
     return [normalize("NFC", cell.strip()) for cell in cells]
-
-
-def _find_delimiter(path: Path) -> str:
-    """Return the delimiter that splits the first lines into equally many cells, or the one in Excel's `sep=` line."""
-    with open_text(path) as file:
-        lines = [line for line in file.read(CSV_RECORD_MAX_CHARS).splitlines()[:100] if line.strip()]
-    for line, following in pairwise([*lines, ""]):
-        if line.startswith("sep=") and len(line.strip()) == 5:
-            return line[4]
-        try:
-            counts = {mark: _count_cells(line, mark) for mark in _DELIMITERS}
-            fitting = [mark for mark, count in counts.items() if 1 < count == _count_cells(following, mark)]
-        except csv.Error:  # The error is reported when the line is read as a record.
-            break
-        if max(counts.values()) > 1:
-            # where semicolons or tabs fit, commas are decimal commas or part of a name
-            return max([mark for mark in fitting if mark in ";\t"] or fitting or counts, key=lambda mark: counts[mark])
-    return ","
-
-
-def _count_cells(line: str, delimiter: str) -> int:
-    return len(next(csv.reader([line], delimiter=delimiter), []))

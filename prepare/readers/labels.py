@@ -7,6 +7,9 @@ from collections.abc import Callable, Collection
 from unicodedata import normalize
 
 from ...protocol.errors import LocalError
+from ..datasets.cell_values import is_missing_number
+from ..datasets.class_checks import first_date
+from ..datasets.notes import summarize_names
 
 MISSING = frozenset({"", "na", "n/a", "#n/a", "nan", "null", "none", "?", "-"})
 """The lowercase spellings of a missing number."""
@@ -20,6 +23,8 @@ _QUANTITY = re.compile(
 )
 """Matches formatted numbers such as 1,234.5, 12 %, (30), <0.5, 9 kg or 3+. Ordinals count as names."""
 _QUANTITY_MAX_CHARS = 40
+_LETTER_CLASSES_MAX = 10
+_SPELLINGS_SHOWN = 6
 Locator = Callable[[str], str]  # from a text to the first line or row that has it
 
 
@@ -30,8 +35,10 @@ def is_quantity(text: str) -> bool:
 
 def are_quantities(texts: Collection[str]) -> bool:
     """Return whether at least half of the distinct texts are numbers, which as classes would sort as 10, 100, 9."""
-    values = [text for text in texts if text.strip().lower() not in MISSING]
-    return 2 * sum(map(is_quantity, values)) >= len(values) > 0
+    values = [text for text in texts if not is_missing_number(text)]
+    quantities = [text for text in values if is_quantity(text)]
+    are_dates = first_date(quantities) is not None and not any(map(PLAIN_NUMBER.fullmatch, quantities))
+    return 2 * len(quantities) >= len(values) > 0 and not are_dates  # 04.03.2024 also looks like a number.
 
 
 def not_a_number(source: str, name: str, cell: str, location: str) -> LocalError:
@@ -41,15 +48,21 @@ def not_a_number(source: str, name: str, cell: str, location: str) -> LocalError
 
 
 def spelling_note(name: str, texts: Collection[str], locate: Locator) -> list[str]:
-    """Return a note if two classes differ only in case, character width, spacing or surrounding punctuation.
+    """Return a note that names the classes which differ only in case, width, spacing or surrounding punctuation.
 
-    Such classes are not merged.
+    Such classes are not merged, because programs rely on the class numbers.
     """
-    spellings: dict[str, str] = {}
+    spellings_by_key = dict[str, list[str]]()
     for text in texts:
         visible = "".join(filter(str.isprintable, " ".join(normalize("NFKC", text).casefold().split())))
         key = visible.strip(" .,;:!'\"")
-        if len(key) > 1 and (other := spellings.setdefault(key, text)) != text:
-            pair = f"{other[:40]!r} ({locate(other)}) and {text[:40]!r} ({locate(text)})"
-            return [f"column {name!r} has {pair}, which become two classes; spell them alike if they are one"]
-    return []
+        if len(key) > 1 or (key and len(texts) <= _LETTER_CLASSES_MAX):  # In an alphabet, "a" and "A" do differ.
+            spellings_by_key.setdefault(key, []).append(text)
+    groups = [spellings for spellings in spellings_by_key.values() if len(spellings) > 1]
+    if not groups:
+        return []
+    pair = groups[0][:2]
+    places = " and ".join(f"{text[:40]!r} ({locate(text)})" for text in pair)
+    others = [repr(text[:40]) for spellings in groups for text in spellings][len(pair) :]
+    likewise = f", and likewise {summarize_names(others, _SPELLINGS_SHOWN)}" if others else ""
+    return [f"column {name!r} has {places}, which become two classes{likewise}; spell them alike if they are one"]

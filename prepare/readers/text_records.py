@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import csv
 from collections.abc import Iterator
+from itertools import zip_longest
 from pathlib import Path
 
-from ...executor.limits import CHAT_RECORD_MAX_CHARS
 from ...protocol.errors import LocalError, LocatedError
+from ..datasets.class_checks import HEADER_FIX, check_names, header_key, repeats_header
+from .csv_splitting import split_csv
 from .record import ChatRecord, OnBadLine, refuse_line
-from .sources import format_suffix
 from .text import open_text
 
-_DELIMITERS = ",;\t|"
 SECTION_CHARS = 1 << 18  # A tokenizer needs several hundred bytes of memory for each character of one text.
 
 
@@ -30,41 +29,24 @@ def text_sections(path: Path) -> Iterator[ChatRecord]:
 
 def csv_rows(path: Path, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
     """Read CSV records. Spaces after a delimiter are kept, unless the header has such spaces too."""
-    previous_limit = csv.field_size_limit(CHAT_RECORD_MAX_CHARS)
-    line = 1
-    try:
-        with open_text(path) as file:
-            header = ""
-            while not header.strip(f"{_DELIMITERS} \r\n") or header.lower().startswith("sep="):
-                if not (header := file.readline(CHAT_RECORD_MAX_CHARS)):
-                    return
-                line += 1
-            default = "\t" if format_suffix(path) == ".tsv" else ","  # A header of one column shows no delimiter.
-            delimiter = max(default + _DELIMITERS, key=header.count)
-            first_line = line
-            names = [name.strip() for name in next(csv.reader([header], delimiter=delimiter, skipinitialspace=True))]
-            if len(set(filter(None, names))) != len(list(filter(None, names))):
-                raise LocalError("has two columns of the same name", field=str(path), fix="rename one of them")
-            labels = [names[0] or "Unnamed: 0", *names[1:]]  # pandas writes its index without a name.
-            rows = csv.reader(file, delimiter=delimiter, strict=True, skipinitialspace=f"{delimiter} " in header)
-            for cells in rows:
-                if any(cell.strip() for cell in cells):
-                    row = {name: cell for name, cell in zip(labels, cells, strict=False) if name}
-                    extra = [
-                        cell for offset, cell in enumerate(cells) if offset and not any(names[offset : offset + 1])
-                    ]
-                    if any(extra) or any(names[len(cells) :]):
-                        is_unnamed = any(extra) and len(cells) <= len(names)
-                        cell_count = f"{len(cells)} cells, which do not match"
-                        message = f" has {'a value without a name in' if is_unnamed else cell_count} the header in line"
-                        fix = f"begin with the names of the columns, and quote cells that contain {delimiter!r}"
-                        on_bad_line(
-                            LocatedError(f"line {line}", f"{message} {first_line - 1}", field=str(path), fix=fix)
-                        )
-                    else:
-                        yield ChatRecord(row, line, in_lines=True, storage="csv")
-                line = first_line + rows.line_num
-    except csv.Error as error:
-        raise LocatedError(f"line {line}", f" is not CSV: {error}", field=str(path), fix="check its quotes") from None
-    finally:
-        csv.field_size_limit(previous_limit)
+    with split_csv(path, is_text=True) as (delimiter, rows):
+        header_line, header, header_note = next(rows, (0, [""], ""))
+        names = [name.strip() for name in header]
+        check_names(names, str(path))
+        labels = [names[0] or "Unnamed: 0", *names[1:]]  # pandas writes its index without a name.
+        header_keys = set(map(header_key, names))
+        source_notes = (f"line {header_line}: {header_note}",) if header_note else ()
+        fix = f"begin with the names of the columns, and quote cells that contain {delimiter!r}"
+        for line, cells, note in rows:
+            has_unnamed_value = any(cell for cell, label in zip_longest(cells, labels) if not label)
+            if has_unnamed_value or any(names[len(cells) :]):
+                is_unnamed = has_unnamed_value and len(cells) <= len(names)
+                problem = "a value without a name in" if is_unnamed else f"{len(cells)} cells, which do not match"
+                message = f" has {problem} the header in line {header_line}"
+                on_bad_line(LocatedError(f"line {line}", message, field=str(path), fix=fix))
+            elif header_key(cells[0]) in header_keys and repeats_header(names, cells):
+                on_bad_line(LocatedError(f"line {line}", " repeats the header", field=str(path), fix=HEADER_FIX))
+            else:
+                row = {label: cell for label, cell in zip(labels, cells, strict=False) if label}
+                notes = (note,) if note else ()
+                yield ChatRecord(row, line, in_lines=True, storage="csv", notes=notes, source_notes=source_notes)

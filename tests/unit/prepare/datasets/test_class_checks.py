@@ -1,6 +1,8 @@
 """What pandas reads as a date or as missing never becomes a class, from any kind of table."""
 
 import io
+import math
+import re
 import warnings
 from datetime import datetime
 
@@ -8,6 +10,7 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
+from cyxnode.prepare.datasets.cell_values import number_of
 from cyxnode.prepare.datasets.class_checks import first_date
 from cyxnode.prepare.datasets.notes import DataWarning
 from cyxnode.prepare.readers.load import load
@@ -60,6 +63,22 @@ def test_what_pandas_reads_as_missing_is_no_silent_class(tmp_path):
         for source in sources(tmp_path, text):
             with pytest.raises(DataWarning if marker == "None" else LocalError, match=r"'kind' .* (line 3|row 2)"):
                 load(source, target="kind")
+
+
+@pytest.mark.parametrize("marker", sorted({*pd._libs.parsers.STR_NA_VALUES, "\\N", "#DIV/0!", "?", "-", "NaT"}))
+def test_a_gap_among_numbers_is_missing_in_training_as_in_prediction(tmp_path, marker):
+    assert math.isnan(number_of(marker))
+    for source in sources(tmp_path, f"height,kind\n1.5,ash\n{marker},ash\n3,birch\n"):
+        with warnings.catch_warnings(action="ignore"):
+            assert load(source)["height"].tolist() == pytest.approx([1.5, math.nan, 3], nan_ok=True)
+
+
+def test_every_spelling_of_a_class_is_named(tmp_path):
+    for source in sources(tmp_path, "a,b\nYes,Y\nNo,N\nyes,y\nNO,N\nno,N\n"):
+        with pytest.warns(DataWarning) as caught:
+            assert load(source).classes["a"] == ("NO", "No", "Yes", "no", "yes")
+        words, letters = (str(warning.message) for warning in caught)
+        assert re.search(r"'Yes' \(.*\) and 'yes' \(.*likewise 'No', 'NO', 'no';", words) and "and 'y'" in letters
 
 
 def test_a_declared_column_may_have_the_class_na_unless_the_others_are_numbers(tmp_path):

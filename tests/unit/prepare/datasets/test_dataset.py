@@ -63,6 +63,12 @@ def test_a_stored_dataset_round_trips(folder: Path, monkeypatch: pytest.MonkeyPa
     assert [path.name for path in folder.parent.iterdir()] == ["owls"]
 
 
+def test_empty_text_cells_count_as_missing(tmp_path: Path) -> None:
+    columns = Columns({"town": np.array([0, 2, 0, 1, 2])}, classes={"town": ("", "<NA>", "Ulm")})
+    manifest = write_dataset(tmp_path / "some", [columns.take(slice(1)), columns.take(slice(1, None))])
+    assert manifest.columns[0].statistics.missing == 3
+
+
 def test_statistics_skip_missing_values(tmp_path: Path) -> None:
     numbers = np.array([1e9, np.nan, 1e9 + 64, np.inf], np.float32)
     bits = np.full(4, 0x3FC0, "<u2").view([("bfloat16", "<u2")])

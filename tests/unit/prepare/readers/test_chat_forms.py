@@ -144,7 +144,7 @@ def test_a_space_after_each_comma_is_not_part_of_the_text(tmp_path):
 
 def test_a_dataset_keeps_its_validation_split_and_unused_columns_are_named():
     train, test = (datasets.Dataset.from_list([{"messages": PLAIN, "id": 1}] * count) for count in (3, 2))
-    with pytest.warns(DataWarning, match="columns that are not used: 'id'"):
+    with pytest.warns(DataWarning, match="columns without a role are not used: 'id'"):
         columns = load(datasets.DatasetDict(train=train, test=test), tokenizer=tokenizer_of("smollm2"))
     assert (columns.rows, columns.held_out) == (5, 2)
 
@@ -187,7 +187,7 @@ def test_what_cannot_be_trained_is_refused_with_its_line(record, problem, tmp_pa
         ("chats.json", '[{"prompt": "Q", "completion": "A"},', "the array does not end"),
         ("chats.json", "[]", "has no examples"),
         ("chats.csv", "prompt,completion\nQ,A\nQ,yes, and more\n", "line 3 has 3 cells"),
-        ("chats.csv", 'prompt,completion\nQ,A\nQ,"open\nQ,A\n', "line 3 is not CSV"),
+        ("chats.csv", 'prompt,completion\nQ,A\nQ,"open\nQ,A\n', "line 3 cannot be read: a quote opens a cell"),
         ("chats.parquet", "not Parquet", "cannot be read"),
     ],
 )

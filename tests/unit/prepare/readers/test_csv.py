@@ -116,6 +116,17 @@ def test_missing_numbers_are_found_when_they_are_used(path: Path) -> None:
     assert load(path, target="price", inputs=["town"])["x"].shape == (4, 1)
 
 
+def test_points_that_may_group_thousands_get_a_note(path: Path) -> None:
+    with pytest.warns(UserWarning, match="'a' has '1.234' in line 3: if its points group thousands"):
+        read(path, "a\tb\n950\t1.200\n1.234\t2.500\n2.500\t3.125\n")
+    assert read(path, "a,b\n950,1\n1.234,0.125\n2.125,2.500\n").notes == ()
+
+
+def test_dates_with_points_are_not_malformed_numbers(path: Path) -> None:
+    with pytest.warns(UserWarning, match="'day' has dates"):
+        assert read(path, "day;b\n04.03.2024;1\n05.03.2024;2\n").rows == 2
+
+
 def test_class_names_are_unicode_normalised(path: Path) -> None:
     text = TABLE.replace("Ulm", "Köln", 1).replace("Ulm", "Ko\u0308ln")
     assert read(path, text).classes == {"town": ("Bonn", "Köln", "Trier")}

@@ -1,0 +1,253 @@
+"""Splits a CSV or TSV file into rows of text cells, in one pass. Every reader of such files uses this module.
+
+A quote at the start of a cell opens it, even across lines, so one stray quote could swallow the rows below it. A record
+that breaks RFC 4180, or spans several lines, is therefore checked against the width of the table:
+
+- `"Great" she said` stays as it is written, with a note.
+- If a stray quote spans lines that are all whole rows, a TSV file gives those rows, since such files are often written
+  without quoting. A CSV file is refused.
+- A properly quoted cell stays one cell. It gets a note if its lines look like rows, and counts as two stray quotes if
+  there are too many of those to be a coincidence.
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import islice
+from pathlib import Path
+from typing import TextIO
+
+from ...executor.limits import CHAT_RECORD_MAX_CHARS, CSV_RECORD_MAX_CHARS
+from ...protocol.errors import LocatedError
+from .sources import format_suffix
+from .text import open_text
+
+Row = tuple[int, list[str], str]
+"""The line in which a row begins, its cells, and a note if its quotes are doubtful."""
+_DELIMITERS = ",;\t|"
+_UNQUOTED_DELIMITERS = "\t|"
+_SAMPLED_LINES = 100
+_SWALLOWED_CELLS_MIN = 50  # A real cell hardly has this many delimiters, with those of one row in each of its lines.
+_DELIMITER_LINE = re.compile(r'"?sep=(?:([^"\r\n])["\s,;]*\Z)?', re.IGNORECASE)  # Excel's hint
+_STRAY_QUOTE = "a quote does not enclose its cell, and is read as part of the text"
+_JOINED_LINES = "quotes join several lines that look like rows into one row; if they are rows, remove those quotes"
+_QUOTE_FIX = 'remove the quote, or enclose the cell in quotes and write each quote in it as ""'
+
+
+@contextmanager
+def split_csv(path: Path, *, is_text: bool = False) -> Iterator[tuple[str, Iterator[Row]]]:
+    """Yield a file's delimiter, and its rows that are not blank. Raises LocalError.
+
+    With `is_text`, cells may be long, and spaces after a delimiter are kept unless the header has such spaces too.
+    """
+    previous_limit = csv.field_size_limit()
+    try:
+        if is_text:
+            csv.field_size_limit(CHAT_RECORD_MAX_CHARS)
+        with open_text(path) as file:
+            lines = _Lines(file, path, 4 * CHAT_RECORD_MAX_CHARS if is_text else CSV_RECORD_MAX_CHARS)
+            head = lines.peek()
+            hint = _DELIMITER_LINE.match(head[0]) if head else None
+            if hint:
+                next(lines)
+                del head[0]
+            default = "\t" if format_suffix(path) == ".tsv" else ","
+            delimiter = hint[1] if hint and hint[1] else _find_delimiter(head, is_text) or default
+            header = next((line for line in head if line.strip(f"{delimiter} \t\r\n")), "")
+            has_spaced_header = f"{delimiter} " in "".join(header.split('"')[::2])  # outside its quotes
+            yield delimiter, _Splitter(lines, delimiter, has_spaced_header, is_text).rows()
+    finally:
+        if is_text:
+            csv.field_size_limit(previous_limit)
+
+
+def _find_delimiter(lines: Sequence[str], is_text: bool) -> str | None:
+    """Return the delimiter that splits the first records into equally many cells, or None if there is one column.
+
+    In a table of numbers, a first line of one cell may be a title. A column of texts may contain any delimiter.
+    """
+    widths = {delimiter: list[int]() for delimiter in _DELIMITERS}
+    for delimiter, counts in widths.items():
+        with suppress(csv.Error):  # The error is reported when the line is read as a row.
+            for cells in csv.reader(filter(str.strip, lines), delimiter=delimiter, skipinitialspace=True):
+                counts.append(len(cells))
+    for index in range(1 if is_text else len(lines)):
+        row_widths = {mark: counts[index] for mark, counts in widths.items() if index < len(counts)}
+        if candidates := {mark: count for mark, count in row_widths.items() if count > 1}:
+            fitting = [mark for mark, count in candidates.items() if widths[mark][index + 1 : index + 2] == [count]]
+            # Where semicolons or tabs fit, commas are decimal commas or part of a name.
+            preferred = [mark for mark in fitting if mark in ";\t"] or fitting or list(candidates)
+            return max(preferred, key=candidates.__getitem__)
+    return None
+
+
+def _filled_width(cells: Sequence[str]) -> int:
+    return max((place for place, cell in enumerate(cells, 1) if cell.strip()), default=0)
+
+
+class _Lines:
+    """Feeds lines to `csv.reader`, limits the length of a record, and keeps its lines so that they can be put back."""
+
+    def __init__(self, file: TextIO, path: Path, record_max_chars: int) -> None:
+        self.path = path
+        self.first_number = 1  # The number of the current record's first line.
+        self.taken = list[str]()  # The lines of the current record.
+        self.has_ended = False  # Whether the file ended before the current record did.
+        self._file = file
+        self._record_max_chars = record_max_chars
+        self._record_chars = 0
+        self._pending = deque[str]()
+
+    def __iter__(self) -> Iterator[str]:
+        return self
+
+    def __next__(self) -> str:
+        line = self._pending.popleft() if self._pending else self._file.readline(self._record_max_chars + 1)
+        if not line:
+            self.has_ended = True
+            raise StopIteration
+        if len(line) > self._record_max_chars:
+            place = f"line {self.first_number + len(self.taken)}"
+            problem = f" cannot be read: it has more than {self._record_max_chars} characters"
+            raise LocatedError(place, problem, field=str(self.path), fix="save it as CSV")
+        self.taken.append(line)
+        self._record_chars += len(line)
+        if self._record_chars > self._record_max_chars:
+            raise csv.Error(f"it has more than {self._record_max_chars} characters")
+        return line
+
+    def begin_record(self, lines_to_reread: int = 0) -> None:
+        """End the current record. The next one begins with its last `lines_to_reread` lines."""
+        for _ in range(lines_to_reread):
+            self._pending.appendleft(self.taken.pop())
+        self.first_number += len(self.taken)
+        self.taken = []
+        self.has_ended = False
+        self._record_chars = 0
+
+    def peek(self) -> list[str]:
+        """Skip blank lines, and return the following ones without consuming them."""
+        while (line := next(self, "")) and not line.strip():
+            self.begin_record()
+        with suppress(csv.Error):
+            list(islice(self, _SAMPLED_LINES))
+        head = list(self.taken)
+        self.begin_record(len(head))
+        return head
+
+
+class _Splitter:
+    """Splits lines into rows. The first row gives the table's width."""
+
+    def __init__(self, lines: _Lines, delimiter: str, has_spaced_header: bool, is_text: bool) -> None:
+        self._lines = lines
+        self._delimiter = delimiter
+        self._has_spaced_header = has_spaced_header
+        self._skips_spaces = has_spaced_header or not is_text
+        self._width = 0
+        mark = re.escape(delimiter)
+        quoted_text = r'[^"]*(?:""[^"]*)*'
+        self._cell = re.compile(
+            rf'{" *" * self._skips_spaces}(?:"({quoted_text})" *|((?:"{quoted_text}"(?!"))?[^{mark}]*))(?:{mark}|\Z)'
+        )
+
+    def rows(self) -> Iterator[Row]:
+        lines = self._lines
+        reader = csv.reader(lines, delimiter=self._delimiter, skipinitialspace=self._skips_spaces, strict=True)
+        while True:
+            lines.begin_record()
+            try:
+                cells = next(reader)
+            except StopIteration:
+                return
+            except csv.Error:
+                rows = self._malformed_rows()
+            else:
+                if len(cells) == self._width and len(lines.taken) == 1 and cells[0].strip():  # The usual case.
+                    yield lines.first_number, cells, ""
+                    continue
+                rows = self._well_formed_rows(cells)
+            for row in rows:
+                if width := _filled_width(row[1]):
+                    self._width = self._width or width
+                    yield row
+
+    def _well_formed_rows(self, cells: list[str]) -> list[Row]:
+        """Return the rows of a record that follows RFC 4180, which two stray quotes can also make it do."""
+        number = self._lines.first_number
+        line_count = sum(1 for line in self._lines.taken if line.strip())
+        self._width = self._width or _filled_width(cells)
+        if not line_count or (line_count == 1 and self._fits(cells)):
+            return [(number, cells, "")]
+        row_count = self._count_rows()
+        is_far = (line_count - 1) * (self._width - 1) >= _SWALLOWED_CELLS_MIN
+        if row_count == line_count and self._delimiter in _UNQUOTED_DELIMITERS and (is_far or not self._fits(cells)):
+            return self._separate_rows()
+        if row_count == line_count > 1 and (is_far or not self._fits(cells)):
+            raise self._quote_error()
+        return [(number, cells, _JOINED_LINES if row_count > max(1, line_count // 2) else "")]
+
+    def _malformed_rows(self) -> list[Row]:
+        """Return the rows of a record that breaks RFC 4180, if it has only one sensible reading."""
+        lines = self._lines
+        lines.begin_record(len(lines.taken))
+        try:  # A lenient reader finds the line in which the quotes end.
+            next(csv.reader(lines, delimiter=self._delimiter, skipinitialspace=self._skips_spaces))
+            problem = "a quote opens a cell, and is never closed" if lines.has_ended else ""
+        except csv.Error as error:
+            if len(lines.taken) == 1:
+                raise self._quote_error(str(error), "save it as CSV") from None
+            problem = f"a quote opens a cell, and is not closed in time ({error})"
+        line_count = sum(1 for line in lines.taken if line.strip())
+        row_count = self._count_rows()
+        if line_count == 1 or (row_count == line_count and self._delimiter in _UNQUOTED_DELIMITERS):
+            return self._separate_rows()
+        number, cells, note = self._row(lines.first_number, "".join(lines.taken))
+        if problem or row_count > 1 or self._width < 2 or not self._fits(cells):
+            raise self._quote_error(problem)
+        return [(number, cells, note)]
+
+    def _separate_rows(self) -> list[Row]:
+        """Return the record's lines as rows. The last of several is read again, since it may open another cell."""
+        lines = self._lines
+        rows = [
+            self._row(number, line) for number, line in enumerate(lines.taken[:-1] or lines.taken, lines.first_number)
+        ]
+        lines.begin_record(len(lines.taken) - len(rows))
+        return rows
+
+    def _row(self, number: int, text: str) -> Row:
+        """Split a record, keeping the quotes that do not enclose a whole cell."""
+        text = text.rstrip("\r\n")
+        cells = text.split(self._delimiter)
+        if '"' in text:
+            matches = self._cell.findall(text + self._delimiter)[:-1]
+            quoted_cells = [plain or quoted.replace('""', '"') for quoted, plain in matches]
+            cells = cells if self._fits(cells) and not self._fits(quoted_cells) else quoted_cells
+        return number, cells, _STRAY_QUOTE if any(cell.lstrip().startswith('"') for cell in cells) else ""
+
+    def _count_rows(self) -> int:
+        """Count the lines of the record that would be whole rows on their own."""
+        if self._width < 2:
+            return 0
+        rows = (self._row(0, line)[1] for line in self._lines.taken if line.strip() and not self._is_prose(line))
+        return sum(self._fits(cells) for cells in rows)
+
+    def _is_prose(self, line: str) -> bool:
+        """Return whether each delimiter in a line is punctuation: followed by a space, unlike those of the header."""
+        if self._delimiter in _UNQUOTED_DELIMITERS or self._has_spaced_header:
+            return False
+        return all(part[:1].isspace() for part in line.split(self._delimiter)[1:])
+
+    def _fits(self, cells: Sequence[str]) -> bool:
+        return len(cells) >= self._width and not any(cells[self._width :])
+
+    def _quote_error(self, problem: str = "", fix: str = _QUOTE_FIX) -> LocatedError:
+        lines = self._lines
+        last_number = lines.first_number + len(lines.taken) - 1
+        problem = problem or f"a quote opens a cell that would swallow the lines up to {last_number}"
+        return LocatedError(f"line {lines.first_number}", f" cannot be read: {problem}", field=str(lines.path), fix=fix)
