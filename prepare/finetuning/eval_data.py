@@ -110,7 +110,7 @@ def read_pool(source: Any, spec: FinetuneSpec) -> CasePool:
         add_to_groups(skipped, error)
 
     with opened(source) as content:
-        for record in rules.checked(read_records(content, reject), name):
+        for record in rules.checked(read_records(content, reject), name, asks=True):
             try:
                 samples[record.validation].add(case_of(record, rules))
                 rows += 1

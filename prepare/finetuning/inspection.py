@@ -102,7 +102,7 @@ class _Scan:
         rules = self._choice.rules
         self._report.table = table_head(content, rules)
         on_bad_line = self._encoder.reject if rules.skips_invalid else self._report.add_problem
-        for record in rules.checked(read_records(content, on_bad_line), self._source):
+        for record in rules.checked(read_records(content, on_bad_line), self._source, asks=True):
             try:
                 examples = self._encoder.encode(record)
             except LocalError as error:

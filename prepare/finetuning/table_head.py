@@ -12,8 +12,9 @@ from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.problem_groups import valid_unicode
 from ..readers.chat_records import read_records
+from ..readers.foreign_layouts import foreign_layout
 from ..readers.record import plain_value
-from ..readers.role_guesses import guess_roles, layout_roles
+from ..readers.role_guesses import class_column, guess_roles, layout_roles
 from ..readers.row_rules import HEAD_ROWS, RowRules, find_column
 from .data_report import TableHead
 
@@ -32,8 +33,12 @@ def table_head(content: Any, rules: RowRules) -> TableHead | None:
     names = dict.fromkeys(name for row in rows for name in row)
     if not names:
         return None
-    known_roles = dict(rules.roles) or next((layout for layout in map(layout_roles, rows) if layout), {})
-    roles = {find_column(names, column): role for column, role in (known_roles or guess_roles(rows)).items()}
+    known_roles = dict(rules.roles)
+    guessed_roles = dict[str, str]()
+    if not known_roles and not foreign_layout(rows):
+        known_roles = {} if class_column(rows[0]) else next(filter(None, map(layout_roles, rows)), {})
+        guessed_roles = known_roles or guess_roles(rows)
+    roles = {find_column(names, column): role for column, role in (known_roles or guessed_roles).items()}
     columns = [name for index, name in enumerate(names) if index < COLUMNS_SHOWN_MAX or name in roles]
     cells = [[_shown_cell(row.get(name)) for name in columns] for row in rows[:ROWS_SHOWN]]
     return TableHead(columns, [roles.get(name, "") for name in columns], cells, is_guess=not known_roles)

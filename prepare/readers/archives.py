@@ -22,6 +22,7 @@ ENTRIES_MAX = 1_000_000
 DEPTH_MAX = 16
 BLOCK_BYTES = 4_096  # Even an empty file or folder takes about this much of the disk.
 _UTF8_FLAG = 0x800
+_END_RECORDS_BYTES = 98  # the ZIP64 end record, its locator and the plain end record, without a comment
 
 
 def is_archive(source: object) -> bool:
@@ -37,6 +38,8 @@ def open_archive(path: Path) -> zipfile.ZipFile:
     if not path.is_file():
         raise LocalError("does not exist", field=str(path), fix="check the path")
     with reporting_damage(path):
+        if _declared_entries(path) > ENTRIES_MAX:  # Parsing such a directory takes seconds, and hundreds of MB.
+            raise LocalError(f"has over {ENTRIES_MAX:,} files", field=str(path), fix="unpack it")
         archive = zipfile.ZipFile(path)
     entries = archive.infolist()
     bytes_max = min(expanded_bytes_max(path), DATASET_MAX_BYTES)
@@ -54,6 +57,14 @@ def open_archive(path: Path) -> zipfile.ZipFile:
         return archive
     archive.close()
     raise LocalError(problem, field=str(path), fix="unpack it" if is_archive(path) else "save it as CSV")
+
+
+def _declared_entries(path: Path) -> int:
+    """Return the count in the ZIP64 end record, or 0 without one. Every archive of over 65,535 entries has one."""
+    with path.open("rb") as file:
+        file.seek(max(0, path.stat().st_size - _END_RECORDS_BYTES))
+        tail = file.read()
+    return int.from_bytes(tail[32:40], "little") if tail.startswith(b"PK\x06\x06") else 0
 
 
 def _unpacked_bytes(entries: list[zipfile.ZipInfo]) -> int:

@@ -107,9 +107,16 @@ class RecordAudit:
             if use is not _Use.UNUSED or (isinstance(leaf.value, str) and leaf.value in texts):
                 continue
             if _column_of(leaf) not in used_columns:
-                self._changes.add_finding(_UNUSED_COLUMNS, repr(_column_of(leaf)[:40]), record)
+                self._report_column(_column_of(leaf), record)
             elif not leaf.path.endswith(redundant_paths) and not _is_type_tag(leaf):
                 self._changes.add_finding(_UNUSED_KEYS, repr(leaf.path[:80]), record)
+
+    def _report_column(self, column: str, record: ChatRecord) -> None:
+        """Report an unused column. Where it is one of a layout, the records in which it is unused matter."""
+        if column.lower() in RECORD_COLUMNS:
+            self._changes.add_finding(_UNUSED_COLUMNS, repr(column), record)
+        else:
+            self._changes.add_unused_column(repr(column[:40]), record)
 
     def _uses_in(self, leaf: Leaf, subject: _Subject) -> Iterator[tuple[Leaf, _Use]]:
         use = _Use.TEXT if leaf.is_key else self._use_of(leaf, subject)

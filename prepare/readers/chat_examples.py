@@ -128,6 +128,7 @@ _TRUNCATED = (
     "has {longest}"
 )
 _WINDOWS = "split into consecutive examples of up to {length} tokens; the longest has {longest}"
+_NO_ROLE = "columns without a role are not used"
 _NO_TEXT = "left out, because the text is empty"
 _MISSING_TEXT = "trained on a text that looks like a missing value, such as NA or nan"
 _SPLIT = (
@@ -155,6 +156,7 @@ class Changes:
     labels: LabelColumn = field(default_factory=LabelColumn)
     uncut: list[list[int]] | None = None  # The current record's whole sequences, if they were cut or split.
     content: str | Sequence[ChatTranscript] = ""  # The current record's text or conversations.
+    _unused_columns: dict[str, None] = field(default_factory=dict)
     _total: int = 0
     _first: tuple[str, str] = ("", "")  # the kind of the first record, and its place
     _findings: dict[str, tuple[str, str]] = field(default_factory=dict)
@@ -194,6 +196,13 @@ class Changes:
             name = name and "others"
         self._findings[f"{problem}: {name}"] = (problem, name)
         self.add(f"{problem}: {name}", record, True)
+
+    def add_unused_column(self, name: str, record: ChatRecord) -> None:
+        """Record a column without a role. All of them share one note, whichever records fill them."""
+        if name not in self._unused_columns and len(self._unused_columns) <= _FINDINGS_MAX:
+            self._unused_columns[name if len(self._unused_columns) < _FINDINGS_MAX else "others"] = None
+            self._findings[_NO_ROLE] = (_NO_ROLE, ", ".join(self._unused_columns))
+        self.add(_NO_ROLE, record, True)
 
     def notes(self) -> tuple[str, ...]:
         """Return a sentence for each kind of change. Columns with one problem in the same records share a sentence."""

@@ -11,12 +11,21 @@ from typing import Any
 from ...protocol.errors import LocalError, LocatedError
 from ..datasets.notes import summarize_names
 from .arrow_records import arrow_records, ipc_records, parquet_records, with_class_names
+from .chat_exports import exported_conversation
 from .excel import excel_records
 from .json_records import json_records
 from .parts import SPLIT_FIX, part_of, splits_of
 from .record import ChatRecord as ChatRecord
 from .record import OnBadLine, numbered, refuse_line
-from .sources import ARROW_SUFFIXES, CSV_SUFFIXES, EXCEL_SUFFIXES, JSON_SUFFIXES, format_suffix, is_instance
+from .sources import (
+    ARROW_SUFFIXES,
+    CSV_SUFFIXES,
+    DOCUMENT_SUFFIXES,
+    EXCEL_SUFFIXES,
+    JSON_SUFFIXES,
+    format_suffix,
+    is_instance,
+)
 from .split_files import SplitFiles, split_files
 from .text import encoding_notes
 from .text_records import csv_rows, text_sections
@@ -28,14 +37,18 @@ _FILE_READERS: dict[str, Callable[[Path, OnBadLine], Iterator[ChatRecord]]] = {
     **dict.fromkeys(ARROW_SUFFIXES, lambda path, _: ipc_records(path)),
     **dict.fromkeys(EXCEL_SUFFIXES, lambda path, _: excel_records(path)),
     ".parquet": lambda path, _: parquet_records(path),
-    ".txt": lambda path, _: text_sections(path),
+    **dict.fromkeys(DOCUMENT_SUFFIXES, lambda path, _: text_sections(path)),
 }
 
 
 def read_records(source: Any, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
-    """Yield the records of a source as it stores them. Raises LocalError if it cannot be read."""
+    """Yield the records of a source as it stores them, except for chat exports. Raises LocalError."""
+    return map(exported_conversation, _stored_records(source, on_bad_line))
+
+
+def _stored_records(source: Any, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
     if isinstance(source, str | Path):
-        if files := split_files(source):
+        if files := split_files(source, for_text=True):
             return _folder_records(Path(source), files, on_bad_line)
         return _file_records(Path(source), on_bad_line)
     if has_splits(source):

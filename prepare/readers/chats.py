@@ -37,7 +37,7 @@ from .chat_template import ChatEncoder, Example
 from .chat_template import ChatTokenizer as ChatTokenizer
 from .record_decoding import decoded_record
 from .row_rules import NO_RULES, RowRules, null_cell_error
-from .sources import format_suffix
+from .sources import DOCUMENT_SUFFIXES, format_suffix
 
 
 class RecordEncoder:
@@ -147,7 +147,7 @@ def chat_tokens(
     places = array("q")
     keys = KeyCollector()
     # The windows of a text file count as separate rows, so that some can be held out for validation.
-    is_document = format_suffix(name) == ".txt"
+    is_document = format_suffix(name) in DOCUMENT_SUFFIXES
     validation_rows = 0
     with tempfile.TemporaryFile(dir=folder(), buffering=0) as file:
         for count, record in enumerate(rules.checked(read_records(source, encoder.reject), name), 1):

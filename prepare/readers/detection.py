@@ -47,7 +47,7 @@ def is_chats(source: Any, tokenizer: object) -> bool:
     if isinstance(source, _Lookahead):
         source = source.head
     if isinstance(source, str | Path):
-        if files := split_files(source):
+        if files := split_files(source, for_text=tokenizer is not None):
             source = files.train[0]
         suffixes = JSON_SUFFIXES if tokenizer is None else RECORD_SUFFIXES
         if format_suffix(source) not in suffixes or Path(source).is_dir():

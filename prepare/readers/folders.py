@@ -90,6 +90,9 @@ class _Listing:
         if arrays and not loose_images and not by_class:
             message = f"has NumPy files, which are not read as a folder: {summarize_names(arrays)}"
             raise LocalError(message, field=str(folder), fix="give one file; np.savez can store all arrays in it")
+        if not loose_images and not by_class and (files := [name for name in self.skipped if name[-1] != "/"]):
+            fix = "put images into one sub-folder for each class; for a fine-tuning, save documents as .txt or .md"
+            raise LocalError(f"has no images, only {summarize_names(files)}", field=str(folder), fix=fix)
         if bool(loose_images) == bool(by_class):
             message = f"has {loose_images[0].name} outside the class folders" if loose_images else "has no images"
             raise LocalError(message, field=str(folder), fix="put images into one sub-folder for each class")

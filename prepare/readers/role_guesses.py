@@ -64,6 +64,7 @@ _ANSWER_WORDS = [
     *_CLASS_WORDS,
 ]
 _CONTEXT_WORDS = ("context", "input", "passage", "hypothesis", "choices", "options", "sentence")
+_STRUCTURED_OUTPUT_WORDS = {"completion", "answer", "response", "output", "target", "label", "labels", "json"}
 _METADATA_WORDS = {"id", "idx", "index", "unnamed", "url", "date", "time", "timestamp", "incorrect", "wrong"}
 
 
@@ -78,7 +79,7 @@ def layout_roles(row: Mapping[str, Any]) -> dict[str, str]:
         roles = dict.fromkeys(MESSAGE_COLUMNS, "messages")
     elif pair := next((pair for pair in PAIR_COLUMNS if names.keys() >= {*pair}), None):
         roles = dict.fromkeys((pair[0], *CONTEXT_COLUMNS), "prompt") | {pair[1]: "answer"}
-    elif "text" in names and not filled & NOT_BESIDE_TEXT and not (len(names) == 2 and filled & {*_CLASS_WORDS}):
+    elif "text" in names and not filled & NOT_BESIDE_TEXT:
         return {names["text"]: "text"}
     else:
         return {}
@@ -86,8 +87,39 @@ def layout_roles(row: Mapping[str, Any]) -> dict[str, str]:
     return {names[name]: role for name, role in roles.items() if name in names}
 
 
+def class_column(row: Mapping[str, Any]) -> str | None:
+    """Return the only column beside a plain text if it looks like its class, which may be meant as an answer."""
+    if len(row) != 2 or "text" not in layout_roles(row).values():
+        return None
+    names = (str(name) for name, cell in row.items() if not is_blank(cell))
+    return next((name for name in names if name.strip().lower() in _CLASS_WORDS), None)
+
+
 def guess_roles(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """Guess roles from a table's first rows. Where names do not help, the first long text is the prompt."""
+    """Guess roles from a table's first rows, or none if that would learn a nested structure as raw JSON."""
+    return {} if nested_column(rows) else _likely_roles(rows)
+
+
+def nested_column(rows: Sequence[Mapping[str, Any]]) -> str | None:
+    """Return the likely prompt or answer if it holds lists or objects, unless its name says that these are meant."""
+    roles = _likely_roles(rows)
+    nested = [name for name in roles if _is_nested([row.get(name) for row in rows])]
+    has_plain_prompt = any(role == "prompt" and name not in nested for name, role in roles.items())
+    for name in nested:
+        is_context = roles[name] == "prompt" and has_plain_prompt  # such as the choices of a question
+        is_structured_output = roles[name] == "answer" and not _STRUCTURED_OUTPUT_WORDS.isdisjoint(_words(name))
+        if roles[name] != "messages" and not (is_context or is_structured_output):
+            return name
+    return None
+
+
+def _is_nested(cells: Sequence[Any]) -> bool:
+    values = [decode_cell(cell) for cell in cells if not is_blank(cell)]
+    return 2 * sum(isinstance(value, list | dict) for value in values) > len(values)
+
+
+def _likely_roles(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+    """Where names do not help, the first long text is the prompt."""
     cells = dict[str, list[Any]]()
     for row in rows:
         for name, cell in row.items():

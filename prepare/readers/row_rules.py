@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import date, time, timedelta
+from itertools import chain
 from numbers import Number
 from typing import Any
 from uuid import UUID
@@ -18,8 +19,9 @@ from ..datasets.class_checks import HEADER_FIX, repeats_header
 from ..datasets.notes import summarize_names
 from .cells import decode_cell
 from .chat_forms import RECORD_COLUMNS, ConversationError, as_messages
+from .foreign_layouts import foreign_layout, has_speaker
 from .record import ChatRecord, is_blank, plain_value
-from .role_guesses import guess_roles, layout_roles
+from .role_guesses import class_column, guess_roles, layout_roles, nested_column
 
 HEAD_ROWS = 50
 _ALWAYS_KEPT = ("tools", "functions", "documents", "history", "chat_template_kwargs")
@@ -33,26 +35,23 @@ class RowRules:
     roles: Mapping[str, str] = field(default_factory=dict)
     skips_invalid: bool = False
 
-    def checked(self, records: Iterator[ChatRecord], source: str) -> Iterator[ChatRecord]:
-        """Yield the records. If the first rows lack the needed columns, raise one LocalError instead of one per row."""
-        head = list[ChatRecord]()
-        names = dict[str, None]()
-        is_usable = False
-        for record in records:
-            head.append(record)
-            row = record.value
-            names |= dict.fromkeys(map(str, row) if isinstance(row, Mapping) else ())
-            if self.roles:
-                is_usable = all(find_column(names, column) is not None for column in self.roles)
-            else:
-                is_usable = not isinstance(row, Mapping) or not row or bool(layout_roles(row))
-            if is_usable or len(head) == HEAD_ROWS:
-                break
+    def checked(self, records: Iterator[ChatRecord], source: str, *, asks: bool = False) -> Iterator[ChatRecord]:
+        """Yield the records. If the first rows lack the needed columns, raise one LocalError instead of one per row.
+
+        Plain texts that may be meant as something else get a note, or with `asks` that error.
+        """
+        head = self._head(records)
+        rows = [plain_value(record.value) for record in head if isinstance(record.value, Mapping) and record.value]
         self._check_combination(source)
-        if head and not is_usable:
-            raise self._columns_error(head, names, source)
-        yield from head
-        yield from records
+        notes: tuple[str, ...] = ()
+        if self.roles and head:
+            self._check_columns(rows, source)
+        elif rows and len(rows) == len(head) and (doubt := _doubt_about(rows, source)):
+            if asks or "text" not in layout_roles(rows[0]).values():
+                raise doubt
+            notes = (f"only the column text is learnt, as plain text, but the data {doubt.message}: {doubt.fix}",)
+        for record in chain(head, records):
+            yield replace(record, source_notes=(*record.source_notes, *notes)) if notes else record
 
     def apply(self, record: ChatRecord) -> ChatRecord:
         """Return the record in a known layout. Raises ConversationError."""
@@ -77,6 +76,22 @@ class RowRules:
         used_names = {name for columns in cells.values() for name in columns}
         return values | {name: row[name] for name in _ALWAYS_KEPT if name in row and name not in used_names}
 
+    def _head(self, records: Iterator[ChatRecord]) -> list[ChatRecord]:
+        """Read no more rows than it takes to know the layout, so that errors are reported in the order of the file."""
+        head = list[ChatRecord]()
+        names = dict[str, None]()
+        for record in records:
+            head.append(record)
+            row = record.value if isinstance(record.value, Mapping) else {}
+            names |= dict.fromkeys(map(str, row))
+            if self.roles:
+                is_known = all(find_column(names, column) is not None for column in self.roles)
+            else:
+                is_known = not row or (bool(layout_roles(row)) and not has_speaker(row))
+            if is_known or len(head) == HEAD_ROWS:
+                break
+        return head
+
     def _check_combination(self, source: str) -> None:
         counts = Counter(self.roles.values())
         if repeated := [role for role, count in counts.items() if count > 1 and role not in ("prompt", "text")]:
@@ -85,21 +100,43 @@ class RowRules:
             fix = "choose a prompt and an answer, or messages, or only text"
             raise LocalError(f"the chosen roles ({', '.join(counts)}) do not make an example", field=source, fix=fix)
 
-    def _columns_error(self, head: list[ChatRecord], names: Mapping[str, None], source: str) -> LocalError:
-        listing = summarize_names([repr(shortened(name, 200)) for name in names], 12) or "no named columns"
+    def _check_columns(self, rows: list[Mapping[str, Any]], source: str) -> None:
+        names = dict.fromkeys(str(name) for row in rows for name in row)
         if missing := [column for column in self.roles if find_column(names, column) is None]:
-            return LocalError(f"has no column {missing[0]!r}", field=source, fix=f"it has {listing}")
-        guess = guess_roles([plain_value(record.value) for record in head]) or {"COLUMN": "text"}
-        pairs = [f"{shortened(column, 200)}={role}" for column, role in guess.items()]
-        value = (
-            json.dumps(pairs, ensure_ascii=False) if "," in "".join(pairs) or pairs[0][0] == "[" else ",".join(pairs)
-        )
-        option = f"--columns {shlex.quote(value)}"
-        fix = f"give a fine-tuning their roles, such as {option}; or name the columns prompt and completion"
-        return LocalError(f"it is not clear what to learn from the columns {listing}", field=source, fix=fix)
+            raise LocalError(f"has no column {missing[0]!r}", field=source, fix=f"it has {_listing(rows)}")
 
 
 NO_RULES = RowRules()
+
+
+def _doubt_about(rows: list[Mapping[str, Any]], source: str) -> LocalError | None:
+    """Return an error unless the first rows are clearly in a known layout."""
+    if layout := foreign_layout(rows):
+        return LocalError(f"is {layout.name}, which is not read as conversations", field=source, fix=layout.fix)
+    if column := class_column(rows[0]):
+        option = _option_for({"text": "prompt", column: "answer"})
+        fix = f"give {option} to learn that as the answer, or --columns text=text for the texts"
+        return LocalError(f"has the column {column!r} beside text", field=source, fix=fix)
+    if any(map(layout_roles, rows)):
+        return None
+    if column := nested_column(rows):
+        message = f"has an unknown layout: the column {shortened(column, 200)!r} holds nested data"
+        fix = "give a table with a prompt and an answer as text; to learn JSON, choose the columns' roles (--columns)"
+        return LocalError(message, field=source, fix=fix)
+    option = _option_for(guess_roles(rows) or {"COLUMN": "text"})
+    fix = f"give a fine-tuning their roles, such as {option}; or name the columns prompt and completion"
+    return LocalError(f"it is not clear what to learn from the columns {_listing(rows)}", field=source, fix=fix)
+
+
+def _listing(rows: list[Mapping[str, Any]]) -> str:
+    names = dict.fromkeys(str(name) for row in rows for name in row)
+    return summarize_names([repr(shortened(name, 200)) for name in names], 12) or "no named columns"
+
+
+def _option_for(roles: Mapping[str, str]) -> str:
+    pairs = [f"{shortened(column, 200)}={role}" for column, role in roles.items()]
+    is_plain = "," not in "".join(pairs) and not pairs[0].startswith("[")
+    return f"--columns {shlex.quote(','.join(pairs) if is_plain else json.dumps(pairs, ensure_ascii=False))}"
 
 
 def find_column(names: Mapping[str, Any], column: str) -> str | None:

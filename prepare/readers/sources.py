@@ -17,7 +17,9 @@ JSON_SUFFIXES = (".jsonl", ".json", ".ndjson")
 CSV_SUFFIXES = (".csv", ".tsv")
 EXCEL_SUFFIXES = (".xlsx", ".xlsm", ".xls")  # The last one is only recognized, to say how to convert it.
 ARROW_SUFFIXES = (".arrow", ".feather")
-TEXT_SUFFIXES = (*JSON_SUFFIXES, *CSV_SUFFIXES, ".txt")
+MARKDOWN_SUFFIXES = (".md", ".markdown")
+DOCUMENT_SUFFIXES = (".txt", *MARKDOWN_SUFFIXES)
+TEXT_SUFFIXES = (*JSON_SUFFIXES, *CSV_SUFFIXES, *DOCUMENT_SUFFIXES)
 RECORD_SUFFIXES = (*TEXT_SUFFIXES, *EXCEL_SUFFIXES, ".parquet", *ARROW_SUFFIXES)
 _COMPRESSED_SUFFIXES = (".gz", ".bz2", ".xz", ".zst", ".zip")
 SHEET_QUERY = "?sheet="

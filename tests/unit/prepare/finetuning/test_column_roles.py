@@ -71,6 +71,11 @@ def test_unknown_columns_give_one_error_whose_fix_works(model, tmp_path, header)
     assert tokens_of(model, path, columns=columns) == expected
 
 
+def test_texts_with_a_class_are_trained_as_texts_with_a_warning(model):
+    with pytest.warns(match="has the column 'category' beside text: give --columns text=prompt,category=answer"):
+        assert tokens_of(model, [{"text": "Rain.", "category": "news"}]) == tokens_of(model, [{"text": "Rain."}])
+
+
 @pytest.mark.parametrize(
     ("row", "prompts", "answer"),
     [
@@ -78,6 +83,8 @@ def test_unknown_columns_give_one_error_whose_fix_works(model, tmp_path, header)
         ({"id": "7", "premise": "a", "hypothesis": "b", "label": 0}, ["premise", "hypothesis"], "label"),
         ({"text": "a", "label": 0, "label_text": "b"}, ["text"], "label_text"),
         ({"v1": "ham", "v2": "See you at the station at nine"}, ["v2"], "v1"),
+        ({"query": "Ann is 7", "output": {"name": "Ann"}}, ["query"], "output"),
+        ({"question": "Which?", "choices": ["a", "b"], "label": 1}, ["question", "choices"], "label"),
         ({"en": "Good morning", "de": "Einen guten Morgen"}, ["en"], "de"),
     ],
 )

@@ -63,8 +63,11 @@ SWAPPED = [assistant("", tool_calls=[call("c1", {}), call("c2", {})]), result("c
 @pytest.mark.parametrize(
     ("record", "names"),
     [
-        (CHAT | {"id": 1, "topic": "math", "source": "user"}, "columns that are not used: 'id', 'topic', 'source'"),
-        (CHAT | {"{meta}": {"tags": ["a"]}}, "columns that are not used: '{meta}'"),
+        (
+            CHAT | {"id": 1, "topic": "math", "source": "user"},
+            "columns without a role are not used: 'id', 'topic', 'source'",
+        ),
+        (CHAT | {"{meta}": {"tags": ["a"]}}, "columns without a role are not used: '{meta}'"),
         (CHAT | {"system": "Be brief", "system_prompt": "Be kind"}, "'system_prompt'"),
         (CHAT | {"chat_template_kwargs": {"enable_thinkin": False}}, "'chat_template_kwargs'"),
         ({"Prompt": "First", "prompt": "Second", "completion": "A"}, "'Prompt'"),
@@ -81,6 +84,12 @@ def test_unused_values_are_reported_even_if_the_tokens_have_them_by_chance(recor
     (note,) = audit_notes([CHAT, *[record] * 20])
     assert note.startswith("20 of 21 conversations (row 2, row 3, row 4, row 5, row 6, …): ")
     assert note.endswith(names)
+
+
+def test_columns_that_different_records_fill_share_one_note():
+    assert audit_notes([CHAT | {"url": "x.org"}, CHAT, CHAT | {"url": "y.org", "owner": "Ann"}]) == [
+        "2 of 3 conversations (row 1, row 3): columns without a role are not used: 'url', 'owner'"
+    ]
 
 
 def test_the_history_beside_a_pair_is_reported_unless_it_repeats_the_pair():

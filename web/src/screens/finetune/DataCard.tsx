@@ -11,7 +11,7 @@ import { DataPreview } from "./DataPreview";
 import { NameField } from "./NameField";
 import { type Preview, usePreview } from "./preview";
 
-const FORMATS = "Any table, chats or texts, as Excel, CSV, JSONL, JSON, Parquet, Arrow, plain text or a ZIP of splits.";
+const FORMATS = "Any table, chats or texts, as Excel, CSV, JSONL, JSON, Parquet, Arrow, plain text, Markdown or a ZIP.";
 const LAYOUTS = `{"messages": [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello!"}]}
 {"prompt": "Hi", "completion": "Hello!"}
 {"prompt": "Hi", "chosen": "Hello!", "rejected": "Go away."}
@@ -67,7 +67,7 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
             <Stack gap={3}>
               <p className="muted">
                 In a table, you choose each column&apos;s role. These layouts are recognized. Alpaca and ShareGPT
-                records work too, and text files may be compressed.
+                records work too, as do the exports of ChatGPT, Claude and Open WebUI. Text files may be compressed.
               </p>
               <CodeBlock text={LAYOUTS} />
               <NameField
