@@ -83,6 +83,8 @@ class RunQuality(Struct, kw_only=True):
 
     figures: list[QualityFigure]
     warnings: list[str]
+    summary: str = ""  # one sentence that says whether the model is good
+    is_good: bool | None = None  # null if that is not known
 
 
 class EvaluationState(Struct, kw_only=True):

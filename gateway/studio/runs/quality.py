@@ -6,11 +6,13 @@ import math
 from collections.abc import Iterator, Mapping
 
 from ....client.evaluation.evaluator import Evaluation
-from ....client.evaluation.scoring import guessing_warning, score_of
+from ....client.evaluation.scoring import score_of
 from ....client.record.curve_reader import CurveReader
 from ....common.records import report_damage
 from ....protocol.errors import LocalError
 from ....protocol.loss_curve import LOSS_MAX, metric_text
+from ....scheduler.buyer.log.phases import Outcome
+from ....scheduler.contract.start_comparison import StartComparison
 from .catalogue import Training
 from .evaluations import SCORES_DOCUMENT
 from .objects import QualityFigure, RunQuality
@@ -18,46 +20,161 @@ from .objects import QualityFigure, RunQuality
 _OVERFITTING_RISE = 0.1  # of the lowest validation loss
 _NOISE = 0.02  # of the first validation loss, since a loss near 0 easily doubles
 _GUESSING_MARGIN = 0.05  # of the loss of the mean
+_PROGRESS_MIN = 0.01  # of the first validation loss
+_PERFECT_ERROR_MAX = 0.05  # of the error of guessing
+_PERFECT_SHARE_MIN = 0.99
 _LABELS = {"accuracy": "Accuracy", "reward_accuracy": "Reward accuracy", "loss": "Validation loss"}
+_UNFINISHED = {
+    None: "The run has not ended, so it is not yet known whether the model is good",
+    Outcome.CANCELLED: "The run was cancelled, so its model is unfinished",
+    Outcome.FAILED: "The run failed, so it has no finished model",
+    Outcome.UNSOLD: "No provider took the run, so it has no finished model",
+}
+_UNMEASURED = "It is not known whether the model is good, since it was not scored on held-out data."
 Validations = Mapping[int, Mapping[str, float]]  # the validation metrics by step
 
 
-def quality_of(training: Training, best_step: float | None) -> RunQuality:
-    """Return a training's figures, with the most telling one first."""
-    if (record := training.record) is None:
-        return RunQuality(figures=[], warnings=[])
-    try:
-        validations = CurveReader(record).validations()
-        evaluation = record.document(SCORES_DOCUMENT, Evaluation)
-    except LocalError as error:  # One damaged record must not hide the other runs.
-        report_damage(error)
-        return RunQuality(figures=[], warnings=[])
-    finally:
-        record.close()
+def quality_of(training: Training, best_step: float | None, comparison: StartComparison | None) -> RunQuality:
+    """Return a training's figures, with the most telling one first, and a sentence that judges them."""
+    validations: Validations = {}
+    evaluation = None
+    if (record := training.record) is not None:
+        try:
+            validations = CurveReader(record).validations()
+            evaluation = record.document(SCORES_DOCUMENT, Evaluation)
+        except LocalError as error:  # One damaged record must not hide the other runs.
+            report_damage(error)
+            return RunQuality(figures=[], warnings=[], summary="The scores of this run cannot be read.")
+        finally:
+            record.close()
     guessing = {} if training.stored is None else training.stored.guessing
-    quality = validation_quality(validations, guessing, best_step, has_ended=not training.is_active)
-    if evaluation is not None and evaluation.is_good is not None:
-        figure = QualityFigure(
-            label="Exact match" if evaluation.metric == "exact" else "Final number",
-            is_share=True,
-            before=evaluation.base.accuracy,
-            after=evaluation.tuned.accuracy,
-            guessing=evaluation.guessing.accuracy,
-            interval=(evaluation.tuned.low, evaluation.tuned.high),
-        )
-        quality.figures.insert(0, figure)
-        if not evaluation.is_good:
-            quality.warnings.insert(0, evaluation.verdict)
-    return quality
+    outcome = None if training.is_active else training.view.outcome
+    quality = validation_quality(validations, guessing, best_step, outcome, comparison)
+    return quality if evaluation is None or evaluation.is_good is None else _with_evaluation(quality, evaluation)
+
+
+def _with_evaluation(quality: RunQuality, evaluation: Evaluation) -> RunQuality:
+    """Put an evaluation first, since responses tell more than a loss."""
+    figure = QualityFigure(
+        label="Exact match" if evaluation.metric == "exact" else "Final number",
+        is_share=True,
+        before=evaluation.base.accuracy,
+        after=evaluation.tuned.accuracy,
+        guessing=evaluation.guessing.accuracy,
+        interval=(evaluation.tuned.low, evaluation.tuned.high),
+    )
+    if evaluation.is_good:
+        warning = _perfection_warning(figure, "the held-out prompts are not near copies of the training ones")
+    elif shortfall := _shortfall(figure, {}):
+        warning = f"The model is {shortfall} than guessing: {_figure_text(figure)}."
+    else:
+        degree = "worse" if figure.after < evaluation.base.accuracy else "not clearly better"
+        warning = f"The model is {degree} than before training: {_figure_text(figure)}."
+    return RunQuality(
+        figures=[figure, *quality.figures],
+        warnings=[warning, *quality.warnings] if warning else quality.warnings,
+        summary=warning or f"The model is better than before training, and than guessing: {_figure_text(figure)}.",
+        is_good=not warning,
+    )
 
 
 def validation_quality(
-    validations: Validations, guessing: Mapping[str, float], best_step: float | None, *, has_ended: bool
+    validations: Validations,
+    guessing: Mapping[str, float],
+    best_step: float | None,
+    outcome: Outcome | None,
+    comparison: StartComparison | None = None,
 ) -> RunQuality:
     """Compare the best step if that is the result, or else the last validation, with step 0 and with guessing."""
     step = int(best_step) if best_step and best_step in validations else max(validations, default=0)
-    if not step:
-        return RunQuality(figures=[], warnings=[])
+    figures = _figures(validations, step, guessing) if step else {}
+    loss = figures.get("loss")
+    if comparison is None and loss is not None and loss.before is not None:
+        comparison = StartComparison.of_validation(loss.before, loss.after)
+    is_worse = outcome is not None and comparison is not None and comparison.is_worse
+    # A worker may report any number.
+    headline = next((figure for figure in figures.values() if not figure.is_share or 0 <= figure.after <= 1), None)
+    quality = RunQuality(figures=list(figures.values()), warnings=[], summary=_UNMEASURED)
+    if outcome in _UNFINISHED:
+        scores = "" if headline is None else f"; at step {step:,}, {_figure_text(headline)}"
+        quality.summary = f"{_UNFINISHED[outcome]}{scores}."
+    elif headline is not None:
+        quality.is_good, quality.summary = _judgement(headline, guessing, is_worse)
+    elif comparison is not None and is_worse:
+        losses = f"from {metric_text(comparison.initial_loss)} to {metric_text(comparison.result_loss)}"
+        quality.is_good = False
+        quality.summary = f"The model probably got worse: its {comparison.basis} loss rose {losses}."
+    if quality.is_good is False:
+        quality.warnings.append(quality.summary)
+    elif comparison is not None and is_worse:
+        quality.warnings.append(comparison.warning)
+    quality.warnings += _overfitting(validations, step) if step else ()
+    return quality
+
+
+def _judgement(figure: QualityFigure, guessing: Mapping[str, float], is_worse: bool) -> tuple[bool | None, str]:
+    """Return whether a finished model is good, and a sentence. `is_worse` says whether its loss has risen."""
+    scores = _figure_text(figure)
+    # An overconfident classifier has a rising loss, and may still be right more often.
+    gain = None if figure.before is None else (figure.after - figure.before) * (1 if figure.is_share else -1)
+    if is_worse and not (figure.is_share and gain is not None and gain > 0):
+        return False, f"The model got worse in training: {scores}."
+    if shortfall := _shortfall(figure, guessing):
+        return False, f"The model is {shortfall} than guessing: {scores}."
+    if "leaks" in guessing:
+        return False, f"The score means little, since the inputs give the target away: {scores}."
+    if warning := _perfection_warning(figure, "no input gives the target away"):
+        return False, warning
+    if figure.guessing is not None:
+        return True, f"The model is better than guessing: {scores}."
+    if gain is None or figure.before is None:
+        return None, f"It is not known whether the model is good, since there is no score to compare with: {scores}."
+    if gain <= _PROGRESS_MIN * abs(figure.before):
+        return False, f"The model is no better than before training: {scores}."
+    if figure.is_share:  # An untrained classifier may be far below the most common class.
+        return None, f"The model is better than before training, but was not compared with guessing: {scores}."
+    return True, f"The model is better than before training: {scores}."
+
+
+def _shortfall(figure: QualityFigure, guessing: Mapping[str, float]) -> str:
+    """Return how a figure fails to beat guessing, or "" if it does beat it or the two cannot be compared."""
+    if figure.guessing is None:
+        return ""
+    if figure.after <= figure.guessing if figure.is_share else figure.after >= figure.guessing:
+        return "no better"
+    if figure.is_share:
+        return "not clearly better" if figure.interval and figure.interval[0] <= figure.guessing else ""
+    loss_ratio = (figure.after / figure.guessing) ** (2 if "mse_scale" in guessing else 1)
+    return "hardly better" if loss_ratio >= 1 - _GUESSING_MARGIN else ""
+
+
+def _perfection_warning(figure: QualityFigure, check: str) -> str:
+    """Return a sentence if a score is so close to perfect that a mistake in the data is a likely cause."""
+    if figure.is_share:
+        is_perfect = figure.after >= _PERFECT_SHARE_MIN and 1 - figure.after <= _PERFECT_ERROR_MAX * (
+            1 - (figure.guessing or 0)
+        )
+    else:
+        is_perfect = figure.guessing is not None and figure.after <= _PERFECT_ERROR_MAX * figure.guessing
+    return f"The score is nearly perfect, so check that {check}: {_figure_text(figure)}." if is_perfect else ""
+
+
+def _figure_text(figure: QualityFigure) -> str:
+    """Put a figure into words, with its values before training and for guessing."""
+
+    def text_of(value: float) -> str:
+        return metric_text(value, ".0%" if figure.is_share else ".4g" if abs(value) < 1_000 else ",.0f")
+
+    name = figure.label[0].lower() + figure.label[1:]
+    others = {
+        "before training": figure.before,
+        "for guessing" if figure.is_share else "for predicting the mean": figure.guessing,
+    }
+    texts = [f"{text_of(value)} {origin}" for origin, value in others.items() if value is not None]
+    return f"its {name} is {text_of(figure.after)}" + (f", against {' and '.join(texts)}" if texts else "")
+
+
+def _figures(validations: Validations, step: int, guessing: Mapping[str, float]) -> dict[str, QualityFigure]:
     metrics = validations[step]
     figures = {
         name: QualityFigure(
@@ -73,21 +190,10 @@ def validation_quality(
     }
     if "loss" in figures and guessing.keys() & {"mse_scale", "mae_scale"}:
         figures = {"error": _error_figure(figures["loss"], guessing)} | figures
-    warning = ""
-    if "accuracy" in guessing and 0 <= metrics.get("accuracy", -1) <= 1:  # A worker may report any number.
+    if "accuracy" in guessing and 0 <= metrics.get("accuracy", -1) <= 1:
         score = score_of(round(metrics["accuracy"] * guessing["targets"]), int(guessing["targets"]))
         figures["accuracy"].interval = (score.low, score.high)
-        warning = guessing_warning(score, guessing["accuracy"])
-    elif "loss" in guessing and metrics["loss"] >= (1 - _GUESSING_MARGIN) * guessing["loss"]:
-        degree = "no better" if metrics["loss"] >= guessing["loss"] else "hardly better"
-        warning = (
-            f"The model is {degree} than guessing: its loss is {metric_text(metrics['loss'])}, "
-            f"and always predicting the mean gives {metric_text(guessing['loss'])}."
-        )
-    elif metrics.get("reward_accuracy", 1) <= 0.5:
-        warning = "The model is no better than guessing: it prefers the chosen answer in at most half of the pairs."
-    warnings = [warning] if warning and has_ended else []
-    return RunQuality(figures=list(figures.values()), warnings=[*warnings, *_overfitting(validations, step)])
+    return figures
 
 
 def _error_figure(loss: QualityFigure, guessing: Mapping[str, float]) -> QualityFigure:

@@ -18,12 +18,14 @@ from ....client.record.entries import RunEvent
 from ....client.record.states import JobState
 from ....client.requester.progress import MONEY_STAGES, stage_text
 from ....client.requester.summary import JobSummary
+from ....prepare.readers.sources import split_sheet
 from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ....protocol.evidence.verification import Verification, combined_verification
 from ....protocol.limits.shared import MICRO
 from ....scheduler.buyer.log.phases import Outcome
 from ....scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED
+from ....scheduler.contract.start_comparison import StartComparison
 from ....status.bought import bought_row, with_history
 from ...refusals import Refused
 from ...runs.serving import KINDS
@@ -87,7 +89,7 @@ def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -
         verification=_verification(training),
         workers=names.of(job_log.bound.worker for job_log in training.job_logs if job_log.bound is not None),
         trend=_trend(training),
-        quality=quality_of(training, _best_step(training, current)),
+        quality=quality_of(training, _best_step(training, current), _start_comparison(training, current)),
         chat_model=_result_model(training),
     )
 
@@ -148,6 +150,12 @@ def _best_step(training: Training, current: JobSummary | None) -> float | None:
     return None if current is None else current.training_metrics.get("best_step")
 
 
+def _start_comparison(training: Training, current: JobSummary | None) -> StartComparison | None:
+    if training.stored is not None:
+        return training.stored.start_comparison
+    return None if current is None or training.has_rounds else current.start_comparison
+
+
 def _trend(training: Training) -> list[tuple[int, float]]:
     """Return a few points of the loss. The validation loss is preferred if it has enough, since batches are noisy."""
     if not training.job_logs or training.has_rounds or (progress := training.job_logs[-1].worked) is None:
@@ -180,8 +188,9 @@ def _source_name(training: Training, source: object) -> str:
     """Return a short name for a model or a dataset: that of its upload, file or repository."""
     if not isinstance(source, str):
         return ""
+    upload_id, sheet_suffix = split_sheet(source)
     with suppress(Refused):
-        return training.runs.files.records.get(source).filename
+        return training.runs.files.records.get(upload_id).filename + sheet_suffix
     return PurePath(source).name if PurePath(source).is_absolute() else source
 
 
@@ -204,15 +213,13 @@ def _warnings(training: Training, current: JobSummary | None) -> dict[str, str]:
     """Return why a training is held up or has ended early, and whether it has done harm, each with its fix."""
     run = training.stored
     fixes = {}
-    if run is not None and run.start_comparison is not None:
-        fixes[run.start_comparison.warning] = run.start_comparison.fix
+    if (comparison := _start_comparison(training, current)) is not None:
+        fixes[comparison.warning] = comparison.fix
     if current is not None:
         is_shown_elsewhere = current.left or current.waiting or (run is not None and run.error)
         is_as_requested = training.view.outcome is Outcome.CANCELLED and not current.locked_micro_cyx
         if current.reason and not (is_shown_elsewhere or is_as_requested):
             fixes[f"the run ended early: {current.reason}" if current.completed_at_ms else current.reason] = current.fix
-        if run is None and current.start_comparison is not None and not training.has_rounds:
-            fixes[current.start_comparison.warning] = current.start_comparison.fix
         fixes |= dict.fromkeys(current.notes, "")
     fixes |= {warning: "" for job_log in training.job_logs for warning in claim_warnings(job_log)}
     return {_with_file_names(training, text): _with_file_names(training, fix) for text, fix in fixes.items() if text}

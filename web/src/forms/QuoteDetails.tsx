@@ -16,6 +16,9 @@ import {
 import { capitalized, problemText } from "./schema";
 import type { Provider, ReadyQuote } from "./useQuote";
 
+/** No job announces less, so this figure says nothing about a small model. */
+const MEMORY_MIN_MB = 1024;
+
 function rangeText(bounds: (number | null)[], format: (value: number) => string): string {
   return [...new Set(bounds.filter((bound) => bound !== null).map((bound) => format(bound)))].join(" – ");
 }
@@ -33,13 +36,14 @@ function startText(seconds: number | null): string {
 export function QuoteDetails({ quote, showsPrices }: { quote: ReadyQuote; showsPrices: boolean }) {
   const { estimate, refusal, notes } = quote;
   const duration = estimate.reason ? "" : rangeText([estimate.duration_low_s, estimate.duration_high_s], roughDuration);
+  const memory = quote.memory_mb > MEMORY_MIN_MB ? formatBytes(quote.memory_mb * 1e6) : "under 1 GiB";
   const facts = [
     ...(estimate.reason
       ? []
       : [["Starts", startText(estimate.starts_in_s)], ...(showsPrices ? [["Takes about", duration]] : [])]),
     ["Steps", formatCount(quote.steps)],
     ...(estimate.jobs > 1 ? [["Split into", `${estimate.jobs} jobs, each as below`]] : []),
-    ["Needs", `${formatBytes(quote.memory_mb * 1e6)}, ${quote.precision}`],
+    ["Memory", `${memory}, ${quote.precision}`],
   ];
   return (
     <>

@@ -89,7 +89,12 @@ function QuoteStatus({ quote: { task, check, isReady }, missing }: Props) {
   const problem = check.latest?.errors[0] ?? check.problem ?? task.problem;
   if (problem) {
     return (
-      <Notice tone="bad" title={problem.field ? `Check ${problem.field.replaceAll("_", " ")}` : "No quote"}>
+      <Notice
+        tone="bad"
+        title={
+          problem.field ? `Check ${problem.field.replace("dataset_uri", "data").replaceAll("_", " ")}` : "No quote"
+        }
+      >
         <p>
           <Prose text={problemText(problem)} />
         </p>

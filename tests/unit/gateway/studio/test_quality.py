@@ -18,13 +18,15 @@ from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
 from cyxnode.gateway.studio.runs.quality import validation_quality
 from cyxnode.prepare.datasets.guessing import guessing_metrics
 from cyxnode.prepare.datasets.preprocessing import ColumnEncoding, Preprocessing
+from cyxnode.scheduler.buyer.log.phases import Outcome
+from cyxnode.scheduler.contract.start_comparison import StartComparison
 from support.gateway.runs_world import run_with, runs_world, start_run
 from support.serving.scripted_hosts import save_adapter
 
 
 def warnings_of(losses, guessing=None, best_step=None, **metrics):
     validations = {step: {"loss": loss, **metrics} for step, loss in enumerate(losses)}
-    return " ".join(validation_quality(validations, guessing or {}, best_step, has_ended=True).warnings)
+    return " ".join(validation_quality(validations, guessing or {}, best_step, Outcome.COMPLETED).warnings)
 
 
 def test_a_graph_is_compared_with_the_majority_class_or_the_mean():
@@ -39,11 +41,53 @@ def test_a_graph_is_compared_with_the_majority_class_or_the_mean():
     assert "predicting the mean" in warnings_of([9, 3], mean) and not warnings_of([9, 1], mean)
 
 
+MAJORITY = {"accuracy": 0.68, "targets": 200}
+MEAN = {"loss": 1.0, "targets": 200, "mse_scale": 182.6}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "guessing", "is_good", "words"),
+    [
+        ((2, 0.24), (1, 0.88), MAJORITY, True, "is 88%, against 24% before training and 68% for guessing."),
+        ((2, 0.24), (1, 0.68), MAJORITY, False, "no better than guessing"),
+        ((2, 0.24), (0, 1), MAJORITY, False, "nearly perfect"),
+        ((2, 0.24), (1, 0.88), MAJORITY | {"leaks": 1}, False, "give the target away"),
+        ((1, 0.9), (2, 0.8), MAJORITY, False, "got worse"),
+        ((2, 0.24), (1, 0.68), {}, None, "not compared with guessing"),
+        ((1,), (0.25,), MEAN, True, "is 91.3, against 182.6 before training and 182.6 for predicting the mean."),
+        ((1,), (0.96,), MEAN, False, "hardly better than guessing"),
+        ((1,), (0.0001,), MEAN, False, "nearly perfect"),
+        ((3,), (2,), {}, True, "better than before training: its validation loss is 2, against 3"),
+        ((3,), (2.99,), {}, False, "no better than before"),
+        ((3,), (1e9,), {}, False, "got worse in training: its validation loss is diverged"),
+    ],
+)
+def test_one_sentence_says_whether_a_finished_model_is_good(before, after, guessing, is_good, words):
+    validations = {
+        step: dict(zip(("loss", "accuracy"), values, strict=False)) for step, values in enumerate((before, after))
+    }
+    quality = validation_quality(validations, guessing, None, Outcome.COMPLETED)
+    assert quality.is_good is is_good and words in quality.summary and ". " not in quality.summary
+    assert quality.warnings == ([quality.summary] if is_good is False else [])
+    for outcome, start in ((None, "The run has not ended"), (Outcome.FAILED, "The run failed")):
+        quality = validation_quality(validations, guessing, None, outcome)
+        assert quality.is_good is None and quality.summary.startswith(start)
+
+
+def test_without_validation_only_a_rising_training_loss_is_judged():
+    quality = validation_quality({}, {}, None, Outcome.COMPLETED)
+    assert quality.is_good is None and "not scored on held-out data" in quality.summary
+    quality = validation_quality({}, {}, None, Outcome.COMPLETED, StartComparison(1, 5, True, "training"))
+    assert (
+        quality.warnings == [quality.summary] == ["The model probably got worse: its training loss rose from 1 to 5."]
+    )
+
+
 @pytest.mark.parametrize(("loss", "errors"), [(None, (30, 5, 20)), ("mae", (90, 2.5, 20))])
 def test_a_regression_begins_with_its_error_in_the_unit_of_the_target(loss, errors):
     columns = Columns({"y": np.array([-2.0, 2.0])})
     guessing = guessing_metrics(columns, columns, loss, Preprocessing(target=ColumnEncoding("mpg", scale=10)))
-    figure = validation_quality({0: {"loss": 9}, 1: {"loss": 0.25}}, guessing, None, has_ended=True).figures[0]
+    figure = validation_quality({0: {"loss": 9}, 1: {"loss": 0.25}}, guessing, None, Outcome.COMPLETED).figures[0]
     assert (figure.before, figure.after, figure.guessing) == errors
 
 

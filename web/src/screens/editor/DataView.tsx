@@ -1,10 +1,11 @@
 import { useState } from "react";
 import type { Resource } from "../../api";
 import { RoleTable } from "../../forms/RoleTable";
-import { Button, Checkbox, ErrorNotice, formatCount, Notice, Progress, Row, Stack } from "../../ui";
+import { Button, Checkbox, ErrorNotice, Field, formatCount, Notice, Progress, Row, Select, Stack } from "../../ui";
+import { setData } from "./edits";
 import { templateFor, withShapes, withTemplate } from "./fitting";
 import type { Catalogue, Edit, GraphData, Model, Values } from "./types";
-import { formatShape, sentence } from "./values";
+import { fileOf, formatShape, sentence, SHEET_QUERY, without } from "./values";
 
 type Role = GraphData["roles"][number];
 
@@ -68,10 +69,47 @@ export function DataView({ catalogue, model, resource, edit }: Props) {
     change({ ...settingsOf({ ...table, roles }), ...(isTarget && { loss: undefined }) });
   }
 
+  function chooseTarget(index: number) {
+    choose(index, table?.roles[index] === "input" ? "number" : "class");
+  }
+
+  function chooseSheet(sheet: string) {
+    const settings = { dataset_uri: fileOf(model.settings.dataset_uri) + SHEET_QUERY + sheet, auto_preprocess: true };
+    edit((current) => setData({ ...current, settings: without(current.settings, "loss") }, settings));
+  }
+
   const differs = (other: Model) => JSON.stringify(other.graph) !== JSON.stringify(model.graph);
   const template = data && templateFor(catalogue, data);
   return (
     <Stack gap={3}>
+      {table && table.sheets.length > 1 && (
+        <Field label="Sheet" help={`Only this one of the ${table.sheets.length} sheets is read.`}>
+          <Select value={table.sheet} onChange={(event) => chooseSheet(event.target.value)}>
+            {table.sheets.map((sheet) => (
+              <option key={sheet} value={sheet}>
+                {sheet}
+              </option>
+            ))}
+          </Select>
+        </Field>
+      )}
+      {table && table.columns.length > 0 && (
+        <Field label="Column to predict">
+          <Select
+            value={table.roles.findIndex((role) => TARGETS.includes(role))}
+            onChange={(event) => chooseTarget(Number(event.target.value))}
+          >
+            <option value={-1} disabled>
+              Choose a column
+            </option>
+            {table.columns.map((name, index) => (
+              <option key={name} value={index}>
+                {name}
+              </option>
+            ))}
+          </Select>
+        </Field>
+      )}
       {table && table.columns.length > 0 && (
         <RoleTable table={table} labels={ROLES} onChoose={choose}>
           Check the role of each column. The model learns the target from the inputs and categories.
@@ -87,26 +125,33 @@ export function DataView({ catalogue, model, resource, edit }: Props) {
       {resource.loading && <Progress label="Reading the data" value={null} />}
       <ErrorNotice error={resource.error} onRetry={resource.reload} />
       {data?.problem && <Notice tone="bad">{sentence(data.problem)}</Notice>}
-      {data && !data.problem && (
+      {data?.warnings.map((warning) => (
+        <Notice key={warning} tone="warn">
+          {sentence(warning)}
+        </Notice>
+      ))}
+      {data && (
         <Stack gap={1}>
-          <p>{summaryOf(data)}</p>
+          {!data.problem && <p>{summaryOf(data)}</p>}
           {data.notes.map((note) => (
             <p key={note} className="muted small">
               {sentence(note)}
             </p>
           ))}
-          <Row>
-            {differs(withShapes(model, data)) && (
-              <Button size="small" onClick={() => edit((current) => withShapes(current, data))}>
-                Fit the input and output to the data
-              </Button>
-            )}
-            {template && differs(withShapes({ ...model, graph: template.graph }, data)) && (
-              <Button size="small" onClick={() => edit((current) => withTemplate(current, catalogue, data))}>
-                Replace the graph with a {template.title.toLowerCase()}
-              </Button>
-            )}
-          </Row>
+          {!data.problem && (
+            <Row>
+              {differs(withShapes(model, data)) && (
+                <Button size="small" onClick={() => edit((current) => withShapes(current, data))}>
+                  Fit the input and output to the data
+                </Button>
+              )}
+              {template && differs(withShapes({ ...model, graph: template.graph }, data)) && (
+                <Button size="small" onClick={() => edit((current) => withTemplate(current, catalogue, data))}>
+                  Replace the graph with a {template.title.toLowerCase()}
+                </Button>
+              )}
+            </Row>
+          )}
         </Stack>
       )}
     </Stack>

@@ -9,7 +9,7 @@ import { exampleSettings } from "./documents";
 import { setData, updateGraph } from "./edits";
 import type { Catalogue, Edit, Graph, Model } from "./types";
 import { useData } from "./useData";
-import { formatShape, formatValue, without } from "./values";
+import { fileOf, formatShape, formatValue, without } from "./values";
 
 const FIRST_SETTINGS = ["epochs", "learning_rate"];
 const HIDDEN_SETTINGS = ["model_definition", "dataset_uri"];
@@ -25,7 +25,7 @@ interface Props {
 /** Chooses data and settings, shows the quote, and starts the run. */
 export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
   const source = formatValue(model.settings.dataset_uri);
-  const fileId = /^file-[0-9a-f]+$/.test(source) ? source : undefined;
+  const fileId = /^file-[0-9a-f]+$/.exec(fileOf(source))?.[0];
   const { data: file } = useResource(fileId ? "/v1/files/{name}" : null, { name: fileId ?? "" });
   const example = catalogue.examples.find(({ name, file_bytes }) =>
     file_bytes === null ? name === source : name === file?.filename && file_bytes === file.bytes,
@@ -47,7 +47,7 @@ export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
     edit((current) =>
       // An opened job file already has the settings for the data that it names.
       needsUpload
-        ? { ...current, settings: { ...current.settings, dataset_uri: id } }
+        ? { ...current, settings: { ...current.settings, dataset_uri: id && id + source.slice(fileOf(source).length) } }
         : setData(
             { ...current, settings: without(current.settings, "loss") },
             id ? { dataset_uri: id, auto_preprocess: true } : {},

@@ -6,7 +6,7 @@ import { JOB_FILE, openFiles, openRun, openTemplate, saveModel } from "./documen
 import { EMPTY_MODEL } from "./edits";
 import { withPositions } from "./layout";
 import type { Catalogue, Model, Template } from "./types";
-import { formatValue } from "./values";
+import { fileOf } from "./values";
 
 interface Note {
   text: string;
@@ -33,7 +33,7 @@ export function useDocuments(
 
   async function save() {
     const dataFile = await saveModel(model);
-    const source = formatValue(model.settings.dataset_uri);
+    const source = fileOf(model.settings.dataset_uri);
     const command = `\`cyxnode submit train ${JOB_FILE}\``;
     if (isUnfinished) setNote({ text: "Saved. The editor can open this file, but its graph cannot be trained yet." });
     else if (!source) setNote({ text: `Saved without data. For ${command}, choose data under Train and save again.` });

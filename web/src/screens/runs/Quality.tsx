@@ -1,4 +1,4 @@
-/** Shows whether a run is good: its figures before and after training, beside guessing. */
+/** Shows whether a run is good: one sentence, and its figures before and after training, beside guessing. */
 
 import type { Schemas } from "../../api";
 import { Badge, Card, formatCount, formatMetric, formatPercent, Notice, Stack, Table } from "../../ui";
@@ -11,13 +11,23 @@ const format = (figure: Figure, value: number | null) => (figure.is_share ? form
 /** The first figure of a run, for the list. */
 export function QualityCell({ quality }: Pick<RunRow, "quality">) {
   const figure = quality.figures[0];
-  if (!figure) return "–";
+  const badge = quality.warnings.length > 0 && <Badge tone="warn">check</Badge>;
+  if (!figure) return <div title={quality.summary}>{badge || "–"}</div>;
   return (
-    <div title={quality.warnings.join(" ")}>
+    <div title={[...new Set([quality.summary, ...quality.warnings])].join(" ")}>
       {figure.before !== null && `${format(figure, figure.before)} → `}
-      <strong>{format(figure, figure.after)}</strong> {quality.warnings.length > 0 && <Badge tone="warn">check</Badge>}
+      <strong>{format(figure, figure.after)}</strong> {badge}
       <div className="muted small">{figure.label}</div>
     </div>
+  );
+}
+
+export function QualitySummary({ run: { quality, result, settings } }: { run: Run }) {
+  const isLearntWhole = result && !quality.figures.length && settings?.hold_out === true;
+  return (
+    <Notice tone={quality.is_good === null ? "neutral" : quality.is_good ? "good" : "warn"} title={quality.summary}>
+      {isLearntWhole && "By default, data with fewer than 100 distinct prompts is learnt whole."}
+    </Notice>
   );
 }
 
@@ -33,16 +43,9 @@ function After({ figure }: { figure: Figure }) {
 }
 
 export function Quality({ run }: { run: Run }) {
-  const { figures, warnings } = run.quality;
-  if (!figures.length)
-    return (
-      run.result && (
-        <Notice>
-          This run has no validation figures, so it is not known how well it does on new data.
-          {run.settings?.hold_out === true && " By default, data with fewer than 100 distinct prompts is learnt whole."}
-        </Notice>
-      )
-    );
+  const { figures, summary } = run.quality;
+  if (!figures.length) return null;
+  const warnings = run.quality.warnings.filter((warning) => warning !== summary && !run.warnings.includes(warning));
   const step = figures.at(-1)?.step;
   return (
     <Stack>
@@ -51,7 +54,12 @@ export function Quality({ run }: { run: Run }) {
           {warning}
         </Notice>
       ))}
-      <Card title="Before and after" description={step ? `Validated at step ${formatCount(step)}.` : undefined} flush>
+      <Card
+        title="Before and after"
+        className="runs-figures"
+        description={step ? `Validated at step ${formatCount(step)}.` : undefined}
+        flush
+      >
         <Table
           label="Before and after"
           rows={figures}

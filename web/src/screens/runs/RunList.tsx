@@ -34,7 +34,16 @@ function columnsAt(nowMs: number, showsPrices: boolean): Column<RunRow>[] {
     },
     {
       header: "Run",
-      cell: (run) => <NameCell href={`#/runs/${run.id}`} title={run.name} subtitle={runSubtitle(run)} />,
+      cell: (run) => (
+        <>
+          <NameCell href={`#/runs/${run.id}`} title={run.name} subtitle={runSubtitle(run)} />
+          {(run.quality.figures.length > 0 || run.quality.warnings.length > 0) && (
+            <div className="runs-phone-only">
+              <QualityCell quality={run.quality} />
+            </div>
+          )}
+        </>
+      ),
     },
     {
       header: "State",

@@ -37,7 +37,7 @@ import { JobFacts } from "./JobFacts";
 import { chartsOfRun } from "./metrics";
 import { nodeLabel, runSubtitle, runState } from "./names";
 import { Events, State } from "./parts";
-import { Quality } from "./Quality";
+import { Quality, QualitySummary } from "./Quality";
 import { RunActions } from "./RunActions";
 import { Settings } from "./Settings";
 import { TryModel } from "./TryModel";
@@ -205,6 +205,7 @@ export function RunPage({ id }: { id: string }) {
       className="runs-page"
       actions={<RunActions run={run} node={node} onChange={reload} onExport={setExported} />}
     >
+      <QualitySummary run={run} />
       <Loaded resource={resource}>{() => <Notices run={run} onChange={reload} />}</Loaded>
       <Quality run={run} />
       {run.result?.chat_model && <Answers key={run.id} run={run} />}

@@ -36,7 +36,7 @@ export function Settings({ run }: { run: Run }) {
   const facts = (isGiven: boolean) =>
     Object.entries(settings)
       .filter(([name]) => (!run.given.length || run.given.includes(name)) === isGiven)
-      .map(([name, value]) => [name, <SettingValue key={name} value={value} />]);
+      .map(([name, value]) => [name.replace("dataset_uri", "data"), <SettingValue key={name} value={value} />]);
   const defaults = facts(false);
   return (
     <Card title="Settings">

@@ -30,6 +30,8 @@ type Prediction = Schemas["TrialPrediction"];
 
 const OPEN_FIELDS_MAX = 24;
 
+const dateExample = (order: string) => (order === "time" ? "14:30" : "2024-01-31 14:30");
+
 function RowForm({ columns, onSubmit }: { columns: Schemas["TrainedColumn"][]; onSubmit: (row: Cells) => void }) {
   const [cells, setCells] = useState<Record<number, string>>({});
   const control = (index: number) => ({
@@ -45,7 +47,7 @@ function RowForm({ columns, onSubmit }: { columns: Schemas["TrainedColumn"][]; o
     >
       <Stack gap={3}>
         <Grid min={150}>
-          {columns.map(({ name, categories, mean }, index) => (
+          {columns.map(({ name, categories, mean, date }, index) => (
             <Field key={name} label={name}>
               {categories.length ? (
                 <Select {...control(index)}>
@@ -57,7 +59,10 @@ function RowForm({ columns, onSubmit }: { columns: Schemas["TrainedColumn"][]; o
                   ))}
                 </Select>
               ) : (
-                <Input {...control(index)} placeholder={formatNumber(mean).replaceAll(",", "")} />
+                <Input
+                  {...control(index)}
+                  placeholder={date ? dateExample(date.order) : formatNumber(mean).replaceAll(",", "")}
+                />
               )}
             </Field>
           ))}
