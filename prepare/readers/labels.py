@@ -23,7 +23,7 @@ _QUANTITY = re.compile(
 )
 """Matches formatted numbers such as 1,234.5, 12 %, (30), <0.5, 9 kg or 3+. Ordinals count as names."""
 _QUANTITY_MAX_CHARS = 40
-_LETTER_CLASSES_MAX = 10
+_INITIALS = frozenset("YyNnTtFfMm")  # Of yes, no, true, false, female and male. Other letters may differ by case.
 _SPELLINGS_SHOWN = 6
 Locator = Callable[[str], str]  # from a text to the first line or row that has it
 
@@ -52,11 +52,12 @@ def spelling_note(name: str, texts: Collection[str], locate: Locator) -> list[st
 
     Such classes are not merged, because programs rely on the class numbers.
     """
+    are_initials = all(text.strip() in _INITIALS or is_missing_number(text) for text in texts)
     spellings_by_key = dict[str, list[str]]()
     for text in texts:
         visible = "".join(filter(str.isprintable, " ".join(normalize("NFKC", text).casefold().split())))
         key = visible.strip(" .,;:!'\"")
-        if len(key) > 1 or (key and len(texts) <= _LETTER_CLASSES_MAX):  # In an alphabet, "a" and "A" do differ.
+        if len(key) > 1 or (key and are_initials):
             spellings_by_key.setdefault(key, []).append(text)
     groups = [spellings for spellings in spellings_by_key.values() if len(spellings) > 1]
     if not groups:
@@ -65,4 +66,5 @@ def spelling_note(name: str, texts: Collection[str], locate: Locator) -> list[st
     places = " and ".join(f"{text[:40]!r} ({locate(text)})" for text in pair)
     others = [repr(text[:40]) for spellings in groups for text in spellings][len(pair) :]
     likewise = f", and likewise {summarize_names(others, _SPELLINGS_SHOWN)}" if others else ""
-    return [f"column {name!r} has {places}, which become two classes{likewise}; spell them alike if they are one"]
+    fix = "spell them alike if they are one (auto_preprocess merges those of a target that differ only in case)"
+    return [f"column {name!r} has {places}, which become two classes{likewise}; {fix}"]
