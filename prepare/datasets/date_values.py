@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from datetime import date
 
-from .cell_values import category_of
+from .cell_values import is_missing_number
 
 
 def days_of(cell: object, order: str) -> float:
@@ -16,9 +16,9 @@ def days_of(cell: object, order: str) -> float:
     `order` is "time" for times without a date. Otherwise it says how to read 01/02/2024: as "dmy", as "mdy", or, with
     "ymd", not at all. A date that begins with its year or names its month is read in any of these three.
     """
-    text = category_of(cell).lower()
-    if text in ("", "-", "none", "na", "null"):
+    if is_missing_number(str(cell)):
         return math.nan
+    text = str(cell).strip().lower()
     zone = r"(?:z|[a-z]{2,3}[tc]\b)?(?:[-+]\d\d(?::?\d\d)?)?"
     clock = re.search(rf"t?([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d(?:[.,]\d+)?))?\s?(?:([ap])\.?m\.?)? ?{zone}", text)
     seconds = 0.0

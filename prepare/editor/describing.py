@@ -105,7 +105,10 @@ def _unused_notes(unused_cells: Mapping[str, list[str]], date_problems: Mapping[
     names_by_reason: dict[str, list[str]] = {}
     for name, cells in unused_cells.items():
         if name not in date_problems:
-            names_by_reason.setdefault(unused_reason(name, cells) or "not chosen", []).append(repr(name))
+            reason = unused_reason(name, cells) or "not chosen"
+            if reason in ("constant", "empty") and len(cells) == _SAMPLED_ROWS:
+                reason += f" in the first {_SAMPLED_ROWS:,} rows"
+            names_by_reason.setdefault(reason, []).append(repr(name))
     notes = [
         f"not used ({reason}): {summarize_names(names, _UNUSED_SHOWN)}" for reason, names in names_by_reason.items()
     ]

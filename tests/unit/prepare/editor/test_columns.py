@@ -8,7 +8,9 @@ import pandas as pd
 import pytest
 from sklearn import datasets
 
+from cyxnode.executor.data.columns import Columns
 from cyxnode.prepare.datasets.date_values import days_of
+from cyxnode.prepare.datasets.preprocessing import RECORD, recorded_preprocessing
 from cyxnode.prepare.editor.describing import describe_data
 from cyxnode.prepare.spec import GraphSpec
 from cyxnode.protocol.errors import LocalError
@@ -149,6 +151,15 @@ def test_dates_reach_the_model_in_one_way(tmp_path, layout, width):
     assert float(try_on({"counted": frame["counted"][1]}).predictions[0].value) == pytest.approx(expected[1], rel=1e-5)
     with pytest.raises(LocalError, match="column 'counted' has 'soon'"):
         try_on({"counted": "soon"})
+
+
+def test_a_table_without_dates_or_leaks_has_the_record_that_earlier_releases_read():
+    column = b'{"name":"cm","categories":[],"mean":1.0,"scale":2.0}'
+    text = b'{"target":%s,"columns":[%s],"array_column":"x","pixels":false,"image_shape":null}' % (column, column)
+    record = np.frombuffer(text, np.uint8).astype(np.float32)
+    preprocessing = recorded_preprocessing({RECORD: record})
+    assert np.array_equal(preprocessing.record(), record)
+    assert preprocessing.inputs(Columns({"cm": np.array([5.0])})).tolist() == [[2]]
 
 
 def test_classes_that_differ_in_case_or_spaces_are_one(tmp_path):

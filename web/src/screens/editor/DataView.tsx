@@ -75,7 +75,9 @@ export function DataView({ catalogue, model, resource, edit }: Props) {
 
   function chooseSheet(sheet: string) {
     const settings = { dataset_uri: fileOf(model.settings.dataset_uri) + SHEET_QUERY + sheet, auto_preprocess: true };
-    edit((current) => setData({ ...current, settings: without(current.settings, "loss") }, settings));
+    // The suggested epochs suit only the rows of the former sheet.
+    const names = model.settings.epochs === table?.training_settings.epochs ? ["loss", "epochs"] : ["loss"];
+    edit((current) => setData({ ...current, settings: without(current.settings, ...names) }, settings));
   }
 
   const differs = (other: Model) => JSON.stringify(other.graph) !== JSON.stringify(model.graph);

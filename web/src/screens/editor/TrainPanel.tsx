@@ -37,7 +37,12 @@ export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
   const data = useData(catalogue, model, followsData, edit);
   const awaitsData = followsData && (data.loading || Boolean(data.data?.problem));
   const isReady = Boolean(validGraph && source && !needsUpload && !awaitsData);
-  const quote = useQuote("graph", { ...model.settings, model_definition: validGraph }, isReady);
+  const runName = [formatValue(model.settings.target), example?.title ?? file?.filename].filter(Boolean).join(" from ");
+  const quote = useQuote(
+    "graph",
+    { run_name: runName || undefined, ...model.settings, model_definition: validGraph },
+    isReady,
+  );
   const chooseExample = useAction(async (name: string) => {
     const settings = name ? await exampleSettings(name) : {};
     edit((current) => setData(current, settings));
