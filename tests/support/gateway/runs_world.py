@@ -105,7 +105,7 @@ async def runs_world(folder: Path, monkeypatch: pytest.MonkeyPatch, nodes: int =
     monkeypatch.setattr(trio.to_thread, "run_sync", run_inline)
     monkeypatch.setattr("cyxnode.executor.program.document.decode_document", bytes)
     monkeypatch.setattr("cyxnode.executor.steps.delivery.saved_weights", weights_of)
-    monkeypatch.setattr("cyxnode.client.requester.adapter.peft_weights", bytes)
+    monkeypatch.setattr("cyxnode.client.requester.adapter.peft_weights", lambda weights, *_: bytes(weights))
     async with open_laptop(nodes, min_jurors=0) as world.laptop:
         yield world
 
