@@ -80,7 +80,7 @@ class StateContainer:
 class PythonState:
     """A snapshot of the references between reachable objects. The contents of tensors and arrays are not copied."""
 
-    def __init__(self, root: nn.Module) -> None:
+    def __init__(self, root: object) -> None:
         self.contents: list[tuple[StateContainer, list[tuple[Any, Any]]]] = []
         self.objects: dict[int, tuple[str, Any]] = {}
         """Maps the id of each reachable object to its shortest name and the object itself."""

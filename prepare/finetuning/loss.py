@@ -17,11 +17,11 @@ from transformers import AttentionInterface
 from ...executor.data.token_stream import NOT_PADDING, POSITIONS, SEQUENCE_IDS
 from ...executor.program.fused import IGNORED
 from ...executor.program.operators import fused_linear_cross_entropy, fused_packed_attention
+from ..capture.head import LOSS_FUNCTION, Head, override_attribute, probe_head
 from ..capture.reduced_model import LENGTHS, sample_row
 from ..capture.substitute_checks import check_substitute
 from ..jobs.definition import Job
 from ..jobs.recipe import warn
-from .head import LOSS_FUNCTION, Head, override_attribute, probe_head
 
 # Transformers builds no attention mask for an implementation that registers no mask function.
 _ATTENTION = "cyxnode_packed"

@@ -113,10 +113,11 @@ def _replace_gpu_options(options: dict[str, Any], *, is_on_cpu: bool) -> None:
             print_notes(["device_map is not applied: each node places the model on its own device"])
         for name in _PLACEMENT:
             options.pop(name, None)
-    attention = options.get("attn_implementation") or getattr(options.get("config"), "_attn_implementation", None)
-    if "flash" in str(attention):
-        print_notes([f"{attention} is replaced by the model's default attention, for which nodes choose the kernel"])
-        options["attn_implementation"] = None
+    # FlashAttention is replaced when the model is built. With these spellings, its weights could not stay on the hub.
+    if "_attn_implementation" in options:
+        options.setdefault("attn_implementation", options.pop("_attn_implementation"))
+    if options.pop("use_flash_attention_2", False):
+        options["attn_implementation"] = "flash_attention_2"
 
 
 def _with_hub_weights(kind: Any, repository: str, options: dict[str, Any]) -> Any:

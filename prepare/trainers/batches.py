@@ -7,7 +7,9 @@ weight zero.
 
 from __future__ import annotations
 
+import copy
 import math
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -28,6 +30,7 @@ from ..datasets.joining import Spool, open_spool
 from ..readers.loaders import batch_columns
 from ..readers.padding import fill_padding, is_label_column
 from ..vision.batches import image_grouping
+from .loop_state import PROGRESS, RESULTS, GuardedState, loop_attributes, refusing_trained_layers
 
 STEP = "trainer_step"
 """A column whose rows hold the batch's weight (1 or 0), the step's number of batches, and its `num_items_in_batch`.
@@ -65,18 +68,41 @@ def planned_steps(arguments: Any, loader: Any) -> int:
     return steps
 
 
-def record_training(trainer: Any, loader: Any, steps: int) -> RecordedBatches:
-    """Record up to `steps` training steps. Raises LocalError."""
+def start_state(trainer: Any, loader: Any, steps: int) -> None:
+    """Fill the fields of the Trainer's state that its loop sets once."""
+    steps_per_epoch = _steps_per_epoch(trainer.args, loader)
+    trainer.state.max_steps = steps
+    trainer.state.num_train_epochs = math.ceil(steps / steps_per_epoch) if steps_per_epoch else sys.maxsize
+    trainer.state.train_batch_size = trainer._train_batch_size
+    trainer.state.compute_steps(trainer.args, steps)
+
+
+def record_training(trainer: Any, original: Any, loader: Any, steps: int) -> RecordedBatches:
+    """Record up to `steps` training steps. Raises LocalError.
+
+    The state's step and epoch advance as in the Trainer's loop, since a collator or dataset may follow them.
+    """
     accumulation = trainer.args.gradient_accumulation_steps
     steps_per_epoch = _steps_per_epoch(trainer.args, loader)
+    batches_per_epoch = len(loader) if steps_per_epoch else steps * accumulation
     epoch_lengths = list[int]()
-    with open_spool("train_dataset", ragged=True) as spool:
+    state = copy.copy(trainer.state)
+    guarded_state = GuardedState(state, RESULTS, fix="let batches depend only on state.global_step or state.epoch")
+    with (
+        open_spool("train_dataset", ragged=True) as spool,
+        loop_attributes((trainer, original), state=guarded_state, is_in_train=True),
+        refusing_trained_layers(trainer.model),
+    ):
         recorder = _Recorder(spool, accumulation, image_grouping(trainer.model, [loader]))
         for epoch in range(math.ceil(steps / steps_per_epoch)) if steps_per_epoch else count():
             steps_before = recorder.steps
             limit = min(steps_per_epoch or steps, steps - steps_before)
+            batch_count = 0
             for batches, items in islice(_steps_of_epoch(trainer, loader, epoch), limit):
                 recorder.add_step(batches, items)
+                batch_count += len(batches)
+                state.global_step += 1
+                state.epoch = epoch + batch_count / batches_per_epoch
             if recorder.steps == steps_before:
                 break
             epoch_lengths.append(recorder.steps - steps_before)
@@ -84,9 +110,15 @@ def record_training(trainer: Any, loader: Any, steps: int) -> RecordedBatches:
         return recorder.finish(max(epoch_lengths, default=0) if are_equal else recorder.steps)
 
 
-def record_validation(trainer: Any, loader: Any, training: RecordedBatches) -> RecordedBatches:
+def record_validation(trainer: Any, original: Any, loader: Any, training: RecordedBatches) -> RecordedBatches:
     """Record one pass over a validation loader, with the columns of the training batches. Raises LocalError."""
-    with open_spool("eval_dataset", ragged=True) as spool:
+    fix = 'all evaluations of a job use the same batches: set eval_strategy="no", and evaluate after training'
+    with (
+        open_spool("eval_dataset", ragged=True) as spool,
+        loop_attributes((trainer, original), state=GuardedState(trainer.state, RESULTS | PROGRESS, fix=fix)),
+        loop_attributes([trainer.model], training=False),
+        refusing_trained_layers(trainer.model),
+    ):
         recorder = _Recorder(spool, 1, image_grouping(trainer.model, [loader]), keeps_repeats=True)
         for batch in loader:
             recorder.add_batch(batch, (1, 1, 0) if STEP in training.columns else None)

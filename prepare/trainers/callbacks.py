@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import dis
 import inspect
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import fields
-from itertools import pairwise
+from itertools import filterfalse, pairwise
 from types import CodeType, FunctionType, MethodType
 from typing import Any
 
@@ -38,6 +38,9 @@ _STEERING_NAMES = frozenset(
         "grad", "train_dataset", "setattr",
     }
 )  # fmt: skip
+_CHANGING_METHODS = frozenset(
+    {"append", "extend", "insert", "add", "update", "pop", "remove", "clear", "set_epoch", "set_transform"}
+)
 _OBSERVING_NAMES = frozenset(
     {
         "print", "len", "int", "float", "str", "round", "min", "max", "sum", "format", "get", "items", "append", "time",
@@ -70,6 +73,56 @@ def check_loss_reads_no_callback(trainer: Any, step: Loss) -> None:
             fix = "keep the changing value in a buffer of the model, and update it in the loss"
             message = "can be read by the loss, and nodes run no callback"
             raise LocalError(message, field=type(callback).__name__, fix=fix)
+
+
+def check_batches_read_no_callback(trainer: Any, loader: Any) -> None:
+    """Raise LocalError if one of the user's callbacks may change what the collator, dataset or sampler reads."""
+    if not (callbacks := list(filterfalse(_is_from_library, trainer.callback_handler.callbacks))):
+        return
+    transform = getattr(trainer.train_dataset, "_format_kwargs", None)  # of a `datasets.Dataset`
+    batch_sampler = getattr(loader, "batch_sampler", None)
+    sampler = getattr(batch_sampler, "sampler", None)
+    reachable = PythonState((trainer.data_collator, trainer.train_dataset, transform, batch_sampler, sampler)).objects
+    methods = (value for _, value in reachable.values() if isinstance(value, FunctionType))
+    setters = {method.__name__ for method in methods if _sets_attribute(method)}
+    for callback in callbacks:
+        if reason := next(_changes_to(reachable, setters, callback), None):
+            fix = "remove it, and let the collator or dataset read trainer.state.global_step or trainer.state.epoch"
+            message = f"may change the batches ({reason}), and nodes run no callback"
+            raise LocalError(message, field=type(callback).__name__, fix=fix)
+
+
+def _sets_attribute(function: FunctionType) -> bool:
+    """Return whether a function is a method of the user's that changes an object after it was built."""
+    code = function.__code__
+    is_method = is_user_file(code.co_filename) and code.co_varnames[:1] == ("self",) and code.co_name[:2] != "__"
+    return is_method and any(instruction.opname == "STORE_ATTR" for instruction in dis.get_instructions(code))
+
+
+def _changes_to(reachable: Collection[int], setters: Collection[str], callback: Any) -> Iterator[str]:
+    """Yield the ways in which a callback may change the objects whose ids are `reachable`."""
+    if id(callback) in reachable:
+        yield "they can read its attributes"
+    objects = PythonState(callback).objects.values()
+    shared_names = {name.rpartition(".")[2] for name, value in objects if id(value) in reachable}
+    for function in (value for _, value in objects if isinstance(value, FunctionType)):
+        if id(function) in reachable or function.__name__ in ("__init__", *_LOCAL_HOOKS):
+            continue
+        if is_user_file(function.__code__.co_filename):
+            yield from (f"{function.__name__} uses {name}" for name in function.__code__.co_names if name in setters)
+            for name in _changed_containers(function.__code__):
+                if name in shared_names:
+                    yield f"{function.__name__} changes {name}"
+
+
+def _changed_containers(code: CodeType) -> Iterator[str]:
+    """Yield each variable or attribute that is used as in `stage["length"] += 1` or `stages.append(1)`."""
+    steps = list(dis.get_instructions(code))
+    for container, key, use in zip(steps, steps[1:], steps[2:], strict=False):
+        is_item_assigned = use.opname == "STORE_SUBSCR" or (use.opname == "COPY" and use.arg == 2)
+        is_changed_by_method = key.opcode in dis.hasname and key.argval in _CHANGING_METHODS
+        if container.opname.startswith("LOAD") and (is_item_assigned or is_changed_by_method):
+            yield str(container.argval)
 
 
 def library_callback(trainer: Any, name: str) -> Any:

@@ -54,9 +54,16 @@ def prepare_dpo(trainer: Any) -> None:
         raise LocalError("is not called on nodes", field=field, fix="move the change into compute_loss")
     if trainer.ref_model is not None:
         trainer.ref_model.requires_grad_(False)
-    elif any(config.peft_type != "LORA" for config in trainer.model.peft_config.values()):
+    elif not _learns_new_prompt(trainer.model) and any(
+        config.peft_type != "LORA" for config in trainer.model.peft_config.values()
+    ):
         raise LocalError("is needed for an adapter other than LoRA", field="ref_model", fix="give the base model")
     trainer.data_collator = partial(_pairs_in_rows, trainer.data_collator)
+
+
+def _learns_new_prompt(model: Any) -> bool:
+    """Return whether the model trains virtual tokens, and has the base model as its reference."""
+    return bool(model.active_peft_config.is_prompt_learning) and "ref" not in model.peft_config
 
 
 def _pairs_in_rows(collate: Callable[[Any], Mapping[str, Tensor]], examples: Any) -> dict[str, Tensor]:
@@ -81,19 +88,20 @@ def dpo_loss(
     """Compute what `DPOTrainer.compute_loss` does, without reading tensor values."""
     is_answer = inputs["completion_mask"] != 0
     labels = inputs["input_ids"].masked_fill(~is_answer, IGNORED)
-    targets = functional.pad(labels[:, 1:], (0, 1), value=IGNORED).flatten()
     model_inputs = {"input_ids": inputs["input_ids"], "attention_mask": inputs["attention_mask"], "use_cache": False}
     with torch.no_grad(), _reference_model(trainer, model) as reference:
-        reference_entropies, _ = cross_entropies(reference, model_inputs, targets, needs_logits=False)
+        reference_entropies, _, _ = cross_entropies(trainer, reference, model_inputs, labels, needs_logits=False)
     if has_router_loss := getattr(trainer, "aux_loss_enabled", False):
         model_inputs["output_router_logits"] = True
-    entropies, outputs = cross_entropies(model, model_inputs, targets, needs_logits=return_outputs)
-    log_ratios = (reference_entropies - entropies).view_as(labels).sum(1)
+    entropies, _, outputs = cross_entropies(trainer, model, model_inputs, labels, needs_logits=return_outputs)
+    width = labels.shape[1]  # Virtual tokens come before these positions.
+    entropies = entropies[:, -width:]
+    log_ratios = (reference_entropies[:, -width:] - entropies).sum(1)
     pairs = len(labels) // 2
     loss = trainer.router_aux_loss_coef * outputs.aux_loss if has_router_loss else 0.0
     for name, weight in zip(trainer.loss_types, trainer.loss_weights, strict=True):
         if name == "sft":
-            term = entropies.view_as(labels)[:pairs].sum() / is_answer[:pairs, 1:].sum().clamp(min=1)
+            term = entropies[:pairs].sum() / is_answer[:pairs, 1:].sum().clamp(min=1)
         else:
             scores = log_ratios / is_answer.sum(1).clamp(min=1) if name in ("ipo", "sigmoid_norm") else log_ratios
             margins = trainer.beta * (scores[:pairs] - scores[pairs:])
@@ -121,6 +129,9 @@ def _reference_model(trainer: Any, model: Any) -> Iterator[Any]:
     """
     if trainer.ref_model is not None:
         yield trainer.ref_model
+        return
+    if _learns_new_prompt(model):
+        yield model.get_base_model()
         return
     name, value = ("_active_adapter", ["ref"]) if "ref" in model.peft_config else ("_disable_adapters", True)
     with ExitStack() as stack:

@@ -61,6 +61,9 @@ def validation_loader(trainer: Any, settings: Mapping[str, Any]) -> Any:
 
 
 def _check_ranks_by_loss(arguments: Any, fix: str) -> None:
-    if arguments.metric_for_best_model not in (None, "loss", "eval_loss") or arguments.greater_is_better:
-        message = f"is {arguments.metric_for_best_model!r}, but a job can only look for the lowest validation loss"
+    if arguments.metric_for_best_model not in (None, "loss", "eval_loss"):
+        message = f"is {arguments.metric_for_best_model!r}, but nodes measure only the loss and run no compute_metrics"
         raise LocalError(message, field="metric_for_best_model", fix=f'set it to "loss", or {fix}')
+    if arguments.greater_is_better:
+        message = "is set, but a job can only look for the lowest validation loss"
+        raise LocalError(message, field="greater_is_better", fix=f"leave it out, or {fix}")

@@ -1,4 +1,4 @@
-"""What a script that was written for a GPU finds in place of CUDA and of bitsandbytes' layers."""
+"""What a script that was written for a GPU finds in place of CUDA, FlashAttention and bitsandbytes' layers."""
 
 from __future__ import annotations
 
@@ -73,6 +73,29 @@ class CpuForCuda(TorchFunctionMode):
             self._has_noted = True
             print_notes(["this machine has no CUDA device, so the script's own computations use the CPU"])
         return "cpu" if is_gpu else device
+
+
+def is_flash_attention(attention: object) -> bool:
+    """Return whether an `attn_implementation` names FlashAttention, in any version or as a kernel on the hub."""
+    return "flash" in str(attention)
+
+
+def note_replaced_attention(attention: object) -> None:
+    """Tell the user that FlashAttention is not used."""
+    print_notes([f"{attention} is replaced by the model's default attention, for which nodes choose the kernel"])
+
+
+def without_flash_attention(choose: Callable[..., str]) -> Callable[..., str]:
+    """Wrap the method with which a model of transformers settles its attention, however that was requested."""
+
+    @wraps(choose)
+    def choose_default(model: Any, attn_implementation: str | None, *args: Any, **kwargs: Any) -> str:
+        if is_flash_attention(attn_implementation):
+            note_replaced_attention(attn_implementation)
+            attn_implementation = None
+        return choose(model, attn_implementation, *args, **kwargs)
+
+    return choose_default
 
 
 def matching_marked_layers(layer_class: type) -> type:

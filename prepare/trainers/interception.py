@@ -14,7 +14,7 @@ from typing import Any
 import torch
 
 from .deferred_weights import has_deferred_weights
-from .gpu_substitutes import CpuForCuda, cuda_substitutes, matching_marked_layers
+from .gpu_substitutes import CpuForCuda, cuda_substitutes, matching_marked_layers, without_flash_attention
 
 
 @contextmanager
@@ -60,6 +60,8 @@ def intercepting(
             if load is not None:
                 original = module.PreTrainedModel.from_pretrained.__func__
                 patch(module.PreTrainedModel, "from_pretrained", classmethod(wraps(original)(partial(load, original))))
+                name = "_check_and_adjust_attn_implementation"
+                patch(module.PreTrainedModel, name, without_flash_attention(getattr(module.PreTrainedModel, name)))
 
         def patch_quantized_layers(module: ModuleType) -> None:
             if load is not None:

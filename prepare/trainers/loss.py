@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import copy
 import sys
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from collections.abc import Collection, Mapping
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
@@ -25,12 +25,13 @@ from ..vision.batches import with_listed_images
 from .batches import STEP, RecordedBatches
 from .deferred_weights import load_deferred
 from .dpo import REJECTED, dpo_loss, is_dpo, stacked_pairs
+from .loop_state import PROGRESS, RESULTS, GuardedState, loop_attributes
 from .methods import overridden_methods
 from .packing import packed_sample
-from .sft import sft_loss
+from .sft import probe_heads, sft_loss
 
 _REPLACEMENTS = {"trl.trainer.sft_trainer.SFTTrainer": sft_loss, "trl.trainer.dpo_trainer.DPOTrainer": dpo_loss}
-_CHANGING_STATE = ("global_step", "epoch", "log_history", "num_input_tokens_seen", "best_metric")
+_STATE_FIX = "count steps in a buffer of the model, and remove calls of self.log"
 
 
 def step_of(trainer: Any, original: Any, batches: RecordedBatches) -> Loss:
@@ -85,6 +86,7 @@ def _with_traceable_loss(trainer: Any) -> Any:
                 kind = type(type(trainer).__name__, (type(trainer), kind), {"__module__": type(trainer).__module__})
             traceable_trainer = copy.copy(trainer)
             traceable_trainer.__class__ = kind
+            traceable_trainer.probed_heads = probe_heads(trainer)
             return traceable_trainer
     return trainer
 
@@ -161,9 +163,9 @@ def _step(
             items = torch.where(step_items > 0, step_items, items)
     if isinstance(items, Tensor):  # A juror's half batch may have no label, and must not give 0 / 0.
         items = items.clamp(min=1)
+    state = GuardedState(trainer.state, RESULTS | PROGRESS, field="compute_loss", fix=_STATE_FIX)
     with (
-        _loop_state(trainer, batches),
-        _loop_state(original, batches),
+        loop_attributes((trainer, original), state=state, current_gradient_accumulation_steps=batches),
         trainer.compute_loss_context_manager(),
         with_listed_images(module, inputs) as inputs,
     ):
@@ -178,32 +180,3 @@ def _is_share_of_step(trainer: Any, *, counts_items: bool) -> bool:
     if (declared := getattr(trainer, "loss_is_scaled_for_ga", None)) is not None:
         return bool(declared)
     return trainer.compute_loss_func is not None or (counts_items and trainer.model_accepts_loss_kwargs)
-
-
-@contextmanager
-def _loop_state(trainer: Any, batches: Tensor | int) -> Iterator[None]:
-    """Temporarily set the attributes that the Trainer's loop provides to `compute_loss`."""
-    attributes = vars(trainer)
-    replacements = {"state": _ConstantState(trainer.state), "current_gradient_accumulation_steps": batches}
-    previous = {name: attributes[name] for name in replacements if name in attributes}
-    attributes.update(replacements)
-    try:
-        yield
-    finally:
-        for name in replacements.keys() - previous.keys():
-            del attributes[name]
-        attributes.update(previous)
-
-
-class _ConstantState:
-    """Stands in for a `TrainerState`, and refuses to read a value that the graph would freeze at step 0."""
-
-    def __init__(self, state: Any) -> None:
-        self._state = state
-
-    def __getattr__(self, name: str) -> Any:
-        if name in _CHANGING_STATE:
-            fix = "count steps in a buffer of the model, and remove calls of self.log"
-            message = f"reads the Trainer's state.{name}, which does not advance on a node"
-            raise LocalError(message, field="compute_loss", fix=fix)
-        return getattr(self._state, name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import traceback
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -15,19 +16,22 @@ from ...protocol.causes import headline_of
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.limits.compute import ACCUMULATION_MAX
 from ..capture.fused_layers import fuse_layers
-from ..capture.places import error_location
+from ..capture.places import error_location, is_user_file, place
 from ..datasets.notes import warn
 from .arguments import check_arguments
-from .batches import RecordedBatches, planned_steps, record_training, record_validation
-from .callbacks import check_callbacks, check_loss_reads_no_callback, reporters_of
+from .batches import RecordedBatches, planned_steps, record_training, record_validation, start_state
+from .callbacks import check_batches_read_no_callback, check_callbacks, check_loss_reads_no_callback, reporters_of
 from .deferred_weights import load_deferred
-from .dpo import is_dpo, prepare_dpo
+from .dpo import dpo_loss, is_dpo, prepare_dpo
+from .embeddings import check_embedding_trainer
 from .evaluation import evaluation_settings, validation_loader
+from .gpu_substitutes import is_flash_attention, note_replaced_attention
 from .loss import step_of
 from .methods import check_methods
 from .overrides import APPLIED, copy_with
 from .packing import check_packing
 from .script import Script
+from .sft import sft_loss
 
 _DISABLED_BY_NONE = ("clip", "save_steps")
 _TORCH_OPTIMIZERS = ("adamw_torch", "adamw_torch_fused", "sgd")
@@ -66,8 +70,22 @@ def trainer_settings(trainer: Any, overrides: Mapping[str, Any]) -> dict[str, An
         raise
     except Exception as error:  # The user's dataset, collator and methods can raise anything.
         message = f"{type(error).__name__}: {headline_of(error)}"
+        if _is_from_own_code(error):
+            fix = "report this error; meanwhile, use cyxnode.finetune or a job file"
+            raise LocalError(f"cyxnode's own code fails on it with {message}", field="Trainer", fix=fix) from error
         fix = "correct the Trainer's data, loss or optimizer"
         raise LocalError(message, field=error_location(error, trainer.model), fix=fix) from error
+
+
+def _is_from_own_code(error: Exception) -> bool:
+    """Return whether an error comes from a replacement for TRL's loss, or has only cyxnode and PyTorch in its stack."""
+    stack = list(traceback.walk_tb(error.__traceback__))[::-1]
+    for frame, _ in stack:
+        if is_user_file(frame.f_code.co_filename):
+            return False
+        if frame.f_code in (sft_loss.__code__, dpo_loss.__code__):
+            return True
+    return not place((frame.f_code.co_filename, line) for frame, line in stack)
 
 
 def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
@@ -75,11 +93,13 @@ def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
     arguments = trainer.args
     if is_dpo(trainer):
         prepare_dpo(trainer)
+    check_embedding_trainer(trainer)
     notes = _use_equivalents(arguments)
     warn("Trainer", [*check_methods(trainer), *check_arguments(arguments), *check_callbacks(trainer)])
     _check_optimization(trainer)
     begin_phase("reading the Trainer's batches")
     loader = trainer.get_train_dataloader()
+    check_batches_read_no_callback(trainer, loader)
     steps = planned_steps(arguments, loader)
     settings = {
         "model": trainer.model,
@@ -93,14 +113,16 @@ def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
         **{name: value for name, value in overrides.items() if name not in APPLIED},
     }
     notes += _prepare_model(trainer)
-    trainer.state.max_steps = steps
+    start_state(trainer, loader, steps)
     trainer.create_optimizer()
     trainer.create_scheduler(num_training_steps=steps)
-    train = record_training(trainer, loader, steps)
+    if settings["clip"] and _trains_outside_model(trainer):
+        warn("Trainer", ["max_grad_norm also counts and clips the loss's own weights, which the Trainer leaves out"])
+    train = record_training(trainer, original, loader, steps)
     if train.has_filler and any(getattr(module, "track_running_stats", False) for module in trainer.model.modules()):
         warn("Trainer", ["batch norm's running statistics count an epoch's last batch repeatedly, to fill its step"])
     loader = validation_loader(trainer, settings)
-    validation = None if loader is None else record_validation(trainer, loader, train)
+    validation = None if loader is None else record_validation(trainer, original, loader, train)
     for batches in filter(None, (train, validation)):
         check_packing(trainer.model, batches.columns)
     settings |= {
@@ -143,6 +165,11 @@ def _check_optimization(trainer: Any) -> None:
         raise LocalError(f"is {name!r}, and nodes run only PyTorch's AdamW, Adam and SGD", field="optim", fix=fix)
 
 
+def _trains_outside_model(trainer: Any) -> bool:
+    weights = {weight for group in trainer.optimizer.param_groups for weight in group["params"] if weight.requires_grad}
+    return not weights.issubset(trainer.model.parameters())
+
+
 def _prepare_model(trainer: Any) -> tuple[str, ...]:
     """Change the model as the start of training does, and return notes for the user."""
     from transformers import PreTrainedTokenizerBase, ProcessorMixin, trainer_utils
@@ -152,6 +179,9 @@ def _prepare_model(trainer: Any) -> tuple[str, ...]:
         fix = "use cyxnode.from_hub, or run the script with `cyxnode submit train` and no options such as cache_dir"
         raise LocalError("is quantized by a library whose kernels nodes do not run", field="model", fix=fix)
     load_deferred(parameter for parameter in model.parameters() if parameter.requires_grad)
+    if is_flash_attention(attention := getattr(getattr(model, "config", None), "_attn_implementation", None)):
+        note_replaced_attention(attention)  # The script has assigned it after loading the model.
+        trainer.model.set_attn_implementation(trainer.model.get_correct_attn_implementation(None))
     fuse_layers(model)
     model.train()
     has_tokenizer = isinstance(trainer.processing_class, PreTrainedTokenizerBase | ProcessorMixin)

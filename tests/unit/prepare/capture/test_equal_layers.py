@@ -9,7 +9,7 @@ from cyxnode.executor.families import FAMILIES
 from cyxnode.prepare.capture.capture import capture
 from cyxnode.prepare.capture.equal_layers import capture_with_few_layers
 from cyxnode.prepare.capture.fused_layers import fuse_layers
-from cyxnode.prepare.finetuning.head import Head
+from cyxnode.prepare.capture.head import Head
 from cyxnode.prepare.finetuning.loss import Packing
 from cyxnode.prepare.finetuning.objectives.dpo import PreferenceLoss
 from cyxnode.prepare.finetuning.objectives.sft import CausalLoss

@@ -64,7 +64,8 @@ def read(source, **options):
         (BY_HAND, 7),
         pytest.param("import transformers  # no Trainer\nmodel.train()\n" + BY_HAND, 7, marks=pytest.mark.slow),
         (
-            "from concurrent.futures import ThreadPoolExecutor as Pool\nPool().submit(lambda: [step(model) for _ in 'abc']).result()",
+            "from concurrent.futures import ThreadPoolExecutor as Pool\n"
+            "Pool().submit(lambda: [step(model) for _ in 'abc']).result()",
             10,
         ),
     ],

@@ -1,9 +1,13 @@
 """The losses of sentence-transformers train on a node to the weights of that library's own Trainer."""
 
+from functools import partial
+
 import pandas as pd
 import pytest
+import torch
 
 from cyxnode.prepare.jobs.job import prepare
+from cyxnode.prepare.trainers.settings import trainer_settings
 from cyxnode.protocol.errors import LocalError
 from support.training.data_jobs import job_from_settings, node_result
 from support.training.trainer_jobs import (
@@ -29,11 +33,13 @@ def make_trainer(tmp_path):
     bert_model().bert.save_pretrained(tmp_path)
     tokenizer().save_pretrained(tmp_path)
 
-    def build(rows=PAIRS, **arguments):
+    def build(rows=PAIRS, make_loss=MultipleNegativesRankingLoss, **arguments):
         model = library.SentenceTransformer(str(tmp_path), local_files_only=True)
         options = library.SentenceTransformerTrainingArguments(str(tmp_path / "output"), **ARGUMENTS | arguments)
-        loss = MultipleNegativesRankingLoss(model)
-        return library.SentenceTransformerTrainer(model, options, Dataset.from_list(rows), loss=loss)
+        is_mixed = isinstance(rows, dict)
+        dataset = {name: Dataset.from_list(rows[name]) for name in rows} if is_mixed else Dataset.from_list(rows)
+        torch.manual_seed(0)
+        return library.SentenceTransformerTrainer(model, options, dataset, loss=make_loss(model))
 
     return build
 
@@ -42,6 +48,45 @@ def test_a_trainer_with_hard_negatives_and_prompts(make_trainer):
     rows = [{**pair, "negative": "low " * day} for day, pair in enumerate(PAIRS, 1)]
     arguments = {"batch_sampler": "no_duplicates", "prompts": {"question": "query: "}, "per_device_train_batch_size": 3}
     assert_trains_like_local(lambda: make_trainer(rows, **arguments))
+
+
+def test_two_datasets_with_the_same_columns_and_loss(make_trainer):
+    assert_trains_like_local(lambda: make_trainer({"early": PAIRS[:2], "late": PAIRS[2:]}))
+
+
+def test_datasets_that_need_different_steps_are_refused_as_such(make_trainer):
+    triplets = [{**pair, "negative": "low"} for pair in PAIRS]
+    with pytest.raises(LocalError, match="train_dataset: has several datasets with different columns"):
+        trainer_settings(make_trainer({"pairs": PAIRS, "triplets": triplets}), {})
+    loss_class = type(make_trainer().loss)
+    trainer = make_trainer({"a": PAIRS, "b": PAIRS}, lambda model: {"a": loss_class(model), "b": loss_class(model, 5)})
+    with pytest.raises(LocalError, match="train_dataset: has several datasets, each with its own loss"):
+        trainer_settings(trainer, {})
+
+
+def test_a_cross_encoder_is_refused_as_such(make_trainer, tmp_path):
+    from datasets import Dataset
+    from sentence_transformers.cross_encoder import CrossEncoder, CrossEncoderTrainer, CrossEncoderTrainingArguments
+
+    dataset = Dataset.from_list([{**pair, "label": 1.0} for pair in PAIRS])
+    options = CrossEncoderTrainingArguments(str(tmp_path / "output"), **ARGUMENTS)
+    with pytest.raises(LocalError, match="CrossEncoderTrainer: is not supported"):
+        trainer_settings(CrossEncoderTrainer(CrossEncoder(str(tmp_path), local_files_only=True), options, dataset), {})
+
+
+def test_a_loss_with_weights_differs_only_by_clipping_them_too(make_trainer):
+    from sentence_transformers.sentence_transformer.losses import SoftmaxLoss
+
+    rows = [{**pair, "label": day % 2} for day, pair in enumerate(PAIRS)]
+    make_job = partial(make_trainer, rows, lambda model: SoftmaxLoss(model, 16, 2), max_grad_norm=0.1)
+
+    def make_reference():
+        trainer = make_job()
+        trainer._clip_grad_norm = lambda _: torch.nn.utils.clip_grad_norm_(trainer.loss.parameters(), 0.1)
+        return trainer
+
+    with pytest.warns(UserWarning, match="max_grad_norm also counts and clips"):
+        assert_trains_like_local(make_job, make_reference)
 
 
 def test_the_loss_with_a_table(make_trainer):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from dataclasses import dataclass, fields
+from types import ModuleType
 
 import pytest
 import torch
@@ -162,6 +164,22 @@ def test_an_sft_loss_that_differs_from_its_replacement_is_refused(tmp_path, monk
     compute_loss = type(trainer).compute_loss
     monkeypatch.setattr(type(trainer), "compute_loss", lambda *args, **kwargs: 1.01 * compute_loss(*args, **kwargs))
     with pytest.raises(LocalError, match="cannot reproduce"):
+        trainer_settings(trainer, {})
+
+
+def test_a_failure_of_the_replaced_loss_is_not_blamed_on_the_data(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("cyxnode.prepare.trainers.sft.cross_entropies", torch.cat)
+    with pytest.raises(LocalError, match="cyxnode's own code fails") as refusal:
+        trainer_settings(sft_trainer(tmp_path), {})
+    assert "data" not in refusal.value.fix
+    with pytest.raises(LocalError, match=r"ZeroDivisionError.*correct the Trainer's data"):
+        trainer_settings(bert_trainer(tmp_path, parts={"data_collator": lambda rows: len(rows) / 0}), {})
+
+
+def test_a_trainer_that_unsloth_has_rewritten_is_named(tmp_path, monkeypatch) -> None:
+    trainer = bert_trainer(tmp_path, type("SFTTrainer", (Trainer,), {"_wrap_model": print}))
+    monkeypatch.setitem(sys.modules, "unsloth", ModuleType("unsloth"))
+    with pytest.raises(LocalError, match=r"nodes do not run Unsloth.*cyxnode finetune"):
         trainer_settings(trainer, {})
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import torch
-from peft import LoraConfig, get_peft_model
+from peft import LoraConfig, PromptTuningConfig, get_peft_model
 
 from cyxnode.prepare.trainers.settings import trainer_settings
 from cyxnode.protocol.errors import LocalError
@@ -21,6 +21,14 @@ def test_a_lora_gets_the_weights_and_the_validation_loss_of_a_local_run(tmp_path
     arguments = {"gradient_accumulation_steps": 2, "eval_strategy": "epoch", "per_device_eval_batch_size": 3}
     arguments |= {"loss_type": ["sigmoid", "sft"], "loss_weights": [1.0, 0.2], "beta": 0.5}
     assert_trains_like_local(lambda: dpo_trainer(tmp_path, {"peft_config": lora()}, **arguments))
+
+
+def test_prompt_tuning_gets_the_weights_of_a_local_run(tmp_path) -> None:
+    def make_trainer():
+        adapter = PromptTuningConfig(task_type="CAUSAL_LM", num_virtual_tokens=4)
+        return dpo_trainer(tmp_path, {"peft_config": adapter})
+
+    assert_trains_like_local(make_trainer)
 
 
 @pytest.mark.parametrize(

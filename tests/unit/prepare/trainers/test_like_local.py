@@ -64,6 +64,37 @@ def test_sft_of_a_lora_in_the_default_precision(tmp_path) -> None:
     assert assert_trains_like_local(make_trainer, tolerance=0.05).order.precision == "bf16"
 
 
+@pytest.mark.parametrize(
+    ("kind", "arguments"), [("PromptTuningConfig", {"gradient_accumulation_steps": 2}), ("PromptEncoderConfig", {})]
+)
+def test_sft_with_virtual_tokens(tmp_path, kind, arguments) -> None:
+    import peft
+
+    def make_trainer():
+        adapter = getattr(peft, kind)(task_type="CAUSAL_LM", num_virtual_tokens=4)
+        return sft_trainer(tmp_path, parts={"peft_config": adapter}, **arguments)
+
+    assert_trains_like_local(make_trainer)
+
+
+@pytest.mark.parametrize(
+    ("family", "changes"),
+    [
+        ("gemma2", {"final_logit_softcapping": 0.1}),
+        ("granite", {"logits_scaling": 0.2}),
+        ("cohere", {"logit_scale": 3.0}),
+    ],
+)
+def test_sft_does_not_hold_logits_that_are_scaled_or_capped(tmp_path, family, changes) -> None:
+    from peft import LoraConfig
+
+    def make_trainer():
+        adapter = LoraConfig(r=2, task_type="CAUSAL_LM", target_modules=["v_proj"])
+        return sft_trainer(tmp_path, parts={"peft_config": adapter, "model": language_model(family, **changes)})
+
+    assert b"linear_cross_entropy" in assert_trains_like_local(make_trainer).captured.document
+
+
 def test_a_subclass_of_sft_trainer_on_a_model_that_caps_its_logits(tmp_path) -> None:
     from trl import SFTTrainer
 

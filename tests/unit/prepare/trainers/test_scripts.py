@@ -18,6 +18,7 @@ from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.buyer.recorder import EarlyStopping
 from support.processes.commands import in_process
 from support.training.data_jobs import node_result
+from support.training.trainer_jobs import language_model
 
 SCRIPT = """
 from pathlib import Path
@@ -93,6 +94,30 @@ def test_a_refused_script_saves_nothing(tmp_path, old, new, message) -> None:
 def test_a_script_for_a_gpu_is_read_without_one(tmp_path) -> None:
     source = SCRIPT.replace('save_strategy="epoch"', "use_cpu=False, bf16=True, tf32=True")
     assert read_job(write_script(tmp_path, source))[0].recipe.precision == "bf16"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "loading",
+    [
+        "model = LlamaForCausalLM.from_pretrained(folder, _attn_implementation='flash_attention_2')",
+        "model = LlamaForCausalLM.from_pretrained(folder, use_flash_attention_2=True)",
+        "model = Auto.from_pretrained(folder, _attn_implementation='flash_attention_3')",
+        "model = Auto.from_config(language_model().config, attn_implementation='flash_attention_2')",
+        "model = language_model(); model.set_attn_implementation('flash_attention_2')",
+        "model = language_model(); model.config._attn_implementation = 'flash_attention_2'",
+    ],
+)
+def test_each_way_to_ask_for_flash_attention_is_replaced(tmp_path, capsys, loading) -> None:
+    language_model().save_pretrained(tmp_path)
+    imports = "from transformers import AutoModelForCausalLM as Auto, LlamaForCausalLM\n"
+    imports += "from support.training.trainer_jobs import language_model\n"
+    source = SCRIPT.replace("def main():", f"def main():\n    {loading}")
+    job, _ = read_job(
+        write_script(tmp_path, imports + source.replace('save_strategy="epoch"', "parts={'model': model}"))
+    )
+    assert job.model.config._attn_implementation == "sdpa"
+    assert "is replaced by the model's default attention" in capsys.readouterr().err + " ".join(job.data.notes)
 
 
 def test_overrides_can_switch_off_what_the_trainer_sets(tmp_path) -> None:

@@ -7,20 +7,20 @@ supported models is required.
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
 import torch
-from peft.tuners.lora import LoraLayer
 from torch import Tensor, nn
 from torch.nn import functional
 
-from ..capture.equal_layers import few_layers
-from ..capture.substitution import traceable
-from ..capture.tracing import quietly_exporting
-from ..capture.untouched import preserve_state
+from .equal_layers import few_layers
+from .substitution import traceable
+from .tracing import quietly_exporting
+from .untouched import preserve_state
 
 LOSS_FUNCTION = "_loss_function"  # The attribute in which a Transformers model stores a custom `loss_function`.
 _TOKENS = 8
@@ -49,7 +49,8 @@ def probe_head(model: Any, forward: Callable[[Tensor], Any]) -> Head | None:
     `forward` must run the model on the given tokens, using them as labels too.
     """
     layer = model.get_output_embeddings()
-    base = layer.get_base_layer() if isinstance(layer, LoraLayer) else layer
+    lora = sys.modules.get("peft.tuners.lora")  # A Trainer does not need PEFT.
+    base = layer.get_base_layer() if lora is not None and isinstance(layer, lora.LoraLayer) else layer
     if not isinstance(base, nn.Linear) or type(base).forward is not nn.Linear.forward:
         return None
     generator = torch.Generator().manual_seed(0)
