@@ -6,7 +6,7 @@ editors read `__init__.pyi` instead.
 
 from importlib import import_module
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 _HOMES = {
     "AsyncClient": "client.requester.client",
@@ -67,6 +67,7 @@ _RETURNED = {
     "Result": "client.requester.result",
     "RunEvent": "client.record.entries",
     "RunSettings": "client.record.entries",
+    "RunView": "client.record.run_view",
     "Score": "client.evaluation.scoring",
     "Stage": "scheduler.buyer.request",
     "StageFacts": "scheduler.contract.stage_facts",

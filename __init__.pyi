@@ -13,6 +13,7 @@ from .client.record.entries import DataSource as DataSource
 from .client.record.entries import RunEvent as RunEvent
 from .client.record.entries import RunSettings as RunSettings
 from .client.record.reader import RecordedRun as RecordedRun
+from .client.record.run_view import RunView as RunView
 from .client.record.states import JobState as JobState
 from .client.requester.client import AsyncClient as AsyncClient
 from .client.requester.client import Client as Client
@@ -101,6 +102,7 @@ __all__ = [
     "Run",
     "RunEvent",
     "RunSettings",
+    "RunView",
     "Score",
     "Stage",
     "StageFacts",

@@ -27,6 +27,8 @@ from cyxnode.status.status import Status
 Parameter = inspect.Parameter
 PUBLIC_DUNDERS = {f"__{name}__" for name in ("enter", "exit", "aenter", "aexit", "iter", "aiter", "call", "getitem")}
 INTERNAL = {"python cyxnode.PredictJob > wish", "python Money > of_sum"}
+CONSTRUCTED_IN_0_6_0 = {"EvaluatedRow", "Evaluation", "JobState", "Outcome", "Score", "StageFacts"}
+"""The returned types whose constructors that release's record has too."""
 
 
 class Surface(dict):
@@ -50,6 +52,9 @@ class Surface(dict):
         for name in cyxnode._RETURNED:
             self[f"import cyxnode.{name}"] = {}
             self._add_result(getattr(cyxnode, name))
+            if name in CONSTRUCTED_IN_0_6_0:
+                self._add_callable(f"python cyxnode.{name}", getattr(cyxnode, name))
+                self._add_members(f"python cyxnode.{name}", getattr(cyxnode, name))
         self.update({f"job setting {alias}": {"stands for": setting} for alias, setting in SYNONYMS.items()})
         self.update({f"dashboard GET {route.path}": {} for route in dashboard_routes(MagicMock())})
         self._add_keys("status", Status)
@@ -89,7 +94,9 @@ class Surface(dict):
         self._described.add(cls)
         self[f"python {cls.__name__}"] = {}
         self._add_members(f"python {cls.__name__}", cls)
-        for field, annotation in inspect.get_annotations(cls).items():
+        properties = {name: one.fget for name, one in vars(cls).items() if isinstance(one, property)}
+        returned = {name: getter.__annotations__.get("return") for name, getter in properties.items()}
+        for field, annotation in (inspect.get_annotations(cls) | returned).items():
             for field_class in () if field.startswith("_") else _classes_in(cls, annotation):
                 self._add_result(field_class)
 
