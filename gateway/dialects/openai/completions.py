@@ -34,11 +34,11 @@ NEUTRAL_VALUES: dict[str, tuple[Any, ...]] = {
 
 class CompletionFields(SamplingFields, kw_only=True):
     """A text completion request. `echo` prepends the prompt to the completion, and `logprobs` is the number of most
-    likely tokens returned at each position."""
+    likely tokens returned at each position. With a `max_tokens` of -1, the completion may fill the context."""
 
     model: str
     prompt: Prompts
-    max_tokens: int | None = None
+    max_tokens: int = 16
     n: int = 1
     echo: bool = False
     logprobs: int | None = None

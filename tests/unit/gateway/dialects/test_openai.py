@@ -65,6 +65,17 @@ async def test_a_text_completion_works_whole_streamed_and_with_a_stop_sequence(
         assert cut.finish_reason == "stop" and whole.text.startswith(f"{cut.text}{stop}")
 
 
+async def test_a_text_completion_has_16_tokens_unless_its_limit_is_lifted(tmp_path, autojump_clock) -> None:
+    async with client_of(tmp_path) as (client, _):
+
+        async def longest_output(**limit):
+            body = {"model": "sim", "prompt": list("abcdefgh"), "logprobs": 0, **SAMPLING, **limit}
+            choices = (await client.post("/completions", body=body, cast_to=object))["choices"]
+            return max(len(choice["logprobs"]["tokens"]) for choice in choices)
+
+        assert await longest_output() == 16 < await longest_output(max_tokens=-1)
+
+
 async def test_streamed_response_events_add_up_to_the_final_text(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with client_of(tmp_path) as (client, _):
         request: dict[str, Any] = {"model": "sim", "input": MESSAGES, "instructions": "Be kind.", "temperature": 0}
