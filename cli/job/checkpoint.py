@@ -108,8 +108,9 @@ def _save(result: Buffer, output: Path, adapter: str, identity: Path) -> None:
 
     try:
         if adapter:
-            write_adapter_config(msgspec.json.decode(adapter, type=AdapterPlan).config, output)
-            deliver_newer(output / WEIGHTS, peft_weights(result), identity)
+            config = msgspec.json.decode(adapter, type=AdapterPlan).config
+            write_adapter_config(config, output)
+            deliver_newer(output / WEIGHTS, peft_weights(result, config), identity)
         else:
             deliver_newer(output, result, identity)
     except OSError as error:

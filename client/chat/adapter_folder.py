@@ -15,6 +15,7 @@ from ...common.files import read_or_map
 from ...common.text import plain, size_text
 from ...prepare.finetuning.saved_adapter import PICKLED_WEIGHTS, SavedAdapter, adapter_error
 from ...prepare.finetuning.settings import CONFIG, WEIGHTS, Limitations
+from ...prepare.finetuning.text_aliases import without_aliases
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.hub import REPOSITORY_PATTERN
@@ -145,12 +146,25 @@ def _read_weights(folder: Path) -> Buffer:
     if not path.is_file():
         raise LocalError(f"{folder} has no {WEIGHTS}", field="adapter", fix="copy or save the adapter again")
     try:
-        if (size := path.stat().st_size) > ADAPTER_MAX_BYTES:
-            problem = f"has {size_text(size)}, and nodes accept {size_text(ADAPTER_MAX_BYTES)}"
-            raise LocalError(problem, field="adapter", fix=OWNER_FIX)
-        return read_or_map(path)
+        weights = _without_aliases(read_or_map(path))
     except OSError as error:
         raise adapter_error(f"{WEIGHTS} cannot be read", error) from None
+    if len(weights) > ADAPTER_MAX_BYTES:
+        problem = f"has {size_text(len(weights))}, and nodes accept {size_text(ADAPTER_MAX_BYTES)}"
+        raise LocalError(problem, field="adapter", fix=OWNER_FIX)
+    return weights
+
+
+def _without_aliases(weights: Buffer) -> Buffer:
+    """Return a weights file that has each tensor once, as nodes expect. `_checked_ranks` reports a damaged one."""
+    from ...executor.data.tensors import BadTensors, read_tensors, write_tensors  # An idle gateway has no NumPy.
+
+    try:
+        tensors = read_tensors(weights)
+    except BadTensors:
+        return weights
+    distinct_tensors = without_aliases(tensors)
+    return weights if len(distinct_tensors) == len(tensors) else write_tensors(distinct_tensors)
 
 
 def _checked_ranks(weights: Buffer) -> dict[str, int]:

@@ -27,6 +27,7 @@ from ...prepare.finetuning.adapter_files import (
     write_files,
 )
 from ...prepare.finetuning.settings import LIMITATIONS_FILE, QUANTIZATION_FILE, QUANTIZATION_KEY, TEMPLATE_KEY
+from ...prepare.finetuning.text_aliases import with_aliases
 from ...prepare.readers.prompting import PROMPTING_FILE
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.log.job_log import JobLog
@@ -138,7 +139,7 @@ def _write_step(config: dict[str, Any], weights: bytes | memoryview, folder: Pat
 
 def _write_adapter(config: dict[str, Any], weights: bytes | memoryview, folder: Path, fallback: Path) -> Path:
     """Write an adapter into `folder`, or into `fallback` if `folder` holds another one. Returns the folder used."""
-    tensors = peft_weights(weights)
+    tensors = peft_weights(weights, config)
     candidates = chain((folder, fallback), (Path(f"{fallback}-{number}") for number in count(2)))
     folder = next(path for path in candidates if not (path / WEIGHTS).exists() or has_content(path / WEIGHTS, tensors))
     if (folder / WEIGHTS).exists():  # The weights are written last, so the other files were delivered too.
@@ -183,11 +184,11 @@ def config_files(config: dict[str, Any], *, needs_tokenizer: bool = True) -> dic
 
 
 def write_adapter_weights(weights: bytes | memoryview, folder: Path) -> None:
-    """Write the LoRA tensors of a job's result under PEFT's names. Raises OSError."""
-    write_atomically(folder / WEIGHTS, peft_weights(weights))
+    """Write the LoRA tensors of a job's result beside the adapter's configuration. Raises OSError."""
+    write_atomically(folder / WEIGHTS, peft_weights(weights, json.loads((folder / CONFIG).read_bytes())))
 
 
-def peft_weights(weights: bytes | memoryview) -> bytes:
+def peft_weights(weights: bytes | memoryview, config: dict[str, Any]) -> bytes:
     """Return the LoRA tensors of a job's result as PEFT's weights file. Raises LocalError."""
     from ...executor.data.tensors import BadTensors, read_tensors, write_tensors  # numpy takes 11 MB
 
@@ -199,6 +200,5 @@ def peft_weights(weights: bytes | memoryview) -> bytes:
     if others := [name for name, _ in tensors if not _ADAPTER_NAME.search(name) and not name.startswith("cyxnode:")]:
         text = f"training also changed {summarize_names(others)}, which only the job's weights file holds"
         warnings.warn_explicit(f"adapter: {text}", UserWarning, "cyxnode", 0)
-    return write_tensors(
-        {_ADAPTER_NAME.sub(r"\1", name): tensor for name, tensor in tensors if _ADAPTER_NAME.search(name)}
-    )
+    lora_tensors = {_ADAPTER_NAME.sub(r"\1", name): tensor for name, tensor in tensors if _ADAPTER_NAME.search(name)}
+    return write_tensors(with_aliases(lora_tensors, config))

@@ -74,12 +74,13 @@ def push_adapter(
 
 def _find_receipts(folder: Path, weights: bytes) -> list[Path]:
     """Return the receipt of the job whose result has these weights, since a folder may hold those of other jobs."""
+    config = json.loads((folder / CONFIG).read_bytes())
     for results in (folder, folder.parent, *default_home().glob(f"*/{RESULTS_FOLDER}")):
         for receipt in results.glob(f"*{_RECEIPT_SUFFIX}"):
             result = receipt.with_name(receipt.name.removesuffix(_RECEIPT_SUFFIX) + ".safetensors")
             # Other jobs may have no weights, or those of a whole model.
             with suppress(OSError, LocalError), warnings.catch_warnings(action="ignore"):
-                if peft_weights(read_or_map(result)) == weights:
+                if peft_weights(read_or_map(result), config) == weights:
                     return [receipt]
     return []
 

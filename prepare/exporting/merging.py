@@ -22,6 +22,7 @@ from ...common.platforms import is_linux
 from ...executor.limits import NF4_PIECE
 from ...executor.program.nf4 import quantize
 from ...protocol.errors import LocalError
+from ..finetuning.text_aliases import aliases_of
 from ..jobs.quantization import nf4_experts, nf4_layers
 from .adapter import Adapter, adapter_error
 from .base_files import BaseFiles
@@ -238,7 +239,9 @@ def _with_adapter(model: Any, adapter: Adapter) -> Any:
     except (ValueError, RuntimeError, KeyError, TypeError) as error:
         raise adapter_error(f"it does not fit {adapter.base.name}", error, _WRONG_BASE_FIX) from None
     # PEFT saves a resized embedding that was trained under a second name too
-    if unexpected := [name for name in load_result.unexpected_keys if not name.endswith(".modules_to_save.weight")]:
+    unexpected = [name for name in load_result.unexpected_keys if not name.endswith(".modules_to_save.weight")]
+    aliases = aliases_of(adapter.tensors)
+    if unexpected := [name for name in unexpected if name not in aliases]:
         problem = f"{adapter.base.name} has no place for {unexpected[0][:120]}"
         raise LocalError(problem, field="adapter", fix=_WRONG_BASE_FIX)
     if load_result.missing_keys:

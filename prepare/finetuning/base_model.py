@@ -86,8 +86,13 @@ class BaseModel:
 
     @property
     def needs_multimodal_class(self) -> bool:
-        """Whether `AutoModelForCausalLM` would fail, or give a model with other tensor names."""
-        return MODEL_FOR_CAUSAL_LM_MAPPING.get(type(self._config), None) is not self._architecture
+        """Whether `AutoModelForCausalLM` would fail."""
+        return type(self._config) not in MODEL_FOR_CAUSAL_LM_MAPPING
+
+    @property
+    def has_text_class(self) -> bool:
+        """Whether `AutoModelForCausalLM` would give only the text model, which has other tensor names."""
+        return MODEL_FOR_CAUSAL_LM_MAPPING.get(type(self._config), self._architecture) is not self._architecture
 
     @property
     def context(self) -> int | None:

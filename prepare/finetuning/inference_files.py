@@ -57,6 +57,8 @@ def inference_notes(base: BaseModel, tokenizer: Any, prompting: Prompting | None
     notes = []
     if base.needs_multimodal_class:
         notes.append("for PEFT, load the base model with AutoModelForImageTextToText, not AutoModelForCausalLM")
+    if base.has_text_class:
+        notes.append("the adapter names each tensor for two model classes, so PEFT warns of unexpected keys")
     if arguments:
         notes.append(
             f"pipeline() would use the base model's prompts and stop tokens, so give it {' and '.join(arguments)}"

@@ -47,6 +47,7 @@ from .reference import add_reference
 from .settings import LIMITATIONS_FILE, QUANTIZATION_KEY, Limitations
 from .starting_adapter import StartingAdapter, starting_point
 from .targets import lora_targets
+from .text_aliases import text_name
 
 _DEFAULTS = {"learning_rate": LEARNING_RATE, "clip": CLIP, "trim_padding": True}
 
@@ -158,6 +159,8 @@ def _with_validation(
 def _adapter_config(peft_model: Any, base: BaseModel, file_entries: dict[str, Any]) -> dict[str, Any]:
     config = peft_model.peft_config["default"].to_dict()
     config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
+    if base.has_text_class and not isinstance(config["target_modules"], str):
+        config["target_modules"] = {*config["target_modules"], *map(text_name, peft_model.targeted_module_names)}
     return dict(json.loads(json.dumps(config | file_entries, default=sorted)))
 
 

@@ -15,6 +15,7 @@ from ...protocol.errors import LocalError
 from ..readers.prompting import PROMPTING_FILE, Prompting
 from .adapter_files import GENERATION_CONFIG, TOKENIZER_CONFIG, VOCABULARY_FILE, adapter_files
 from .settings import CONFIG, LIMITATIONS_FILE, QUANTIZATION_FILE, TEMPLATE, WEIGHTS, BaseQuantization, Limitations
+from .text_aliases import without_aliases
 
 if TYPE_CHECKING:
     from .base_model import BaseModel
@@ -90,7 +91,7 @@ class SavedAdapter:
         if not any((self.folder / name).is_file() for name in (WEIGHTS, PICKLED_WEIGHTS)):
             raise LocalError(f"{self.folder} has no {WEIGHTS}", field="adapter", fix=_DAMAGED_FIX)
         try:
-            tensors = dict(load_peft_weights(str(self.folder), device="cpu"))
+            tensors = without_aliases(load_peft_weights(str(self.folder), device="cpu"))
             nonfinite_names = [name for name, tensor in tensors.items() if not tensor.isfinite().all()]
         except Exception as error:  # Each file format raises its own exception type.
             raise adapter_error("its weights cannot be read", error) from None

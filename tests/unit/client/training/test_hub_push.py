@@ -8,7 +8,7 @@ import pytest
 import cyxnode
 from cyxnode.client.requester.adapter import write_adapter_weights
 from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.prepare.hub_account import save_token, search_models
+from cyxnode.prepare.hub_account import remove_token, save_token, search_models
 from cyxnode.prepare.readers.prompting import PROMPTING_FILE
 from cyxnode.prepare.spec import FinetuneSpec
 from support.hubs.hub_accounts import TOKEN, add_accounts
@@ -44,7 +44,6 @@ def adapter(tmp_path):
         weights = write_tensors({"q.lora_A.default.weight": np.full((2, 2), job, np.float32)})
         (results / f"{job}.safetensors").write_bytes(weights)
         (results / f"{job}.receipt.json").write_text("{}")
-    write_adapter_weights(weights, folder)
     documents = {
         "adapter_config.json": {"r": 2, "base_model_name_or_path": "/secret/base"},
         "tokenizer_config.json": {"name_or_path": "/secret/base"},
@@ -53,6 +52,7 @@ def adapter(tmp_path):
     }
     for name, document in documents.items():
         (folder / name).write_text(json.dumps(document))
+    write_adapter_weights(weights, folder)
     return folder
 
 
@@ -86,6 +86,12 @@ def test_a_wrong_token_is_neither_stored_nor_quoted(hub, tmp_path):
         assert failure.value.field == "token" and "wrong" not in str(failure.value)
     assert (tmp_path / "token").read_text() == TOKEN
     assert (tmp_path / "token").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_token_can_be_removed(hub, tmp_path):
+    save_token(TOKEN)
+    assert [remove_token(), remove_token()] == [True, False]
+    assert not (tmp_path / "token").exists()
 
 
 def test_a_search_estimates_memory_and_sends_no_path(hub, tmp_path):

@@ -13,6 +13,7 @@ import cyxnode
 from cyxnode.cli.submit.render import adapter_hints
 from cyxnode.client.chat.adapter_folder import read_adapter
 from cyxnode.client.requester.adapter import AdapterPlan, export_adapter, write_adapter_config
+from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.validation import evaluate
@@ -31,6 +32,7 @@ from support.training.verified_steps import is_right, train_and_judge
 peft = pytest.importorskip("peft")
 lora_job = pytest.importorskip("cyxnode.prepare.finetuning.lora").lora_job
 pytestmark = [
+    pytest.mark.filterwarnings("ignore:Found unexpected adapter keys"),  # the second names of an adapter for Qwen3.5
     pytest.mark.slow,
     pytest.mark.filterwarnings("ignore:(the model was captured from its shapes|conversations are not packed)"),
     pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning"),
@@ -76,7 +78,7 @@ async def chat_with(hub, adapter):
     (hub.folder / "node").mkdir()
     async with market(hub, hub.folder / "node") as here:
         buyer = await here.buyer()
-        await here.adapter(buyer, (adapter / "adapter_model.safetensors").read_bytes())
+        await here.adapter(buyer, bytes(hosted.weights))
         status = await here.prepare(buyer, hosted.source)
         assert status.state == "ready", status
         return await here.chat(buyer, status.offer, QUESTION, tokens=32)
@@ -108,7 +110,28 @@ def test_a_multimodal_model_gets_the_class_of_its_repository(hub, tmp_path, name
     save_published(name, tmp_path / "me/model")
     job, _, _ = lora_job("me/model", CHATS, FinetuneSpec(), {})
     assert type(job.model.get_base_model()).__name__ == PUBLISHED[name][0]
-    assert any("AutoModelForImageTextToText" in note for note in job.data.notes) == (name != "gemma-4-e2b")
+    assert any("AutoModelForImageTextToText" in note for note in job.data.notes) == (
+        name in ("muse-glimmer", "qwen3-vl")
+    )
+
+
+def test_an_adapter_for_qwen3_5_loads_on_both_classes_and_is_read_once(hub, tmp_path):
+    """Release 0.5.0 documented `AutoModelForCausalLM`, and release 0.6.0 `AutoModelForImageTextToText`."""
+    save_published("qwen3.5", tmp_path / "me/model")
+    adapter, example = train("qwen3.5", tmp_path, 3)
+    losses = []
+    for auto_class in transformers.AutoModelForImageTextToText, transformers.AutoModelForCausalLM:
+        model = peft.PeftModel.from_pretrained(
+            auto_class.from_pretrained(tmp_path / "me/model", dtype="float32"), adapter
+        )
+        trained = [weight.any() for name, weight in model.named_parameters() if "lora_B" in name]
+        assert all(trained)
+        losses.append(model(**example).loss.item())
+    assert losses[0] == pytest.approx(losses[1], abs=1e-5)
+    assert len(read_tensors(read_adapter(adapter, "adapter").weights)) == 2 * len(trained)
+    continued_job, _, _ = lora_job(adapter, CHATS, FinetuneSpec(), {})
+    assert all(weight.any() for name, weight in continued_job.model.named_parameters() if "lora_B" in name)
+    assert cyxnode.export(adapter, tmp_path / "a.gguf", format="gguf").path.is_file()
 
 
 def test_an_adapter_with_the_names_of_the_text_class_is_continued_and_exported(tmp_path):
