@@ -8,11 +8,19 @@ from dataclasses import dataclass
 
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
-from ...common.options import included
+from ...common.options import Heading, included, setting
 from ...node.config import PeerConfig, ProviderConfig
+from ...protocol.limits.job import WAIT_MAX_S
 from ..options.seeding import IN_HOME, seed_options
 from ..options.serving import json_option, listen_option, until_stdin_closes_option
 from ..options.settings import BOOTSTRAP_PORT, profile_options
+
+
+def _parse_wait(text: str) -> int:
+    from ...scheduler.buyer.terms import parse_duration
+
+    examples = f"{WAIT_MAX_S // 86_400}d, such as 10m, or 0 for no wait"
+    return 0 if text in ("0", "0s", 0) else parse_duration(WAIT_MAX_S, examples, "wait", text)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,6 +52,17 @@ class NodeConfig(ProviderConfig):
             "Address for peers; port 0 picks a free port. On an open network, the default is that of `up`.",
             env=True,
         )
+    )
+    wait_s: int | None = setting(
+        None,
+        "Give up if a group's chain is still off after this long, such as 10m; 0 does not wait. With --json, the wait "
+        "is then also reported on standard output.",
+        flag="--wait",
+        env=False,
+        metavar="DURATION",
+        parse=_parse_wait,
+        show_default="until it is back",
+        group=Heading.CHAIN,
     )
     as_json: bool = included(json_option)
     until_stdin_closes: bool = included(until_stdin_closes_option)

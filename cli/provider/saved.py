@@ -24,6 +24,7 @@ NOT_SAVED = {
     "reset",
     "skip_checks",
     "keep_stake",
+    "wait",
 }
 """Options that select the node, or that apply to one start only."""
 

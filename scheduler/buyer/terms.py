@@ -47,7 +47,7 @@ def _parse_switch(name: str, value: Any) -> bool:
     return value
 
 
-def _parse_duration(max_s: int, examples: str, name: str, value: Any) -> int:
+def parse_duration(max_s: int, examples: str, name: str, value: Any) -> int:
     """Parse a duration into seconds. A bare number is refused, since it could mean seconds, minutes or steps."""
     fix = f"give a duration with its unit, from 1s to {examples}"
     if isinstance(value, timedelta):
@@ -146,7 +146,7 @@ class JobTerms:
     instalment_s: int = _term(
         INSTALMENT_S,
         "instalment",
-        partial(_parse_duration, INSTALMENT_S, f"{INSTALMENT_S // 60}m, such as 90s or 10m"),
+        partial(parse_duration, INSTALMENT_S, f"{INSTALMENT_S // 60}m, such as 90s or 10m"),
         "Work between two payments and checkpoints, such as 90s or 10m (default: 30m, the longest). Each instalment "
         "costs the jurors' fees.",
         metavar="DURATION",
@@ -221,7 +221,7 @@ class JobTerms:
     wait_s: int = _term(
         0,
         "wait",
-        partial(_parse_duration, WAIT_MAX_S, f"{WAIT_MAX_S // 86_400}d, such as 10m or 12h"),
+        partial(parse_duration, WAIT_MAX_S, f"{WAIT_MAX_S // 86_400}d, such as 10m or 12h"),
         "Cancel the job free of charge if it is not running after this time, such as 10m or 12h. It covers the wait "
         "for a provider, the queue and downloads.",
         metavar="DURATION",
