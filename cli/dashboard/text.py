@@ -13,7 +13,7 @@ from operator import add
 from ...common.text import aligned, plain
 from ...protocol.evidence.verification import NOT_VERIFIED
 from ...protocol.loss_curve import metric_text
-from ...protocol.units import format_cyx, format_sol, unit_word
+from ...protocol.units import format_cyx, format_sol
 from ...status.status import Amounts, Earnings, IdentityStatus, JobRow, SlotRow, Status
 
 BARS = "▁▂▃▄▅▆▇█"
@@ -97,11 +97,10 @@ def _job_lines(status: Status) -> list[str]:
 
 
 def _contract_line(job: JobRow, shows_prices: bool) -> str:
-    units = unit_word(job.kind)
-    parts = [f"{job.paid_units} of {job.units} {units} {'paid' if shows_prices else 'done'}"]
+    parts = [f"{job.paid_units} of {job.units} units {'paid' if shows_prices else 'done'}"]
     if (claim := job.claim) is not None:
         deposit = f", with a deposit of {format_cyx(claim.deposit_micro_cyx)} CYX" if shows_prices else ""
-        parts.append(f"claim {claim.number} is open for {claim.units} {units}{deposit}")
+        parts.append(f"claim {claim.number} is open for {claim.units} units{deposit}")
     return f"  {job.job_id[:ID_WIDTH]}: {'; '.join([*parts, job.reason] if job.reason else parts)}"
 
 

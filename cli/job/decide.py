@@ -11,7 +11,7 @@ import click
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...protocol.errors import LocalError
-from ...protocol.units import format_cyx, unit_word
+from ...protocol.units import format_cyx
 from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
@@ -51,8 +51,7 @@ def accept(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool)
         work = await session.accept(job_log.name)
         instalments = f"{work.instalments} instalment{'s' * (work.instalments > 1)}"
         cost = f" for {format_cyx(work.cost_micro_cyx)} CYX" if current_display().shows_prices else ""
-        units = unit_word(job_log.kind)
-        click.echo(f"accepted      {work.units} {units} in {instalments}{cost}, not verified", err=as_json)
+        click.echo(f"accepted      {work.units} units in {instalments}{cost}, not verified", err=as_json)
         return work, None if work.remaining_units else await session.result(job_log.name)
 
     work, result = show_session(account_for(profile, bootstrap, job_log), accept_and_fetch, job_log)

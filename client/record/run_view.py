@@ -9,7 +9,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.limits.deal import RESULTS_KEPT_S, WORKER_SILENT_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
-from ...protocol.units import base58, unit_word
+from ...protocol.units import base58
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase, Outcome
 from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
@@ -117,8 +117,7 @@ def contract_activity(contract: Contract, kind: str, started_ms: int, now_ms: in
         return JobActivity(JobState.READY, "kept unless its worker needs the disk space", progress=1.0)
     if not contract.closed:
         return None
-    units = unit_word(kind)
-    detail = f"its contract closed with {contract.paid_units:,} of {contract.terms.units:,} {units} paid"
+    detail = f"its contract closed with {contract.paid_units:,} of {contract.terms.units:,} units paid"
     return JobActivity(JobState.STOPPED, detail, FETCH)
 
 

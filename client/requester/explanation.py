@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from ...protocol.contract.accounts import Contract
 from ...protocol.evidence.verification import Verification
 from ...protocol.limits.trade import SILENT_WINNER_S, UNSOLD_AFTER_S
-from ...protocol.units import base58, format_cyx, unit_word
+from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase, Outcome
@@ -339,8 +339,7 @@ def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActiv
     if contract is None:
         choice = f"download what was finished, and offer any remaining work again: cyxnode job result {job_log.name}"
         return Explanation(f"{preamble}; its contract has ended", advice=(choice,))
-    units = unit_word(job_log.kind)
-    payment_text = f"{contract.paid_units} of {contract.terms.units} {units} are {'paid' if shows_prices else 'done'}"
+    payment_text = f"{contract.paid_units} of {contract.terms.units} units are {'paid' if shows_prices else 'done'}"
     if contract.closed:
         choices = (
             f"offer any remaining work again, and download the result: cyxnode job result {job_log.name}",

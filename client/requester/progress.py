@@ -79,7 +79,11 @@ Line = tuple[str, str]
 
 
 def stage_text(stage: Stage | RunEvent, display: Display, unit_name: str = "units") -> Line:
-    """Return a stage's label and text. Its stored `detail` is worded for a market, and counts in "units"."""
+    """Return a stage's label and text. Its stored `detail` is worded for a market, and counts in "units".
+
+    `unit_name` is for the work of a checkpoint. A claim is counted as the chain bills it, which can exceed its steps.
+    """
+    unit_name = unit_name if stage.name == "checkpoint" else "units"
     name = stage.outcome or stage.name
     label = stage_label(name, unverified=stage.unverified)
     is_done_unverified = name == "carried" and stage.unverified and not display.shows_prices
@@ -226,8 +230,7 @@ class JobProgress:
             return stage.delay.state, delay_activity(stage.delay, stage.delay.heard_at_ms).detail
         if stage.name in WAIT_STAGES:
             stage = replace(stage, detail=Wait(stage.name, stage.detail).text(self.job))
-        unit_name = self.units if stage.name in ("claimed", "carried", "checkpoint") else "units"
-        return stage_text(stage, self.display, unit_name)
+        return stage_text(stage, self.display, self.units)
 
     def _delay_activity(self, now_s: float) -> JobActivity | None:
         if self._delay is None:

@@ -115,10 +115,12 @@ def _payments(settlement: Settled) -> Iterator[tuple[Basis, int]]:
         yield "no jury", contract.units
     elif isinstance(settlement, receipt5.Settled):
         for instalment in settlement.instalments:
+            # A claim that ends at a failing step is charged for more units than it has.
+            units = instalment.claim.units if instalment.claim.fault else instalment.claim.charged
             if isinstance(instalment.evidence, receipt6.AcceptedClaim):
-                yield "buyer", instalment.claim.charged
+                yield "buyer", units
             else:
-                yield "jurors" if instalment.signers else "no jury", instalment.claim.charged
+                yield "jurors" if instalment.signers else "no jury", units
     elif contract.status in ("CARRIED", "PAID"):
         yield "jurors" if contract.right else "buyer", contract.units
 

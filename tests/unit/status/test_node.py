@@ -56,13 +56,13 @@ async def test_status_follows_a_contract_through_its_instalments(autojump_clock,
             assert row.claim.deposit_micro_cyx == pytest.approx(
                 largest_deposit(contract.terms, node.chain.config), abs=1
             )
-            assert "0 of 1200 steps paid; claim 1 is open for 600 steps, with a deposit of" in text
+            assert "0 of 1200 units paid; claim 1 is open for 600 units, with a deposit of" in text
 
             await wait_for_status(lambda now: now.paid_units)
             await jurors[0].party.ledger.submit(CheckIn(POOL, 0))
             row, text = await wait_for_status(lambda now: now.status == "waiting")
             assert (row.active, row.claim) == (True, None) and row.earned_micro_cyx > 0
-            assert "600 of 1200 steps paid; waiting to claim: " in text and "a jury needs 3" in row.reason
+            assert "600 of 1200 units paid; waiting to claim: " in text and "a jury needs 3" in row.reason
 
             await jurors[0].party.ledger.submit(CheckIn(POOL, 16_000))
             row, _ = await wait_for_status(lambda now: now.claim and now.claim.jurors)

@@ -70,7 +70,7 @@ async def test_accept_pays_for_the_work_whose_juror_has_left(autojump_clock, ope
         assert "nothing to retry: its work waits for jurors" in refusal and f"job accept {job_id}" in refusal
         accepted = await job("accept", "night", "--json")
         output = json.loads(accepted.out.splitlines()[-1])
-        assert accepted.code == 0 and "400 steps in 1 instalment" in accepted.err
+        assert accepted.code == 0 and "400 units in 1 instalment" in accepted.err
         assert (output["accepted"]["units"], output["verification"]["verdict"]) == (400, "not verified")
         assert Path(output["weights"]).stem == job_id
         assert "has ended: settled" in (await job("accept", "night")).err

@@ -110,7 +110,7 @@ def test_paid_instalments_and_a_notice_are_mentioned() -> None:
     assert_complete(one)
     assert "given notice: the worker is late" in one.why and "closed" in one.then
     away = explain(job_log_of(STATES["running"]), NOW_MS, running=False, chain=CHAINS["under notice"])
-    assert "given notice; 32 of 64 steps are paid" in away.why
+    assert "given notice; 32 of 64 units are paid" in away.why
 
 
 def test_the_latest_error_and_a_full_event_log_are_noted() -> None:

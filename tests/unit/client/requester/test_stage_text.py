@@ -46,5 +46,11 @@ def test_a_stored_stage_needs_no_text_and_reads_as_before(tmp_path, display):
         assert stage_text(record.events()[-1], display, "steps") == stage_text(older_event, display, "steps")
 
 
+@pytest.mark.parametrize(("name", "unit"), [("claimed", "units"), ("carried", "units"), ("checkpoint", "steps")])
+def test_only_computed_work_is_counted_in_steps(name, unit):
+    """The chain bills a claim that ends at a failing step for more units than it has steps."""
+    assert f"4 of 8 {unit}" in stage_text(Stage(name, 0, "", facts=half(approvals=1)), MARKET, "steps")[1]
+
+
 def test_a_clamped_loss_is_shown_as_diverged():
     assert metrics_text({"loss": LOSS_MAX, "mae": 2e8}) == "loss diverged  mae 2e+08"

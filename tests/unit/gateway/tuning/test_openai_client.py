@@ -100,7 +100,7 @@ def test_events_use_the_words_of_the_command_line_and_thin_out_a_long_run(tmp_pa
     record.add_validation(12, {"loss": 1})
     run = StoredRun(id="ftjob-" + 24 * "0", created_at=0, kind="finetune", spec={}, given=[], steps=10_000)
     assert [(event.type, event.message) for event in events_of(run, record)] == [
-        ("message", "approved: 1 juror approved the claim: 4 of 8 steps"),
+        ("message", "approved: 1 juror approved the claim: 4 of 8 units"),
         ("message", "paid"),
         ("message", "step 0: valid_loss 2"),
         ("metrics", "step 10: train_loss 1.5"),

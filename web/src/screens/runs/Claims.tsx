@@ -52,7 +52,10 @@ const COLUMNS: Column<Claim>[] = [
     header: "Claim",
     cell: ({ first_step: first, last_step: last, outcome }) => (
       <div className="runs-claim">
-        Steps {formatCount(first)}–{formatCount(last)}
+        {/* Until a claim is paid and downloaded, only its billed units are known, which can exceed its steps. */}
+        {["open", "failed", "unknown"].includes(outcome)
+          ? `From step ${formatCount(first)}`
+          : `Steps ${formatCount(first)}–${formatCount(last)}`}
         <Badge tone={OUTCOMES[outcome].tone}>{OUTCOMES[outcome].label}</Badge>
       </div>
     ),
