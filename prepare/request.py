@@ -124,7 +124,7 @@ def training_request(prepared: PreparedJob, terms: JobTerms, *, quiet: bool = Fa
     from .jobs.order import request_of
 
     terms = replace(terms, name=terms.name or type(prepared.model).__name__)
-    request = request_of(prepared.order, prepared.blobs, terms)
+    request = replace(request_of(prepared.order, prepared.blobs, terms), stops_on_dead_step=prepared.stops_on_dead_step)
     if not quiet:
         print_notes(map(plain, prepared.notes))
     return request

@@ -31,7 +31,9 @@ from ...scheduler.buyer.request import JobRequest
 from ..limits import PACKED_HEAD_MAX_BYTES
 from .packed_adapter import adapter_archive
 
-PACKED_VERSION = 5  # Version 3 added token streams and the choice of workers, 4 an adapter, and 5 `_Requirements`.
+PACKED_VERSION = 6
+"""Version 3 added token streams and the choice of workers, and version 4 an adapter. Version 5 added `_Requirements`,
+and version 6 `stops_on_dead_step`."""
 _MAGIC = b"cyx/order/%d\n"
 _ANY_MAGIC = re.compile(rb"cyx/order/([0-9]{1,9})\n")
 _FIELDS_OF_VERSION_1 = frozenset([
@@ -95,6 +97,7 @@ class _PackedHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     workers: _Workers | None = None
     adapter_bytes: Annotated[int, Meta(ge=0)] = 0
     requirements: _Requirements | None = None
+    stops_on_dead_step: bool = False
 
 
 def write_packed(request: JobRequest, path: Path) -> None:
@@ -107,6 +110,7 @@ def write_packed(request: JobRequest, path: Path) -> None:
     fields = _PackedHeader(
         encode_order(request.order), tuple(map(len, blobs)), terms, *intervals, adapter_bytes=len(adapter)
     )
+    fields = msgspec.structs.replace(fields, stops_on_dead_step=request.stops_on_dead_step)
     nodes = request.terms.sellers.as_given
     wait = f"{request.terms.wait_s}s" if request.terms.wait_s else None
     workers = _Workers(nodes or None, request.terms.no_jury or None, request.terms.replace_after_s or None, wait)
@@ -119,6 +123,8 @@ def write_packed(request: JobRequest, path: Path) -> None:
     header = codec.encode(fields)
     if field_names <= _FIELDS_OF_VERSION_1:
         version = 1
+    elif fields.stops_on_dead_step:
+        version = 6
     elif fields.requirements:
         version = 5
     elif adapter:
@@ -176,4 +182,4 @@ def _unpack(data: memoryview) -> tuple[JobRequest, memoryview]:
     requirements = msgspec.structs.asdict(header.requirements) if header.requirements else {}
     request = JobRequest.of_flat(order, blobs, **msgspec.structs.asdict(header.terms) | intervals | requirements)
     terms = request.terms.updated(msgspec.structs.asdict(header.workers or _Workers()))
-    return replace(request, terms=terms), data[ends[-1] :]
+    return replace(request, terms=terms, stops_on_dead_step=header.stops_on_dead_step), data[ends[-1] :]

@@ -10,12 +10,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from ...common.screen import Show, elapsed_s, is_watched, log_line, print_notes, progress_bar
+from ...common.text import plain
+from ...protocol.dead_steps import WARNING_TEXT
 from ...scheduler.buyer.log.waits import REFUSED
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.training_metrics import STANDARD
 from ..network.display import Display
 from ..record.entries import metrics_row
 from ..requester.client import Client
+from ..requester.finishing import warn_of
 from ..requester.progress import TICK_S, JobProgress, Line
 from ..requester.result import Result
 from ..runs.driver import Driver, RunOutcome
@@ -107,6 +110,8 @@ class ProgressTracker:
                 if event.name == "not verified" and self.warns:
                     self.warns = False  # warn only once in a multi-node run
                     warnings.warn_explicit(f"this job is not verified: {event.detail}", UserWarning, "cyxnode", 0)
+                if event.name == "trouble" and WARNING_TEXT in event.detail and not self.writes_log:
+                    warn_of(plain(event.detail))
                 if event.name == REFUSED and not self.writes_log:  # The bar has no room for the figures.
                     print_notes([self.progress.stage_line(event)[1]])
                 self.share = 1.0 if event.name in ("completed", "cancelled") else self.share

@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 from ...executor.data.columns import blob
 from ...executor.data.plan import training_blob
 from ...executor.data.scratch import join_arrays
+from ...executor.data.shuffle import permutation
 from ...executor.data.tensors import write_tensors
 from ...executor.data.token_blob import write_token_blob
 from ...executor.program.check import read_program
@@ -117,17 +118,18 @@ class Team:
         return write_tensors(self._weights)
 
     def _encode_shard(self, node_index: int, epochs: range) -> bytes | memoryview:
-        """Encode one node's data shard: every n-th example, or the batches of every n-th step of the batch plan."""
+        """Encode one node's data shard: one of every n examples, or of every n steps of the batch plan."""
         train = self._prepared.train
         plan = self._prepared.plan
         nodes = self._nodes
         per_step = self._prepared.order.accumulation
-        steps = np.arange(self._batches // per_step * nodes * per_step).reshape(-1, per_step)
-        batches = steps[node_index::nodes].reshape(-1)
+        seed = self._prepared.order.seed
+        steps = _dealt(self._batches // per_step, nodes, seed)[node_index]
+        batches = (per_step * steps[:, None] + np.arange(per_step)).reshape(-1)
         if self._prepared.tokens is not None:
             return write_token_blob(self._prepared.tokens.train.share(epochs, batches))
         if plan is None:
-            return blob(train.take(slice(node_index, train.rows // nodes * nodes, nodes)))
+            return blob(train.take(_dealt(train.rows // nodes, nodes, seed)[node_index]))
         return training_blob(*plan.share(train, epochs, batches))
 
     def _round_requests(self, number: int, states: Sequence[bytes | memoryview]) -> list[JobRequest]:
@@ -161,7 +163,7 @@ class Team:
         )
         common = {cid: prepared.blobs[cid] for cid in (full_order.program, full_order.fixed) if cid is not None}
         common |= {} if table is None else {cid_of(table): table}
-        return [
+        requests = [
             request_of(
                 structs.replace(
                     round_order,
@@ -176,6 +178,16 @@ class Team:
             for node_index, ((cid, share), state) in enumerate(zip(self._shards, states, strict=True))
             for state_cid in [cid_of(state)]
         ]
+        return [replace(request, stops_on_dead_step=prepared.stops_on_dead_step) for request in requests]
+
+
+def _dealt(count: int, nodes: int, seed: int) -> NDArray[np.int64]:
+    """Return `count` indices for each node. Each run of `nodes` consecutive indices is dealt out in a random order.
+
+    Sorted data is then shared evenly, and so is data whose classes alternate.
+    """
+    offsets = permutation(seed, 0, count * nodes).reshape(count, nodes).argsort(axis=1)
+    return (offsets + nodes * np.arange(count)[:, None]).T
 
 
 def _schedule_of(prepared: PreparedJob, tensors: int) -> OptimizerTable | None:

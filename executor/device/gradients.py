@@ -45,14 +45,24 @@ def count_active(gradients: Sequence[Tensor], *, scale: float = 1.0, enough: flo
     count = 0
     for gradient in gradients:
         flat = gradient.reshape(-1)
-        norm = min(math.sqrt(float(torch.dot(flat, flat))), _NORM_MAX)
-        threshold = max(norm * _norm_share(gradient, scale), scale * _THRESHOLD_MIN)
+        threshold = _threshold(flat, scale)
         values = flat.numpy()
         for first in range(0, len(values), _CHUNK):
             count += int(np.count_nonzero(np.abs(values[first : first + _CHUNK]) > threshold))
             if count >= enough:
                 return count
     return count
+
+
+def active_mask(gradient: Tensor) -> Tensor:
+    """Return which entries of a gradient are active, as a flat tensor."""
+    flat = gradient.reshape(-1)
+    return flat.abs() > _threshold(flat, 1.0)
+
+
+def _threshold(flat: Tensor, scale: float) -> float:
+    norm = min(math.sqrt(float(torch.dot(flat, flat))), _NORM_MAX)
+    return max(norm * _norm_share(flat, scale), scale * _THRESHOLD_MIN)
 
 
 class DeviceEntryCounter:

@@ -14,6 +14,7 @@ class StepProgress:
     metrics_micro: tuple[int, ...]
     epoch_micro: tuple[int, ...] = ()  # means over this process's steps of the current epoch
     losses: bytes = b""  # the float32 losses of the steps since the last event
+    warning: str = ""  # for the buyer, if the model has stopped learning
 
 
 @dataclass(frozen=True, slots=True)

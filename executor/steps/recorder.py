@@ -21,7 +21,7 @@ import torch
 from blake3 import blake3
 from torch import Tensor
 
-from ...protocol.dead_steps import WORKER_FLOOR, dead_step
+from ...protocol.dead_steps import WORKER_FLOOR, dead_step, is_dead
 from ...protocol.errors import OrderAtFault
 from ...protocol.tree import STATE, PartHashes, state_hash
 from ..device.gradients import DeviceEntryCounter, count_active, flatten, gradients_of
@@ -50,19 +50,21 @@ class StepRecord:
     digest: StepDigest
     metrics: tuple[float, ...]
     fault: OrderAtFault | None
+    is_dead: bool = False  # also in a job that such a step does not end
 
 
 class StepRecorder(ABC):
     """The base class of recorders. Call `record` after each update, and `release_state` before the next.
 
     `reference` is the number of active gradient entries against which dead steps are detected. If it is None, the first
-    step sets it.
+    step sets it. If it is 0, no step fails for being dead, and those far below the first one are only marked.
     """
 
     def __init__(
         self, computation: Computation, checkpoints: Checkpoints, thread: Executor, reference: int | None
     ) -> None:
         self._reference = reference
+        self._usual_entries = reference or 0  # the reference, or else the count of the first step that has a gradient
         self._computation = computation
         self._checkpoints = checkpoints
         self._thread = thread
@@ -103,14 +105,17 @@ class StepRecorder(ABC):
         if self._reference is None:
             self._reference = active_entries
         reference = self._reference
-        fault = None if has_no_items else dead_step(step - 1, active_entries, reference)
+        self._usual_entries = self._usual_entries or active_entries
+        is_marked = not has_no_items and is_dead(active_entries, max(1, self._usual_entries))
+        fault = None if has_no_items else dead_step(step - 1, active_entries, reference, values[0])
         if not math.isfinite(values[0]):
             fault = not_finite("the loss of", step - 1)
         elif not finite:
             fault = not_finite("the training state after", step - 1)
         self._faultless &= fault is None
         loss = struct.pack("<f", max(-_FLOAT32_MAX, min(values[0], _FLOAT32_MAX)))
-        return StepRecord(step, StepDigest(state_hash(hashes), hashes.gradient, loss, reference), values, fault)
+        digest = StepDigest(state_hash(hashes), hashes.gradient, loss, reference)
+        return StepRecord(step, digest, values, fault, is_marked)
 
     def _store(self, step: int, parts: Sequence[Sequence[Tensor]]) -> None:
         self._checkpoints.write(step, (bytes_of(piece) for pieces in parts for piece in pieces))
@@ -279,7 +284,7 @@ class HostRecorder(StepRecorder):
         """Return the gradient's hash and its active entries, counted only until the step is known not to be dead."""
         pieces = [piece for pieces in download.result() for piece in pieces]
         tensors = pieces if self._on_cpu else torch.cat(pieces).split_with_sizes(sizes)
-        enough = math.inf if self._reference is None else WORKER_FLOOR * self._reference
+        enough = WORKER_FLOOR * self._usual_entries or math.inf
         return hash_pieces(map(bytes_of, pieces), self._threads), count_active(tensors, enough=enough)
 
     def _store_if_faultless(self, step: int, download: Download) -> None:

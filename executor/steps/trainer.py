@@ -20,7 +20,7 @@ from collections.abc import Collection, Generator, Iterable
 from blake3 import blake3
 from msgspec import UNSET
 
-from ...protocol.dead_steps import dead_step
+from ...protocol.dead_steps import WARNING_STEPS, DeadStep, dead_steps_warning, is_dead, sparse_batch
 from ...protocol.errors import DeviceFailed, DiskFull, LocalError, OrderAtFault
 from ...protocol.limits.shared import PROGRESS_INTERVAL_MS
 from ...protocol.ports.compute import SavedCheckpoint
@@ -170,9 +170,10 @@ class Trainer:
             log.extend(recorder.take(wait=True))
         fault = log.fault or refusal  # a fault reported by the recorder precedes the step that torch rejected
         if fault is not None:
-            self._stop_reason = str(fault)
             step = log.step
             del state
+            is_sparse = isinstance(fault, DeadStep) and self._was_dead_at_first(log)
+            self._stop_reason = str(sparse_batch(step) if is_sparse else fault)
             state = yield from self._state_before_fault(checkpoints, log)
         checkpoints.end(step, lambda: pieces_of(layout, state))
         yield from log.flush_events(compute)
@@ -192,6 +193,15 @@ class Trainer:
         if self._order.reference_entries is not UNSET:
             return self._order.reference_entries
         return log.digests[0].reference_entries if log.digests else None
+
+    def _was_dead_at_first(self, log: _StepLog) -> bool:
+        """Return whether the next step is dead with the order's first weights too, so that its batch is the cause."""
+        compute = self._computation
+        try:
+            gradient = compute.gradient(compute.new_first(), log.step)
+        except OrderAtFault:
+            return False
+        return bool(log.digests) and is_dead(count_active(gradients_of(gradient)), self._reference(log) or 0)
 
     def _recover(self, checkpoints: Checkpoints, log: _StepLog, end: int) -> Generator[Event | None, None, int]:
         """Restore `log` up to an earlier process's latest checkpoint, at most to `end`, and return that step."""
@@ -230,7 +240,7 @@ class Trainer:
             try:
                 with plain_kernels():
                     gradient = compute.gradient(state, log.step)
-                if dead_step(log.step, count_active(gradients_of(gradient)), self._reference(log) or 0):
+                if is_dead(count_active(gradients_of(gradient)), self._reference(log) or 0):
                     return state
                 compute.update(state, gradient, log.step)
             except OrderAtFault:
@@ -288,6 +298,8 @@ class _StepLog:
         self._epoch = -1
         self._epoch_steps = 0
         self._epoch_sums = list[float]()
+        self._dead_steps = 0  # in a row
+        self._warning = ""
 
     def resume(self, digests: list[StepDigest]) -> Leaves:
         """Take over the first steps from an earlier process."""
@@ -306,6 +318,9 @@ class _StepLog:
                 self.digests.append(record.digest)
                 self.leaves.append(record.digest.leaf)
                 self._unreported.append(record)
+                self._dead_steps = self._dead_steps + 1 if record.is_dead else 0
+                if self._dead_steps == WARNING_STEPS and not self._warning:
+                    self._warning = dead_steps_warning(record.step, WARNING_STEPS, record.metrics[0])
 
     def flush_events(self, compute: Computation) -> Generator[Event | None, None, None]:
         """Journal and yield the progress and leaves since the last call, or yield None if there are none."""
@@ -326,7 +341,8 @@ class _StepLog:
             self.journaled_step = self.step
         if records:
             means = tuple(to_micro(total / self._epoch_steps) for total in self._epoch_sums)
-            yield StepProgress(self.step, self._epoch, tuple(map(to_micro, records[-1].metrics)), means, losses)
+            metrics = tuple(map(to_micro, records[-1].metrics))
+            yield StepProgress(self.step, self._epoch, metrics, means, losses, self._warning)
         yield Leaves(first, tuple(self.leaves[first:]), losses) if first < len(self.leaves) else None
 
 

@@ -74,6 +74,7 @@ class TrainingProgress:
             metric_names=self._computation.metrics,
             losses=event.losses[-4 * LOSSES_MAX :],
             initial_validation_micro=self._initial_metrics,
+            warning=event.warning,
         )
         self._initial_metrics = ()
         return report

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 
+from msgspec import structs
 from torch import Tensor, nn
 
 from ...common.phases import begin_phase
@@ -34,6 +35,7 @@ from .definition import Job as Job
 from .end_token import check_end_token, check_tokenized_answers
 from .fitting import Step, build_step, tensors_of
 from .gpus import split_plan
+from .gradient_reference import gradient_reference
 from .image_text import step_with_images, with_images_by_example
 from .loss import named_loss
 from .metrics import Measure
@@ -67,6 +69,7 @@ class PreparedJob:
     trainer: TrainerData | None = None  # The Trainer that the job came from, which gets the result.
     origin: Origin | None = None
     preprocessing: Preprocessing | None = None
+    stops_on_dead_step: bool = False  # see `JobRequest`
 
 
 def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
@@ -147,6 +150,8 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     # With weights on the Hub, the worker's trial makes this check.
     if order.precision == "bf16" and not order.hub_files:
         check_training(check_order(order, blobs))
+    if not job.recipe.gives("stop_on_dead_gradient"):
+        order = structs.replace(order, reference_entries=gradient_reference(check_order(order, blobs)))
     return PreparedJob(
         job.model,
         captured,
@@ -162,6 +167,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         tokens,
         trainer=trainer,
         preprocessing=preprocessing,
+        stops_on_dead_step=job.recipe.stop_on_dead_gradient is True,
     )
 
 

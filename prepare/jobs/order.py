@@ -85,6 +85,8 @@ def order_of(
         (captured.document, state, frozen.upload, *data, None if table is None else table.encode())
     )
     program_cid, state_cid, frozen_cid, train_cid, validation_cid, table_cid = cids
+    name = "stop_on_dead_gradient"
+    stops_on_dead_step = not recipe.gives(name) or flag(name, recipe.stop_on_dead_gradient)
     assert program_cid is not None and state_cid is not None and train_cid is not None
     order = TrainOrder(
         program=program_cid,
@@ -104,7 +106,7 @@ def order_of(
         secret=os.urandom(32),
         mixed_precision=mixed_precision_of(captured.precision),
         gpus=gpus if gpus > 1 else UNSET,
-        reference_entries=UNSET if flag("stop_on_dead_gradient", recipe.stop_on_dead_gradient) else 0,
+        reference_entries=UNSET if stops_on_dead_step else 0,
         data_format="token_stream" if isinstance(train, TokenBatches) else UNSET,
     )
     if isinstance(train, TokenBatches):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Literal, cast
 
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
@@ -18,6 +18,16 @@ from ..spec.checks import whole as whole
 from ..spec.checks import word as word
 
 Scheduler = LRScheduler | Callable[[Optimizer, int], LRScheduler] | Callable[[Optimizer], LRScheduler]
+
+
+class _OnByDefault(int):
+    """Equals True, but can be told from a True that the user has given."""
+
+    def __repr__(self) -> str:
+        return "True"
+
+
+_ON_BY_DEFAULT = cast(bool, _OnByDefault(1))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,8 +52,11 @@ class Recipe:
     dampening: float = 0.0  # SGD only.
     nesterov: bool = False  # SGD only.
     clip: float | None = None  # maximum gradient norm, as in `clip_grad_norm_`
-    stop_on_dead_gradient: bool = True
-    """End the job before a step in which fewer than an eighth as many weights get a gradient as in the first."""
+    stop_on_dead_gradient: bool = _ON_BY_DEFAULT
+    """End the job before a step in which fewer than an eighth as many weights get a gradient as at first.
+
+    Unless it is given, this applies only on a market with a jury, and other jobs get a warning.
+    """
     accumulation: int = 1  # The number of batches whose gradients are accumulated per step.
     gpus: int = 1
     """The number of GPUs on one node that share each batch. `batch_size` must be a multiple of it."""
@@ -66,6 +79,8 @@ class Recipe:
 
     def gives(self, name: str) -> bool:
         """Return whether the user set `name` explicitly."""
+        if name == "stop_on_dead_gradient":
+            return not isinstance(self.stop_on_dead_gradient, _OnByDefault)
         return name in self.explicit or bool(getattr(self, name) != self.__dataclass_fields__[name].default)
 
 

@@ -176,7 +176,7 @@ class Spec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
         spec = type(self)(**self.given() | {name: value for name, value in decided.items() if value is not None})
         values = {}
         for name, setting in self.settings().items():
-            value = getattr(spec, name) if setting.is_local else spec.value(name)
+            value = getattr(spec, name) if setting.is_local or setting.is_default_implicit else spec.value(name)
             if setting.is_path and isinstance(value, str) and os.path.exists(os.path.expanduser(split_sheet(value)[0])):
                 value = Path(os.path.expanduser(value)).absolute()
             if value is not None and not (setting.is_local and setting.is_path):

@@ -190,7 +190,11 @@ class JobSpec(_TermFields, frozen=True, kw_only=True):
     stop_on_dead_gradient: Annotated[
         bool | UnsetType,
         Setting(
-            Switch(), "End the job when fewer than an eighth as many weights get a gradient as at first.", default=True
+            Switch(),
+            "End the job when fewer than an eighth as many weights get a gradient as at first. Unless it is given, "
+            "a job in a group or without a jury only gets a warning.",
+            default=True,
+            is_default_implicit=True,
         ),
     ] = UNSET
     seed: Annotated[

@@ -44,6 +44,8 @@ def _property(name: str, setting: Setting, defaults: Schema) -> Schema:
     # Forms submit each `default`, so one that depends on other settings is only a placeholder.
     if name in defaults and setting.default_applies is None:
         schema["default"] = defaults[name]
+    elif setting.is_default_implicit:
+        schema["default"] = setting.default
     elif placeholder := default_text(setting):
         schema["x-placeholder"] = placeholder
     if name == "chat_template":  # A form needs several lines for it.

@@ -25,6 +25,7 @@ class Setting:
     default_text: str = ""  # Describes the default in words.
     default_applies: Callable[[Any], bool] | None = None
     """Takes a spec, and says whether giving the default is the same as leaving the setting out. None means always."""
+    is_default_implicit: bool = False  # Giving the default says more than leaving it out, so it is never written out.
     follows: tuple[str, ...] = ()  # The settings on which the default depends.
     aliases: tuple[str, ...] = ()
     flag_alias: str = ""  # The alias that `--help` shows.

@@ -108,6 +108,7 @@ class BatchDone:
     """The float32 losses of the steps since the last report, ending with `step`."""
     initial_validation_micro: Metrics = ()  # the validation metrics of step 0, in a job's first report
     is_evaluating: bool = field(default=False, compare=False)  # whether an evaluation runs before the next step
+    warning: str = field(default="", compare=False)  # for the buyer, if the model has stopped learning
 
 
 @dataclass(frozen=True, slots=True)

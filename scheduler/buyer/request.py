@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass, field, fields, replace
 from typing import Any, cast
 
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, UnsetType, structs
 
 from ...protocol.contract.footprint import computing_ms, fetch_s, saving_price, upload_s
 from ...protocol.contract.pools import PROGRAM_POOLS
@@ -77,12 +77,19 @@ class JobRequest:
     previous_job: str = ""  # The previous job of a multi-node run, whose jury and named nodes this one shares.
     access_key: bytes = b""  # Proves access to gated weights (`protocol/hub.py`). Never sent to a node.
     task: InferTask | None = None  # The prompts of an inference job that is sold as a conversation.
+    stops_on_dead_step: bool = False  # The user has asked for that, so it also holds in a group and without a jury.
 
     def with_terms(self, **changes: Any) -> JobRequest:
         return replace(self, terms=replace(self.terms, **changes))
 
     def with_size(self, **changes: Any) -> JobRequest:
         return replace(self, size=replace(self.size, **changes))
+
+    def allowing_dead_steps(self) -> JobRequest:
+        """Return a request that no dead step ends, unless its user has asked for that."""
+        if not isinstance(self.order, TrainOrder) or self.stops_on_dead_step:
+            return self
+        return replace(self, order=structs.replace(self.order, reference_entries=0))
 
     def flat(self) -> dict[str, Any]:
         """Return all fields except order, blobs and task as one dict, as the journal and packed files store them."""

@@ -425,6 +425,8 @@ class BuyerService:
         if self.offers(quote.request).keys() != self.offers(base_quote.request).keys():
             quote = await self._survey_and_quote(Quote.of(job).with_jury(quote.jury))
         self.check_max_cost(quote.request)
+        if self.party.policy.is_group or not quote.request.terms.min_jury:
+            quote = replace(quote, request=quote.request.allowing_dead_steps())
         absent_nodes = request.terms.sellers.only.difference(self.presence.alive())
         return within_limits(replace(quote, absent_nodes=absent_nodes))
 

@@ -56,6 +56,7 @@ class ProgressReporter:
     _evaluation: Moment | None = None  # The latest evaluation, until it is published to watchers.
     _explanation: Update | None = None  # Why the contract waits.
     _fault: Update | None = None
+    _has_warned: bool = False  # The buyer is told once that its model has stopped learning.
     _is_explained: bool = True  # Whether the buyer's current process has presumably received that.
     _progressed: trio.Event = field(default_factory=trio.Event)
     _changed: trio.Event = field(default_factory=trio.Event)
@@ -88,6 +89,9 @@ class ProgressReporter:
                 del self._epoch_ends[::2]
         if event.validation_micro:
             self._evaluation = latest
+        if event.warning and not self._has_warned:
+            self._has_warned = True
+            self.report_fault(event.warning)
         self._progressed.set()
 
     @property
@@ -174,7 +178,7 @@ class ProgressReporter:
         self.announce_change()
 
     def report_fault(self, reason: str) -> None:
-        """Tell the buyer once what has interrupted the work, now or when it is back."""
+        """Tell the buyer once what has interrupted or spoilt the work, now or when it is back."""
         self._fault = Update(self.contract.job, shortened(reason))
         self.announce_change()
 

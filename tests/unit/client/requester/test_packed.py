@@ -45,6 +45,7 @@ def test_a_packed_job_round_trips_and_outlives_its_file(job: JobRequest, tmp_pat
         (JOB.with_size(needs_0_6=True), 5),
         (JOB.with_size(unverified_offloaded_mb=2, unverified_memory_mb=4), 5),
         (JOB.with_size(offloaded_mb=3).with_terms(min_memory_mb=4), 5),
+        (replace(JOB, stops_on_dead_step=True), 6),
     ],
 )
 def test_its_version_is_the_lowest_that_has_its_fields(job: JobRequest, version: int, tmp_path: Path) -> None:

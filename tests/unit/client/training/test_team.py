@@ -153,6 +153,18 @@ def test_a_module_learns_from_all_shards() -> None:
     assert result.weights is not None and set(read_tensors(result.weights)) >= {"0.weight", "1.running_mean"}
 
 
+@pytest.mark.parametrize("labels", [torch.arange(400) % 2, torch.arange(400) // 200], ids=["alternating", "sorted"])
+@pytest.mark.parametrize("has_loader", [False, True])
+def test_each_node_gets_every_class(labels, has_loader) -> None:
+    data = torch.arange(400.0)[:, None], labels
+    loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(*data))
+    job = Job(model=nn.Linear(1, 2), data=loader if has_loader else data, validation=0)
+    requests = Training(prepare(job), terms_of({"nodes": 2})).plan.rounds.first_round
+    shards = [read_tensors(request.blobs[request.order.train]) for request in requests]
+    assert all(80 <= shard["y"].sum() <= 120 for shard in shards)
+    assert sorted(np.concatenate([shard["x"].ravel() for shard in shards])) == list(range(400))
+
+
 def test_a_round_survives_a_lost_job_but_not_the_loss_of_all(capsys) -> None:
     market = Market(lost=range(1, 3))
     result, _, _, _ = run(team_of(rounds=2), market)
@@ -228,7 +240,7 @@ def test_nodes_share_the_batches_of_a_loader() -> None:
     for job_request in market.wishes:
         batches = Computation(check_order(job_request.order, job_request.blobs), torch.device("cpu")).batches
         batches_by_job.append([batches.get(number)["x"].flatten().tolist() for number in range(job_request.units)])
-    assert batches_by_job == [[[0, 1, 2, 3], [8, 9, 10, 11]], [[4, 5, 6, 7], [12]]] * 2
+    assert batches_by_job == [[[4, 5, 6, 7], [12]], [[0, 1, 2, 3], [8, 9, 10, 11]]] * 2
 
 
 def test_each_node_splits_its_batches_among_its_gpus() -> None:
@@ -238,7 +250,7 @@ def test_each_node_splits_its_batches_among_its_gpus() -> None:
     run(Training(prepare(job), terms_of({"nodes": 2})), market := Market())
     assert [(job_request.order.ranks, job_request.units) for job_request in market.wishes] == [(2, 2)] * 2
     batches = Computation(check_order(market.wishes[1].order, market.wishes[1].blobs), torch.device("cpu")).batches
-    assert [batches.get(number)["x"].flatten().tolist() for number in range(4)] == [[4, 5], [6, 7], [12, 13], [14, 15]]
+    assert [batches.get(number)["x"].flatten().tolist() for number in range(4)] == [[0, 1], [2, 3], [8, 9], [10, 11]]
 
 
 @pytest.mark.parametrize(

@@ -111,6 +111,7 @@ def test_a_form_that_submits_its_defaults_orders_the_default_job():
     properties = json_schema(FinetuneSpec, remote=True)["properties"]
     form = {name: schema["default"] for name, schema in properties.items() if "default" in schema}
     assert form["clip"] == 1
+    assert form.pop("stop_on_dead_gradient") is True  # The only default that says more when it is given.
     for choices in ({}, {"objective": "dpo", "max_steps": 9, "optimizer": "sgd", "adapter": "start"}):
         assert FinetuneSpec(**form | choices).resolved() == FinetuneSpec(**choices).resolved()
     assert not properties.keys() & {"output", "tensorboard", "pin", "report_to"}
