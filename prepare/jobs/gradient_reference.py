@@ -15,7 +15,7 @@ from ...executor.program.document import ProgramDocument
 from ...executor.program.operations import references
 from ...executor.steps.computation import Computation
 from ...executor.steps.order import CheckedOrder
-from ...protocol.errors import OrderAtFault
+from ...protocol.errors import CyxError
 
 _STEPS_SAMPLED = 8
 _SAMPLE_MAX_FLOP = 10**10  # about a fifth of a second. Dense layers, which every batch uses, dominate larger steps.
@@ -42,7 +42,7 @@ def gradient_reference(checked: CheckedOrder) -> int | UnsetType:
         return UNSET
     try:
         return _commonly_active(Computation(checked, torch.device("cpu")))
-    except OrderAtFault:  # The worker reports the failing step.
+    except CyxError:  # The worker reports a failing step.
         return UNSET
 
 
