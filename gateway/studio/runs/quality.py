@@ -30,7 +30,7 @@ _UNFINISHED = {
     Outcome.FAILED: "The run failed, so it has no finished model",
     Outcome.UNSOLD: "No provider took the run, so it has no finished model",
 }
-_UNMEASURED = "It is not known whether the model is good, since it was not scored on held-out data."
+_UNMEASURED = "It is not known whether the model is good, since the run has no score on held-out data."
 Validations = Mapping[int, Mapping[str, float]]  # the validation metrics by step
 
 

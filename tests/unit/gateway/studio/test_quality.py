@@ -76,7 +76,7 @@ def test_one_sentence_says_whether_a_finished_model_is_good(before, after, guess
 
 def test_without_validation_only_a_rising_training_loss_is_judged():
     quality = validation_quality({}, {}, None, Outcome.COMPLETED)
-    assert quality.is_good is None and "not scored on held-out data" in quality.summary
+    assert quality.is_good is None and "no score on held-out data" in quality.summary
     quality = validation_quality({}, {}, None, Outcome.COMPLETED, StartComparison(1, 5, True, "training"))
     assert (
         quality.warnings == [quality.summary] == ["The model probably got worse: its training loss rose from 1 to 5."]
