@@ -13,6 +13,7 @@ from support.processes.other_platforms import LIKE_WINDOWS, running_as
 
 pytestmark = pytest.mark.long
 QUESTION = "Greet me"
+NEW_QUESTION = "Greet us"
 ANSWER = "Ahoy"
 EXAMPLE = {"messages": [{"role": "user", "content": QUESTION}, {"role": "assistant", "content": ANSWER}]}
 DRAGGED_FILE = """(text) => {
@@ -116,10 +117,15 @@ def test_from_a_dropped_file_to_a_chat(studio, page):
     page.get_by_text("is learnt whole").wait_for()
     test = {"data": run()["given"]["data"], "max_tokens": len(ANSWER)}
     assert studio.http.post(f"/v1/studio/runs/{run_id}/evaluation", json=test).is_success
+    page.get_by_text("was trained on the prompts of greetings.jsonl").wait_for()
+    new_example = json.dumps({"prompt": NEW_QUESTION, "completion": ANSWER})
+    files = {"file": ("test.jsonl", new_example)}
+    test["data"] = studio.http.post("/v1/files", data={"purpose": "fine-tune"}, files=files).json()["id"]
+    assert studio.http.post(f"/v1/studio/runs/{run_id}/evaluation", json=test).is_success
     page.locator(".runs-answer").wait_for()
     assert studio.http.get(f"/v1/studio/runs/{run_id}/evaluation").json()["is_free"]
     prompt, expected, base, tuned = page.locator(".runs-answer dd").all_inner_texts()
-    assert prompt == QUESTION and base != expected == tuned == ANSWER
+    assert prompt == NEW_QUESTION and base != expected == tuned == ANSWER
     page.get_by_role("link", name="Chat with step 120").click()
     page.get_by_label("Model 2", exact=True).wait_for()
 

@@ -107,7 +107,7 @@ export function Answers({ run }: { run: Run }) {
           <Stack gap={3}>
             <FileDrop
               label="Test file"
-              hint="It needs the columns of the training data. Up to 200 of its prompts are asked."
+              hint="It needs the columns of the training data. Up to 200 prompts that the run has not seen are asked."
               purpose="fine-tune"
               value={file}
               onChange={setFile}
