@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
-from ..datasets.cell_values import category_of
+from ..datasets.cell_values import category_of, is_missing_number
 from ..datasets.class_checks import first_date
 from ..datasets.preprocessing import CATEGORIES_MAX
-from ..readers.labels import MISSING, PLAIN_NUMBER, is_quantity
+from ..readers.labels import PLAIN_NUMBER, is_quantity
 from .reports import ColumnRole
 from .table_cells import ARRAY_CELL
 
@@ -61,7 +61,7 @@ def _are_numbers(values: Sequence[str]) -> bool:
     texts = [
         value
         for value in values
-        if not PLAIN_NUMBER.fullmatch(value.replace(",", ".").replace("\u2212", "-")) and value.lower() not in MISSING
+        if not PLAIN_NUMBER.fullmatch(value.replace(",", ".").replace("\u2212", "-")) and not is_missing_number(value)
     ]
     if len(set(values)) <= _NUMBERED_CLASSES_MAX:
         return not texts

@@ -46,7 +46,7 @@ def chosen_columns(schema: Any, keep: Sequence[str] | None, source: str) -> list
         raise LocalError(f"has {len(names)} columns", field=source, fix=f"at most {COLUMNS_MAX}; store arrays as lists")
     for name in names:
         arrow_type = schema.field(name).type
-        if not (is_text(arrow_type) or is_image(arrow_type) or _is_numeric(arrow_type)):
+        if not (_is_read_as_text(arrow_type) or is_image(arrow_type) or _is_numeric(arrow_type)):
             message = shortened(f"column {name!r} holds {arrow_type}", 200)
             raise LocalError(message, field=source, fix=f"convert it to numbers or text, or {LEAVE_OUT}")
     return names
@@ -86,7 +86,7 @@ class ArrowSource:
         categorical_names = {name for name in reading.categorical if name in kinds and not kinds[name].num_fields} - {
             *classes
         }
-        text_names = [name for name in names if is_text(kinds[name]) or name in categorical_names]
+        text_names = [name for name in names if _is_read_as_text(kinds[name]) or name in categorical_names]
         texts_by_column = self._distinct_texts(text_names)
         if len(names) > 1 and all(name in texts_by_column.get(name, ()) for name in names):
             places = {self._row_of(name, name) for name in names}
@@ -236,6 +236,14 @@ def is_text(arrow_type: Any) -> bool:
 
     inner = arrow_type.value_type if types.is_dictionary(arrow_type) else arrow_type
     return bool(types.is_string(inner) or types.is_large_string(inner) or types.is_string_view(inner))
+
+
+def _is_read_as_text(arrow_type: Any) -> bool:
+    """Return whether an Arrow type holds text, or dates and times, which then follow the rules for those in CSV."""
+    from pyarrow import types
+
+    is_date = types.is_timestamp(arrow_type) or types.is_date(arrow_type) or types.is_time(arrow_type)
+    return is_text(arrow_type) or bool(is_date)
 
 
 def is_image(arrow_type: Any) -> bool:

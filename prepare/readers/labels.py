@@ -11,8 +11,6 @@ from ..datasets.cell_values import is_missing_number
 from ..datasets.class_checks import first_date
 from ..datasets.notes import summarize_names
 
-MISSING = frozenset({"", "na", "n/a", "#n/a", "nan", "null", "none", "?", "-"})
-"""The lowercase spellings of a missing number."""
 PLAIN_NUMBER = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)(e[-+]?\d+)?", re.IGNORECASE)
 _QUANTITY = re.compile(
     r"""(?!\d+(st|nd|rd|th)$)

@@ -153,6 +153,17 @@ def test_dates_reach_the_model_in_one_way(tmp_path, layout, width):
         try_on({"counted": "soon"})
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("times", [TIMES, TIMES.dt.tz_localize("UTC"), TIMES.dt.date, TIMES.dt.time])
+def test_dates_in_parquet_give_the_same_inputs_as_in_csv(tmp_path, times):
+    frame = pd.DataFrame({"visitors": TOTAL, "counted": times})
+    frame.to_parquet(tmp_path / "table.parquet")
+    paths = str(tmp_path / "table.parquet"), saved(tmp_path, frame)
+    parquet_data, csv_data = (fitted(tmp_path, dataset_uri=path)[0] for path in paths)
+    assert np.allclose(parquet_data.train["x"], csv_data.train["x"])
+    assert describe_data(GraphSpec(dataset_uri=paths[0])).roles == ["number", "input"]
+
+
 def test_a_table_without_dates_or_leaks_has_the_record_that_earlier_releases_read():
     column = b'{"name":"cm","categories":[],"mean":1.0,"scale":2.0}'
     text = b'{"target":%s,"columns":[%s],"array_column":"x","pixels":false,"image_shape":null}' % (column, column)

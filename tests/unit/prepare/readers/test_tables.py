@@ -138,7 +138,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     "one name twice": (pandas.DataFrame([[1, 2]], columns=["a", "a"]), "two columns named 'a'"),
     "one name twice in a table": (pyarrow.table([[1], [2]], names=["a", "a"]), "two columns named 'a'"),
     "no picture": (pictured(None), "without the bytes of its image"),
-    "dates": (pandas.DataFrame({"a": pandas.to_datetime(["2024-01-01"])}), "'a' holds timestamp"),
+    "durations": (pandas.DataFrame({"a": pandas.to_timedelta(["1 day"])}), "'a' holds duration"),
     "ragged": (pandas.DataFrame({"a": [[1, 2], [3, 4], [5]]}), "'a' has 1 numbers in row 3, and 2 before"),
     "unread": (pandas.DataFrame({"a": [None, None]}), "'a' holds null"),
     "no rows": (pandas.DataFrame({"a": []}), "no examples"),
