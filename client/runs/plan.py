@@ -47,3 +47,5 @@ class RunPlan:
     """Returns the settings and data hashes for the run's record. Without it, those of the order are recorded."""
     shown_notes: Sequence[str] = ()
     """Notes that the user saw during the capture. They are recorded like `notes`, but not emitted."""
+    trained_keys: bytes | None = None
+    """The hashes of a fine-tuning's prompts, which an evaluation leaves out."""

@@ -7,6 +7,7 @@ from functools import partial
 
 import structlog
 
+from ...prepare.datasets.eval_cases import TRAINED_DOCUMENT
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ...scheduler.buyer.request import JobRequest
@@ -35,6 +36,8 @@ class Recording:
             self.record = RunRecord.create(self._host.folder)
         if self.record is not None and self.record.settings() is None:
             self.record.set_settings(await self._host.compute(plan.describe or partial(order_settings, order)))
+            if plan.trained_keys is not None:
+                self.record.set_documents({TRAINED_DOCUMENT: plan.trained_keys})
             for note in plan.shown_notes:
                 self.record.add_note(note)
 

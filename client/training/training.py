@@ -69,6 +69,7 @@ class Training:
             with_upload=with_weights_uploaded,
             describe=partial(prepared_settings, self.prepared, self.request.terms, identity),
             shown_notes=self.prepared.notes,
+            trained_keys=None if self.prepared.tokens is None else self.prepared.tokens.trained_keys,
         )
 
     def estimate(self, client: Client) -> Estimate:
