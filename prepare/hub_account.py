@@ -1,4 +1,4 @@
-"""Uses Hugging Face's API with the user's account: searches its models, and stores the token."""
+"""Uses Hugging Face's API with the user's account: searches its models, and stores or removes the token."""
 
 from __future__ import annotations
 
@@ -87,8 +87,7 @@ def save_token(token: str) -> str:
     """Check a token, store it where Hugging Face's libraries read it, and return its user. Raises LocalError."""
     if not re.fullmatch(r"[\w.-]+", token, re.ASCII):  # An HTTP library would quote an invalid header in its error.
         raise LocalError("is not an access token", field="token", fix="copy it again; it begins with hf_")
-    for variable in filter(os.environ.get, ("HF_TOKEN", "HUGGING_FACE_HUB_TOKEN")):
-        raise LocalError(f"{variable} would override it", field="token", fix="start the studio without that variable")
+    _check_no_token_variable()
     with hub_api("token") as api:
         user = str(api.whoami(token)["name"])
     from huggingface_hub import constants
@@ -100,3 +99,25 @@ def save_token(token: str) -> str:
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}", field="token", fix="check the folder's owner and mode") from None
     return user
+
+
+def remove_token() -> bool:
+    """Log this machine's user out, and return whether a token was stored. Raises LocalError."""
+    _check_no_token_variable()
+    if find_spec("huggingface_hub") is None:
+        raise LocalError("needs the extra finetune", field="token", fix=extra_command("finetune"))
+    from huggingface_hub import constants
+
+    path = Path(constants.HF_TOKEN_PATH)
+    try:
+        path.unlink()
+    except FileNotFoundError:
+        return False
+    except OSError as error:
+        raise LocalError(f"{path}: {error.strerror}", field="token", fix="check the folder's owner and mode") from None
+    return True
+
+
+def _check_no_token_variable() -> None:
+    for variable in filter(os.environ.get, ("HF_TOKEN", "HUGGING_FACE_HUB_TOKEN")):
+        raise LocalError(f"{variable} would override it", field="token", fix="start the studio without that variable")

@@ -1,4 +1,4 @@
-"""The routes that search Hugging Face, store its token and push adapters. Only an owner key reaches them."""
+"""The routes that search Hugging Face, store or remove its token and push adapters. Only an owner key reaches them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from msgspec import Struct
 from starlette.requests import Request
 
 from ...client.training.hub_push import push_adapter
-from ...prepare.hub_account import FoundModel, save_token, search_models
+from ...prepare.hub_account import FoundModel, remove_token, save_token, search_models
 from ..routes.body import Body
 from ..routes.declaration import OwnerOnly, route
 from .runs.outputs import find_output
@@ -32,6 +32,10 @@ class HubTokenFields(Struct, kw_only=True):
 
 class HubAccount(Struct, kw_only=True):
     user: str
+
+
+class DeletedToken(Struct, kw_only=True):
+    deleted: bool
 
 
 class PushFields(Struct, kw_only=True):
@@ -60,6 +64,12 @@ async def set_hub_token(request: Request) -> HubAccount:
     """Log this machine's user in to Hugging Face. No route returns the token."""
     token = (await _TOKEN.read(request)).token.strip()
     return HubAccount(user=await _ask_hub(save_token, token))
+
+
+@route("DELETE", "/v1/studio/hub/token", access=_OWNER, private=True)
+async def remove_hub_token() -> DeletedToken:
+    """Log this machine's user out of Hugging Face. The token itself stays valid until it is revoked there."""
+    return DeletedToken(deleted=await _ask_hub(remove_token))
 
 
 @route("POST", "/v1/studio/runs/{name}/push", _PUSH, access=_OWNER, private=True)

@@ -12,6 +12,10 @@ export function HubToken({ onSaved }: { onSaved: () => void }) {
     toast(`Logged in to Hugging Face as ${user}`);
     onSaved();
   });
+  const remove = useAction(async () => {
+    const { deleted } = await api.delete("/v1/studio/hub/token");
+    toast(deleted ? "Logged out of Hugging Face" : "No token was stored");
+  });
   return (
     <Stack gap={2}>
       <Field
@@ -20,10 +24,13 @@ export function HubToken({ onSaved }: { onSaved: () => void }) {
       >
         <Input type="password" autoComplete="off" value={token} onChange={(event) => setToken(event.target.value)} />
       </Field>
-      <ErrorNotice error={save.error} />
+      <ErrorNotice error={save.error ?? remove.error} />
       <Row>
         <Button busy={save.busy} disabled={!token} onClick={() => save.run()}>
           Save the token
+        </Button>
+        <Button busy={remove.busy} onClick={() => remove.run()}>
+          Remove the stored token
         </Button>
       </Row>
     </Stack>
