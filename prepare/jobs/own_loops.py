@@ -37,11 +37,11 @@ _REQUIRED = frozenset({"model", "data"})
 
 
 class OwnLoops:
-    """Checks the training steps of one file. `given` names the settings that come from elsewhere."""
+    """Checks the training steps of one file. `overrides` names the settings that come from elsewhere."""
 
-    def __init__(self, path: Path, given: Collection[str], *, only_warns: bool) -> None:
+    def __init__(self, path: Path, overrides: Collection[str], *, only_warns: bool) -> None:
         self._path = path
-        self._given = set(map(_setting_of, given))
+        self._overridden_settings = set(map(_setting_of, overrides))
         self._only_warns = only_warns
         self._has_warned = False
 
@@ -67,7 +67,7 @@ class OwnLoops:
 
     def explain_missing(self, variables: Collection[str]) -> None:
         """Raise LocalError if the file defines no job, and has training code that did not run."""
-        if not (missing_names := _REQUIRED - self._given - set(map(_setting_of, variables))):
+        if not (missing_names := _REQUIRED - self._overridden_settings - set(map(_setting_of, variables))):
             return
         if framework := framework_among(self._imported_names):
             fix = framework_fix(framework)
@@ -82,7 +82,7 @@ class OwnLoops:
 
     def _prepares_job(self, stack: Sequence[FrameType], own_frames: list[FrameType], weights: Sequence[Tensor]) -> bool:
         variables = own_frames[-1].f_globals
-        names = {*variables, *self._given, *self._top_level_names}
+        names = {*variables, *self._overridden_settings, *self._top_level_names}
         if "*" not in names and not _REQUIRED.issubset(map(_setting_of, names)):
             return False
         model = variables.get("model", variables.get("MODEL"))

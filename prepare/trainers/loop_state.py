@@ -44,10 +44,11 @@ class GuardedState:
 
 
 @contextmanager
-def loop_attributes(trainers: Iterable[Any], **replacements: Any) -> Iterator[None]:
-    """Temporarily set attributes of a job's Trainer and of its original, which the user's functions may refer to."""
+def loop_attributes(owners: Iterable[Any], **replacements: Any) -> Iterator[None]:
+    """Temporarily set attributes, usually of a job's Trainer and of its original, to which user code may refer."""
     with ExitStack() as stack:
-        for attributes in map(vars, trainers):
+        for owner in owners:
+            attributes = vars(owner)
             for name, value in replacements.items():
                 if name in attributes:
                     stack.callback(attributes.__setitem__, name, attributes[name])

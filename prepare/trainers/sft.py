@@ -52,7 +52,7 @@ def sft_loss(
 
 def probe_heads(trainer: Any) -> dict[int, Head]:
     """Return the `Head` of each model of a Trainer whose loss can be fused, by the `id` of its output layer."""
-    heads = {}
+    heads = dict[int, Head]()
     for model in filter(None, (trainer.model, getattr(trainer, "ref_model", None))):
         layer = model.get_output_embeddings()
         # Capture computes the gradients of biases and norms in float64 too, which the fused operator does not support.

@@ -45,8 +45,8 @@ def watching_updates(on_update: Callable[[Sequence[Tensor]], None]) -> Iterator[
 
 def _parameters_behind(outputs: Iterable[Any]) -> Iterator[Tensor]:
     """Yield the parameters that would get a gradient from these tensors."""
-    pending_nodes = [getattr(output, "grad_fn", None) for output in outputs]
-    seen_nodes = {None}
+    pending_nodes: list[Any] = [getattr(output, "grad_fn", None) for output in outputs]
+    seen_nodes: set[Any] = {None}
     while pending_nodes:
         if (node := pending_nodes.pop()) not in seen_nodes:
             seen_nodes.add(node)
