@@ -51,6 +51,7 @@ def second_request(run: PaidRun, blobs: Blobs, changed_terms: Mapping[str, Any])
     order, blobs = first_steps(run.order, blobs, run.steps)
     order = structs.replace(order, secret=os.urandom(32))  # The order's public hash must not reveal an audit.
     request = request_of(order, {cid: blobs[cid] for cid in order.blobs}, _terms(run, changed_terms))
+    request = replace(request, stops_on_dead_step=True)  # Otherwise pricing may clear the order's reference.
     if run.job_log.placed is None or not run.job_log.placed.adapter:
         return request
     config = msgspec.json.decode(run.job_log.placed.adapter, type=AdapterPlan).config

@@ -1,11 +1,14 @@
 """A rerun has the steps that were done, and goes to nobody who did them."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
+from msgspec import UNSET, structs
 
 from cyxnode.client.audit.paid_run import read_paid_run
 from cyxnode.client.audit.reruns import audited_runs, find_rerun, rerun_name, sole_audit
-from cyxnode.client.audit.second_order import first_steps, for_other_providers
+from cyxnode.client.audit.second_order import first_steps, for_other_providers, second_request
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
@@ -26,6 +29,16 @@ def test_a_shortened_order_gives_the_bits_of_an_early_stop(recipe, steps):
     stopped = result_of(Trainer(Computation(check_order(order, blobs), CPU), bytes_max=1 << 24).train(steps))
     _, _, shortened = finished(check_order(*first_steps(order, blobs, steps)))
     assert (shortened.root, shortened.weights) == (stopped.root, stopped.weights)
+
+
+@pytest.mark.parametrize("reference", [UNSET, 0, 7])
+def test_a_rerun_in_a_group_or_without_a_jury_keeps_the_reference_for_dead_steps(reference):
+    order, blobs = make_order()
+    order = structs.replace(order, reference_entries=reference)
+    job_log = SimpleNamespace(placed=SimpleNamespace(nodes=(), max_cost=0, adapter=""), min_jury=0)
+    run = SimpleNamespace(order=order, steps=order.steps, job_log=job_log, record=None, name="original")
+    placed_order = second_request(run, blobs, {}).allowing_dead_steps().order
+    assert structs.replace(placed_order, secret=order.secret) == order
 
 
 async def test_all_machines_of_a_home_are_excluded(autojump_clock):
