@@ -47,7 +47,7 @@ class Rerun:
             values = {name: value for name, value in settings.spec.items() if name in settings.given}
         else:
             _check_no_objects(settings, changed)
-            values = settings.spec
+            values = _without_written_default(settings)
         spec = kind.parse(values).updated(changes, given=settings.given)
         spec.check_complete()
         return Rerun(settings, spec, changed)
@@ -103,6 +103,18 @@ def unused_name(name: str, used_names: Collection[str]) -> str:
     stem = re.sub(r"-v\d+\Z", "", name)[:_NAME_STEM_MAX_CHARS]
     candidates = (f"{stem}-v{number}" for number in range(2, len(used_names) + 3))
     return next(candidate for candidate in candidates if candidate not in used_names)
+
+
+def _without_written_default(settings: RunSettings) -> dict[str, Any]:
+    """Return a run's settings without the default that releases up to 0.6 wrote out, and that now means a choice.
+
+    The gateway's runs name no release, and all their choices are in `given`.
+    """
+    name = "stop_on_dead_gradient"
+    is_default = settings.spec.get(name) is True and name not in settings.given
+    if is_default and re.match(r"0\.[0-6]\.|\Z", settings.release):
+        return {key: value for key, value in settings.spec.items() if key != name}
+    return settings.spec
 
 
 def _check_no_objects(settings: RunSettings, changed: frozenset[str]) -> None:

@@ -49,6 +49,17 @@ def test_defaults_follow_the_changes_of_each_rerun(settings):
     assert second.modified_sources() == {}
 
 
+@pytest.mark.parametrize(
+    ("release", "is_given", "value"),
+    [("0.6.0", False, msgspec.UNSET), ("", False, msgspec.UNSET), ("0.6.0", True, True), ("0.10.0", False, True)],
+)
+def test_a_default_that_an_earlier_release_wrote_out_does_not_become_a_choice(settings, release, is_given, value):
+    entry = {"stop_on_dead_gradient": True}
+    choices = settings.given | entry if is_given else settings.given
+    earlier = msgspec.structs.replace(settings, spec=settings.spec | entry, given=choices, release=release)
+    assert Rerun.of(earlier, {}).spec.stop_on_dead_gradient is value
+
+
 def test_changed_and_missing_data_are_named(settings, tmp_path):
     data = tmp_path / "chats.jsonl"
     data.write_text('{"text": "b"}\n')
