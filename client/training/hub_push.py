@@ -41,7 +41,7 @@ def push_to_hub(
         files = {name: (folder / name).read_bytes() for name in {CONFIG, WEIGHTS, *adapter_files(folder)}}
     except OSError as error:
         raise LocalError(f"{error.filename}: {error.strerror}", field="adapter", fix=_ADAPTER_FIX) from None
-    receipts = _find_receipts(folder, files[WEIGHTS])
+    receipts = _find_receipts(folder, files[WEIGHTS], _document(files, CONFIG))
     url = push_adapter(files, receipts, repository, public=public, base=base)
     if not receipts:
         text = f"pushed without a receipt: no job's result beside the adapter or in {default_home()} has its weights"
@@ -72,9 +72,8 @@ def push_adapter(
     return str(url)
 
 
-def _find_receipts(folder: Path, weights: bytes) -> list[Path]:
+def _find_receipts(folder: Path, weights: bytes, config: dict[str, Any]) -> list[Path]:
     """Return the receipt of the job whose result has these weights, since a folder may hold those of other jobs."""
-    config = json.loads((folder / CONFIG).read_bytes())
     for results in (folder, folder.parent, *default_home().glob(f"*/{RESULTS_FOLDER}")):
         for receipt in results.glob(f"*{_RECEIPT_SUFFIX}"):
             result = receipt.with_name(receipt.name.removesuffix(_RECEIPT_SUFFIX) + ".safetensors")
@@ -85,6 +84,13 @@ def _find_receipts(folder: Path, weights: bytes) -> list[Path]:
     return []
 
 
+def _document(files: Mapping[str, bytes], name: str) -> dict[str, Any]:
+    try:
+        return msgspec.json.decode(files[name], type=dict[str, Any])
+    except ValueError as error:
+        raise LocalError(f"{name} is invalid: {error}", field="adapter", fix=_ADAPTER_FIX) from None
+
+
 def _without_private_details(files: Mapping[str, bytes], base: str | None) -> dict[str, bytes]:
     """Remove local paths, and what the prompting file has taken from the training data.
 
@@ -92,10 +98,7 @@ def _without_private_details(files: Mapping[str, bytes], base: str | None) -> di
     """
     uploads = {name: content for name, content in files.items() if name != LIMITATIONS_FILE}  # It quotes errors.
     for name in files.keys() & {CONFIG, TOKENIZER_CONFIG, GENERATION_CONFIG, PROMPTING_FILE}:
-        try:
-            original = msgspec.json.decode(files[name], type=dict[str, Any])
-        except ValueError as error:
-            raise LocalError(f"{name} is invalid: {error}", field="adapter", fix=_ADAPTER_FIX) from None
+        original = _document(files, name)
         document = {key: value for key, value in original.items() if not key.endswith(("_path", "_file", "_dir"))}
         if name == CONFIG:
             own_base = original.get(_BASE_KEY)

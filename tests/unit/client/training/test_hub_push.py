@@ -78,6 +78,13 @@ def test_a_public_repository_is_written_only_on_request(hub, adapter, tmp_path):
     assert 'base_model: "me/tiny"' in (hub.folder / "me/open/README.md").read_text()
 
 
+@pytest.mark.parametrize("content", ['{"r": ', "[]"])
+def test_a_damaged_configuration_is_named(hub, adapter, content):
+    (adapter / "adapter_config.json").write_text(content)
+    with pytest.raises(cyxnode.LocalError, match=r"adapter_config\.json is invalid"):
+        cyxnode.push_to_hub(adapter, "me/tuned")
+
+
 def test_a_wrong_token_is_neither_stored_nor_quoted(hub, tmp_path):
     assert save_token(TOKEN) == "me"
     for token in ("hf_wrong", "hf_wrong\nline"):
