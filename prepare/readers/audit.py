@@ -115,7 +115,7 @@ class RecordAudit:
         """Report an unused column. Where it is one of a layout, the records in which it is unused matter."""
         if column.lower() in RECORD_COLUMNS:
             self._changes.add_finding(_UNUSED_COLUMNS, repr(column), record)
-        else:
+        elif not any(f"the column {column!r}" in note for note in record.source_notes):  # It is named only once.
             self._changes.add_unused_column(repr(column[:40]), record)
 
     def _uses_in(self, leaf: Leaf, subject: _Subject) -> Iterator[tuple[Leaf, _Use]]:

@@ -13,10 +13,12 @@ from typing import Any
 
 from .chat_forms import Message
 from .record import ChatRecord
+from .role_guesses import layout_roles
 
 Turn = tuple[Any, str, bool]
 """A message's role, its text, and whether it had content other than text."""
 _SOURCE_NOTE = "read as an export of {}: the text of each chat as it was last shown, without titles or hidden messages"
+_EXPORT_KEYS = frozenset({"mapping", "chat_messages", "chat", "history"})
 _OTHER_CONTENT = "images, files, reasoning or the use of tools are left out, though an answer may refer to them"
 _CUT = "cut before a prompt that has no text"
 _CITATION = re.compile(r" ?(\ue200[^\ue200\ue201]*\ue201|\u3010\d+(:\d+)?\u2020[^\u3010\u3011]*\u3011)")
@@ -25,7 +27,7 @@ _CITATION = re.compile(r" ?(\ue200[^\ue200\ue201]*\ue201|\u3010\d+(:\d+)?\u2020[
 def exported_conversation(record: ChatRecord) -> ChatRecord:
     """Return a chat of an export in the layout `messages`, and any other record unchanged."""
     row = record.value
-    if not isinstance(row, dict):
+    if not isinstance(row, dict) or _EXPORT_KEYS.isdisjoint(row) or "answer" in layout_roles(row).values():
         return record
     if isinstance(row.get("mapping"), dict) and "current_node" in row:
         return _as_record(record, "ChatGPT", _chatgpt_turns(row))

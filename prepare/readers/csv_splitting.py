@@ -7,7 +7,7 @@ that breaks RFC 4180, or spans several lines, is therefore checked against the w
 - If a stray quote spans lines that are all whole rows, a TSV file gives those rows, since such files are often written
   without quoting. A CSV file is refused.
 - A properly quoted cell stays one cell. It gets a note if its lines look like rows, and counts as two stray quotes if
-  there are too many of those to be a coincidence.
+  there are too many of those to be a coincidence, unless they are indented or the file has had cells of several lines.
 """
 
 from __future__ import annotations
@@ -149,6 +149,7 @@ class _Splitter:
         self._has_spaced_header = has_spaced_header
         self._skips_spaces = has_spaced_header or not is_text
         self._width = 0
+        self._has_multiline_cells = False  # Only those count whose lines do not look like rows.
         mark = re.escape(delimiter)
         quoted_text = r'[^"]*(?:""[^"]*)*'
         self._cell = re.compile(
@@ -184,12 +185,18 @@ class _Splitter:
         if not line_count or (line_count == 1 and self._fits(cells)):
             return [(number, cells, "")]
         row_count = self._count_rows()
+        is_indented = all(line[0].isspace() for line in self._lines.taken[1:])
         is_far = (line_count - 1) * (self._width - 1) >= _SWALLOWED_CELLS_MIN
+        is_far = is_far and not (is_indented or self._has_multiline_cells)
         if row_count == line_count and self._delimiter in _UNQUOTED_DELIMITERS and (is_far or not self._fits(cells)):
             return self._separate_rows()
         if row_count == line_count > 1 and (is_far or not self._fits(cells)):
             raise self._quote_error()
-        return [(number, cells, _JOINED_LINES if row_count > max(1, line_count // 2) else "")]
+        if self._width == 1 and number > 2 and not self._has_multiline_cells and line_count == len(self._lines.taken):
+            row_count = line_count  # In a column that has had one text per line, any line could be a row.
+        looks_like_rows = row_count > max(1, line_count // 2)
+        self._has_multiline_cells |= line_count > 1 and not looks_like_rows
+        return [(number, cells, _JOINED_LINES if looks_like_rows else "")]
 
     def _malformed_rows(self) -> list[Row]:
         """Return the rows of a record that breaks RFC 4180, if it has only one sensible reading."""

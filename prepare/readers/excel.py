@@ -27,7 +27,6 @@ from .sources import SHEET_QUERY, split_sheet
 Row = tuple[int, list[str]]  # the row's number in the sheet, and its cells
 _ROWS_MAX = 1_048_576  # Excel's own limit
 _TITLE_ROWS_MAX = 10
-_COUNTED_ROWS_MAX = 1_000
 _OLD_FORMAT = b"\xd0\xcf\x11\xe0"
 _PLAIN_FORMAT = re.compile(r"(0+)(?:\.(0+))?(%?)")
 
@@ -38,20 +37,18 @@ class Sheets:
 
     names: tuple[str, ...]
     chosen: str
-    row_counts: tuple[int, ...]  # The filled rows of each sheet, with its header, up to `_COUNTED_ROWS_MAX`.
 
 
 def list_sheets(path: Path) -> Sheets:
     """Return a workbook's visible sheets that have content, and the sheet that `path` stands for. Raises LocalError."""
     with _open_workbook(path) as workbook:
         chosen = _choose_sheet(workbook, path)
-        row_counts = {
-            sheet.title: sum(1 for _ in islice(_filled_rows(sheet, path, False), _COUNTED_ROWS_MAX))
+        names = tuple(
+            sheet.title
             for sheet in workbook.worksheets
-            if sheet.sheet_state == "visible" or sheet is chosen
-        }
-    row_counts = {name: count for name, count in row_counts.items() if count or name == chosen.title}
-    return Sheets(tuple(row_counts), chosen.title, tuple(row_counts.values()))
+            if sheet is chosen or (sheet.sheet_state == "visible" and any(_filled_rows(sheet, path, False)))
+        )
+    return Sheets(names, chosen.title)
 
 
 @contextmanager

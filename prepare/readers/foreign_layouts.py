@@ -54,6 +54,9 @@ def foreign_layout(rows: Sequence[Mapping[str, Any]]) -> ForeignLayout | None:
     """Recognize a layout by a source's first rows."""
     if not rows or "answer" in layout_roles(rows[0]).values():
         return None
+    messages = _value_at(rows[0], "messages")
+    if isinstance(messages, list) and any(map(has_speaker, messages)):  # The export has already been converted.
+        return None
     for layout in _LAYOUTS:
         if all(_value_at(rows[0], path) is not None for path in layout.paths):
             return layout

@@ -16,6 +16,7 @@ from .sources import DOCUMENT_SUFFIXES, MARKDOWN_SUFFIXES, RECORD_SUFFIXES, form
 
 _DESCRIPTIONS = ("readme", "license", "licence", "dataset_info")
 _EXPORTED_CHATS = re.compile(r"conversations(-\d+)?\.json")
+_TELEGRAM_CHATS = "result.json"
 _EXPORT_MARKS = {"user.json", "users.json", "chat.html"}  # ChatGPT and Claude write these beside the chats.
 
 
@@ -70,6 +71,8 @@ def _text_names(names: list[str]) -> list[str]:
     """Select the chats of an export, or the documents of a folder that is not read as tables."""
     if _EXPORT_MARKS.intersection(names) and (chats := list(filter(_EXPORTED_CHATS.fullmatch, names))):
         return chats
+    if _TELEGRAM_CHATS in names and not _table_names(names):
+        return [_TELEGRAM_CHATS]
     documents = _data_names(names, DOCUMENT_SUFFIXES)
     table_count = len(_data_names(names, RECORD_SUFFIXES)) - len(documents)
     if table_count and (_table_names(names) or table_count >= len(documents)):

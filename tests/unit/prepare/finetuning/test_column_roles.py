@@ -72,8 +72,11 @@ def test_unknown_columns_give_one_error_whose_fix_works(model, tmp_path, header)
 
 
 def test_texts_with_a_class_are_trained_as_texts_with_a_warning(model):
-    with pytest.warns(match="has the column 'category' beside text: give --columns text=prompt,category=answer"):
+    with pytest.warns(
+        match="has the column 'category' beside text: give --columns text=prompt,category=answer"
+    ) as caught:
         assert tokens_of(model, [{"text": "Rain.", "category": "news"}]) == tokens_of(model, [{"text": "Rain."}])
+    assert sum(str(warning.message).count("'category'") for warning in caught) == 1
 
 
 @pytest.mark.parametrize(

@@ -168,6 +168,7 @@ def test_an_overflowing_number_is_reported_with_its_line(path: Path) -> None:
 
 
 def test_an_oversized_header_is_refused(path: Path) -> None:
+    csv.field_size_limit(131_072)  # Python's default. A reader that an earlier test left unfinished has raised it.
     with pytest.raises(LocalError, match="line 1 cannot be read: field larger"):
         read(path, "a" * 200_000 + "\n1\n")
     with pytest.raises(LocalError, match="has 100000 columns"):

@@ -139,3 +139,26 @@ def test_what_the_csv_module_writes_is_read_unchanged(tmp_path_factory, rows, de
     csv.writer(text, delimiter=delimiter).writerows([["x", "y", "z"], *rows])
     found_rows = split(tmp_path_factory.getbasetemp(), text.getvalue())
     assert [cells for _, cells, _ in found_rows[1:]] == [cells for cells in rows if "".join(cells).strip()]
+
+
+@pytest.mark.parametrize(
+    ("delimiter", "earlier_answer", "answer"),
+    [
+        ("\t", "yes", "func main() {" + "\n\tstep()" * 60),
+        (",", "two\nlines", "The squares:" + "\n2,4" * 60),
+        ("|", "two\nlines", "The table:" + "\na|b" * 60),
+    ],
+    ids=["indented", "numbers", "bars"],
+)
+def test_a_long_cell_stays_whole_if_it_is_indented_or_follows_another(tmp_path, delimiter, earlier_answer, answer):
+    rows = [["q", "a"], ["first", earlier_answer], ["second", answer]]
+    text = io.StringIO()
+    csv.writer(text, delimiter=delimiter).writerows(rows)
+    assert [cells for _, cells, _ in split(tmp_path, text.getvalue())] == rows
+
+
+def test_two_stray_quotes_in_one_column_get_a_note_and_documents_do_not(tmp_path):
+    rows = split(tmp_path, 'text\nfine\n"check this\nfine\na disk of 5"\nfine\n')
+    assert [number for number, _, note in rows if "quotes join several lines" in note] == [3]
+    assert not any(note for _, _, note in split(tmp_path, "text\n" + '"one\ntwo\nthree"\n' * 3))
+    assert not any(note for _, _, note in split(tmp_path, 'text\nfine\n"one\n\ntwo\nthree"\n'))

@@ -150,3 +150,23 @@ def test_an_archive_of_too_many_files_is_refused_before_it_is_parsed(tmp_path, m
     monkeypatch.delattr(zipfile, "ZipFile")
     with pytest.raises(LocalError, match="has over 65,535 files"):
         archives.open_archive(path)
+
+
+@pytest.mark.parametrize("metadata", [{"guild": "cooks", "channel": "eggs"}, {"type": "chat"}])
+def test_a_chat_that_was_converted_from_an_export_is_read(metadata):
+    messages = [{"from": "human", "text": "Hi", "date": "1"}, {"from": "gpt", "text": "Hello", "date": "2"}]
+    (record,) = NO_RULES.checked(read_records([metadata | {"messages": messages}]), "data")
+    assert record.value["messages"] == messages
+
+
+def test_a_prompt_with_its_answer_is_not_replaced_by_the_chat_that_it_came_from():
+    row = {"prompt": "Hi", "completion": "Hello", "chat_messages": [{"sender": "human", "text": "Other"}]}
+    assert [record.value for record in read_records([row])] == [row]
+
+
+def test_a_telegram_export_with_photos_is_named(tmp_path):
+    export = {"type": "personal_chat", "messages": [{"date": "2024-01-31", "from": "Ann", "text": "Hi"}]}
+    write(tmp_path, {"result.json": json.dumps(export), "photos/photo_1.jpg": ""})
+    assert is_chats(tmp_path, tokenizer=object())
+    with pytest.raises(LocalError, match="is a Telegram export"):
+        list(NO_RULES.checked(read_records(tmp_path), "data"))
