@@ -1,8 +1,8 @@
 """Identifies the answers of tokenized examples, to tell which of them two sets share.
 
 An answer is the same as another if all that precedes it is, or if it repeats both that answer and the message before.
-The second rule finds copies under another system prompt, or with a shorter history. It is not applied to a short answer
-to a stock question: "Classify this" and "spam" recur in conversations that have nothing else in common.
+The second rule finds copies under another system prompt, or with a shorter history. It is not applied to a short or a
+frequent answer to a stock question: "Classify this" and "spam" recur in conversations that have nothing else in common.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from .eval_cases import KEY_BYTES
+from .eval_cases import KEY_BYTES, AnswerKey
 
 Numbers = NDArray[np.int64]
 Flags = NDArray[np.bool_]
 NOT_TRAINED = -1
-ANSWER = np.dtype([(name, np.int64) for name in ("example", "span", "prompt", "exchange", "question")])
+ANSWER = np.dtype([(name, np.int64) for name in ("example", "span", *AnswerKey._fields)])
 """An answer's example, its index among that example's labelled spans or NOT_TRAINED, and its `AnswerKey`."""
-_STOCK_QUESTION_PROMPTS_MIN = 8
+_STOCK_PROMPTS_MIN = 8
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -37,25 +37,27 @@ class AnswerKeys:
         answers["example"] = new_numbers[answers["example"]]
         return AnswerKeys(answers, self.last_prompts[rows])
 
-    def keys(self, stock_questions: Numbers) -> Numbers:
+    def keys(self, stock_exchanges: Numbers) -> Numbers:
         """Return the two keys of each answer, as [answers, 2]."""
-        is_stock = np.isin(self.answers["question"], stock_questions)
+        is_stock = np.isin(self.answers["exchange"], stock_exchanges)
         prompts = self.answers["prompt"]
         return np.stack([prompts, np.where(is_stock, prompts, self.answers["exchange"])], axis=1)
 
     def packed(self) -> bytes:
         """Return all keys in the form that `TrainedPrompts` searches."""
-        keys = np.unique(self.keys(stock_questions(self))).astype(">u8")
+        keys = np.unique(self.keys(stock_exchanges(self))).astype(">u8")
         return keys.view(np.uint8).reshape(-1, 8)[:, -KEY_BYTES:].tobytes()
 
 
-def stock_questions(*parts: AnswerKeys) -> Numbers:
-    """Return the questions that end many different prompts, and do not always get the same answer."""
+def stock_exchanges(*parts: AnswerKeys) -> Numbers:
+    """Return the short or frequent answers to questions that end many prompts and do not always get the same answer."""
     answers = np.concatenate([part.answers for part in parts])
     questions, prompt_counts = distinct_counts(answers["question"], answers["prompt"])
     _, answer_counts = distinct_counts(answers["question"], answers["exchange"])
-    stock: Numbers = questions[(prompt_counts >= _STOCK_QUESTION_PROMPTS_MIN) & (answer_counts > 1)]
-    return stock
+    stock_questions = questions[(prompt_counts >= _STOCK_PROMPTS_MIN) & (answer_counts > 1)]
+    answers = answers[np.isin(answers["question"], stock_questions)]
+    exchanges, prompt_counts = distinct_counts(answers["exchange"], answers["prompt"])
+    return np.union1d(exchanges[prompt_counts >= _STOCK_PROMPTS_MIN], answers["exchange"][answers["is_short"] != 0])
 
 
 def distinct_pairs(keys: Numbers, values: Numbers) -> tuple[Numbers, Numbers]:

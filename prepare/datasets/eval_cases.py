@@ -20,7 +20,8 @@ class AnswerKey(NamedTuple):
 
     prompt: int  # of all messages before the answer
     exchange: int  # of the answer and the message before it
-    question: int  # of that message alone if the answer may be a class, and otherwise the same as `exchange`
+    question: int  # of that message alone
+    is_short: bool = False  # whether the answer may be the name of a class
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,9 +99,9 @@ def answer_keys(messages: Sequence[tuple[str, str]]) -> dict[int, AnswerKey]:
         content = normalized(without_reasoning(text) if role == "assistant" else text).encode(errors="replace")
         if role == "assistant":
             exchange = hash_key(question + b"\0" + content)
-            is_label = content.count(b" ") < LABEL_WORDS_MAX
+            is_short = content.count(b" ") < LABEL_WORDS_MAX
             prompt = int.from_bytes(history.digest()[:KEY_BYTES])
-            keys[index] = AnswerKey(prompt, exchange, hash_key(question) if is_label else exchange)
+            keys[index] = AnswerKey(prompt, exchange, hash_key(question), is_short)
         history.update(b"\n" + content if index else content)
         question = content
     return keys

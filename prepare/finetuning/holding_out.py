@@ -19,7 +19,7 @@ from ..datasets.answer_keys import (
     Numbers,
     distinct_counts,
     distinct_pairs,
-    stock_questions,
+    stock_exchanges,
 )
 from ..datasets.eval_cases import CASES_DEFAULT, CaseSample, EvalCase, TrainedPrompts
 from ..datasets.token_examples import TokenExamples
@@ -123,7 +123,7 @@ def _split_prompts(examples: TokenExamples, fraction: float | None) -> Split:
 
 def _choose_prompts(table: AnswerKeys, prompt_of_example: Numbers, count: int) -> Flags:
     """Choose whole groups with up to `count` prompts in all. Prompts are numbered in the random order of their keys."""
-    keys = table.keys(stock_questions(table))
+    keys = table.keys(stock_exchanges(table))
     prompt_of_answer = prompt_of_example[table.answers["example"]]
     groups, crossing_keys = _link(keys.ravel(), prompt_of_answer.repeat(2), min(count, _GROUP_PROMPTS_MAX))
     is_own_answer = (table.answers["span"] != NOT_TRAINED) & ~np.isin(keys, crossing_keys).any(axis=1)
@@ -157,7 +157,7 @@ def _link(keys: Numbers, prompts: Numbers, size_max: int) -> tuple[Numbers, list
 def _without_shared(train: TokenExamples, validation: TokenExamples) -> Split:
     """Drop the training records that share an answer with a given validation set, unless many records have it."""
     table = _keys_of(train)
-    stock = stock_questions(table, _keys_of(validation))
+    stock = stock_exchanges(table, _keys_of(validation))
     keys = table.keys(stock).ravel()
     prompts = table.last_prompts[table.answers["example"]].repeat(2)
     distinct_keys, counts = distinct_counts(keys, prompts)
@@ -186,7 +186,7 @@ def _without_trained_answers(train: TokenExamples, validation: TokenExamples) ->
 
 def _shared_answers(train: TokenExamples, validation: TokenExamples) -> np.ndarray:
     table = _keys_of(validation)
-    stock = stock_questions(_keys_of(train), table)
+    stock = stock_exchanges(_keys_of(train), table)
     is_shared = np.isin(table.keys(stock), _keys_of(train).keys(stock)).any(axis=1)
     shared: np.ndarray = table.answers[is_shared & (table.answers["span"] != NOT_TRAINED)]
     return shared

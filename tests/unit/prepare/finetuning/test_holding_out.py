@@ -92,6 +92,9 @@ LAYOUTS = {
     "sliding windows": lambda chat: [turns(chat, 4)[start : start + 4] for start in (0, 2, 4)],
     "chats and their single turns": lambda chat: [turns(chat), turns(chat)[2:4], turns(chat)[4:]],
     "system prompts": lambda chat: [with_system(turns(chat, 1), f"Be {word}") for word in ("kind", "brief", "calm")],
+    "long answers to one request": lambda chat: [
+        with_system(turns(0, 0, ("Go on", f"It is the story {chat}")), f"{word} {chat}") for word in ("a", "b", "c")
+    ],
     "tool calls": lambda chat: [with_call(turns(chat), chat)[:end] for end in (2, 4, 6)],
     "prompt and completion": lambda chat: [
         {"prompt": messages[:-1], "completion": messages[-1:]} for messages in prefixes(turns(chat))
@@ -162,7 +165,7 @@ def test_no_held_out_answer_is_a_training_token(tokenizer, tmp_path, layout, sou
     held_out = answers_in(split.validation, tokenizer)
     assert held_out and not held_out & trained
     assert len(trained) > 2 * len(held_out)
-    assert {f"{case.expected}<|end|>" for case in split.cases} <= held_out
+    assert {"".join(case.expected.lower().split()) + "<|end|>" for case in split.cases} <= held_out
 
 
 def test_a_fraction_keeps_the_turns_of_a_chat_together_without_hold_out(model):
@@ -177,8 +180,9 @@ def test_a_long_chat_with_a_record_per_turn_still_gives_a_validation_set(model):
     assert "27 answers" in str(job.data.notes)
 
 
-def test_classes_of_texts_in_the_system_prompt_are_not_taken_for_copies(model):
-    rows = [with_system(turns(0, 0, ("Classify", "ab"[row % 2])), f"Text {row}") for row in range(100)]
+@pytest.mark.parametrize("opening", ["", "It is of the class "])
+def test_classes_of_texts_in_the_system_prompt_are_not_taken_for_copies(model, opening):
+    rows = [with_system(turns(0, 0, ("Classify", opening + "ab"[row % 2])), f"Text {row}") for row in range(100)]
     assert len(job_of(model, rows, hold_out=True).data.cases) == 10
 
 
