@@ -41,7 +41,7 @@ def date_order(columns: Columns, name: str) -> str:
             if order in ("time", "ymd"):
                 return order
     if not readings:
-        order = min(("time", "dmy", "mdy"), key=lambda order: len(_unreadable(cells, order)))
+        order = min(("dmy", "mdy", "time"), key=lambda order: len(_unreadable(cells, order)))
         days_in(columns, name, order)  # This names the first cell that is unlike the others.
     if len(readings) == 2:
         differs = np.abs(readings["dmy"] - readings["mdy"]) > 0

@@ -11,7 +11,7 @@ from ..datasets.problem_groups import valid_unicode
 from ..readers.chat_records import read_records
 from ..readers.csv_records import open_csv
 from ..readers.record import plain_value
-from ..readers.sources import CSV_SUFFIXES, EXCEL_SUFFIXES, RECORD_SUFFIXES, format_suffix
+from ..readers.sources import CSV_SUFFIXES, DOCUMENT_SUFFIXES, EXCEL_SUFFIXES, RECORD_SUFFIXES, format_suffix
 from ..readers.split_files import split_files
 
 ARRAY_CELL = "[…]"  # stands for an image or a list
@@ -37,7 +37,7 @@ def _rows(source: Any) -> Iterator[dict[str, str]]:
             for _, columns in file.pieces(list(places.values())):
                 yield from (dict(zip(places, row, strict=True)) for row in zip(*columns, strict=True))
             return
-        if suffix == ".txt" or suffix not in RECORD_SUFFIXES:
+        if suffix in DOCUMENT_SUFFIXES or suffix not in RECORD_SUFFIXES:
             return
     for record in read_records(source):
         cells = record.value if isinstance(record.value, Mapping) else {}

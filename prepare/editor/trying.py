@@ -34,6 +34,7 @@ from .table_cells import table_cells
 EXAMPLES_MAX = 100_000
 _PREDICTIONS_SHOWN = 20
 _OUTPUTS_SHOWN = 20
+_REPEATED_CELLS_MAX = 2_000_000  # Each takes about 100 bytes while it is read.
 _THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")  # 1,200 may be 1.2 or 1200.
 _NEGATIVE_NUMBER = re.compile(r"-[\d.,]+([eE][-+]?\d+)?")
 _CSV_HEADER = ("example", "prediction", "probability")
@@ -61,7 +62,12 @@ def try_model(definition: str, weights: Path, source: Mapping[str, str] | str) -
     given_cells = {}
     if isinstance(source, str) and preprocessing.columns:
         with opened(source) as content:
-            given_cells = table_cells(content, EXAMPLES_MAX + 1)
+            if columns.rows * len(table_cells(content, 1)) > _REPEATED_CELLS_MAX:
+                notes.append(
+                    f"the saved predictions lack the given columns, which have over {_REPEATED_CELLS_MAX:,} cells"
+                )
+            else:
+                given_cells = table_cells(content, EXAMPLES_MAX + 1)
         if any(len(cells) != columns.rows for cells in given_cells.values()):
             given_cells = {}
             notes.append("the saved predictions lack the given columns; to keep those, give the table as one file")

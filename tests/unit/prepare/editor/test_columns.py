@@ -11,6 +11,7 @@ from sklearn import datasets
 from cyxnode.executor.data.columns import Columns
 from cyxnode.prepare.datasets.date_values import days_of
 from cyxnode.prepare.datasets.preprocessing import RECORD, recorded_preprocessing
+from cyxnode.prepare.editor import trying
 from cyxnode.prepare.editor.describing import describe_data
 from cyxnode.prepare.spec import GraphSpec
 from cyxnode.protocol.errors import LocalError
@@ -219,3 +220,20 @@ def test_the_sheets_of_a_workbook_are_listed_even_if_the_first_is_unusable(tmp_p
 def test_the_notes_of_the_reader_stand_beside_the_rows(tmp_path):
     report = described(tmp_path, {3: NOISE, 7: ADULTS, "kind": LABEL})
     assert "line 1 is read as" in report.notes[0]
+
+
+def test_the_predictions_for_a_large_table_do_not_repeat_its_cells(tmp_path, monkeypatch):
+    source = saved(tmp_path, {"noise": NOISE, "adults": ADULTS, "label": LABEL})
+    monkeypatch.setattr(trying, "_REPEATED_CELLS_MAX", 899)
+    trial = fitted(tmp_path, dataset_uri=source)[2](source)
+    assert trial.csv.splitlines()[0] == "example,prediction,probability" and "over 899 cells" in trial.notes[0]
+
+
+def test_a_date_that_cannot_be_read_is_not_taken_for_a_time(tmp_path):
+    report = described(tmp_path, {"day": ["Jan 5", "Feb 6"] * 150, "noise": NOISE, "label": LABEL})
+    assert "write it like 2024-01-31" in report.notes[0]
+
+
+def test_a_markdown_file_is_no_table(tmp_path):
+    (path := tmp_path / "page.md").write_text("# Eggs\n\nFive minutes.\n")
+    assert describe_data(GraphSpec(dataset_uri=str(path))).columns == []
