@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -33,7 +34,7 @@ from .outputs import find_output
 
 SCORES_DOCUMENT = "evaluation_scores"  # without the rows, for the list of runs
 _RESULT_DOCUMENT = "evaluation"
-_STARTED_DOCUMENT = "evaluation_started"  # true from its start until it has a result or is stopped
+_STARTED_DOCUMENT = "evaluation_started"  # true from its start until it has a result, fails or is stopped
 _INTERRUPTED = "The evaluation was interrupted before it had a result, for example by a restart. Start it again."
 _FREE_TEXT_CASES = 10  # Long responses take long, and are there to be read.
 
@@ -113,6 +114,8 @@ class Evaluations:
         except CyxError as error:
             cause = runs.public_error(error, {"data": fields.data}) if isinstance(error, LocalError) else error
             self._errors[training.id] = str(cause)
+            with suppress(CyxError):  # The record itself may be the cause, which has just been reported.
+                record.set_documents({_STARTED_DOCUMENT: False})
         finally:
             del self._active[training.id]
             active.ended.set()

@@ -31,6 +31,8 @@ _UNFINISHED = {
     Outcome.UNSOLD: "No provider took the run, so it has no finished model",
 }
 _UNMEASURED = "It is not known whether the model is good, since the run has no score on held-out data."
+_NOT_COMPARED = "were not compared with the training data"  # Release 0.6.0 noted this for a file's prompts.
+_EVALUATE_AGAIN = "Evaluate again: the stored score may be on prompts that the run was trained on."
 Validations = Mapping[int, Mapping[str, float]]  # the validation metrics by step
 
 
@@ -50,6 +52,9 @@ def quality_of(training: Training, best_step: float | None, comparison: StartCom
     guessing = {} if training.stored is None else training.stored.guessing
     outcome = None if training.is_active else training.view.outcome
     quality = validation_quality(validations, guessing, best_step, outcome, comparison)
+    if evaluation is not None and any(note.endswith(_NOT_COMPARED) for note in evaluation.notes):
+        quality.warnings.append(_EVALUATE_AGAIN)
+        return quality
     return quality if evaluation is None or evaluation.is_good is None else _with_evaluation(quality, evaluation)
 
 

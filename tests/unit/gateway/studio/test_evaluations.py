@@ -10,7 +10,9 @@ import trio
 from cyxnode.gateway.app import GatewayContext
 from cyxnode.gateway.capture.child import ModelService
 from cyxnode.gateway.capture.process import CaptureProcess
-from cyxnode.prepare.datasets.eval_cases import KEY_BYTES
+from cyxnode.gateway.studio.runs.evaluations import Evaluations
+from cyxnode.prepare.datasets.eval_cases import KEY_BYTES, CaseDraw
+from cyxnode.protocol.errors import LocalError
 from support.gateway.runs_world import HELD_OUT, run_with, runs_world, start_run, upload
 
 pytestmark = pytest.mark.slow
@@ -62,3 +64,32 @@ async def test_an_evaluation_that_a_restart_ends_is_reported(tmp_path, monkeypat
             await trio.sleep(10)
             state = (await http.get(path)).json()
             assert state["result"] and not state["error"]
+
+
+async def test_an_evaluation_that_failed_is_not_called_interrupted(tmp_path, monkeypatch, autojump_clock):
+    async def refuse(*_):
+        raise LocalError("has no prompts", field="data", fix="give some")
+
+    monkeypatch.setattr(Evaluations, "_read", refuse)
+    async with runs_world(tmp_path, monkeypatch) as world:
+        async with world.gateway() as http:
+            path = f"/studio/runs/{(await run_with(http, await start_run(http)))['id']}/evaluation"
+            await http.post(path, json={"data": await upload(http, "test.jsonl", b"{}")})
+            await trio.sleep(2)
+            assert "has no prompts" in (await http.get(path)).json()["error"]
+        async with world.gateway() as http:
+            assert not (await http.get(path)).json()["error"]
+
+
+async def test_a_stored_score_that_may_be_on_trained_prompts_is_no_headline(tmp_path, monkeypatch, autojump_clock):
+    async def read_as_release_0_6(*_):
+        return CaseDraw(list(HELD_OUT), ["the prompts are from a.jsonl, and were not compared with the training data"])
+
+    monkeypatch.setattr(Evaluations, "_read", read_as_release_0_6)
+    async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
+        path = f"/studio/runs/{(await run_with(http, await start_run(http)))['id']}"
+        await http.post(f"{path}/evaluation", json={"data": await upload(http, "a.jsonl", b"{}")})
+        await trio.sleep(60)
+        assert (await http.get(f"{path}/evaluation")).json()["result"]
+        quality = (await http.get(path)).json()["quality"]
+        assert quality["figures"] == [] and "Evaluate again" in quality["warnings"][0]
