@@ -195,13 +195,15 @@ class Trainer:
         return log.digests[0].reference_entries if log.digests else None
 
     def _was_dead_at_first(self, log: _StepLog) -> bool:
-        """Return whether the next step is dead with the order's first weights too, so that its batch is the cause."""
+        """Return whether the next step is dead with the untrained weights too, so that its batch is the cause."""
         compute = self._computation
+        if self._order.first_step or self._order.optimizer_steps or not log.digests:
+            return False
         try:
             gradient = compute.gradient(compute.new_first(), log.step)
         except OrderAtFault:
             return False
-        return bool(log.digests) and is_dead(count_active(gradients_of(gradient)), self._reference(log) or 0)
+        return is_dead(count_active(gradients_of(gradient)), self._reference(log) or 0)
 
     def _recover(self, checkpoints: Checkpoints, log: _StepLog, end: int) -> Generator[Event | None, None, int]:
         """Restore `log` up to an earlier process's latest checkpoint, at most to `end`, and return that step."""

@@ -16,11 +16,12 @@ from ..spec.checks import flag as flag
 from ..spec.checks import number as number
 from ..spec.checks import whole as whole
 from ..spec.checks import word as word
+from ..spec.setting import Default
 
 Scheduler = LRScheduler | Callable[[Optimizer, int], LRScheduler] | Callable[[Optimizer], LRScheduler]
 
 
-class _OnByDefault(int):
+class _OnByDefault(int, Default):
     """Equals True, but can be told from a True that the user has given."""
 
     def __repr__(self) -> str:
@@ -80,7 +81,7 @@ class Recipe:
     def gives(self, name: str) -> bool:
         """Return whether the user set `name` explicitly."""
         if name == "stop_on_dead_gradient":
-            return not isinstance(self.stop_on_dead_gradient, _OnByDefault)
+            return self.stop_on_dead_gradient is True or self.stop_on_dead_gradient != 1  # JSON has the default as 1.
         return name in self.explicit or bool(getattr(self, name) != self.__dataclass_fields__[name].default)
 
 

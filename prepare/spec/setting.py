@@ -41,15 +41,15 @@ class Setting:
         return _TABLE_OF_GROUP.get(self.group, "terms")
 
 
-class _Default:
+class Default:
     """Marks the default value of an argument, which an alias may replace without a conflict."""
 
 
 def default(value: int | float | str) -> Any:
     """Return `value` marked as a default, so that `only_given` can distinguish it from an explicit argument."""
-    return type(type(value).__name__, (type(value), _Default), {})(value)
+    return type(type(value).__name__, (type(value), Default), {})(value)
 
 
 def only_given(**arguments: Any) -> dict[str, Any]:
     """Return the arguments that the caller passed, dropping those still marked by `default`."""
-    return {name: value for name, value in arguments.items() if not isinstance(value, _Default)}
+    return {name: value for name, value in arguments.items() if not isinstance(value, Default)}

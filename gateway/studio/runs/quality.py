@@ -20,6 +20,7 @@ from .objects import QualityFigure, RunQuality
 _OVERFITTING_RISE = 0.1  # of the lowest validation loss
 _NOISE = 0.02  # of the first validation loss, since a loss near 0 easily doubles
 _GUESSING_MARGIN = 0.05  # of the loss of the mean
+_UNKNOWN_INTERVAL = 0.1  # for a share of an unknown number of examples; it is that of about a hundred
 _PROGRESS_MIN = 0.01  # of the first validation loss
 _PERFECT_ERROR_MAX = 0.05  # of the error of guessing
 _PERFECT_SHARE_MIN = 0.99
@@ -148,7 +149,8 @@ def _shortfall(figure: QualityFigure, guessing: Mapping[str, float]) -> str:
     if figure.after <= figure.guessing if figure.is_share else figure.after >= figure.guessing:
         return "no better"
     if figure.is_share:
-        return "not clearly better" if figure.interval and figure.interval[0] <= figure.guessing else ""
+        lowest = figure.interval[0] if figure.interval else figure.after - _UNKNOWN_INTERVAL
+        return "not clearly better" if lowest <= figure.guessing else ""
     loss_ratio = (figure.after / figure.guessing) ** (2 if "mse_scale" in guessing else 1)
     return "hardly better" if loss_ratio >= 1 - _GUESSING_MARGIN else ""
 

@@ -1,16 +1,21 @@
 """Ordinary batches do not end a job as dead steps, and a job that does end is told the true cause."""
 
+import json
+
 import pytest
 import torch
 from msgspec import UNSET
 from torch import nn
 from torch.nn import functional
 
+from cyxnode.executor.program.document import decode_document
 from cyxnode.executor.training.work import TrainingWork
+from cyxnode.prepare.jobs.gradient_reference import has_margin_loss
 from cyxnode.prepare.jobs.job import Job, prepare
 from cyxnode.prepare.jobs.recipe import Recipe
 from cyxnode.prepare.jobs.resolving import spec_of
 from cyxnode.prepare.request import prepare_request
+from cyxnode.prepare.spec import TrainSpec
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from support.training.training_orders import CPU
@@ -109,10 +114,16 @@ def test_a_dead_model_ends_its_job_on_a_market_and_only_warns_elsewhere():
         (lambda scores, labels: functional.multi_margin_loss(scores, labels) + scores.pow(2).mean(), False),
     ],
 )
-def test_only_a_loss_that_is_flat_for_easy_batches_has_no_reference(loss, is_margin_loss):
+def test_only_a_loss_that_is_flat_for_easy_batches_is_a_margin_loss(loss, is_margin_loss):
     job = dying_job()
     job = Job(model=job.model, data=job.data, loss=lambda module, batch: loss(module(batch["x"]), batch["y"]))
-    assert (prepare(job).order.reference_entries == 0) == is_margin_loss
+    assert has_margin_loss(decode_document(prepare(job).captured.document)) == is_margin_loss
+
+
+def test_the_default_stays_one_when_a_program_passes_it_on():
+    default = Recipe().stop_on_dead_gradient
+    assert TrainSpec.from_keywords({"stop_on_dead_gradient": default})[0] == TrainSpec()
+    assert not prepare_request(dying_job(stop_on_dead_gradient=json.loads(json.dumps(default)))).stops_on_dead_step
 
 
 def test_a_rerun_insists_on_the_rule_only_if_its_run_did():
