@@ -10,11 +10,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256, shake_256
 
-from msgspec import UNSET
+from msgspec import UNSET, structs
 
 from ...protocol.envelope import codec
 from ...protocol.limits.shared import SPEC_MAX_BYTES
-from ...protocol.order import TrainOrder
+from ...protocol.order import TrainOrder, encode_order
 from ...protocol.ports.compute import (
     ClaimStatus,
     Finding,
@@ -72,7 +72,7 @@ def next_weights(weights: bytes) -> bytes:
 
 def states(order: bytes, units: int, misbehavior: Misbehavior = HONEST, first: bytes = b"") -> list[bytes]:
     """Return the 32-byte weights at each leaf. `first` gives the initial weights of a resumed job."""
-    chain = [first or sha256(order).digest()]
+    chain = [first or _untrained_weights(order)]
     for unit in range(1, units + 1):
         chain.append(misbehavior.next_to(chain[-1], order, unit))
     return chain
@@ -123,7 +123,13 @@ def broken_unit(order: Order) -> int:
 def first_weights_of(order: Order) -> bytes:
     spec = spec_of(order)
     state = bytes(bytes_of(order.blobs.get(spec.first_state, b""))) if spec.first_step else b""
-    return state[:32] if len(state) >= 32 else sha256(order.encoded).digest()
+    return state[:32] if len(state) >= 32 else _untrained_weights(order.encoded)
+
+
+def _untrained_weights(encoded: bytes) -> bytes:
+    """Derive weights from an order. As in real training, its reference for dead steps does not change them."""
+    order = codec.decode(encoded, TrainOrder, max_bytes=SPEC_MAX_BYTES)
+    return sha256(encode_order(structs.replace(order, reference_entries=UNSET))).digest()
 
 
 def spec_of(order: Order) -> TrainOrder:
