@@ -45,9 +45,10 @@ from ..data.service import DataService
 from ..wire.protocols import CLAIM_FILE, COMPUTED, JUDGED_ORDER
 from .cancellation import CONTRACTS_PREFIX
 from .instalments import digest_of, read_claim
-from .watcher import ContractWatcher
+from .watcher import ContractWatcher, log
 
 PREFIX = CONTRACTS_PREFIX
+_DAMAGED = b"damaged/"
 HOLDS_INPUTS = b"inputs/"  # Marks the jobs whose inputs this worker has not released yet.
 IN_USE_S = 5 * 86_400.0
 """How long a record counts as in use after an access, in running time."""
@@ -246,6 +247,17 @@ class ContractStore:
         for key, value in self.chain.party.journal.items(PREFIX):
             job = JobId(key.removeprefix(PREFIX))
             yield job, self.decode(job, value)
+
+    def set_damaged_aside(self) -> None:
+        """Move unreadable records to other keys, so that their contracts count as having no record."""
+        journal = self.chain.party.journal
+        for key, value in list(journal.items(PREFIX)):
+            try:
+                self.decode(JobId(key.removeprefix(PREFIX)), value)
+            except DamagedRecord as error:
+                log.warning("a damaged record is set aside", cause=error.message)
+                journal.put(_DAMAGED + key, value)
+                journal.put(key, b"")
 
     def of(self, job: JobId) -> StoredContract:
         """Return the record of an active contract, which must exist, and mark it as in use."""

@@ -11,7 +11,7 @@ import trio
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Close
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import DiskFull, NotReady, Refusal
+from ...protocol.errors import DamagedRecord, DiskFull, NotReady, Refusal
 from ...protocol.limits.deal import LEAVING_S, RELEASE_POLL_S
 from ...protocol.messages.deal import AcceptRequest, Cancel, Unpaid, UnpaidRequest
 from ...protocol.order import AnswerOrder
@@ -84,14 +84,13 @@ class Worker:
             if contract_state.worker == party.me and not contract_state.closed
         ]
         open_jobs = {contract.job for contract in contracts} | self.runs.keys()
-        self.compute.discard_checkpoints(
-            lambda name: name[:32] not in open_jobs and self.records.get(JobId(name[:32])) is not None
-        )
         clean_up = partial(self._clean_up_finished, open_jobs, but)
         try:
             clean_up()
         except DiskFull:  # Even a deletion is appended to the journal. The open contracts need not wait for it.
             party.nursery.start_soon(supervised, NO_JOB, when_disk_has_room, clean_up)
+        except DamagedRecord as error:
+            log.warning("could not clean up after finished contracts", cause=error.message)
         for contract in contracts:
             if not any(contract.job in jobs for jobs in (self.runs, self._resuming, but)):
                 self._resuming.add(contract.job)
@@ -100,9 +99,13 @@ class Worker:
     def _clean_up_finished(self, open_jobs: set[JobId], but: Container[JobId]) -> None:
         """Release what is stored for the contracts that are not open, not running and not in `but`."""
         active_jobs = open_jobs | self.runs.keys() | self._resuming
-        discard_drawn_states(self.chain.party.journal, self.records.data.store, but=active_jobs)
+        self.records.set_damaged_aside()
+        self.compute.discard_checkpoints(
+            lambda name: name[:32] not in active_jobs and self.records.get(JobId(name[:32])) is not None
+        )
         self.records.release_inputs(lambda job: job not in active_jobs and job not in but)
         prune_unpaid_records(self.records)
+        discard_drawn_states(self.chain.party.journal, self.records.data.store, but=active_jobs)
 
     def pause(self, paused: Mapping[str, str], frozen: Collection[str] = ()) -> None:
         """Pause the jobs on the slots in `paused`, which maps their names to the reasons, and continue all others.

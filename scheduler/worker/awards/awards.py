@@ -189,7 +189,12 @@ class AwardHandler:
     async def _fetch_and_run(self, award: AwardAudit) -> None:
         wire = self.bidder.party.wire
         wire.transport.learn(award.requester, award.announce.addresses)
-        order = await self._fetch(award)
+        try:
+            order = await self._fetch(award)
+        except DiskFull as error:
+            raise Unfit(Reason.DISK, str(error)) from None
+        except TransientError as error:  # The chain has not answered.
+            raise Unfit(Reason.DRAINING, str(error)) from None
         check_not_evicted(self.bidder.party, award.requester, order.encoded)
         try:
             await self._run_in_first_working_mode(award, order)

@@ -187,9 +187,11 @@ class ProgressReporter:
             await self._changed.wait()
             self._changed = trio.Event()
             self._is_explained = True
+            fault = self._fault
             try:
-                await self._send_update(self._fault or self._explanation or Update(self.contract.job))
-                self._fault = None
+                await self._send_update(fault or self._explanation or Update(self.contract.job))
+                if self._fault is fault:  # Another one may have been reported meanwhile.
+                    self._fault = None
             except TransientError:
                 self._is_explained = False
 

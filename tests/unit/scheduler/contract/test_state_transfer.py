@@ -35,7 +35,7 @@ WORKER = KeyPair(b"w" * 32)
 JUROR = KeyPair(b"j" * 32)
 ORDER = b"order"
 JOB = JobId(b"J" * 32)
-STATES = states(ORDER, 10)
+STATES = states(ORDER, 10, first=b"w" * 32)
 TREE = Tree([leaf_hash(hashes_of(weights)) for weights in STATES])
 CLAIM = ClaimFile(
     spec_hash=bytes(32),

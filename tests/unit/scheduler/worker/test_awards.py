@@ -23,6 +23,7 @@ from cyxnode.scheduler.buyer.auction.auction import Sold, Unsold
 from cyxnode.scheduler.contract.events import Declined, JobEvent, Reached
 from cyxnode.scheduler.contract.market import MarketTopics
 from cyxnode.scheduler.wire.protocols import ORDER as ORDER_PROTOCOL
+from cyxnode.scheduler.worker.awards.awards import AwardHandler
 from support.market.sale_world import ORDER, POOL, UNITS, announce, sale, world
 
 TimedEvents = list[tuple[float, JobEvent]]
@@ -375,3 +376,20 @@ async def test_a_node_whose_stake_is_in_an_open_claim_is_only_busy(autojump_cloc
         await trio.sleep(2)
         response = await seller.bidder.quote(JobId(bytes(32)), announce(2), sales.party.me)
         assert isinstance(response, NoBid) and response.reason == Reason.BUSY and "stake is the limit" in response.hint
+
+
+async def test_a_winner_that_loses_the_chain_during_the_download_declines(autojump_clock, monkeypatch) -> None:
+    revalidate_bid = AwardHandler._revalidate_bid
+
+    async def fail_for_the_cheapest(handler, award) -> None:
+        if handler.bidder.party.me == cheapest.me:
+            raise ChainUnreachable("no answer")
+        await revalidate_bid(handler, award)
+
+    monkeypatch.setattr(AwardHandler, "_revalidate_bid", fail_for_the_cheapest)
+    async with world() as market:
+        cheapest = await market.seller(rate=9_000)
+        other = await market.seller(rate=10_000)
+        auction, events = sale(await market.buyer(), announce())
+        assert (await auction.run()).contract.worker == other.me
+        assert [event.hint for _, event in events if isinstance(event, Declined)] == ["it declined: no answer"]

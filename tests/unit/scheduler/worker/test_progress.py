@@ -92,3 +92,20 @@ async def test_epochs_beyond_the_report_limit_are_subsampled() -> None:
     epochs = [moment.epoch for moment in cast(Progress, buyer.reports[0]).moments]
     assert MOMENTS_MAX / 2 <= len(epochs) <= MOMENTS_MAX
     assert epochs[0] < MOMENTS_MAX and epochs[-1] == 3 * MOMENTS_MAX - 1
+
+
+async def test_a_fault_that_is_reported_during_a_send_reaches_the_buyer(autojump_clock) -> None:
+    class SlowBuyer(Buyer):
+        async def request(self, *arguments, **options) -> bytes:
+            await trio.sleep(1)
+            return await super().request(*arguments, **options)
+
+    reports = reports_to(buyer := SlowBuyer())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(reports._report_changes)
+        reports.report_fault("first")
+        await trio.sleep(0.5)
+        reports.report_fault("second")
+        await trio.sleep(5)
+        nursery.cancel_scope.cancel()
+    assert [update.reason for update in buyer.reports] == ["first", "second"]
