@@ -116,6 +116,8 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
             money=job_log.account.money,
             files=files,
             verification=job_log.verification,
+            unsold_reasons=job_log.unsold_reasons,
+            fix=plain(job_log.cause_facts.fix) if job_log.ended and not job_log.is_deleted else "",
         )
         if "weights" in files:
             job_result = replace(job_result, start_comparison=comparison_of(job_log))

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from ...client.json_keys import with_standard_keys
 from ...protocol.errors import LocalError
-from ...protocol.limits.trade import UNSOLD_AFTER_S
 from ...protocol.units import MicroCyx, format_cyx, parse_cyx
 
 if TYPE_CHECKING:
@@ -40,7 +39,7 @@ def show_estimate(console: Console, estimate: Estimate, terms: JobTerms, *, limi
     if estimate.reason and not limits:
         if not isinstance(estimate, NoProviderEstimate) or not terms.budget:
             return
-        lines = [f"warning: {estimate.reason}; the job waits {UNSOLD_AFTER_S:g} s for one"]
+        lines = [f"warning: {estimate.reason}; the job waits for one"]
     if limits and estimate.shows_prices and not estimate.reason:
         default = "" if terms.budget else " (the default, which leaves room for higher prices after a failover)"
         costs = dict.fromkeys(map(format_cyx, (estimate.cost_low_micro_cyx, estimate.cost_high_micro_cyx)))

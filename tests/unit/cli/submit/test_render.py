@@ -55,7 +55,7 @@ def test_an_order_with_a_budget_says_that_it_waits_for_a_provider() -> None:
     console = Console(file=(text := io.StringIO()))
     for terms in (JobTerms(), JobTerms(budget=5_000_000)):
         show_estimate(console, NoProviderEstimate(), terms, limits=False)
-    assert text.getvalue() == f"warning: {NO_PROVIDER}; the job waits 60 s for one\n"
+    assert text.getvalue() == f"warning: {NO_PROVIDER}; the job waits for one\n"
 
 
 def report(step: int, step_s: float = 11.0, validation: float | None = None, steps: int = 255) -> Measured:
