@@ -14,6 +14,7 @@ COPIED_RECORDS_MAX_BYTES = 256 * 1024**2  # the largest dataset in memory that i
 ID_SHOWN = 10  # length of an abbreviated job id, which is still enough to look the job up
 # Surveys of a network and its queues
 QUEUE_TIMEOUT_S = 4.0  # for a provider to list its queue
+CANCEL_TIMEOUT_S = 60.0  # for a cancellation from Python to reach the worker or the chain
 QUEUE_CACHE_TTL_S = 2.0  # how long a session reuses the providers' answers
 SURVEY_TIMEOUT_S = 3.0  # for one peer
 CHAIN_SURVEY_TIMEOUT_S = 10.0  # for connecting to the chain, or reading its jurors; each takes several round trips

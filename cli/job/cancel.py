@@ -76,7 +76,10 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
         if result.errors:
             raise result.errors[0]
         return
-    if pid and is_conversation:
+    if is_conversation:
+        if not pid:
+            fix = "no action is needed: only responses are paid, and an idle conversation is closed"
+            raise LocalError("is a conversation of a gateway or studio", field="job_id", fix=fix)
         if sys.platform == "win32":  # On Windows, any signal kills the process without cleanup.
             fix = "end it in the program that opened it"
             raise LocalError(f"is a conversation of process {pid}", field="job_id", fix=fix)

@@ -16,11 +16,10 @@ from ...ledger.identity_journal import open_buyer_journal
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
-from ...protocol.limits.job import JOB_LOGS_MAX
 from ...protocol.ports.ledger import Ledger
 from ...scheduler.buyer.bookkeeper import Bookkeeper
 from ...scheduler.buyer.log.account import Money
-from ...scheduler.buyer.log.job_log import JobLog, read_job_logs
+from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_logs
 from ..limits import ACCOUNTS_READ_TIMEOUT_S, PRIVATE_CHAIN_CONTACT_S
 from ..network.admission import stored_members
 from ..profile import load_key, program_id
@@ -70,7 +69,7 @@ async def update_accounts(folder: Path, ledger: Ledger) -> tuple[list[Contract],
         open_contracts = await bookkeeper.settle_abandoned()
         await bookkeeper.update_pending()
         job_costs = []
-        for job_log in read_job_logs(journal, JOB_LOGS_MAX):
+        for job_log in read_job_logs(journal, len(numbers_kept(journal))):
             if not job_log.jobs or job_log.jobs[-1].genesis != genesis:
                 continue
             if any(

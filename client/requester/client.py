@@ -202,8 +202,11 @@ class Client(BaseClient):
             cursor, events = self._call_session(JobSession.events, job, cursor)
 
     def cancel(self, job: str) -> None:
-        """Cancel a job. Completed work is paid, and `result` returns the partial result."""
-        self._call_session(JobSession.cancel, job)
+        """Cancel a job. Completed work is paid, and `result` returns the partial result.
+
+        The call returns once the job stops without this process, or with a warning after a minute.
+        """
+        self._call_session(JobSession.cancel_and_confirm, job)
 
     def accept(self, job: str) -> AcceptedWork:
         """Pay for the instalments that wait for missing jurors or were refused, and take them unverified.
@@ -333,8 +336,11 @@ class AsyncClient(BaseClient):
             cursor, events = await self._call_session(JobSession.events, job, cursor)
 
     async def cancel(self, job: str) -> None:
-        """Cancel a job. Completed work is paid, and `result` returns the partial result."""
-        await self._call_session(JobSession.cancel, job)
+        """Cancel a job. Completed work is paid, and `result` returns the partial result.
+
+        The call returns once the job stops without this process, or with a warning after a minute.
+        """
+        await self._call_session(JobSession.cancel_and_confirm, job)
 
     async def accept(self, job: str) -> AcceptedWork:
         """Pay for the waiting or refused instalments and take them unverified, like `Client.accept`."""

@@ -24,6 +24,7 @@ class FollowedJob:
     resumed_number: int = 0  # number of the resumed job log, which is known before `run` is set
     ended: bool = False
     is_cancelled: bool = False
+    is_cancel_delivered: bool = False  # whether the job stops even if this process exits
     failure: Exception | None = None
     encoded_answers: bytes | memoryview | None = None  # an inference result, as the bytes behind the receipt's CID
     event_count: int = 0  # includes events that the buffer has dropped
@@ -46,6 +47,14 @@ class FollowedJob:
         self.is_cancelled = True
         if self.run is not None and not self.ended:
             await self.run.cancel()
+
+    def confirm_cancel(self) -> None:
+        self.is_cancel_delivered = True
+        self._wake()
+
+    async def wait_until_cancel_delivered(self) -> None:
+        while not (self.is_cancel_delivered or self.ended):
+            await self._changed.wait()
 
     def end(self, failure: Exception | None) -> None:
         """Mark the job as ended and wake the readers."""

@@ -32,6 +32,7 @@ from ..cache import Cache
 from ..compose import connection
 from ..limits import (
     ACCOUNTS_READ_TIMEOUT_S,
+    CANCEL_TIMEOUT_S,
     FOLLOWED_MAX,
     JOBS_LISTED_MAX,
     QUEUE_CACHE_TTL_S,
@@ -46,7 +47,7 @@ from ..record.store import RunRecord
 from ..record.writer import JobWriter
 from .adapter import plan_of_job, with_home
 from .estimate import Estimate, estimate_of
-from .finishing import finish, keep_checkpoint
+from .finishing import finish, keep_checkpoint, warn_of
 from .followed import FollowedJob
 from .integrity import set_aside_damaged
 from .job_index import RESULTS, JobIndex
@@ -178,12 +179,17 @@ class JobSession:
         return await self.service.wait_for_provider(request, None if self.observe is None else report)
 
     async def wait_until_handed_over(self, name: str) -> None:
-        """Wait until a job that this process has submitted can go on without it. Raises LocalError if it timed out."""
-        job = self._find_or_resume(name)
+        """Wait until a job that this process has submitted can go on without it.
+
+        Raises LocalError if it timed out, and any error that has stopped it before it had a contract.
+        """
+        job = self._find_followed(self.job_index.find(name))
         if job is not None and job.run is not None:
             await job.run.handed_over.wait()
             if job.run.timeout is not None:
                 raise job.run.timeout
+            if job.failure is not None and job.run.recorder.job_log.bound is None:
+                raise job.failure
 
     def _with_record(self, request: JobRequest) -> JobRequest:
         """Give a training job a run record, unless it has one."""
@@ -275,6 +281,15 @@ class JobSession:
         if (job := self._find_or_resume(name)) is not None:
             await job.cancel()
 
+    async def cancel_and_confirm(self, name: str) -> None:
+        """Cancel a job, and wait until its worker knows or the chain has the notice, so that this process may exit."""
+        await self.cancel(name)
+        if (job := self._find_followed(self.job_index.find(name))) is not None:
+            with trio.move_on_after(CANCEL_TIMEOUT_S):
+                return await job.wait_until_cancel_delivered()
+            fix = f"keep this process running, or run cyxnode job result {name} later"
+            warn_of(f"the cancellation of {name} has not reached its worker or the chain yet (fix: {fix})", fix)
+
     async def accept(self, name: str) -> AcceptedWork:
         """Sign for a job's instalments that wait for jurors or were refused. Raises LocalError if there are none."""
         return await self.service.decisions.accept(self.job_index.find(name))
@@ -350,15 +365,21 @@ class JobSession:
         LocalError if there is no such job.
         """
         job_log = self.job_index.find(name)
-        for job in reversed(self.jobs):  # An earlier attempt to follow it may have stopped with an error.
-            number = job.resumed_number or (job.run.recorder.job_log.number if job.run is not None else 0)
-            if number == job_log.number and (job_log.ended or job.failure is None):
-                return job
+        job = self._find_followed(job_log)
+        if job is not None and (job_log.ended or job.failure is None):  # An error may have ended that attempt.
+            return job
         if job_log.ended or (job_log.placed is not None and job_log.placed.kind == "converse"):
             return None
         if job_log.job is None:
             raise LocalError("was never announced", field="job", fix="submit it again")
         return self._resume(job_log)
+
+    def _find_followed(self, job_log: JobLog) -> FollowedJob | None:
+        """Return this process's latest attempt to follow a job."""
+        for job in reversed(self.jobs):
+            if job_log.number == (job.resumed_number or (job.run.recorder.job_log.number if job.run else 0)):
+                return job
+        return None
 
     def _resume(self, job_log: JobLog) -> FollowedJob:
         async def work(run: JobRun) -> JobResult:
@@ -411,6 +432,7 @@ class JobSession:
         try:
             with job.scope, self.service.running(result_saver(results), on_event) as job.run:
                 job.run.keep_checkpoint = partial(keep_checkpoint, job.run.recorder, self.folder, results)
+                job.run.on_cancel_delivered = job.confirm_cancel
                 job.run.is_in_server = self.is_server
                 job.run.recorder.sink = writer
                 if job.is_cancelled:

@@ -326,7 +326,7 @@ class Router:
         connection = None
         failure = CyxError("no contract could be opened")
         try:
-            async with self.service.converse(request) as conversation:
+            async with self.service.converse(request, is_in_server=True) as conversation:
                 with pool.add(conversation) as connection, connection.scope:
                     await trio.sleep_forever()
         except CyxError as error:

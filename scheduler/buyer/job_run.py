@@ -17,7 +17,7 @@ from itertools import count
 import trio
 
 from ...protocol.contract.accounts import Contract
-from ...protocol.errors import CauseCode, ContractUndone, CyxError, LocalError
+from ...protocol.errors import CauseCode, ChainUnreachable, ContractUndone, CyxError, LocalError, RpcRefused
 from ...protocol.limits import job as limits
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Reason
@@ -40,7 +40,7 @@ from .job_sale import JobSeller
 from .jury import JuryChoice
 from .leaving import after_leaving, late_decline
 from .log.delays import NO_PROVIDER, Delay
-from .log.job_log import JobLog
+from .log.job_log import JobLog, numbers_due, read_job_log
 from .log.phases import EARLY_STOP, JobPhase, Outcome
 from .log.waits import STOPPED, WAIT_OVER, Wait
 from .metrics_reader import MetricsReader
@@ -84,6 +84,7 @@ class JobRun:
     turns: SaleTurns
     wait_for_provider: Callable[[JobRequest, Callable[[str], None]], Awaitable[JobRequest]]
     keep_checkpoint: KeepCheckpoint | None = None  # see `JobRules`
+    on_cancel_delivered: Callable[[], None] = lambda: None  # see `JobRules`
     is_in_server: bool = False  # Whether this process stays anyway, so that it follows a cancelled job to its end.
     handed_over: trio.Event = field(default_factory=trio.Event)  # Set once the job no longer needs this process.
     timeout: LocalError | None = None  # Set if the job was cancelled because of its `wait`.
@@ -173,8 +174,11 @@ class JobRun:
 
     async def place(self, quote: Quote, results: str = "") -> None:
         """Start the job's log, fund the escrow account, and store the job's data."""
-        self.recorder.place(quote, results)
-        forget_plan(self.recorder.journal, max(0, self.recorder.job_log.number - limits.JOB_LOGS_MAX))
+        self.recorder.place(quote, results, is_in_server=self.is_in_server)
+        journal = self.recorder.journal
+        for number in numbers_due(self.recorder.job_log.number):
+            if read_job_log(journal, number) is None:
+                forget_plan(journal, number)
         try:
             await self._seller.prepare(quote)
         except CyxError as error:
@@ -257,7 +261,7 @@ class JobRun:
         try:
             while True:
                 if current is None:
-                    current = await self._buy_rest()
+                    current = await self._buy_rest_despite_outages()
                 if isinstance(current, Unsold):
                     if not (current.is_overtaken or self._reprice(current) or await self._waits_after(current)):
                         return await self._end_unsold(current)
@@ -397,6 +401,21 @@ class JobRun:
         self.recorder.warn(f"{cause}, so the default budget rises to {format_cyx(quote.job_budget)} CYX")
         return True
 
+    async def _buy_rest_despite_outages(self) -> Purchase | Unsold:
+        """Auction the remaining work. A job that has had a worker waits for the chain, as it does under a contract."""
+        while True:
+            try:
+                return await self._buy_rest()
+            except ChainUnreachable as error:
+                if isinstance(error, RpcRefused) or not self.recorder.job_log.was_awarded or self._seller.cancelled:
+                    raise
+                self.recorder.warn(f"{self.sales.party.policy.chain_outage}: {error}")
+            with trio.CancelScope() as self._wait_scope:
+                await trio.sleep(limits.PROVIDER_POLL_S)
+                await self.purchases.chain.slot()
+                if (purchase := await self._find_purchase()) is not None:
+                    return purchase
+
     async def _buy_rest(self) -> Purchase | Unsold:
         """Auction the remaining work, unless failed claims have made that the buyer's decision."""
         plan = self._plan
@@ -522,6 +541,7 @@ class JobRun:
             waits_for_holders=self._is_at_terminal and self.sales.party.policy.waits_for_peers,
             waits_after_refusal=not self._ends_as_in_0_4,
             on_cancel_held_up=self._leave_cancelled,
+            on_cancel_delivered=self.on_cancel_delivered,
         )
         purchase = self.purchases.follow(contract, self.save, rules)
         if self._seller.cancelled:  # The worker started before the cancellation took effect.

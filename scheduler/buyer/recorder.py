@@ -102,15 +102,15 @@ class JobRecorder:
     def __post_init__(self) -> None:
         self.job_log = JobLog(self.journal, 0)
 
-    def place(self, quote: Quote, results: str) -> None:
-        """Start the log of a newly submitted job."""
+    def place(self, quote: Quote, results: str, *, is_in_server: bool = False) -> None:
+        """Start the log of a newly submitted job. A server's process is not named, so that nobody interrupts it."""
         request = quote.request
         limits = quote.limits
         self.job_log = begin_job_log(self.journal)
         self.metrics = request.metrics
         self.programs.follow(self.job_log.number)
         description = clipped(request.what)
-        process = os.getpid()
+        process = 0 if is_in_server else os.getpid()
         event = Placed(
             kind=request.kind if request.task is None else "infer",
             what=description,

@@ -137,7 +137,7 @@ class BuyerService:
             return await run.run(await self.priced(request), results)
 
     @asynccontextmanager
-    async def converse(self, request: JobRequest) -> AsyncIterator[Conversation]:
+    async def converse(self, request: JobRequest, *, is_in_server: bool = False) -> AsyncIterator[Conversation]:
         """Buy a conversation that lasts while the context is open.
 
         Raises the same errors as `submit`, NodesBusy, and LocalError if no worker accepts it for another reason.
@@ -148,6 +148,7 @@ class BuyerService:
         if not self.offers(request):  # The nodes' records expire while a model loads or a user thinks.
             await self.presence.exchange.survey()
         with self.running(_discard_result) as run:
+            run.is_in_server = is_in_server
             quote = await self.priced(request)
             self.sales.ignored.spare(self.offers(request), self.party.wire.clock.monotonic_ms())
             await run.place(quote)

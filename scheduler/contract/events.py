@@ -34,7 +34,8 @@ class Placed(BaseEvent, frozen=True, kw_only=True, tag="placed"):
     """The job was submitted.
 
     `results` is the output folder, or empty if the caller stores the result itself. `process` is the id of the process
-    that waits for the job. `price_limit` applies to the first contract, and `budget` and `max_cost` to the whole job.
+    that waits for the job, or 0 for a server. `price_limit` applies to the first contract, and `budget` and `max_cost`
+    to the whole job.
     """
 
     kind: JobKind

@@ -56,6 +56,7 @@ from .verification import failed_claims, payments
 from .waits import WAIT_ENDING_STAGES, WAIT_OVER, WAIT_STAGES, Wait
 
 RECORDS = b"job/"
+OVERDUE = b"job-overdue/"  # marks the logs that are kept beyond JOB_LOGS_MAX, since their jobs are open
 BY_ID = b"job-id/"
 LAST = b"jobs"
 NUMBER_BYTES = 8
@@ -281,8 +282,8 @@ class JobLog:
         self.last_ms = max(self.last_ms, at_ms)
         self.notes += isinstance(event, Troubled | Declined)
         match event:
-            case Placed():
-                self.placed = event
+            case Placed():  # A second one changes only the budget, since `change_submission` edits the first.
+                self.placed = structs.replace(self.placed or event, price_limit=event.price_limit, budget=event.budget)
                 self.since_ms = at_ms
             case Named():
                 self.jobs.append(event)
@@ -390,21 +391,38 @@ class JobLog:
 
 
 def begin_job_log(journal: Journal) -> JobLog:
-    """Create a job log with the next number, and delete the one that is JOB_LOGS_MAX numbers older."""
+    """Create a job log with the next number, and delete the one that is JOB_LOGS_MAX numbers older.
+
+    The log of a job that has had a worker and has not ended stays for another JOB_LOGS_MAX jobs, as often as needed.
+    """
     with journal.exclusive():
         number = last_number(journal) + 1
         journal.note(LAST, number.to_bytes(NUMBER_BYTES, "big"))
-    if number > JOB_LOGS_MAX and (expired_log := read_job_log(journal, number - JOB_LOGS_MAX)) is not None:
-        for event in expired_log.jobs:
-            journal.note(BY_ID + event.job, b"")
-            forget_accepted(journal, event.job)
-            forget_checks(journal, event.job)
-            write_delay(journal, event.job, None)
-        for key, _ in list(journal.items(_prefix(expired_log.number))):
-            journal.note(key, b"")
-        forget_costs(journal, expired_log.number)
-        journal.note(archive_key(expired_log.number), b"")
+    for old_log in filter(None, (read_job_log(journal, old_number) for old_number in numbers_due(number))):
+        if old_log.was_awarded and not (old_log.ended or old_log.is_conversation):
+            journal.note(_overdue_key(old_log.number), b"1")
+        else:
+            _delete(old_log)
     return JobLog(journal, number)
+
+
+def numbers_due(number: int) -> range:
+    """Return the numbers of the logs that may be deleted when the log `number` begins."""
+    return range(number - JOB_LOGS_MAX, 0, -JOB_LOGS_MAX)
+
+
+def _delete(job_log: JobLog) -> None:
+    journal = job_log.journal
+    for event in job_log.jobs:
+        journal.note(BY_ID + event.job, b"")
+        forget_accepted(journal, event.job)
+        forget_checks(journal, event.job)
+        write_delay(journal, event.job, None)
+    for key, _ in list(journal.items(_prefix(job_log.number))):
+        journal.note(key, b"")
+    forget_costs(journal, job_log.number)
+    journal.note(archive_key(job_log.number), b"")
+    journal.note(_overdue_key(job_log.number), b"")
 
 
 def last_number(journal: Journal) -> int:
@@ -412,10 +430,11 @@ def last_number(journal: Journal) -> int:
     return _number(journal.get(LAST))
 
 
-def numbers_kept(journal: Journal) -> range:
+def numbers_kept(journal: Journal) -> list[int]:
     """Return the numbers of all retained job logs, newest first."""
     last = last_number(journal)
-    return range(last, max(0, last - JOB_LOGS_MAX), -1)
+    overdue_numbers = (_number(key.removeprefix(OVERDUE)) for key, _ in journal.items(OVERDUE))
+    return [*range(last, max(0, last - JOB_LOGS_MAX), -1), *sorted(overdue_numbers, reverse=True)]
 
 
 def read_job_log(journal: Journal, number: int) -> JobLog | None:
@@ -498,6 +517,10 @@ def read_submissions(journal: Journal) -> Iterator[tuple[int, Placed]]:
 
 def archive_key(number: int) -> bytes:
     return ARCHIVED + number.to_bytes(NUMBER_BYTES, "big")
+
+
+def _overdue_key(number: int) -> bytes:
+    return OVERDUE + number.to_bytes(NUMBER_BYTES, "big")
 
 
 def _submission_key(number: int) -> bytes:

@@ -71,6 +71,8 @@ class JobRules:
     waits_after_refusal: bool = True  # Whether a refused claim stays open for the buyer's decision.
     on_cancel_held_up: Callable[[Wait | Delay], None] = lambda obstacle: None
     """Is told why a cancelled job's computed work cannot be claimed now. It may raise, to stop following the job."""
+    on_cancel_delivered: Callable[[], None] = lambda: None
+    """Is called once the worker has confirmed a cancellation, or its notice is on the chain."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,8 +176,10 @@ class Purchase:
         self._notice_cause = self._notice_cause or "cancelled"
         if not self._policy.cancels_by_notice and await self.monitor.redial() and await self.monitor.ask_to_stop():
             self._wait_changed.set()
-            return self.followed.hint()
-        await self.give_notice("cancelled")
+            self.followed.hint()
+        else:
+            await self.give_notice("cancelled")
+        self._rules.on_cancel_delivered()
 
     async def give_notice(self, cause: str) -> None:
         """Make the worker claim its finished work. Return once the notice is on the chain or the contract is closed."""

@@ -15,9 +15,11 @@ from cyxnode.cli.main import main
 from cyxnode.client.programs import ProgramFiles
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.ledger.sqlite_journal import DATABASE_FILE, SqliteJournal
+from cyxnode.protocol.problems import Problem
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.job_log import BY_ID, RECORDS, begin_job_log
 from cyxnode.scheduler.contract.events import Declined, Reached
+from cyxnode.scheduler.contract.stage_facts import problem_facts
 from support.market.chronicles import JOB, PLACED, QUEUED, SETTLED, STATES, WORKER, tell, write
 
 CHAIN_DOWN = ("--rpc", "http://127.0.0.1:1")
@@ -295,6 +297,18 @@ def test_job_result_explains_why_there_is_no_result(
     command_result = job("result", "draft-1")
     assert command_result.code == 7 and text in command_result.out and "not available" in command_result.out
     assert job("result", "draft-1", "--json").json["weights"] == ""
+
+
+def test_job_result_has_the_fix_that_job_status_has(job: Command, journal: SqliteJournal) -> None:
+    write(journal, (*QUEUED, Reached.of("unsold", problem_facts(Problem.with_fix("no bid", "raise the budget")))))
+    assert job("result", NAME, "--json").json["fix"] == job("status", NAME, "--json").json["fix"] == "raise the budget"
+
+
+def test_cancelling_a_conversation_of_a_server_does_not_stop_the_server(
+    job: Command, journal: SqliteJournal, submit_is_up: None
+) -> None:
+    write(journal, (msgspec.structs.replace(PLACED, kind="converse", process=0), *STATES["running"][1:]))
+    refused(job("cancel", NAME), "job_id", "is a conversation of a gateway or studio")
 
 
 def test_a_result_is_not_fetched_while_its_submit_is_at_work(

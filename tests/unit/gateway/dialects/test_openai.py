@@ -76,6 +76,13 @@ async def test_a_text_completion_has_16_tokens_unless_its_limit_is_lifted(tmp_pa
         assert await longest_output() == 16 < await longest_output(max_tokens=-1)
 
 
+async def test_a_conversation_names_no_process_that_job_cancel_would_interrupt(tmp_path, autojump_clock) -> None:
+    async with client_of(tmp_path) as (client, gateway):
+        await client.post("/chat/completions", body=REQUEST, cast_to=object)
+        submissions = [job_log.placed for job_log in gateway.context.session.job_index.latest(9)]
+        assert {(submission.kind, submission.process) for submission in submissions} == {("converse", 0)}
+
+
 async def test_streamed_response_events_add_up_to_the_final_text(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with client_of(tmp_path) as (client, _):
         request: dict[str, Any] = {"model": "sim", "input": MESSAGES, "instructions": "Be kind.", "temperature": 0}

@@ -142,6 +142,28 @@ def test_the_oldest_job_log_is_evicted_at_the_limit(monkeypatch: pytest.MonkeyPa
     assert read_job_log(journal, 1) is None and numbers_named(journal, base58(JOB)) == {}
 
 
+def test_the_log_of_an_open_job_is_kept_until_the_job_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chronicle, "JOB_LOGS_MAX", 2)
+    journal = MemoryJournal()
+    for state in ("running", "draft", "draft", "draft", "draft"):
+        write(journal, STATES[state])
+    assert [job_log.number for job_log in read_job_logs(journal, 10)] == [5, 4, 1]
+    assert numbers_named(journal, base58(JOB)) == {base58(JOB): 1}
+    tell(read_job_log(journal, 1), AT_MS, Reached("failed", "its worker has left"))
+    for _ in range(2):
+        write(journal, STATES["draft"])
+    assert [job_log.number for job_log in read_job_logs(journal, 10)] == [7, 6] and read_job_log(journal, 1) is None
+
+
+def test_a_repriced_job_can_be_renamed() -> None:
+    journal = MemoryJournal()
+    (submission,) = STATES["draft"]
+    number = write(journal, (submission, msgspec.structs.replace(submission, price_limit=7, budget=9)))
+    chronicle.change_submission(read_job_log(journal, number), name="renamed")
+    changed = read_job_log(journal, number).placed
+    assert (changed.name, changed.price_limit, changed.budget) == ("renamed", 7, 9)
+
+
 def test_a_reopened_log_appends_after_its_last_record() -> None:
     journal = MemoryJournal()
     number = write(journal, NAMED_ONLY)
