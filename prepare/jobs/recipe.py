@@ -81,7 +81,8 @@ class Recipe:
     def gives(self, name: str) -> bool:
         """Return whether the user set `name` explicitly."""
         if name == "stop_on_dead_gradient":
-            return self.stop_on_dead_gradient is True or self.stop_on_dead_gradient != 1  # JSON has the default as 1.
+            value: object = self.stop_on_dead_gradient
+            return isinstance(value, bool) or value != 1  # JSON writes the default as 1.
         return name in self.explicit or bool(getattr(self, name) != self.__dataclass_fields__[name].default)
 
 
