@@ -32,3 +32,6 @@ DRAWN_SAVED_AFTER_S = 5.0  # a last claim that is approved sooner needs no copy 
 OVERRUN_TIMES = 4
 OVERRUN_MIN_S = 60.0  # minimum delay that counts as an overrun; load, checkpoints or validation can explain less
 OVERRUN_CHECK_S = 5.0
+STALL_MIN_S = 120.0  # In a group, a job's process is restarted after at least this long without a new step,
+STALL_TIMES = 20  # and this many times its longest step so far.
+STALL_BACKOFF = 10  # Each such restart multiplies both by this.

@@ -10,6 +10,7 @@ from msgspec import structs
 
 from ....protocol.contract.accounts import Terms
 from ....protocol.contract.draw import drawn_units
+from ....protocol.limits.verification import STALL_BACKOFF
 from ....protocol.order import AnswerOrder, TrainOrder
 from ....protocol.ports.compute import BatchDone, WorkDone
 from ....protocol.units import base58
@@ -27,6 +28,7 @@ from .overrun import wait_for_overrun
 from .progress import NO_PROGRESS, ProgressReporter
 from .runner import InstalmentRunner
 from .self_checks import RecheckPlan, recheck
+from .stall import Stalled, wait_for_stall
 
 LOADING = "loading the model"
 
@@ -48,6 +50,7 @@ class Computation:
     activity: str = LOADING  # What the job does instead of steps.
     completed_units: int = 0  # The most units of the unfinished instalment that a session has reported.
     _furthest_step: int = 0
+    _stall_patience: int = 1
     _meter: WorkMeter = field(init=False)
 
     def __post_init__(self) -> None:
@@ -97,8 +100,13 @@ class Computation:
                 nursery.start_soon(self._meter.run)
                 if not isinstance(instalment.order, AnswerOrder):  # Responses differ in length.
                     nursery.start_soon(self._stop_at_overrun, instalment)
+                    if not self.records.chain.party.policy.limits_speed:  # Otherwise its session has a timeout.
+                        nursery.start_soon(self._fail_at_stall)
                 done = await self.runner.work(instalment, partial(self._report, instalment))
                 nursery.cancel_scope.cancel()
+        except Stalled:
+            await self.runner.close()
+            raise
         finally:
             self.metrics_log.flush()
         return done
@@ -125,10 +133,22 @@ class Computation:
         if self.backlog.stop_reason and not self.runner.stopped:
             self.stop(self.backlog.stop_reason)
 
+    @property
+    def _is_held_up(self) -> bool:
+        """Whether loading, the owner's rules or a conversation keep the job from its steps."""
+        return self.activity == LOADING or self.turn.is_frozen or self.runner.is_pausing or self.turn.is_shared
+
+    async def _fail_at_stall(self) -> None:
+        def reached() -> int:
+            return 0 if self._is_held_up or self.activity else self.progress.reached()
+
+        waited_s = await wait_for_stall(reached, self._stall_patience)
+        self._stall_patience *= STALL_BACKOFF  # A step that really takes this long must be able to end.
+        raise Stalled(f"the job's process has made no new step for {waited_s:.0f} s")
+
     async def _stop_at_overrun(self, instalment: Instalment) -> None:
-        def reached() -> int:  # Loading, the owner's rules and conversations cause no overrun.
-            is_held_up = self.turn.is_frozen or self.runner.is_pausing or self.turn.is_shared
-            return 0 if self.activity == LOADING or is_held_up else max(0, self.progress.reached() - instalment.done)
+        def reached() -> int:
+            return 0 if self._is_held_up else max(0, self.progress.reached() - instalment.done)
 
         chain = self.records.chain
         unit_s = max(1.0, self.terms.work_slots * chain.slot_s) / self.terms.units

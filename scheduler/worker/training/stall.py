@@ -1,0 +1,40 @@
+"""Notices a job whose process has frozen, as in a deadlock or a driver call that never returns.
+
+A group allows a step any time, since a game or a weak machine may slow it down. So a job is compared with itself: it
+has stalled if it takes many times longer for a step than it has ever taken in this process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+
+from ....protocol.errors import ExecutionFailed
+from ....protocol.limits.verification import OVERRUN_CHECK_S, STALL_MIN_S, STALL_TIMES
+
+
+class Stalled(ExecutionFailed):
+    """A job's process has stopped making progress. Like any fault, this restarts it from its checkpoint."""
+
+
+async def wait_for_stall(reached: Callable[[], int], patience: int) -> float:
+    """Wait until the steps have stalled, and return the seconds since the last one.
+
+    `reached` returns the number of completed steps, or 0 while none is expected. `patience` multiplies the limit. Only
+    checks are counted as time, so a machine that was suspended has not stalled.
+    """
+    done = 0
+    waited_s = 0.0
+    longest_s: float | None = None  # None until the time between two reports is known
+    while longest_s is None or waited_s < patience * max(STALL_MIN_S, STALL_TIMES * longest_s):
+        await trio.sleep(OVERRUN_CHECK_S)
+        previously_done = done
+        done = reached()
+        if done and done == previously_done:
+            waited_s += OVERRUN_CHECK_S
+            continue
+        if done and previously_done:
+            longest_s = max(longest_s or 0.0, waited_s + OVERRUN_CHECK_S)
+        waited_s = 0.0
+    return waited_s
