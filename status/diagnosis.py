@@ -59,6 +59,7 @@ class NodeFacts:
     ranks_by_price: bool = True
     min_jurors: int = 0
     jurors: OtherJurors | None = None  # None until the registry was read
+    juror_refusal: str = ""  # why the chain does not register this node as a juror
 
 
 def diagnose(facts: NodeFacts) -> tuple[Diagnosis, ...]:
@@ -122,9 +123,12 @@ def _blockers(facts: NodeFacts) -> Iterator[Diagnosis]:
         yield Diagnosis(
             "paused", f"Paused{slot_list}: {reason}.", PAUSE_FIX if slots[0] in facts.awaiting_rules else ""
         )
+    if facts.juror_refusal:
+        fix = "The node keeps trying."
+        yield Diagnosis("not_a_juror", f"The chain refuses this node as a juror: {facts.juror_refusal}.", fix)
     if not facts.sells:
         yield Diagnosis("judge_only", "The node only judges.", "Start it without --judge-only to bid for jobs.")
-    elif facts.peers and (shortage := missing_jurors(facts.jurors, facts.min_jurors)):
+    elif facts.peers and not facts.juror_refusal and (shortage := missing_jurors(facts.jurors, facts.min_jurors)):
         yield shortage
     balances = facts.balances
     if balances is None:

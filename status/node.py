@@ -204,6 +204,7 @@ class NodeObserver:
             ranks_by_price=node.party.policy.ranks_by_price,
             min_jurors=node.settings.judges_least,
             jurors=jurors,
+            juror_refusal=next(iter(node.registrar.refusals.values()), ""),
         )
         if isinstance(error, LocalError):
             return *diagnose(facts), Diagnosis("record", f"Earnings are not being recorded: {error}")

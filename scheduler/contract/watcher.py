@@ -145,7 +145,9 @@ class ContractWatcher:
             wait_s = max((remaining_slots - 1) * self.slot_s + poll_delay_s, self.party.ledger.poll_s)
             await trio.sleep(wait_s / 2 if wait_s > LONG_WAIT_S else wait_s)
 
-    async def send(self, job: JobId, *instructions: Instruction) -> bool:
+    async def send(
+        self, job: JobId, *instructions: Instruction, on_rejected: Callable[[ChainRejected], None] | None = None
+    ) -> bool:
         """Submit one transaction, and return whether it was confirmed."""
         name = " and ".join(type(instruction).__name__.lower() for instruction in instructions)
         try:
@@ -153,6 +155,8 @@ class ContractWatcher:
         except (ChainRejected, TransientError) as error:
             outcome = "not confirmed" if isinstance(error, TransactionUnknown) else "not sent"
             self.warn(job, f"{outcome}: {name}: {error}")
+            if on_rejected is not None and isinstance(error, ChainRejected):
+                on_rejected(error)
             return False
         self.emit(job, Sent(name, transaction))
         return True

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 import trio
 
 from ...protocol.contract.accounts import JurorRegistry, Registration
 from ...protocol.contract.draw import JURORS_MIN, capable_jurors
 from ...protocol.contract.instructions import CheckIn
+from ...protocol.errors import ChainRejected
 from ...protocol.limits import deal as limits
 from ...protocol.ports.machine import Store
 from ...protocol.units import NodeId
@@ -45,6 +47,7 @@ class JurorRegistrar:
     min_jurors: int = JURORS_MIN  # the network's setting
     pools: dict[bytes, trio.CancelScope] = field(default_factory=dict)
     retired: bool = False  # the node shuts down, and registers no more
+    refusals: dict[bytes, str] = field(default_factory=dict)  # why the chain has rejected a registration, by pool
     _left_pools: set[bytes] = field(default_factory=set)
     _routine: dict[bytes, tuple[int, float]] = field(default_factory=dict)
     """The short registrations that are renewed together, each with its memory and the time of its last renewal."""
@@ -56,6 +59,7 @@ class JurorRegistrar:
         """Register in these pools, and leave all others."""
         for old_pool in self.pools.keys() - {*pools}:
             self.pools.pop(old_pool).cancel()
+            self.refusals.pop(old_pool, None)
             self.chain.party.nursery.start_soon(supervised, NO_JOB, self._deregister, old_pool)
         for pool in pools:
             self.join(pool)
@@ -138,13 +142,21 @@ class JurorRegistrar:
                     if not capacity_mb and not is_paused:
                         log.warning("leaving a juror pool: the disk is full, or no device has memory to verify")
                     delay_s = retry_s
-                    if await self.chain.send(NO_JOB, CheckIn(pool, memory_mb)):
+                    if await self.chain.send(
+                        NO_JOB, CheckIn(pool, memory_mb), on_rejected=partial(self._note_refusal, pool)
+                    ):
+                        self.refusals.pop(pool, None)
                         lifetime_slots = await self._lifetime_slots(pool, registration) or lifetime_slots
                         delay_s = renewal_plan(lifetime_slots)[0] * self.chain.slot_s
                         if memory_mb and not is_paused and lifetime_slots <= limits.SHORT_REGISTRATION_SLOTS:
                             await self._renew_routinely(pool, memory_mb, max(1.0, delay_s))
                             delay_s = renewal_plan(lifetime_slots)[1]
                 await self._wait_for_change(pool, capacity_mb, is_paused, max(1.0, delay_s))
+
+    def _note_refusal(self, pool: bytes, error: ChainRejected) -> None:
+        if str(error) not in self.refusals.values():
+            log.warning("the chain refuses this node as a juror", cause=str(error))
+        self.refusals[pool] = str(error)
 
     async def _renew_routinely(self, pool: bytes, memory_mb: int, interval_s: float) -> None:
         """Renew a short registration until the node's capacity changes, it pauses, or a transaction fails.

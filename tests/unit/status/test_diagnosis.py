@@ -29,6 +29,7 @@ def findings(**facts):
         ({}, "no_announcements", "in the last hour", "cyxnode market"),
         ({"outcomes": [BidOutcome(1, BUYER, "outbid")]}, "no_announcements", "in the last hour", "cyxnode market"),
         ({"peers": 0}, "no_peers", "No peer", "cyxnode doctor"),
+        ({"juror_refusal": "2 jurors per home"}, "not_a_juror", "2 jurors per home", "keeps trying"),
         ({"chain_error": "timeout"}, "chain", "timeout", "--rpc"),
         ({"partition": "4 of 5"}, "partition", "4 of 5", "cyxnode doctor"),
         ({"sells": False}, "judge_only", "only judges", "--judge-only"),

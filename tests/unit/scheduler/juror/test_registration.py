@@ -6,8 +6,10 @@ from itertools import pairwise
 import pytest
 import trio
 
+from cyxnode.ledger.client.ledger import LedgerClient
+from cyxnode.protocol.contract.instructions import CheckIn
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS
-from cyxnode.protocol.errors import ChainUnreachable
+from cyxnode.protocol.errors import ChainRejected, ChainUnreachable
 from cyxnode.scheduler.juror.capacity import JudgingCapacity
 from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.world import open_world
@@ -134,3 +136,20 @@ async def test_small_memory_fluctuations_cause_no_new_registrations(autojump_clo
             monkeypatch.setattr(JudgingCapacity, "memory_mb", lambda *_, memory_mb=memory_mb: memory_mb)
             await trio.sleep(100)
         assert registered_mb == [12_500, 12_000, 14_000]
+
+
+async def test_a_refused_registration_is_kept_for_the_status_until_one_succeeds(autojump_clock, monkeypatch):
+    submit = LedgerClient.submit
+
+    async def refuse_jurors(ledger, *instructions):
+        if isinstance(instructions[0], CheckIn):
+            raise ChainRejected("this network allows 2 jurors per home")
+        return await submit(ledger, *instructions)
+
+    async with open_world(PLAN) as world:
+        with monkeypatch.context() as patch:
+            patch.setattr(LedgerClient, "submit", refuse_jurors)
+            peer = await started(world, MACHINE, 300)
+        assert [*peer.node.registrar.refusals.values()] == ["this network allows 2 jurors per home"]
+        await trio.sleep(120)
+        assert not peer.node.registrar.refusals and (await registered(world, peer))[0] == {"float32"}
