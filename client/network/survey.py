@@ -56,12 +56,14 @@ async def survey_peers(
     bootstrap: Sequence[str],
     known_members: Sequence[KnownMember],
     jurors: Collection[NodeId],
+    slowness: float = 1.0,
 ) -> PeerSurvey:
     """Update `presence` by asking bootstrap nodes and members.
 
     Members are asked directly, since only they know whether they are busy right now. The stored addresses of
-    `known_members` let the survey work while the bootstrap node is down.
+    `known_members` let the survey work while the bootstrap node is down. `slowness` multiplies the timeouts.
     """
+    timeout_s = slowness * SURVEY_TIMEOUT_S
     exchange = presence.exchange
     wire = presence.wire
     contacted = {wire.me}
@@ -74,7 +76,7 @@ async def survey_peers(
     async def ask(node: NodeId) -> None:
         alive = presence.alive()
         missing = exchange.rotated([peer for peer in expected if peer not in alive])[:PEERS_ASKED_MAX]
-        if await exchange.ask(node, within_s=SURVEY_TIMEOUT_S, wanted=tuple(missing)):
+        if await exchange.ask(node, within_s=timeout_s, wanted=tuple(missing)):
             responders.add(node)
             ask_the_rest()
 
@@ -85,9 +87,9 @@ async def survey_peers(
                 nursery.start_soon(ask, node)
 
     async def ask_bootstrap_node(address: str) -> None:
-        errors[address] = f"no answer within {SURVEY_TIMEOUT_S:.0f} s"
+        errors[address] = f"no answer within {timeout_s:.0f} s"
         try:
-            with trio.move_on_after(SURVEY_TIMEOUT_S):
+            with trio.move_on_after(timeout_s):
                 node = await wire.transport.connect(address)
                 await ask(node)
                 if node in responders:
@@ -100,7 +102,7 @@ async def survey_peers(
     for member in known_members:
         if member.addresses and member.node not in presence.state.members:
             exchange.suggest(NodeId(member.node), member.addresses)
-    with trio.move_on_after(2 * SURVEY_TIMEOUT_S):
+    with trio.move_on_after(2 * timeout_s):
         async with plain_nursery() as nursery:
             for address in bootstrap:
                 nursery.start_soon(ask_bootstrap_node, address)

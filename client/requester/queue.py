@@ -20,7 +20,7 @@ from ...scheduler.peers.service import PresenceService
 from ...scheduler.wire.protocols import QUEUE
 from ...scheduler.wire.supervision import plain_nursery
 from ...scheduler.wire.wire import Wire
-from ..limits import CHAIN_SURVEY_TIMEOUT_S, QUEUE_TIMEOUT_S
+from ..limits import CHAIN_SURVEY_TIMEOUT_S, QUEUE_TIMEOUT_S, SLOWNESS_MAX, USUAL_ROUND_TRIP_S
 from ..network.outage import peers_met
 from ..network.roster import KnownMember, load_roster, remember
 from ..network.survey import heard_members, read_jurors, survey_peers
@@ -85,26 +85,50 @@ async def read_queue(
     if not wire.policy.queues_jobs:
         return NetworkQueue(wire.clock.unix_ms(), has_queue=False)
     jurors = dict[NodeId, int]()
+    slowness = 1.0
     problems = [f"{wire.policy.chain_outage}, so no job can be submitted or paid"]
     if ledger is not None:
-        with trio.move_on_after(CHAIN_SURVEY_TIMEOUT_S), suppress(CyxError):
+        with trio.move_on_after(CHAIN_SURVEY_TIMEOUT_S) as timeout, suppress(CyxError):
+            slowness = await _measure_slowness(ledger)
+            timeout.deadline += (slowness - 1) * CHAIN_SURVEY_TIMEOUT_S
             jurors = await read_jurors(ledger, wire.clock.unix_ms())
             problems.clear()
     roster = load_roster(home)
     members = list(roster.members if roster.genesis == wire.genesis else ())
     if problems:  # The bootstrap node usually runs beside the chain.
         members += await trio.to_thread.run_sync(peers_met, home)
-    peers = await survey_peers(presence, bootstrap, members, jurors)
+    peers = await survey_peers(presence, bootstrap, members, jurors, slowness)
     if not peers.answered:
         problems.append("no member answers, so either their machines are off or this one has no connection")
     registered = [KnownMember(node=node, last_seen_ms=at_ms, staked=True) for node, at_ms in jurors.items()]
     roster = remember(home, wire.genesis, [*heard_members(presence, jurors), *registered], wire.clock.unix_ms())
-    providers = await ask_providers(presence, roster.members)
+    providers = await ask_providers(presence, roster.members, slowness=slowness)
+    if bootstrap and len(peers.bootstrap_errors) == len(set(bootstrap)):
+        providers = tuple(map(_without_relay, providers))
     return NetworkQueue(wire.clock.unix_ms(), True, providers, tuple(problems))
 
 
+async def _measure_slowness(ledger: Ledger) -> float:
+    """Return the factor by which this machine's line needs longer timeouts than usual."""
+    began_s = trio.current_time()
+    await ledger.slot()
+    return min(SLOWNESS_MAX, max(1.0, (trio.current_time() - began_s) / USUAL_ROUND_TRIP_S))
+
+
+def _without_relay(provider: ProviderQueue) -> ProviderQueue:
+    """Describe a provider while no bootstrap node answers. Only those relay to a machine behind a router."""
+    if provider.state != "offline":
+        return provider
+    detail = f"it is off, or behind a router and without the bootstrap node's relay; {provider.detail}"
+    return replace(provider, state="unknown", detail=detail)
+
+
 async def ask_providers(
-    presence: PresenceService, members: Sequence[KnownMember], own_queue: Callable[[], QueueList] | None = None
+    presence: PresenceService,
+    members: Sequence[KnownMember],
+    own_queue: Callable[[], QueueList] | None = None,
+    *,
+    slowness: float = 1.0,
 ) -> tuple[ProviderQueue, ...]:
     """Ask the workers among `members` for their queues, right after a survey. A node passes its `own_queue`."""
     wire = presence.wire
@@ -120,8 +144,12 @@ async def ask_providers(
             provider = replace(provider, state="unknown", detail=detail)
         elif node in presence.alive() or node in wire.transport.connected():
             try:
-                with suppress(TransientError):
-                    provider = _with_listing(provider, await ask_queue(wire, node), wire)
+                provider = _with_listing(provider, await ask_queue(wire, node, slowness=slowness), wire)
+            except TransientError as error:
+                if node in wire.transport.connected():
+                    provider = replace(
+                        provider, state="unknown", detail=plain(f"it is connected, but does not list its jobs: {error}")
+                    )
             except RemoteError as error:
                 provider = replace(provider, state="unknown", detail=plain(f"it does not list its jobs: {error}"))
         providers.append(provider)
@@ -133,11 +161,12 @@ async def ask_providers(
     return tuple(sorted(providers, key=lambda row: (row.state == "offline", row.member.casefold(), row.node)))
 
 
-async def ask_queue(wire: Wire, node: NodeId, job: JobId | None = None) -> QueueList:
+async def ask_queue(wire: Wire, node: NodeId, job: JobId | None = None, *, slowness: float = 1.0) -> QueueList:
     """Ask a node for its queue, or for one job. Raises RemoteError or TransientError."""
-    with trio.move_on_after(QUEUE_TIMEOUT_S):
-        return (await wire.ask(node, QUEUE, QueueRequest(job=job), QueueList, within_s=QUEUE_TIMEOUT_S)).message
-    raise PeerUnreachable(f"no answer within {QUEUE_TIMEOUT_S:.0f} s")
+    timeout_s = slowness * QUEUE_TIMEOUT_S
+    with trio.move_on_after(timeout_s):
+        return (await wire.ask(node, QUEUE, QueueRequest(job=job), QueueList, within_s=timeout_s)).message
+    raise PeerUnreachable(f"no answer within {timeout_s:.0f} s")
 
 
 def release_without_queue(presence: PresenceService, node: NodeId) -> str:

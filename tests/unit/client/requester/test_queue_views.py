@@ -14,6 +14,7 @@ from cyxnode.client.record.run_view import stored_contract
 from cyxnode.client.requester.result import read_result
 from cyxnode.client.requester.session import JobSession
 from cyxnode.gateway.jobs.looking import VisibleJobs, show_queue
+from cyxnode.p2p.memory.network import constant_latency
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.simulation.world.world import BALANCE
 from cyxnode.status.members import with_activity
@@ -87,3 +88,30 @@ async def test_a_public_network_has_no_queue(autojump_clock, tmp_path):
     async with open_laptop(0) as laptop, plain_nursery() as nursery:
         session = await open_buyer(laptop.world, nursery, tmp_path / "ada")
         assert "no member list" in queue_lines(await session.queue())[0]
+
+
+async def test_a_silent_provider_is_not_called_offline_while_nobody_relays(autojump_clock, tmp_path):
+    async with open_laptop(1, private=True) as laptop, plain_nursery() as nursery:
+        session = await open_buyer(laptop.world, nursery, tmp_path / "ada")
+        await session.queue()
+        laptop.world.kill(laptop.world.peers[0])
+        laptop.world.stop_founder()
+        await trio.sleep(40)
+        (provider,) = (await session.queue()).providers
+        assert provider.state == "unknown" and "without the bootstrap node's relay" in provider.detail
+
+
+async def test_a_provider_is_listed_over_a_line_with_long_round_trips(autojump_clock, tmp_path, monkeypatch):
+    async with open_laptop(1, private=True) as laptop, plain_nursery() as nursery:
+        session = await open_buyer(laptop.world, nursery, tmp_path / "ada")
+        ledger = session.service.party.ledger
+        slot = ledger.slot
+
+        async def far_slot():
+            await trio.sleep(0.6)
+            return await slot()
+
+        monkeypatch.setattr(ledger, "slot", far_slot)
+        monkeypatch.setattr(laptop.world.network, "_latency", constant_latency(2.5))  # stands for a new connection
+        (provider,) = (await session.queue()).providers
+        assert provider.state == "idle"
