@@ -15,6 +15,7 @@ from .table_cells import ARRAY_CELL
 _CLASS_NAMES = ("label", "labels", "survived", "churn", "diagnosis", "species", "class")
 _TARGET_NAMES = ("target", *_CLASS_NAMES, "outcome", "price", "y")
 _ID_NAME = re.compile(r"(?i:(.*[ _.])?id|index|rownames|unnamed: 0)|.*[a-z]I[dD]")
+_ENDING = re.compile(r"\d([A-Z]+)$")
 _NUMBERED_CLASSES_MAX = 10
 _CATEGORY_WORDS_MAX = 3  # on average
 
@@ -45,7 +46,7 @@ def unused_reason(name: str, cells: Sequence[str]) -> str:
         return "constant" if values else "empty"
     if _ID_NAME.fullmatch(name):
         return "identifier"
-    if _are_numbers(values) or first_date(values) or distinct_count <= min(CATEGORIES_MAX, max(2, len(values) // 2)):
+    if _are_measurements(values) or _have_few_classes(values, CATEGORIES_MAX):
         return ""
     if sum(len(value.split()) for value in values) > _CATEGORY_WORDS_MAX * len(values):
         return "free text"
@@ -70,14 +71,24 @@ def _are_numbers(values: Sequence[str]) -> bool:
     return len(texts) <= 0.1 * len(values)
 
 
+def _are_measurements(values: Sequence[str]) -> bool:
+    """Return whether the values are dates, or numbers in one unit. Those with several endings are codes, like 12A."""
+    endings = {match[1] for value in values if (match := _ENDING.search(value))}
+    return bool(first_date(values)) or (_are_numbers(values) and len(endings) < 2)
+
+
+def _have_few_classes(values: Sequence[str], limit: int) -> bool:
+    return len(set(values)) <= min(limit, max(2, len(values) // 2))
+
+
 def _input_role(name: str, values: Sequence[str]) -> ColumnRole:
     if unused_reason(name, values):
         return ""
-    return "input" if _are_numbers(values) or first_date(values) else "category"
+    return "input" if _are_measurements(values) else "category"
 
 
 def _are_classes(name: str, values: Sequence[str]) -> bool:
     if not _are_numbers(values):
         return ARRAY_CELL not in values
     are_whole = all(value.lstrip("-").isdecimal() for value in values)
-    return are_whole and (name.lower() in _CLASS_NAMES or len(set(values)) <= _NUMBERED_CLASSES_MAX)
+    return are_whole and (name.lower() in _CLASS_NAMES or _have_few_classes(values, _NUMBERED_CLASSES_MAX))

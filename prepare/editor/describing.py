@@ -92,7 +92,8 @@ def _date_problem(content: Any, name: str) -> str:
     try:
         columns = join(pieces(content, ReadOptions(keep=[name], categorical=[name])))
     except LocalError:
-        return f"column {name!r} needs its dates as text, with at most {CLASSES_MAX:,} different ones"
+        fix = "write them like 2024-01-31, without the time of day"
+        return f"column {name!r} has over {CLASSES_MAX:,} different dates, or dates that are not text (fix: {fix})"
     try:
         date_order(columns, name)
     except LocalError as error:

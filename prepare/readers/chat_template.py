@@ -23,7 +23,7 @@ from .reasoning import Reasoning
 from .special_tokens import SpecialTokens
 
 IGNORED = -100  # the label that cross_entropy skips
-_OTHER_TEMPLATE = "remove it, or use a model or a chat template that supports it"
+_OTHER_TEMPLATE = "use a model or a chat template that does, or remove that from the data"
 _SWITCHED = (
     "prompted with {name}={value}, because the answers have {reasoning}; inference needs the same argument, which "
     "becomes the default of an adapter's chat template if all conversations have it"

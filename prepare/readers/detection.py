@@ -89,9 +89,11 @@ def is_row_container(source: Any) -> bool:
 
 
 def has_text(values: Iterable[Any]) -> bool:
-    """Return whether any value is a text or an object, or a list of those."""
-    for value in values:
-        is_list = isinstance(value, list) or (is_instance(value, "numpy", "ndarray") and value.ndim > 0)
-        if isinstance(value[0] if is_list and len(value) else value, str | Mapping):
-            return True
-    return False
+    """Return whether any value is a text or an object, or a list of those at any depth."""
+    return any(isinstance(_first_item(value), str | Mapping) for value in values)
+
+
+def _first_item(value: Any) -> Any:
+    while (isinstance(value, list) or (is_instance(value, "numpy", "ndarray") and value.ndim > 0)) and len(value):
+        value = value[0]
+    return value

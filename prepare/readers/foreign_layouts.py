@@ -60,6 +60,8 @@ def foreign_layout(rows: Sequence[Mapping[str, Any]]) -> ForeignLayout | None:
     for layout in _LAYOUTS:
         if all(_value_at(rows[0], path) is not None for path in layout.paths):
             return layout
+    if len(rows) == 1 and "train" in rows[0] and all(isinstance(split, list) for split in rows[0].values()):
+        return ForeignLayout("one object with a list for each split")
     for column in _SPEAKER_COLUMNS:
         speakers = {str(_value_at(row, column)).lower() for row in rows}
         if speakers & _ASKERS and speakers & _ANSWERERS and "messages" not in layout_roles(rows[0]).values():

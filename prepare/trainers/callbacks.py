@@ -59,7 +59,7 @@ def check_callbacks(trainer: Any) -> list[str]:
             if name in _REPLACED or name.endswith("ModelCardCallback"):
                 continue
         elif reason := next(_reasons_to_refuse(callback, trainer), None):
-            fix = f"remove it from the callbacks, or call trainer.remove_callback({name})"
+            fix = f"call trainer.remove_callback({name}); a collator or dataset can read trainer.state.epoch itself"
             raise LocalError(f"may change the training ({reason}), and nodes run no callback", field=name, fix=fix)
         warnings.append(f"the callback {name} is not called during training")
     return warnings

@@ -237,3 +237,23 @@ def test_a_date_that_cannot_be_read_is_not_taken_for_a_time(tmp_path):
 def test_a_markdown_file_is_no_table(tmp_path):
     (path := tmp_path / "page.md").write_text("# Eggs\n\nFive minutes.\n")
     assert describe_data(GraphSpec(dataset_uri=str(path))).columns == []
+
+
+def test_counts_that_do_not_repeat_are_a_number_and_not_classes(tmp_path):
+    assert described(tmp_path, {"noise": NOISE[:10], "visitors": range(500, 510)}).roles == ["input", "number"]
+    assert described(tmp_path, {"noise": NOISE[:10], "grade": [1, 2, 3, 4, 5] * 2}).roles == ["input", "class"]
+
+
+def test_codes_that_begin_with_digits_are_categories_and_numbers_with_one_unit_are_refused(tmp_path):
+    codes = [f"{2000 + row % 9}{'PASS' if row % 2 else 'FAIL'}" for row in range(300)]
+    assert described(tmp_path, {"noise": NOISE, "code": codes, "label": LABEL}).roles == ["input", "category", "class"]
+    weights = [f"{weight} kg" for weight in ADULTS]
+    report = describe_data(GraphSpec(dataset_uri=saved(tmp_path, {"weight": weights, "label": LABEL})))
+    assert "column 'weight' has numbers" in report.problem
+
+
+def test_a_column_with_too_many_dates_is_left_out_with_a_fix(tmp_path):
+    times = pd.date_range("2020-01-01", periods=66_000, freq="min")
+    columns = {"seen": times, "noise": np.resize(NOISE, len(times)), "label": np.resize(LABEL, len(times))}
+    (note,) = [note for note in described(tmp_path, columns).notes if "'seen'" in note]
+    assert "over 65,536 different dates" in note and "without the time of day" in note

@@ -73,6 +73,7 @@ REFUSED = [
     ("SQuAD", [{"context": "Eggs boil.", "question": "What?", "answers": {"text": ["Eggs"], "answer_start": [0]}}]),
     ("WhatsApp", [{"text": "31/12/23, 21:05 - Ann: Hi\n31/12/23, 21:06 - Bob: Hello\n"}]),
     ("WhatsApp", [{"text": "[1/2/24, 9:05:01\u202fPM] Ann: Hi\n[1/2/24, 9:06:30\u202fPM] Bob: Hello\n"}]),
+    ("a list for each split", {"valid": [["Hi", "Hello"]], "train": [["How long?", "Five minutes."], ["Hi", "Yes"]]}),
     ("'thread' holds nested data", [{"title": "How to boil eggs in a pot", "thread": {"posts": [{"by": "Ann"}]}}]),
 ]
 
@@ -110,6 +111,7 @@ def test_other_layouts_are_refused_by_name_and_get_no_guessed_roles(tmp_path, na
     with pytest.raises(LocalError, match=name):
         list(NO_RULES.checked(read_records(path), "data", asks=True))
     assert not any(table_head(path, NO_RULES).roles)
+    assert is_chats(path, tokenizer=object())
 
 
 def test_messages_that_are_plain_texts_still_train_with_a_note_which_chosen_roles_remove():
