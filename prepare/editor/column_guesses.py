@@ -46,7 +46,7 @@ def unused_reason(name: str, cells: Sequence[str]) -> str:
         return "constant" if values else "empty"
     if _ID_NAME.fullmatch(name):
         return "identifier"
-    if _are_measurements(values) or _have_few_classes(values, CATEGORIES_MAX):
+    if _are_numbers(values) or first_date(values) or _have_few_classes(values, CATEGORIES_MAX):
         return ""
     if sum(len(value.split()) for value in values) > _CATEGORY_WORDS_MAX * len(values):
         return "free text"
@@ -68,13 +68,13 @@ def _are_numbers(values: Sequence[str]) -> bool:
         return not texts
     if not first_date(texts):
         texts = [text for text in texts if not is_quantity(text)]
-    return len(texts) <= 0.1 * len(values)
+    return len(texts) <= 0.1 * len(values) and not _are_codes(values)
 
 
-def _are_measurements(values: Sequence[str]) -> bool:
-    """Return whether the values are dates, or numbers in one unit. Those with several endings are codes, like 12A."""
+def _are_codes(values: Sequence[str]) -> bool:
+    """Return whether the values repeat and end in different capital letters, like 12A and 14B, and so have no unit."""
     endings = {match[1] for value in values if (match := _ENDING.search(value))}
-    return bool(first_date(values)) or (_are_numbers(values) and len(endings) < 2)
+    return len(endings) > 1 and _have_few_classes(values, CATEGORIES_MAX)
 
 
 def _have_few_classes(values: Sequence[str], limit: int) -> bool:
@@ -84,7 +84,7 @@ def _have_few_classes(values: Sequence[str], limit: int) -> bool:
 def _input_role(name: str, values: Sequence[str]) -> ColumnRole:
     if unused_reason(name, values):
         return ""
-    return "input" if _are_measurements(values) else "category"
+    return "input" if _are_numbers(values) or first_date(values) else "category"
 
 
 def _are_classes(name: str, values: Sequence[str]) -> bool:

@@ -94,6 +94,6 @@ def has_text(values: Iterable[Any]) -> bool:
 
 
 def _first_item(value: Any) -> Any:
-    while (isinstance(value, list) or (is_instance(value, "numpy", "ndarray") and value.ndim > 0)) and len(value):
-        value = value[0]
-    return value
+    if is_instance(value, "numpy", "ndarray") and value.ndim > 0 and value.size:
+        return _first_item(value.flat[0])
+    return _first_item(value[0]) if isinstance(value, list) and value else value

@@ -257,3 +257,11 @@ def test_a_column_with_too_many_dates_is_left_out_with_a_fix(tmp_path):
     columns = {"seen": times, "noise": np.resize(NOISE, len(times)), "label": np.resize(LABEL, len(times))}
     (note,) = [note for note in described(tmp_path, columns).notes if "'seen'" in note]
     assert "over 65,536 different dates" in note and "without the time of day" in note
+
+
+def test_codes_can_be_the_target_and_abbreviated_numbers_are_not_dropped(tmp_path):
+    codes = [f"{2000 + row % 9}{'PASS' if row % 2 else 'FAIL'}" for row in range(300)]
+    assert described(tmp_path, {"noise": NOISE, "code": codes}).roles == ["input", "class"]
+    views = [f"{row / 10}{'KM'[row % 2]}" for row in range(300)]
+    report = describe_data(GraphSpec(dataset_uri=saved(tmp_path, {"noise": NOISE, "views": views})))
+    assert "column 'views' has numbers" in report.problem

@@ -3,6 +3,7 @@
 import json
 import zipfile
 
+import numpy as np
 import pytest
 
 from cyxnode.prepare.finetuning.table_head import table_head
@@ -172,3 +173,8 @@ def test_a_telegram_export_with_photos_is_named(tmp_path):
     assert is_chats(tmp_path, tokenizer=object())
     with pytest.raises(LocalError, match="is a Telegram export"):
         list(NO_RULES.checked(read_records(tmp_path), "data"))
+
+
+@pytest.mark.filterwarnings("ignore::PendingDeprecationWarning")
+def test_the_rows_of_a_matrix_are_not_text():
+    assert not is_chats([{"features": np.matrix([[1, 2]])}], tokenizer=object())
