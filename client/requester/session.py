@@ -26,7 +26,7 @@ from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Measured, Stage
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.buyer.terms import JobTerms
-from ...scheduler.wire.supervision import plain_nursery
+from ...scheduler.wire.supervision import plain_nursery, supervised
 from ..account import Account
 from ..cache import Cache
 from ..compose import connection
@@ -283,12 +283,15 @@ class JobSession:
 
     async def cancel_and_confirm(self, name: str) -> None:
         """Cancel a job, and wait until its worker knows or the chain has the notice, so that this process may exit."""
-        await self.cancel(name)
-        if (job := self._find_followed(self.job_index.find(name))) is not None:
-            with trio.move_on_after(CANCEL_TIMEOUT_S):
-                return await job.wait_until_cancel_delivered()
-            fix = f"keep this process running, or run cyxnode job result {name} later"
-            warn_of(f"the cancellation of {name} has not reached its worker or the chain yet (fix: {fix})", fix)
+        job_log = self.job_index.find(name)
+        with trio.move_on_after(CANCEL_TIMEOUT_S):
+            await self.cancel(name)
+            if (job := self._find_followed(job_log)) is not None:
+                await job.wait_until_cancel_delivered()
+            return
+        self.nursery.start_soon(supervised, job_log.job or b"", self.cancel, name)
+        fix = f"keep this process running, or run cyxnode job cancel {name} later"
+        warn_of(f"the cancellation of {name} has not reached its worker or the chain yet (fix: {fix})", fix)
 
     async def accept(self, name: str) -> AcceptedWork:
         """Sign for a job's instalments that wait for jurors or were refused. Raises LocalError if there are none."""

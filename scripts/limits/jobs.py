@@ -90,6 +90,8 @@ TABLES: dict[str, dict[str, str]] = {
         "Settings, claims and metrics on the worker, and claims on jurors": (
             f"As long as the result, and at least {duration(deal.RESULTS_KEPT_S)}"
         ),
-        "Your own journal, which also holds a model server's responses": f"The last {job.JOB_LOGS_MAX:,} jobs, and open ones",
+        "Your own journal, which also holds a model server's responses": (
+            f"The last {job.JOB_LOGS_MAX:,} jobs, and running ones"
+        ),
     },
 }

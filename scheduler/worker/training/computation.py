@@ -101,7 +101,7 @@ class Computation:
                 if not isinstance(instalment.order, AnswerOrder):  # Responses differ in length.
                     nursery.start_soon(self._stop_at_overrun, instalment)
                     if not self.records.chain.party.policy.limits_speed:  # Otherwise its session has a timeout.
-                        nursery.start_soon(self._fail_at_stall)
+                        nursery.start_soon(self._fail_at_stall, instalment)
                 done = await self.runner.work(instalment, partial(self._report, instalment))
                 nursery.cancel_scope.cancel()
         except Stalled:
@@ -138,9 +138,10 @@ class Computation:
         """Whether loading, the owner's rules or a conversation keep the job from its steps."""
         return self.activity == LOADING or self.turn.is_frozen or self.runner.is_pausing or self.turn.is_shared
 
-    async def _fail_at_stall(self) -> None:
+    async def _fail_at_stall(self, instalment: Instalment) -> None:
         def reached() -> int:
-            return 0 if self._is_held_up or self.activity else self.progress.reached()
+            is_ending = self.progress.reached() >= instalment.done + instalment.units
+            return 0 if self._is_held_up or self.activity or is_ending else self.progress.reached()
 
         waited_s = await wait_for_stall(reached, self._stall_patience)
         self._stall_patience *= STALL_BACKOFF  # A step that really takes this long must be able to end.

@@ -26,15 +26,18 @@ async def wait_for_stall(reached: Callable[[], int], patience: int) -> float:
     """
     done = 0
     waited_s = 0.0
-    longest_s: float | None = None  # None until the time between two reports is known
-    while longest_s is None or waited_s < patience * max(STALL_MIN_S, STALL_TIMES * longest_s):
+    startup_s = 0.0  # The time until the first report, which stands in for `longest_s` until there is a second.
+    longest_s = 0.0
+    while waited_s < patience * max(STALL_MIN_S, STALL_TIMES * (longest_s or startup_s)):
         await trio.sleep(OVERRUN_CHECK_S)
         previously_done = done
         done = reached()
+        if not previously_done:
+            startup_s += OVERRUN_CHECK_S
         if done and done == previously_done:
             waited_s += OVERRUN_CHECK_S
             continue
         if done and previously_done:
-            longest_s = max(longest_s or 0.0, waited_s + OVERRUN_CHECK_S)
+            longest_s = max(longest_s, waited_s + OVERRUN_CHECK_S)
         waited_s = 0.0
     return waited_s

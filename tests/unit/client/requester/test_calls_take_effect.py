@@ -5,12 +5,13 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from cyxnode.client.limits import CANCEL_TIMEOUT_S
 from cyxnode.client.requester.client import _submit_and_wait_for_worker
 from cyxnode.client.requester.session import JobSession
 from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.scheduler.buyer.auction.sale import Sale
 from cyxnode.scheduler.wire.supervision import plain_nursery
-from support.market.group_world import open_group, until
+from support.market.group_world import HANG_S, open_group, until
 from support.market.node_world import sample_request
 
 
@@ -47,3 +48,16 @@ async def test_submit_raises_what_has_kept_its_job_from_a_contract(autojump_cloc
         monkeypatch.setattr(Sale, "run", fail)
         with pytest.raises(ChainUnreachable):
             await _submit_and_wait_for_worker(session, sample_request())
+
+
+async def test_a_cancellation_that_reaches_nobody_warns_and_is_delivered_later(autojump_clock, tmp_path):
+    async with open_group() as (group, worker), short_session(group, tmp_path) as session:
+        name = await _submit_and_wait_for_worker(session, sample_request(4_000))
+        group.world.kill(worker)
+        group.world.stop_founder()
+        with trio.fail_after(CANCEL_TIMEOUT_S + 1), pytest.warns(UserWarning, match="has not reached its worker"):
+            await session.cancel_and_confirm(name)
+        await group.world.start_founder()
+        with trio.fail_after(HANG_S):
+            await session.jobs[0].wait_until_cancel_delivered()
+        assert session.jobs[0].is_cancel_delivered

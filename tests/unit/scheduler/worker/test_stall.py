@@ -3,6 +3,9 @@
 import trio
 
 from cyxnode.executor.inprocess.simulated import SimulatedWork
+from cyxnode.protocol.limits.verification import STALL_TIMES
+from cyxnode.scheduler.worker.training.runner import InstalmentRunner
+from cyxnode.scheduler.worker.training.stall import wait_for_stall
 from support.market.group_world import STEP_S, open_group, until
 from support.market.node_world import sample_request
 
@@ -38,3 +41,24 @@ async def test_a_step_that_always_takes_long_ends_after_one_restart(autojump_clo
         job = await group.detach(sample_request(2_000))
         await until(lambda: job.contract.closed, timeout_s=3_600)
         assert (job.contract.paid_units, len(held_sessions)) == (2_000, 2)
+
+
+async def test_a_freeze_after_the_first_report_is_measured_against_the_time_until_that_report(autojump_clock):
+    with trio.fail_after(3_600):
+        assert await wait_for_stall(lambda: 7 if trio.current_time() >= 60 else 0, patience=1) == STALL_TIMES * 60
+
+
+async def test_a_job_that_saves_its_result_slowly_has_not_stalled(autojump_clock, monkeypatch):
+    work = InstalmentRunner.work
+
+    async def work_and_save_slowly(runner, instalment, report):
+        done = await work(runner, instalment, report)
+        if instalment.done + done.units == 2_000:
+            await trio.sleep(400)
+        return done
+
+    monkeypatch.setattr(InstalmentRunner, "work", work_and_save_slowly)
+    async with open_group() as (group, _):
+        job = await group.detach(sample_request(2_000))
+        assert (await job.result()).result == job.weights_at(2_000)
+        assert not any("no new step" in getattr(event, "detail", "") for event in group.events)
