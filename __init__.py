@@ -67,7 +67,6 @@ _RETURNED = {
     "Result": "client.requester.result",
     "RunEvent": "client.record.entries",
     "RunSettings": "client.record.entries",
-    "RunView": "client.record.run_view",
     "Score": "client.evaluation.scoring",
     "Stage": "scheduler.buyer.request",
     "StageFacts": "scheduler.contract.stage_facts",

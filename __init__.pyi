@@ -13,7 +13,6 @@ from .client.record.entries import DataSource as DataSource
 from .client.record.entries import RunEvent as RunEvent
 from .client.record.entries import RunSettings as RunSettings
 from .client.record.reader import RecordedRun as RecordedRun
-from .client.record.run_view import RunView as RunView
 from .client.record.states import JobState as JobState
 from .client.requester.client import AsyncClient as AsyncClient
 from .client.requester.client import Client as Client
@@ -102,7 +101,6 @@ __all__ = [
     "Run",
     "RunEvent",
     "RunSettings",
-    "RunView",
     "Score",
     "Stage",
     "StageFacts",

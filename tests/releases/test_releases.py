@@ -82,8 +82,9 @@ def test_the_version_is_new_and_heads_the_changelog():
 
 
 def test_every_returned_type_is_exported():
+    """`RunView` is reached only through a property. Its attributes are public, and its name is not."""
     returned = {name.split()[1] for name in Surface() if name.startswith("python ")}
-    assert {name.removeprefix("cyxnode.") for name in returned} == set(cyxnode.__all__)
+    assert {name.removeprefix("cyxnode.") for name in returned} == {*cyxnode.__all__, "RunView"}
 
 
 def test_type_checkers_see_the_public_names():

@@ -144,9 +144,6 @@ def test_the_receipts_of_every_release_get_a_verdict_and_match_their_weights(rel
         assert report["verification"]["verdict"] == (expected if document["paid"]["worker"] else "nothing paid")
         hashed_results += report["result_checked"]
     delivered_files = [path for path in tmp_path.glob("*.safetensors") if ".combined" not in path.name]
-    if release in (
-        "23177151",
-        "c2572b63",
-    ):  # From release 0.5.0 on, completions are saved with the token ids that the hash covers.
+    if release in ("23177151", "c2572b63"):  # These save completions with the token ids that the hash covers.
         delivered_files += tmp_path.glob("*.answers.json")
     assert hashed_results == len(delivered_files) > 0
