@@ -60,6 +60,7 @@ class ProgressReporter:
     _is_explained: bool = True  # Whether the buyer's current process has presumably received that.
     _progressed: trio.Event = field(default_factory=trio.Event)
     _changed: trio.Event = field(default_factory=trio.Event)
+    _update_lock: trio.Lock = field(default_factory=trio.Lock)
 
     def begin_instalment(self) -> None:
         self._earlier_ms = self._latest.elapsed_ms or 0
@@ -187,9 +188,10 @@ class ProgressReporter:
             await self._changed.wait()
             self._changed = trio.Event()
             self._is_explained = True
-            fault = self._fault
             try:
-                await self._send_update(fault or self._explanation or Update(self.contract.job))
+                async with self._update_lock:
+                    fault = self._fault
+                    await self._send_update(fault or self._explanation or Update(self.contract.job))
                 if self._fault is fault:  # Another one may have been reported meanwhile.
                     self._fault = None
             except TransientError:
@@ -199,7 +201,10 @@ class ProgressReporter:
         """Tell the buyer why the contract is about to be closed, with the jurors' signed opinions."""
         wire = self.chain.party.wire
         update = Update(self.contract.job, shortened(reason), opinions)
-        self._explanation = None
+        self._explanation = self._fault = None  # The buyer takes the last reason that it hears for the cause.
+        with trio.move_on_after(REPORT_S):
+            async with self._update_lock:  # This waits for an update that is on its way.
+                pass
         with suppress(CyxError):  # a worker may give up before its buyer has seen it start
             await wire.deliver(self.contract.requester, UPDATE, wire.seal(update), within_s=REPORT_S)
 
