@@ -32,6 +32,7 @@ _DELIMITERS = ",;\t|"
 _UNQUOTED_DELIMITERS = "\t|"
 _SAMPLED_LINES = 100
 _SWALLOWED_CELLS_MIN = 50  # A real cell hardly has this many delimiters, with those of one row in each of its lines.
+_ONE_COLUMN_LINES_MIN = 12  # Fewer lines do not show that a column has one text per line.
 _DELIMITER_LINE = re.compile(r'"?sep=(?:([^"\r\n])["\s,;]*\Z)?', re.IGNORECASE)  # Excel's hint
 _STRAY_QUOTE = "a quote does not enclose its cell, and is read as part of the text"
 _JOINED_LINES = "quotes join several lines that look like rows into one row; if they are rows, remove those quotes"
@@ -192,7 +193,8 @@ class _Splitter:
             return self._separate_rows()
         if row_count == line_count > 1 and (is_far or not self._fits(cells)):
             raise self._quote_error()
-        if self._width == 1 and number > 2 and not self._has_multiline_cells and line_count == len(self._lines.taken):
+        is_unusual = number > 2 and number + line_count > _ONE_COLUMN_LINES_MIN and not self._has_multiline_cells
+        if self._width == 1 and is_unusual and line_count == len(self._lines.taken):
             row_count = line_count  # In a column that has had one text per line, any line could be a row.
         looks_like_rows = row_count > max(1, line_count // 2)
         self._has_multiline_cells |= line_count > 1 and not looks_like_rows

@@ -158,7 +158,9 @@ def test_a_long_cell_stays_whole_if_it_is_indented_or_follows_another(tmp_path, 
 
 
 def test_two_stray_quotes_in_one_column_get_a_note_and_documents_do_not(tmp_path):
-    rows = split(tmp_path, 'text\nfine\n"check this\nfine\na disk of 5"\nfine\n')
-    assert [number for number, _, note in rows if "quotes join several lines" in note] == [3]
+    for before, between in ((1, 20), (20, 1)):
+        rows = split(tmp_path, "text\n" + "fine\n" * before + '"check\n' + "fine\n" * between + 'a disk of 5"\nfine\n')
+        assert [number for number, _, note in rows if "quotes join several lines" in note] == [before + 2]
+    assert not any(note for _, _, note in split(tmp_path, 'text\nfine\n"one\ntwo"\n'))
     assert not any(note for _, _, note in split(tmp_path, "text\n" + '"one\ntwo\nthree"\n' * 3))
-    assert not any(note for _, _, note in split(tmp_path, 'text\nfine\n"one\n\ntwo\nthree"\n'))
+    assert not any(note for _, _, note in split(tmp_path, 'text\nfine\n"one\n\n' + "two\n" * 20 + 'three"\n'))
