@@ -103,9 +103,11 @@ def test_it_is_packed_in_a_version_that_earlier_releases_refuse(prepared, tmp_pa
 
 def test_several_nodes_share_it_and_the_buyer_evaluates_all_validation_batches(prepared):
     requests = Team(prepared, JobTerms(nodes=3)).first_round
-    for node, request in enumerate(requests):
-        batch = check_order(request.order, request.blobs).train.batch(5)
-        np.testing.assert_equal(batch, prepared.tokens.train.batch(3 * 5 + node))
+    dealt_batches = [check_order(request.order, request.blobs).train.batch(5) for request in requests]
+    original_batches = [prepared.tokens.train.batch(3 * 5 + node) for node in range(3)]
+    for batches in dealt_batches, original_batches:  # The seed decides which node gets which of the three.
+        batches.sort(key=lambda batch: batch["input_ids"].tobytes())
+    np.testing.assert_equal(dealt_batches, original_batches)
     compute = Computation(check_order(prepared.order, prepared.blobs), CPU)
     assert compute.checked.validation_batches > 1
     loss_micro = result_of(evaluate(compute, compute.first))[0]

@@ -78,7 +78,10 @@ def loss_of(model) -> float:
 def case(family, precision):
     """CI leaves out the families that add no kind of layer or name, and has two in bf16, whose tolerance is wider."""
     is_second = family in (IN_BF16[2:] if precision == "bf16" else ("qwen3", "gemma3-text", "mistral", "phi4"))
-    return pytest.param(family, precision, marks=[pytest.mark.soak] * is_second)
+    marks = [pytest.mark.soak] * is_second
+    if family.startswith("qwen3.5"):  # Its adapter has each tensor under the names of both model classes.
+        marks.append(pytest.mark.filterwarnings("ignore:Found unexpected adapter keys"))
+    return pytest.param(family, precision, marks=marks)
 
 
 @pytest.mark.parametrize(
