@@ -31,7 +31,9 @@ def hub_errors_explained(repository: str, field: str, *, reads_private: bool = T
         raise LocalError(f"{repository}: {error.strerror}", field=field, fix=fix) from None
 
 
-def hub_error(error: BaseException, repository: str, field: str, *, reads_private: bool = True) -> CyxError | None:
+def hub_error(
+    error: BaseException, repository: str, field: str, *, reads_private: bool = True, revision: str | None = None
+) -> CyxError | None:
     """Return what a failed request means for the user, or None if `error` has another cause."""
     from huggingface_hub import errors
 
@@ -43,7 +45,8 @@ def hub_error(error: BaseException, repository: str, field: str, *, reads_privat
         fix = "check its name; if it is private: hf auth login" if reads_private else "check its name"
         return LocalError(f"the hub has no public repository {repository}", field=field, fix=fix)
     if isinstance(error, errors.RevisionNotFoundError):
-        return LocalError(f"{repository} has no such revision", field="revision", fix="check its name")
+        fix = f"check the name {revision!r}" if revision else "check its name"
+        return LocalError(f"{repository} has no such revision", field="revision", fix=fix)
     if isinstance(error, errors.RemoteEntryNotFoundError):
         return LocalError(f"{repository} lacks a file: {headline_of(error)}", field=field, fix="check its files")
     if isinstance(error, errors.HTTPError | errors.LocalEntryNotFoundError | ConnectionError | TimeoutError):

@@ -68,7 +68,7 @@ class BaseModel:
             read_gguf_header(path)  # Validate the header first, because the reader in Transformers has no size limits.
             self._source = {"pretrained_model_name_or_path": str(path.absolute().parent), "gguf_file": path.name}
         route_hugging_face()
-        with _errors_explained(self.name):
+        with _errors_explained(self.name, revision):
             if not self.is_local:  # Pin one commit for the configuration, tokenizer, weights and adapter.
                 config_path = cached_file(self.name, "config.json", revision=revision)
                 self.revision = extract_commit_hash(config_path, None) or revision or "main"
@@ -309,11 +309,11 @@ def progress_if_watched() -> Iterator[None]:
 
 
 @contextmanager
-def _errors_explained(name: str) -> Iterator[None]:
+def _errors_explained(name: str, revision: str | None = None) -> Iterator[None]:
     try:
         yield
     except Exception as error:  # Each file format raises its own exception type.
-        if explained_error := hub_error(error, name, "model"):
+        if explained_error := hub_error(error, name, "model", revision=revision):
             raise explained_error from None
         if "Repo id must" in str(error):
             raise LocalError("cannot be loaded: it is not a model's name", field="model", fix=_MODEL_FIX) from None

@@ -215,9 +215,11 @@ class _Splitter:
         row_count = self._count_rows()
         if line_count == 1 or (row_count == line_count and self._delimiter in _UNQUOTED_DELIMITERS):
             return self._separate_rows()
-        number, cells, note = self._row(lines.first_number, "".join(lines.taken))
-        if problem or row_count > 1 or self._width < 2 or not self._fits(cells):
+        if problem or row_count > 1 or self._width < 2:
             raise self._quote_error(problem)
+        number, cells, note = self._row(lines.first_number, "".join(lines.taken))
+        if not self._fits(cells):
+            raise self._quote_error()
         return [(number, cells, note)]
 
     def _separate_rows(self) -> list[Row]:
