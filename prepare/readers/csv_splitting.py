@@ -96,7 +96,7 @@ class _Lines:
     def __init__(self, file: TextIO, path: Path, record_max_chars: int) -> None:
         self.path = path
         self.first_number = 1  # The number of the current record's first line.
-        self.taken = list[str]()  # The lines of the current record.
+        self.record = list[str]()  # The lines of the current record.
         self.has_ended = False  # Whether the file ended before the current record did.
         self._file = file
         self._record_max_chars = record_max_chars
@@ -112,10 +112,10 @@ class _Lines:
             self.has_ended = True
             raise StopIteration
         if len(line) > self._record_max_chars:
-            place = f"line {self.first_number + len(self.taken)}"
+            place = f"line {self.first_number + len(self.record)}"
             problem = f" cannot be read: it has more than {self._record_max_chars} characters"
             raise LocatedError(place, problem, field=str(self.path), fix="save it as CSV")
-        self.taken.append(line)
+        self.record.append(line)
         self._record_chars += len(line)
         if self._record_chars > self._record_max_chars:
             raise csv.Error(f"it has more than {self._record_max_chars} characters")
@@ -124,9 +124,9 @@ class _Lines:
     def begin_record(self, lines_to_reread: int = 0) -> None:
         """End the current record. The next one begins with its last `lines_to_reread` lines."""
         for _ in range(lines_to_reread):
-            self._pending.appendleft(self.taken.pop())
-        self.first_number += len(self.taken)
-        self.taken = []
+            self._pending.appendleft(self.record.pop())
+        self.first_number += len(self.record)
+        self.record = []
         self.has_ended = False
         self._record_chars = 0
 
@@ -136,7 +136,7 @@ class _Lines:
             self.begin_record()
         with suppress(csv.Error):
             list(islice(self, _SAMPLED_LINES))
-        head = list(self.taken)
+        head = list(self.record)
         self.begin_record(len(head))
         return head
 
@@ -169,7 +169,7 @@ class _Splitter:
             except csv.Error:
                 rows = self._malformed_rows()
             else:
-                if len(cells) == self._width and len(lines.taken) == 1 and cells[0].strip():  # The usual case.
+                if len(cells) == self._width and len(lines.record) == 1 and cells[0].strip():  # The usual case.
                     yield lines.first_number, cells, ""
                     continue
                 rows = self._well_formed_rows(cells)
@@ -181,12 +181,12 @@ class _Splitter:
     def _well_formed_rows(self, cells: list[str]) -> list[Row]:
         """Return the rows of a record that follows RFC 4180, which two stray quotes can also make it do."""
         number = self._lines.first_number
-        line_count = sum(1 for line in self._lines.taken if line.strip())
+        line_count = sum(1 for line in self._lines.record if line.strip())
         self._width = self._width or _filled_width(cells)
         if not line_count or (line_count == 1 and self._fits(cells)):
             return [(number, cells, "")]
         row_count = self._count_rows()
-        is_indented = all(line[0].isspace() for line in self._lines.taken[1:])
+        is_indented = all(line[0].isspace() for line in self._lines.record[1:])
         is_far = (line_count - 1) * (self._width - 1) >= _SWALLOWED_CELLS_MIN
         is_far = is_far and not (is_indented or self._has_multiline_cells)
         if row_count == line_count and self._delimiter in _UNQUOTED_DELIMITERS and (is_far or not self._fits(cells)):
@@ -194,7 +194,7 @@ class _Splitter:
         if row_count == line_count > 1 and (is_far or not self._fits(cells)):
             raise self._quote_error()
         is_unusual = number > 2 and number + line_count > _ONE_COLUMN_LINES_MIN and not self._has_multiline_cells
-        if self._width == 1 and is_unusual and line_count == len(self._lines.taken):
+        if self._width == 1 and is_unusual and line_count == len(self._lines.record):
             row_count = line_count  # In a column that has had one text per line, any line could be a row.
         looks_like_rows = row_count > max(1, line_count // 2)
         self._has_multiline_cells |= line_count > 1 and not looks_like_rows
@@ -203,21 +203,21 @@ class _Splitter:
     def _malformed_rows(self) -> list[Row]:
         """Return the rows of a record that breaks RFC 4180, if it has only one sensible reading."""
         lines = self._lines
-        lines.begin_record(len(lines.taken))
+        lines.begin_record(len(lines.record))
         try:  # A lenient reader finds the line in which the quotes end.
             next(csv.reader(lines, delimiter=self._delimiter, skipinitialspace=self._skips_spaces))
             problem = "a quote opens a cell, and is never closed" if lines.has_ended else ""
         except csv.Error as error:
-            if len(lines.taken) == 1:
+            if len(lines.record) == 1:
                 raise self._quote_error(str(error), "save it as CSV") from None
             problem = f"a quote opens a cell, and is not closed in time ({error})"
-        line_count = sum(1 for line in lines.taken if line.strip())
+        line_count = sum(1 for line in lines.record if line.strip())
         row_count = self._count_rows()
         if line_count == 1 or (row_count == line_count and self._delimiter in _UNQUOTED_DELIMITERS):
             return self._separate_rows()
         if problem or row_count > 1 or self._width < 2:
             raise self._quote_error(problem)
-        number, cells, note = self._row(lines.first_number, "".join(lines.taken))
+        number, cells, note = self._row(lines.first_number, "".join(lines.record))
         if not self._fits(cells):
             raise self._quote_error()
         return [(number, cells, note)]
@@ -226,9 +226,9 @@ class _Splitter:
         """Return the record's lines as rows. The last of several is read again, since it may open another cell."""
         lines = self._lines
         rows = [
-            self._row(number, line) for number, line in enumerate(lines.taken[:-1] or lines.taken, lines.first_number)
+            self._row(number, line) for number, line in enumerate(lines.record[:-1] or lines.record, lines.first_number)
         ]
-        lines.begin_record(len(lines.taken) - len(rows))
+        lines.begin_record(len(lines.record) - len(rows))
         return rows
 
     def _row(self, number: int, text: str) -> Row:
@@ -245,7 +245,7 @@ class _Splitter:
         """Count the lines of the record that would be whole rows on their own."""
         if self._width < 2:
             return 0
-        rows = (self._row(0, line)[1] for line in self._lines.taken if line.strip() and not self._is_prose(line))
+        rows = (self._row(0, line)[1] for line in self._lines.record if line.strip() and not self._is_prose(line))
         return sum(self._fits(cells) for cells in rows)
 
     def _is_prose(self, line: str) -> bool:
@@ -259,6 +259,6 @@ class _Splitter:
 
     def _quote_error(self, problem: str = "", fix: str = _QUOTE_FIX) -> LocatedError:
         lines = self._lines
-        last_number = lines.first_number + len(lines.taken) - 1
+        last_number = lines.first_number + len(lines.record) - 1
         problem = problem or f"a quote opens a cell that would swallow the lines up to {last_number}"
         return LocatedError(f"line {lines.first_number}", f" cannot be read: {problem}", field=str(lines.path), fix=fix)
