@@ -28,12 +28,6 @@ else:
     Buffer = bytes  # msgspec encodes both types, but does not accept their union
 
 _ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
-_UNIT_NAMES = {"train": ("step", "steps"), "predict": ("batch", "batches")}
-
-
-def unit_word(kind: str, *, plural: bool = True) -> str:
-    """Return the word for what a contract for this kind of job counts, such as "steps"."""
-    return _UNIT_NAMES.get(kind, ("unit", "units"))[plural]
 
 
 @lru_cache(maxsize=PEERS_KNOWN_MAX)

@@ -13,7 +13,7 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.text import plain
 from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused
-from ...protocol.units import unit_word
+from ...protocol.job_kinds import unit_word
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from .accounts import account_for

@@ -15,11 +15,12 @@ from ...executor.sandbox.programs import open_work
 from ...prepare.jobs.preview import Preview
 from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.errors import LocalError
+from ...protocol.job_kinds import unit_word
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from ...protocol.order import ProgramOrder, encode_order
 from ...protocol.ports.compute import Order, TrialResult
 from ...protocol.precision import guarantee
-from ...protocol.units import format_cyx, unit_word
+from ...protocol.units import format_cyx
 from ...scheduler.buyer.log.account import highest_price
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.spending import check_max_cost

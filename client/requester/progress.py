@@ -8,11 +8,11 @@ from dataclasses import dataclass, field, replace
 
 from ...common.text import duration_text, plain, size_text
 from ...protocol.causes import shortened
+from ...protocol.job_kinds import unit_word
 from ...protocol.limits.deal import ALIVE_INTERVAL_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
 from ...protocol.loss_curve import metric_text
-from ...protocol.units import unit_word
 from ...scheduler.buyer.log.delays import DELAY_STAGES, NO_PROVIDER, RUNNING, TASK, Delay
 from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.log.waits import (

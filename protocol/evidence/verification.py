@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-from ..units import unit_word
+from ..job_kinds import unit_word
 
 UNDECIDED: Final = "undecided"
 PENDING: Final = "pending"
