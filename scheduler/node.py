@@ -44,6 +44,7 @@ from .wire.protocols import QUEUE
 from .wire.supervision import plain_nursery, supervised
 from .wire.wire import Wire
 from .worker.awards.awards import AwardHandler
+from .worker.awards.market_jobs import MarketJobs
 from .worker.awards.queued_contracts import QueuedContracts
 from .worker.bidding.bidding import Bidder
 from .worker.bidding.offers import NodeSettings, OfferSource
@@ -120,7 +121,6 @@ class Node:
             cooldown,
             stake_keeper.free,
             self._is_live,
-            self._is_outdated,
             settings.checkpoints_bytes,
             settings.compute_mode,
             settings.stake_grows,
@@ -134,7 +134,7 @@ class Node:
             self.juror.needs_device,
             conversations,
         )
-        self.queued = QueuedContracts(self.queue, self.bidder, self._run_contract)
+        self.queued = QueuedContracts(self.queue, self.bidder, lambda award: queue_bidder.check_award(award))
         self.worker: Worker = Worker(chain, records, compute, policy, self.queue, self.queued, self.bidder.observe)
         self.listing = QueueListing(party.wire, self.queue, self.queued, self.worker.runs)
         self.sharing = SlotSharing(self.queue, self.listing)
@@ -144,10 +144,11 @@ class Node:
         self.offers.queue_ends_at_ms = self.listing.ends_at_ms
         party.wire.serve(QUEUE, QueueRequest, self.listing.serve)
         open_jobs = ChainMap[JobId, Any](self.queued.jobs, self.worker.runs)
+        self.market_jobs = MarketJobs(self.bidder, data)
         self.awards = AwardHandler(
-            self.bidder, MarketTopics(party), data, self._run_contract, queue_bidder.admit, open_jobs
+            self.bidder, MarketTopics(party), self.market_jobs, self._run_contract, self.queued, open_jobs
         )
-        self.listing.downloading_awards = self.awards.downloads.awards
+        self.listing.downloading_awards = self.market_jobs.downloads.awards
         known_peers = KnownPeers(party.journal, party.wire.clock, party.wire.genesis)
         read_registry = partial(registered_nodes, party.ledger)
         self.presence = PresenceService(
@@ -192,10 +193,6 @@ class Node:
             return capability.disk_mb >= disk_mb
         return not self.presence.is_tracked(node, self.compute.pools[0])
 
-    def _is_outdated(self, node: NodeId) -> bool:
-        capability = self.presence.alive().get(node)
-        return capability is not None and capability.version.startswith("0.4.")
-
     async def _run_contract(self, contract: Contract, order: Order, session: SessionHandle | None) -> None:
         """Carry out a contract that this node has started on the chain."""
         self.party.counts["jobs_started"] += 1
@@ -221,7 +218,7 @@ class Node:
         served = dict.fromkeys(stored_conversations(self.party.journal))
         # Pass a live view: before a slow endpoint responds, we may start a new contract that its response lists.
         await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.active_leases, self.queued.jobs, served))
-        await supervised(NO_JOB, self.queued.resume)
+        await supervised(NO_JOB, self.queued.resume, self.awards.serve)
 
     async def follow_restores(self, faucet: Faucet | None) -> None:
         """After each restore of the chain, stake again and pick up the contracts that are open in the backup."""
@@ -257,7 +254,7 @@ class Node:
         self.offers.paused = paused
         self.offers.needs_owner = needs_owner
         slots = self.compute.slots
-        self.awards.abandon_trials(paused)
+        self.market_jobs.abandon_trials(paused)
         self.queued.interrupt_trials(paused)
         self.queue.dispatch()
         if not self.offers.is_leaving:
@@ -279,7 +276,7 @@ class Node:
         `wait_for_duties`, and a network without a member list gets its running jobs handed over.
         """
         reason = self.offers.away = "this node is shutting down"
-        self.awards.abandon_trials([slot.name for slot in self.compute.slots])
+        self.market_jobs.abandon_trials([slot.name for slot in self.compute.slots])
         if drain and not self.party.policy.queues_jobs:
             self.worker.hand_over(reason)
         self.offers.is_leaving = True

@@ -17,6 +17,7 @@ from ...protocol.contract.pools import precision_of
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import CyxError
 from ...protocol.evidence.ranking import MB, AwardAudit
+from ...protocol.job_kinds import traits
 from ...protocol.limits import trade as limits
 from ...protocol.messages.fields import COUNT_MAX
 from ...protocol.messages.queue import QueueBid
@@ -24,7 +25,8 @@ from ...protocol.messages.trade import Announce, Bid, NoBid, Reason
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import JobId, NodeId
 from ..wire.protocols import QUEUE_BID
-from .awards.queued_contracts import QueuedContracts, QueuedJob
+from .awards.awarded_job import AwardedJob
+from .awards.queued_contracts import QueuedContracts
 from .bidding.bidding import AnnounceState, Bidder
 from .bidding.leases import slots_needed
 from .bidding.offers import OfferSource
@@ -32,7 +34,6 @@ from .bidding.quoting import Unfit
 from .queue.queue import JobQueue, working_disk_mb
 from .queue_listing import QueueListing
 
-QUEUED_KINDS = ("train", "predict")  # Somebody is waiting for the answers of the other kinds.
 SLOWER_SLOT_FACTOR = 1.5  # A job also takes a slot that needs this multiple of the time in its bid.
 
 
@@ -52,7 +53,7 @@ class QueueBidder:
         announce = signed.message
         buyer = signed.sender
         is_member = wire.policy.queues_jobs and wire.members.admits(buyer)
-        if not is_member or announce.kind not in QUEUED_KINDS or repetition < state.next_queue_repetition:
+        if not is_member or not traits(announce.kind).has_instalments or repetition < state.next_queue_repetition:
             return False
         responses = await self._quotes(job, announce, buyer)
         if not responses:
@@ -103,8 +104,8 @@ class QueueBidder:
         position = turn.position if wait_ms else 0
         return bid, QueueBid(job, wire.seal(bid), position, turn.start.known_ms, self.queue.why_paused())
 
-    async def admit(self, award: AwardAudit) -> None:
-        """Queue an awarded job and carry it out. Raise Unfit if this node would no longer bid for it."""
+    async def check_award(self, award: AwardAudit) -> None:
+        """Raise Unfit if this node would no longer bid for an awarded job."""
         buyer = award.requester
         responses = await self._quotes(award.job, award.announce, buyer)
         if not responses:
@@ -114,13 +115,12 @@ class QueueBidder:
             raise Unfit(responses[0].reason, responses[0].hint)
         if hint := self._why_full(buyer, award.announce):
             raise Unfit(Reason.BUSY, hint)
-        await self.queued.run_award(award)
 
     def _why_full(self, buyer: NodeId, announce: Announce) -> str:
         """Return which limit keeps a job out of the queue for now, or an empty string."""
         home = self.queue.home_of(buyer)
         entries = self.queued.jobs.values()
-        home_entries = [entry for entry in entries if entry.ticket.home == home]
+        home_entries = [entry for entry in entries if self.queue.home_of(entry.award.requester) == home]
         if len(home_entries) >= limits.QUEUED_JOBS_PER_HOME_MAX:
             return f"your home has {len(home_entries)} jobs in this node's queue, which is the limit"
         if len(entries) >= limits.QUEUED_JOBS_MAX:
@@ -164,7 +164,7 @@ def _upload_mb(announce: Announce) -> int:
     return max(0, announce.data_mb - announce.hub_mb)
 
 
-def _data_mb(entries: Iterable[QueuedJob]) -> int:
+def _data_mb(entries: Iterable[AwardedJob]) -> int:
     """Return the size of the jobs' uploads. A stored blob that several jobs of a buyer share counts once."""
     arriving_mb = 0
     sizes = dict[tuple[NodeId, str], int]()

@@ -21,7 +21,8 @@ from ...protocol.units import JobId, JobKind, NodeId
 from ..contract.records import HOLDS_INPUTS
 from ..data.weights import DownloadProgress
 from ..wire.wire import Wire
-from .awards.queued_contracts import QueuedContracts, QueuedJob
+from .awards.awarded_job import AwardedJob
+from .awards.queued_contracts import QueuedContracts
 from .contract_run import ContractRun
 from .queue.queue import JobQueue
 from .queue.turn_order import Demand, ExpectedTime, ExpectedTurn, Ticket, after_work, forecast
@@ -99,7 +100,7 @@ class QueueListing:
         entry = self._entry(run.job, run.contract.requester, order.kind, status.state)
         return self._with_times(replace(entry, reason=shortened(status.cause), progress_ppm=progress_ppm), turns)
 
-    def _queued_entry(self, queued_job: QueuedJob, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
+    def _queued_entry(self, queued_job: AwardedJob, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
         award = queued_job.award
         entry = self._entry(award.job, award.requester, award.announce.kind, "queued")
         if queued_job.faults.error is not None:
@@ -110,8 +111,7 @@ class QueueListing:
             entry = replace(entry, state="uploading")
         elif (download := self.queue.records.data.weights.progress(award.job)) is not None:
             entry = _with_download(entry, download)
-        else:
-            ticket = queued_job.ticket
+        elif (ticket := self.queue.tickets.get(award.job)) is not None:
             lacks_memory = self.queue.is_short_of_memory(ticket)
             entry = replace(entry, waits_for="memory" if lacks_memory else "", reason=self.queue.obstacle(ticket))
         return self._with_times(entry, turns)

@@ -1,4 +1,4 @@
-"""Takes a member's job from its award to its first turn: upload, start, download of the weights, wait and trial.
+"""Keeps members' jobs until their first turn: stores them, restores them after a restart, and closes unwanted ones.
 
 The contract is open meanwhile, so the buyer may leave. Nothing has been computed, so any failure closes it free of
 charge. A waiting job sends no reports, and one chain request watches all of them.
@@ -8,9 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Literal
 
 import trio
 
@@ -19,9 +17,8 @@ from ....protocol.causes import shortened
 from ....protocol.contract.accounts import Contract
 from ....protocol.contract.instructions import Close
 from ....protocol.contract.money import largest_deposit
-from ....protocol.errors import ChainReset, CyxError, DiskFull, LocalError, OrderAtFault
+from ....protocol.errors import CyxError, LocalError
 from ....protocol.evidence.ranking import MB, AwardAudit, audit
-from ....protocol.hub import HubFile
 from ....protocol.limits import trade as limits
 from ....protocol.limits.deal import REPORT_S
 from ....protocol.messages.deal import Update
@@ -29,58 +26,36 @@ from ....protocol.messages.queue import QueueEnding
 from ....protocol.messages.trade import Reason
 from ....protocol.order import decode_order
 from ....protocol.ports.compute import Order
-from ....protocol.ports.hub import HubFailed
 from ....protocol.units import JobId
 from ...contract.records import HOLDS_INPUTS
 from ...contract.watcher import NO_JOB, FollowedContract
 from ...data.service import gather_order
 from ...wire.protocols import UPDATE
-from ...wire.supervision import plain_nursery, supervised
+from ...wire.supervision import supervised
 from ..bidding.bidding import Bidder
-from ..bidding.quoting import Unfit
 from ..queue.queue import JobQueue, working_disk_mb
 from ..queue.queue_store import StoredJob
 from ..queue.turn_order import Ticket
 from ..training.faults import Faults
-from ..training.session import SessionHandle
-from .awards import check_access, fetch
-from .contract_start import start_contract
-from .evictions import check_not_evicted
-from .trial import run_trial
+from .awarded_job import AwardedJob
+from .order_fetch import fetch_order
 
-
-@dataclass(slots=True)
-class QueuedJob:
-    """A job that has not passed its trial yet."""
-
-    award: AwardAudit
-    ticket: Ticket
-    faults: Faults
-    timeouts: int = 0  # How many trials were too slow.
-    state: Literal["uploading", "downloading", "queued"] = "uploading"
-    arriving_until_s: float = 0.0  # Later jobs do not pass this one before that time.
-    last_fitted_s: float = field(default_factory=trio.current_time)  # When the node last had slots for it.
-    blob_sizes: dict[str, int] | None = None  # The buyer's data by CID, once it is stored.
-    hub_files: tuple[HubFile, ...] = ()
-    ending: tuple[QueueEnding, str] | None = None  # Why the contract is being closed.
-    wait_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    trial_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+Serve = Callable[[AwardedJob], Awaitable[None]]
 
 
 class QueuedContracts:
-    """The jobs that wait for their first turn. `engage` carries out a contract whose trial has passed."""
+    """The jobs that wait for their first turn. `check_award` raises Unfit if the queue no longer takes a job."""
 
-    def __init__(
-        self, queue: JobQueue, bidder: Bidder, engage: Callable[[Contract, Order, SessionHandle], Awaitable[None]]
-    ) -> None:
+    def __init__(self, queue: JobQueue, bidder: Bidder, check_award: Callable[[AwardAudit], Awaitable[None]]) -> None:
         self._queue = queue
         self._bidder = bidder
-        self._engage = engage
+        self._check_award = check_award
         self._records = queue.records
         self._chain = queue.records.chain
         self._party = bidder.party
         self._is_watching = False
-        self.jobs = dict[JobId, QueuedJob]()
+        self.data = queue.records.data
+        self.jobs = dict[JobId, AwardedJob]()
         self.jobs_by_hub_mb = BoundedDict[int, JobId](limits.QUEUED_JOBS_MAX)  # The latest job of each model size.
         self._restored_jobs = self._load()
         unfinished_jobs = (JobId(key.removeprefix(HOLDS_INPUTS)) for key, _ in self._party.journal.items(HOLDS_INPUTS))
@@ -92,10 +67,9 @@ class QueuedContracts:
         if (entry := self.jobs.get(job)) is None:
             return False
         if entry.ending is None:
-            entry.ending = ending, reason
+            entry.abort(ending, reason)
             self._queue.record_ending(job, entry.award.requester, ending, reason)
             self._queue.tickets.pop(job, None)
-            entry.wait_scope.cancel()
         return True
 
     def interrupt_trials(self, slots: Container[str]) -> None:
@@ -108,141 +82,100 @@ class QueuedContracts:
         entry = self.jobs[job]
         if entry.state == "uploading":
             return trio.current_time() < entry.arriving_until_s
-        weights = self._records.data.weights
-        return entry.state == "queued" or not (weights.progress(job) or weights.missing_bytes(entry.hub_files))
+        weights = self.data.weights
+        return entry.state == "ready" or not (weights.progress(job) or weights.missing_bytes(entry.hub_files))
 
     # entering the queue ---------------------------------------------------------------------------------------------
 
-    async def run_award(self, award: AwardAudit) -> None:
-        """Queue an awarded job, and return when its contract is closed. Raise Unfit if no contract was started."""
-        entry = self._add(award)
-        try:
-            await self._store_order(entry)
-            contract = await start_contract(self._party, award)
-        except CyxError:
-            self._forget(entry)
-            raise
-        self._chain.reached(award.job, "queued")
-        await self._run(entry, contract)
+    async def receive_order(self, entry: AwardedJob) -> None:
+        """Queue a job, download the buyer's data, and store both so that they survive a power cut."""
+        award = entry.award
+        await self._check_award(award)
+        ticket = self._add(entry)
+        entry.arriving_until_s = trio.current_time() + limits.ARRIVING_S
+        order = await fetch_order(self._party, self.data, entry)
+        entry.arriving_until_s = trio.current_time() + limits.ARRIVING_S
+        self._records.open(award.job, award.requester, award.worker, order=order.encoded)
+        self._measure_blobs(entry)
+        for cid in order.blobs:
+            await self.data.of_buyer(award.requester).blobs.sync(cid)
+        self._queue.store.save(award.job, StoredJob(award.raw, ticket.arrival))
 
-    def _add(self, award: AwardAudit) -> QueuedJob:
+    def _add(self, entry: AwardedJob) -> Ticket:
+        award = entry.award
         work_ms = award.bid.work_ms - award.bid.upload_ms
         ticket = self._queue.new_ticket(award.job, award.requester, award.announce, work_ms)
         ticket.is_almost_ready = partial(self._is_almost_ready, award.job)
         self._queue.tickets[award.job] = ticket
-        self.jobs[award.job] = QueuedJob(award, ticket, Faults(award.job, self._bidder.compute_mode))
-        return self.jobs[award.job]
+        self.jobs[award.job] = entry
+        return ticket
 
-    async def _store_order(self, entry: QueuedJob) -> None:
-        """Download the buyer's data, and store the job so that it survives a power cut."""
-        award = entry.award
-        entry.arriving_until_s = trio.current_time() + limits.ARRIVING_S
-        try:
-            with entry.wait_scope:
-                order = await fetch(self._party.wire, self._records.data, award, is_queued=True)
-                check_not_evicted(self._party, award.requester, order.encoded)
-                entry.arriving_until_s = trio.current_time() + limits.ARRIVING_S
-                self._records.open(award.job, award.requester, award.worker, order=order.encoded)
-                self._read_order(entry)
-                for cid in order.blobs:
-                    await self._records.data.of_buyer(award.requester).blobs.sync(cid)
-                self._queue.store.save(award.job, StoredJob(award.raw, entry.ticket.arrival))
-        except LocalError as error:
-            raise Unfit(Reason.DISK, str(error)) from None
-        if entry.ending is not None:
-            raise Unfit(Reason.DRAINING, entry.ending[1])
-        entry.wait_scope = trio.CancelScope()
+    def _measure_blobs(self, entry: AwardedJob) -> None:
+        blobs = self._records.data_for(self._records.of(entry.award.job)).blobs
+        entry.blob_sizes = {cid: blobs.size(cid) or 0 for cid in decode_order(entry.encoded_order).blobs}
 
-    def _read_order(self, entry: QueuedJob) -> None:
-        record = self._records.of(entry.award.job)
-        order = decode_order(record.order)
-        blobs = self._records.data_for(record).blobs
-        entry.blob_sizes = {cid: blobs.size(cid) or 0 for cid in order.blobs}
-        entry.hub_files = tuple(order.hub_files)
-
-    def _load(self) -> list[QueuedJob]:
+    def _load(self) -> list[AwardedJob]:
         """Put the stored jobs back into the queue, before any new job can arrive."""
         store = self._queue.store
         store.prune_endings()
-        for job, stored_job in store.jobs():
+        for job, stored_job in sorted(store.jobs(), key=lambda item: item[1].arrival):
             try:
                 award = audit(stored_job.award, self._party.wire.genesis, self._party.ledger.program)
                 record = self._records.get(job)
             except CyxError as error:  # For example, the award belongs to another network.
                 self._chain.warn(job, f"a queued job cannot be restored: {error}")
                 continue
-            entry = self._add(award)
-            entry.state = "downloading"
-            entry.ticket.arrival = stored_job.arrival
-            entry.ticket.had_turn = stored_job.had_turn
+            entry = AwardedJob(award, Faults(job, self._bidder.compute_mode), is_queued=True, state="downloading")
+            ticket = self._add(entry)
+            ticket.arrival = stored_job.arrival
+            ticket.had_turn = stored_job.had_turn
             if (stored_ending := store.ending(job)) is not None:
                 self.close(job, stored_ending.ending, stored_ending.reason)
             elif record is None:
                 self.close(job, "node", "this node has lost the job's order")
             else:
-                self._read_order(entry)
-        return sorted(self.jobs.values(), key=lambda entry: entry.ticket.arrival)
+                entry.set_order(record.order)
+                self._measure_blobs(entry)
+        return list(self.jobs.values())
 
-    async def resume(self) -> None:
+    async def resume(self, serve: Serve) -> None:
         """Continue the stored jobs. Call this after the worker has resumed the contracts that had begun."""
         while self._restored_jobs:
             entry = self._restored_jobs.pop(0)
             contract = await self._chain.read(entry.award.job)
-            self._party.nursery.start_soon(supervised, entry.award.job, self._resume, entry, contract)
+            self._party.nursery.start_soon(supervised, entry.award.job, self._resume, entry, contract, serve)
         if self._queue.is_restoring:
             await trio.sleep(limits.QUEUE_RESTORE_S)
             self._queue.is_restoring = False
             self.interrupted_jobs.clear()
             self._queue.dispatch()
 
-    async def _resume(self, entry: QueuedJob, contract: Contract | None) -> None:
+    async def _resume(self, entry: AwardedJob, contract: Contract | None, serve: Serve) -> None:
         if contract is None:  # The start may have been sent just before the crash.
             entry.state = "uploading"
             await trio.sleep(limits.START_RESEND_S)
             contract = await self._chain.read(entry.award.job)
         if contract is None or contract.closed or contract.worker != self._party.me:
             return self._forget(entry)
-        await self._run(entry, contract)
+        entry.contract = contract
+        await serve(entry)
 
     # waiting --------------------------------------------------------------------------------------------------------
 
-    async def _run(self, entry: QueuedJob, contract: Contract) -> None:
-        job = contract.job
-        followed = FollowedContract(self._chain, contract)
+    async def download_weights(self, entry: AwardedJob) -> None:
+        """Begin to watch a job's contract, and download its hub files."""
+        award = entry.award
+        self._chain.reached(award.job, "queued")
         if not self._is_watching:
             self._is_watching = True
             self._party.nursery.start_soon(supervised, NO_JOB, self._watch)
-        self._close_if_unwanted(entry, contract)
-        with entry.wait_scope:
-            await trio.lowlevel.checkpoint_if_cancelled()
-            await supervised(job, self._download_and_take_turn, entry, followed)
-        is_queued = self.close(job, "node", "the node failed to start the job; its log has the cause")
-        self._bidder.leave(job)
-        if is_queued and entry.ending is not None:
-            reason = entry.ending[1]
-            self._queue.dispatch()
-            self._chain.reached(job, "gave up", reason)
-            await self._tell_buyer(entry, reason)
-            await followed.refresh()
-            await followed.commit(Close(job), done=lambda contract: False)
-            self._forget(entry)
-            await self._tell_buyer(entry)
-
-    async def _download_and_take_turn(self, entry: QueuedJob, followed: FollowedContract) -> None:
-        award = entry.award
-        data = self._records.data
-        entry.state = "downloading"
+        self._close_if_unwanted(entry, entry.contract)
+        await trio.lowlevel.checkpoint_if_cancelled()
         self.jobs_by_hub_mb[award.announce.hub_mb] = award.job
-        try:
-            is_download_needed = bool(data.weights.missing_bytes(entry.hub_files))
-            await data.weights.fetch(award.job, entry.hub_files, working_bytes=MB * working_disk_mb(award.announce))
-            await check_access(data, award, decode_order(self._records.of(award.job).order))
-            entry.state = "queued"
-            if is_download_needed:
-                self._party.nursery.start_soon(self._tell_buyer, entry)
-            await self._take_turn(entry, followed)
-        except CyxError as error:
-            self.close(award.job, _ending_of(error, award), str(error))
+        is_download_needed = bool(self.data.weights.missing_bytes(entry.hub_files))
+        await self.data.weights.fetch(award.job, entry.hub_files, working_bytes=MB * working_disk_mb(award.announce))
+        if is_download_needed:
+            self._party.nursery.start_soon(self._tell_buyer, entry)
 
     async def _watch(self) -> None:
         """Look for notices, which a buyer may have given while it could not reach this node."""
@@ -257,20 +190,22 @@ class QueuedContracts:
         finally:
             self._is_watching = False
 
-    def _close_if_unwanted(self, entry: QueuedJob, contract: Contract | None) -> None:
+    def _close_if_unwanted(self, entry: AwardedJob, contract: Contract | None) -> None:
         job = entry.award.job
+        if (ticket := self._queue.tickets.get(job)) is None or job not in self.jobs:  # It is closing, or has begun.
+            return
         if contract is not None and contract.notice_slot:
             self.close(job, "cancelled", "the buyer gave notice")
         elif contract is None or contract.closed:
             self.close(job, "node", "the contract is no longer open on the chain")
         elif not self._party.wire.members.admits(contract.requester):
             self.close(job, "evicted", "the buyer is no longer a member of the network")
-        elif self._queue.candidates(entry.ticket, self._queue.slots())[0]:
+        elif self._queue.candidates(ticket, self._queue.slots())[0]:
             entry.last_fitted_s = trio.current_time()
         elif trio.current_time() - entry.last_fitted_s > limits.HARDWARE_GONE_S:
             self.close(job, "node", "this node no longer has the hardware that the job needs")
 
-    async def _tell_buyer(self, entry: QueuedJob, reason: str = "") -> None:
+    async def _tell_buyer(self, entry: AwardedJob, reason: str = "") -> None:
         """Tell a buyer that is online that its job's state has changed."""
         wire = self._party.wire
         update = wire.seal(Update(entry.award.job, shortened(reason)))
@@ -279,27 +214,30 @@ class QueuedContracts:
 
     # leaving the queue ----------------------------------------------------------------------------------------------
 
-    async def _take_turn(self, entry: QueuedJob, followed: FollowedContract) -> None:
-        """Run the trial at the job's turn, and then the contract. A pause or a fault only delays the trial."""
-        job = entry.award.job
-        while job in self.jobs:
+    async def take_turn(self, entry: AwardedJob) -> Order:
+        """Wait until a job holds slots that are not paused, and return its order."""
+        award = entry.award
+        job = award.job
+        while True:
+            self._bidder.leave(job)  # After a pause or a failed trial, the turn is given out again.
             await self._queue.wait_for_turn(job)
-            with trio.CancelScope() as entry.trial_scope:
-                try:
-                    async with plain_nursery() as nursery:
-                        await self._try_and_engage(entry, followed, nursery)
-                        nursery.cancel_scope.cancel()
-                except CyxError as error:
-                    await self._wait_to_retry(entry, error)
-            self._bidder.leave(job)
+            entry.faults.error = None
+            with self._chain.unless_unreachable():
+                entry.contract = await self._followed(entry).refresh()
+                self._close_if_unwanted(entry, entry.contract)
+            data = self._records.data_of(job, award.requester)
+            order = await gather_order(data, job, entry.encoded_order, (award.requester,))
             await trio.lowlevel.checkpoint_if_cancelled()
+            if not self._queue.pause_reason(self._bidder.group_of(job)):
+                return order
 
-    async def _wait_to_retry(self, entry: QueuedJob, error: CyxError) -> None:
+    async def wait_to_retry(self, entry: AwardedJob, error: CyxError) -> None:
         """Wait for the next trial after a failed one, or raise `error` if there will be none."""
         policy = self._party.policy
-        if _ending_of(error, entry.award) == "order":
+        unfit, ending = entry.classify(error)
+        if ending == "order":
             raise error
-        if isinstance(error, Unfit) and error.reason == Reason.SLOW and not policy.limits_speed:
+        if unfit.reason == Reason.SLOW and not policy.limits_speed:
             entry.timeouts += 1
             return self._chain.warn(entry.award.job, f"the trial is repeated with more time: {error}")
         entry.faults.record(error, policy)
@@ -307,28 +245,39 @@ class QueuedContracts:
             raise error
         await trio.sleep_until(entry.faults.retry_at_s)
 
-    async def _try_and_engage(self, entry: QueuedJob, followed: FollowedContract, nursery: trio.Nursery) -> None:
-        award = entry.award
-        job = award.job
-        bidder = self._bidder
-        entry.faults.error = None
-        with self._chain.unless_unreachable():
-            self._close_if_unwanted(entry, await followed.refresh())
-        data = self._records.data_of(job, award.requester)
-        order = await gather_order(data, job, self._records.of(job).order, (award.requester,))
-        if entry.ending or self._queue.pause_reason(bidder.group_of(job)):
-            return
-        handle = await run_trial(bidder, award, replace(order, mode=entry.faults.mode), nursery, entry.timeouts)
-        await trio.lowlevel.checkpoint_if_cancelled()
+    def confirm_trial(self, entry: AwardedJob) -> None:
+        """Take a job that has passed its trial out of the queue."""
+        job = entry.award.job
         self._queue.store.delete(job)
         del self.jobs[job]
         del self._queue.tickets[job]
-        bidder.active_leases[job].stake = largest_deposit(award.terms, bidder.config)
-        bidder.begin(job, award.announce, award.bid.work_ms)
-        nursery.start_soon(self._tell_buyer, entry)
-        await supervised(job, self._engage, followed.contract, order, handle)
+        self._bidder.active_leases[job].stake = largest_deposit(entry.award.terms, self._bidder.config)
+        self._party.nursery.start_soon(self._tell_buyer, entry)
 
-    def _forget(self, entry: QueuedJob) -> None:
+    async def remove(self, entry: AwardedJob) -> None:
+        """Remove a job unless it has begun to compute, and close its contract if it has one."""
+        job = entry.award.job
+        if job not in self.jobs:
+            return
+        if entry.contract is None:
+            return self._forget(entry)
+        self.close(job, "node", "the node failed to start the job; its log has the cause")
+        assert entry.ending is not None
+        reason = entry.ending[1]
+        self._queue.dispatch()
+        self._chain.reached(job, "gave up", reason)
+        await self._tell_buyer(entry, reason)
+        followed = self._followed(entry)
+        await followed.refresh()
+        await followed.commit(Close(job), done=lambda contract: False)
+        self._forget(entry)
+        await self._tell_buyer(entry)
+
+    def _followed(self, entry: AwardedJob) -> FollowedContract:
+        assert entry.contract is not None, "a queued job waits for its turn only with a contract"
+        return FollowedContract(self._chain, entry.contract)
+
+    def _forget(self, entry: AwardedJob) -> None:
         """Remove a job that has no open contract, and let its data expire."""
         job = entry.award.job
         del self.jobs[job]
@@ -337,14 +286,3 @@ class QueuedContracts:
         with suppress(LocalError):  # With a full disk, the next start removes the job.
             self._records.release_inputs(lambda other_job: other_job == job)
             self._queue.store.delete(job)
-
-
-def _ending_of(error: CyxError, award: AwardAudit) -> QueueEnding:
-    """Classify a failure before a job's first step, so that the buyer knows whether another node could succeed."""
-    if isinstance(error, HubFailed):
-        return "gated" if award.announce.access else "hub"
-    if isinstance(error, Unfit):
-        return "order" if error.reason in (Reason.ORDER, Reason.FEE) else "node"
-    if isinstance(error, LocalError):
-        return "node" if isinstance(error, ChainReset | DiskFull) or error.field == "disk" else "order"
-    return "order" if isinstance(error, OrderAtFault) else "node"

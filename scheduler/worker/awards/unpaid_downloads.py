@@ -13,7 +13,6 @@ from functools import partial
 import trio
 
 from ....protocol.bounded_dict import BoundedDict
-from ....protocol.errors import LocalError
 from ....protocol.evidence.ranking import MB, AwardAudit, fetch_ms, slow_download_ms
 from ....protocol.hub import HubFile
 from ....protocol.limits.data import UNPAID_BYTES_PER_DAY, UNPAID_DOWNLOADS_MAX
@@ -27,10 +26,6 @@ from ..bidding.quoting import Unfit
 from .allowance import DailyAllowance
 
 
-class DownloadFailed(Unfit):
-    """This node declines an award because of its own download, which is not held against the buyer."""
-
-
 @dataclass(slots=True)
 class UnpaidDownloads:
     """The running downloads (`awards`) of one node, and their budget."""
@@ -42,24 +37,20 @@ class UnpaidDownloads:
     _allowance: DailyAllowance = field(default_factory=lambda: DailyAllowance(UNPAID_BYTES_PER_DAY))
 
     async def fetch(self, weights: JobWeights, award: AwardAudit, files: Sequence[HubFile]) -> None:
-        """Download an award's hub files, which stay reserved under its job id. Raise DownloadFailed.
+        """Download an award's hub files, which stay reserved under its job id.
 
         The download goes on if the buyer stops waiting, so that its next attempt finds the files.
         """
         missing_bytes = weights.missing_bytes(files)
         if missing_bytes and len(self.awards) >= UNPAID_DOWNLOADS_MAX:
-            raise DownloadFailed(Reason.BUSY, f"this node already downloads weights for {len(self.awards)} jobs")
+            raise Unfit(Reason.BUSY, f"this node already downloads weights for {len(self.awards)} jobs")
         if missing_bytes and self._allowance.is_exhausted:
             limit = f"{UNPAID_BYTES_PER_DAY // MB} MB a day"
-            raise DownloadFailed(Reason.MODEL, f"this node has reached its limit for unpaid downloads, {limit}")
+            raise Unfit(Reason.MODEL, f"this node has reached its limit for unpaid downloads, {limit}")
         self.awards[award.job] = award
         token = on_received.set(partial(self._charge, award.job))
         try:
             await _download(weights, award, files)
-        except HubFailed as error:
-            raise DownloadFailed(Reason.GATED if award.announce.access else Reason.MODEL, str(error)) from None
-        except LocalError as error:
-            raise DownloadFailed(Reason.DISK, str(error)) from None
         finally:
             on_received.reset(token)
             del self.awards[award.job]

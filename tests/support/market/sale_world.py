@@ -38,6 +38,7 @@ from cyxnode.scheduler.contract.market import MarketTopics
 from cyxnode.scheduler.wire.party import Party
 from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.scheduler.worker.awards.awards import AwardHandler
+from cyxnode.scheduler.worker.awards.market_jobs import MarketJobs
 from cyxnode.scheduler.worker.bidding.bidding import Bidder
 from cyxnode.scheduler.worker.bidding.jurors import JurorCount
 from cyxnode.scheduler.worker.bidding.quoting import Offer, Situation, objection, overstated
@@ -196,7 +197,7 @@ class World:
                 await engage(contract)
 
         market = MarketTopics(party)
-        awards = AwardHandler(bidder, market, data, work)
+        awards = AwardHandler(bidder, market, MarketJobs(bidder, data), work)
         if silent:
             self.nursery.start_soon(self._only_bid, market, bidder)
         else:

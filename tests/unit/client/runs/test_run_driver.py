@@ -23,7 +23,7 @@ from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.request import Measured
 from cyxnode.scheduler.wire.supervision import plain_nursery
-from cyxnode.scheduler.worker.awards.awards import Unfit
+from cyxnode.scheduler.worker.bidding.quoting import Unfit
 from support.market.laptop_world import open_laptop
 from support.market.node_world import add_nodes, sample_request
 

@@ -66,7 +66,7 @@ async def test_a_buyer_is_not_ignored_when_our_model_has_gone_since_we_bid(autoj
         def withdraw_after_download(*_) -> None:
             seller.compute.pools = ()
 
-        monkeypatch.setattr("cyxnode.scheduler.worker.awards.awards.check_not_evicted", withdraw_after_download)
+        monkeypatch.setattr("cyxnode.scheduler.worker.awards.order_fetch.check_not_evicted", withdraw_after_download)
         for number in range(1, EMPTY_AWARDS_MAX + 1):
             seller.compute.pools = (POOL,)
             assert await decline_hints(buyer, number) == ["it declined: this node no longer serves the model"]

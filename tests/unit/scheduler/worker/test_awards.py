@@ -23,7 +23,7 @@ from cyxnode.scheduler.buyer.auction.auction import Sold, Unsold
 from cyxnode.scheduler.contract.events import Declined, JobEvent, Reached
 from cyxnode.scheduler.contract.market import MarketTopics
 from cyxnode.scheduler.wire.protocols import ORDER as ORDER_PROTOCOL
-from cyxnode.scheduler.worker.awards.awards import AwardHandler
+from cyxnode.scheduler.worker.awards.market_jobs import MarketJobs
 from support.market.sale_world import ORDER, POOL, UNITS, announce, sale, world
 
 TimedEvents = list[tuple[float, JobEvent]]
@@ -379,14 +379,14 @@ async def test_a_node_whose_stake_is_in_an_open_claim_is_only_busy(autojump_cloc
 
 
 async def test_a_winner_that_loses_the_chain_during_the_download_declines(autojump_clock, monkeypatch) -> None:
-    revalidate_bid = AwardHandler._revalidate_bid
+    revalidate_bid = MarketJobs._revalidate_bid
 
     async def fail_for_the_cheapest(handler, award) -> None:
         if handler.bidder.party.me == cheapest.me:
             raise ChainUnreachable("no answer")
         await revalidate_bid(handler, award)
 
-    monkeypatch.setattr(AwardHandler, "_revalidate_bid", fail_for_the_cheapest)
+    monkeypatch.setattr(MarketJobs, "_revalidate_bid", fail_for_the_cheapest)
     async with world() as market:
         cheapest = await market.seller(rate=9_000)
         other = await market.seller(rate=10_000)

@@ -40,12 +40,12 @@ async def seller_with_hub(market, hub, buyer, **settings):
     hub.add()
     seller = await market.seller(**settings)
     wire = seller.party.wire
-    data = seller.awards.data = DataService(wire, memory_store(10**8, wire.clock), HubFetcher([hub]))
+    data = seller.awards.market_jobs.data = DataService(wire, memory_store(10**8, wire.clock), HubFetcher([hub]))
     await data.of_buyer(buyer.party.me).blobs.put(TRAIN, until_ms=2**50)
     queue = SimpleNamespace(
         records=SimpleNamespace(data=data), store=SimpleNamespace(ending={}.get), slots=tuple, why_paused=str
     )
-    listing = QueueListing(wire, queue, SimpleNamespace(jobs={}), {}, seller.awards.downloads.awards)
+    listing = QueueListing(wire, queue, SimpleNamespace(jobs={}), {}, seller.awards.market_jobs.downloads.awards)
     wire.serve(QUEUE, QueueRequest, listing.serve)
     return seller
 
@@ -94,7 +94,7 @@ async def test_a_stalled_download_ends(autojump_clock) -> None:
         seller = await seller_with_hub(market, SlowHub(chunk_s=10**6), buyer)
         assert "did not start" in await decline_hints(buyer)
         await trio.sleep(1_000)
-        reserved_bytes = seller.awards.data.weights.reserved_bytes
+        reserved_bytes = seller.awards.market_jobs.data.weights.reserved_bytes
         assert reserved_bytes == 0
 
 

@@ -125,7 +125,7 @@ async def test_a_buyer_whose_order_differs_from_its_announcement_is_ignored_for_
         ignored_s = seller.bidder.ignored["train"].remaining_s(sales.party.me, seller.bidder.now_ms())
         assert IGNORED_S - 300 < ignored_s <= IGNORED_S
         compute.attempt = honest
-        seller.awards.data = ModelData()
+        seller.awards.market_jobs.data = ModelData()
         refused = await sale(sales, announce(2))[0].run()
         assert isinstance(refused, Unsold) and "(1 node ignoring this buyer for a while)" in refused.why
         assert isinstance(await sale(other, announce())[0].run(), Sold)
