@@ -33,7 +33,6 @@ from ..protocol.limits.trade import REFERENCE_MFLOP_PER_S, UNITS_MAX
 from ..protocol.messages.hosting import HubModel
 from ..protocol.messages.presence import Capability, ModelOffer
 from ..protocol.order import AnswerOrder, ConversationOrder
-from ..protocol.plain_chat import plain_task
 from ..protocol.units import Buffer, MicroCyx, NodeId
 from ..scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from ..scheduler.buyer.named_nodes import absence_error, find_named_nodes
@@ -41,6 +40,7 @@ from ..scheduler.buyer.patience import with_deadline
 from ..scheduler.buyer.request import JobRequest, OrderSize
 from ..scheduler.buyer.service import BuyerService
 from ..scheduler.buyer.terms import JobTerms
+from ..scheduler.peers.versions import refuse_outdated
 from .limits import TOKENS_READ_PER_S_ASSUMED
 
 FIND_TIMEOUT_S = 10.0
@@ -160,6 +160,10 @@ async def find_model(
             await trio.sleep(POLL_INTERVAL_S)
     providers = model_named(name, offers)
     if providers is None:
+        all_offers = restrict_to(service.presence.state.alive(), only)
+        refuse_outdated(
+            service.party.wire, (node for node, offer in all_offers.items() if only or model_named(name, {node: offer}))
+        )
         if (absence := absence_error(only, offers)) is not None:
             raise absence
         raise LocalError(
@@ -302,7 +306,7 @@ def inference_request(providers: ModelProviders, task: InferTask, terms: JobTerm
         return _unverified_request(providers, providers.fitted(task), terms)
     engines = Counter(offer.engine for offer in providers.nodes.values() if offer.judged)
     engine = max(engines, key=lambda name: (engines[name], name or ""), default=providers.offer.engine)
-    task = with_date(task) if engine else plain_task(task)
+    task = with_date(task) if engine else task
     order = AnswerOrder(model=providers.model, task=task, secret=os.urandom(32), engine=engine)
     work = max(work_mflop(task, offer) for offer in providers.nodes.values() if offer.engine == engine)
     size = OrderSize(work_mflop=work, state_bytes=4 * task.num_predict, memory_mb=1)

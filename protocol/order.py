@@ -267,11 +267,6 @@ def as_judged(order: AnyOrder) -> AnyOrder:
     return replace(order, validation=None) if isinstance(order, TrainOrder) else order
 
 
-def is_readable_by_0_4(order: AnyOrder) -> bool:
-    """Return whether a juror of release 0.4.0 can read an order. It would take a newer field for invalid work."""
-    return not (isinstance(order, TrainOrder) and order.data_format)
-
-
 def encode_order(order: AnyOrder) -> bytes:
     """Return the canonical encoding of an order, which is sent and hashed."""
     return msgspec.msgpack.encode(order)

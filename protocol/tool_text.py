@@ -1,4 +1,4 @@
-"""Tool calling as plain text, for chat templates, model servers and nodes that do not support tools.
+"""Tool calling as plain text, for chat templates and model servers that do not support tools.
 
 It uses the format that most open models were trained on: a list in the system prompt, and each call as JSON between two
 tags. If the task requires a call, constrained decoding guarantees one. Otherwise it depends on the model.
@@ -24,7 +24,7 @@ from .limits.compute import CALLS_MAX, SCHEMA_MAX_BYTES
 
 _OPEN = "<tool_call>"
 _CLOSE = "</tool_call>"
-_TAGGED_REASONING = re.compile(r"\s*<think>.*?</think>", re.DOTALL)  # a node of release 0.4.0 puts it before JSON
+_TAGGED_REASONING = re.compile(r"\s*<think>.*?</think>", re.DOTALL)  # some model servers put it before JSON
 _TOOLS_PROMPT = """\
 You may call one or more functions to assist with the user query.
 

@@ -22,7 +22,7 @@ from ..scheduler.buyer.log.phases import Outcome
 
 OPEN_STATUSES = ("running", "verifying", "waiting")  # of a worked job whose contract is not known to be closed
 MemberState = Literal["online", "busy", "paused", "missing", "incompatible", "unknown"]
-"""An incompatible member speaks another protocol version. The state is unknown if this machine reaches no peer."""
+"""An incompatible member runs an unsuitable release. The state is unknown if this machine reaches no peer."""
 ChartPoint = tuple[int, float | None, float | None]  # a step, and a metric on its batch and on the validation set
 
 

@@ -15,16 +15,16 @@ from msgspec import structs
 from ...common.text import plain, size_text
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import CyxError, LocalError, RemoteError, TransientError
-from ...protocol.legacy.hints import split_wait
 from ...protocol.limits.hosting import HOSTING_POLL_S
 from ...protocol.messages.hosting import PREPARING_STATES, HostRequest, HostStatus, HubModel, adapter_job
 from ...protocol.messages.presence import ModelOffer
+from ...protocol.phrases.hints import split_wait
 from ...protocol.units import NodeId, base58
 from ...scheduler.buyer.auction.busy import NodesBusy, busy_error
 from ...scheduler.buyer.auction.sellers import Sellers
-from ...scheduler.buyer.capacity import runs_0_6
 from ...scheduler.buyer.named_nodes import absence_error, find_named_nodes
 from ...scheduler.buyer.service import BuyerService
+from ...scheduler.peers.versions import refuse_outdated
 from ...scheduler.wire.protocols import HOSTING
 from ...scheduler.wire.supervision import plain_nursery
 from .. import limits
@@ -192,6 +192,7 @@ class Hosts:
         if only.isdisjoint(presence.alive()):
             await find_named_nodes(presence, only)
         if (absence := absence_error(only, presence.alive())) is not None:
+            refuse_outdated(presence.wire, only)
             note = "" if sellers.only else "; the fine-tuning was limited to it, so name another node to use that"
             raise TransientError(f"{absence.message}{note}")
         providers = {
@@ -200,19 +201,11 @@ class Hosts:
             if _limited(model, sellers).admit(node) and not offer.judge_only
         }
         if not providers:
+            refuse_outdated(presence.wire, presence.state.alive())
             raise TransientError(f"no provider is online to serve {plain(model.name)}")
-        candidates = {node: offer for node, offer in providers.items() if not offer.version.startswith("0.4.")}
-        fix = "ask a node's owner to upgrade cyxnode"
-        if not candidates:
-            raise LocalError("nodes of release 0.4 serve only the models that their owners add", field="model", fix=fix)
-        if model.source.gguf or (model.source.adapter is not None and model.source.adapter.nf4_experts):
-            candidates = {node: offer for node, offer in candidates.items() if runs_0_6(offer)}
-            if not candidates:
-                need = "a published GGUF needs" if model.source.gguf else "its NF4 experts need"
-                raise LocalError(f"{need} a node of release 0.6.0", field="model", fix=fix)
         if not self.service.party.policy.downloads_on_request:
             await self.service.funds.open_escrow()
-        return candidates
+        return providers
 
     async def _willing_nodes(self, model: HostedModel, candidates: Offers, errors: list[CyxError]) -> list[NodeId]:
         """Return the nodes that would serve a model, the best first, and add the others' reasons to `errors`."""

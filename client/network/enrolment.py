@@ -12,11 +12,11 @@ from ...p2p.members.gate import GatedTransport
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError, Refusal
-from ...protocol.legacy.refusals import is_invite_revoked
 from ...protocol.limits.members import HOME_NAME_MAX_CHARS, UNLISTED_TIMEOUT_S
 from ...protocol.members.enrolment import EnrolRequest, decode_response
 from ...protocol.members.greeting import ENROL_PROTOCOL, vouch
 from ...protocol.members.member_list import SignedList, open_list
+from ...protocol.phrases.refusals import is_invite_revoked
 from ...protocol.units import parse_id
 from ..profile import load_key, make_key
 from .address_record import signer_of

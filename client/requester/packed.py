@@ -76,12 +76,12 @@ class _Workers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_def
 
 
 class _Requirements(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Further fields of `JobRequest.flat`, for a job that can be offloaded to RAM or needs release 0.6.0.
+    """Further fields of `JobRequest.flat`, for a job that can be offloaded to RAM.
 
     Other jobs omit them, so that earlier releases read their files. They then always announce the memory for a jury.
     """
 
-    needs_0_6: bool
+    needs_0_6: bool  # Release 0.6.0 requires the key. Nothing reads its value.
     offloaded_mb: Count
     unverified_offloaded_mb: Count
     unverified_memory_mb: Count
@@ -116,8 +116,8 @@ def write_packed(request: JobRequest, path: Path) -> None:
     workers = _Workers(nodes or None, request.terms.no_jury or None, request.terms.replace_after_s or None, wait)
     if workers != _Workers():
         fields = msgspec.structs.replace(fields, workers=workers)
-    requirements = _Requirements(*map(flat.__getitem__, _Requirements.__struct_fields__))
-    if requirements.needs_0_6 or requirements.offloaded_mb or requirements.unverified_offloaded_mb:
+    requirements = _Requirements(False, *map(flat.__getitem__, _Requirements.__struct_fields__[1:]))
+    if requirements.offloaded_mb or requirements.unverified_offloaded_mb:
         fields = msgspec.structs.replace(fields, requirements=requirements)
     field_names = {name for part in (fields, terms, request.order) for name in msgspec.to_builtins(part)}
     header = codec.encode(fields)
@@ -180,6 +180,7 @@ def _unpack(data: memoryview) -> tuple[JobRequest, memoryview]:
         raise RemoteError("it is truncated or damaged")
     intervals = {"evaluation_mflop": header.evaluation_mflop, "checkpoint_bytes": header.checkpoint_bytes}
     requirements = msgspec.structs.asdict(header.requirements) if header.requirements else {}
+    requirements.pop("needs_0_6", None)
     request = JobRequest.of_flat(order, blobs, **msgspec.structs.asdict(header.terms) | intervals | requirements)
     terms = request.terms.updated(msgspec.structs.asdict(header.workers or _Workers()))
     return replace(request, terms=terms, stops_on_dead_step=header.stops_on_dead_step), data[ends[-1] :]

@@ -11,12 +11,13 @@ from typing import Literal
 import trio
 
 from ...common.text import clock_text, plain, plain_name
-from ...protocol.errors import CyxError, PeerUnreachable, RemoteError, TransientError
+from ...protocol.errors import CyxError, PeerUnreachable, RemoteError, TransientError, with_fix
 from ...protocol.messages.queue import QueueEntry, QueueList, QueueRequest
 from ...protocol.ports.ledger import Ledger
 from ...protocol.units import JobId, NodeId, base58, parse_id
 from ...scheduler.buyer.log.job_log import number_of
 from ...scheduler.peers.service import PresenceService
+from ...scheduler.peers.versions import UPDATE_FIX, too_old_text
 from ...scheduler.wire.protocols import QUEUE
 from ...scheduler.wire.supervision import plain_nursery
 from ...scheduler.wire.wire import Wire
@@ -139,8 +140,8 @@ async def ask_providers(
         provider = _offline_provider(wire, member)
         if node == wire.me and own_queue is not None:
             provider = _with_listing(provider, own_queue(), wire)
-        elif release := release_without_queue(presence, node):
-            detail = f"mismatch of releases: it runs {release}, and a queue needs 0.5.0"
+        elif node in wire.outdated_peers and node in presence.state.alive():
+            detail = with_fix(too_old_text("it", wire.outdated_peers[node]), UPDATE_FIX)
             provider = replace(provider, state="unknown", detail=detail)
         elif node in presence.alive() or node in wire.transport.connected():
             try:
@@ -167,12 +168,6 @@ async def ask_queue(wire: Wire, node: NodeId, job: JobId | None = None, *, slown
     with trio.move_on_after(timeout_s):
         return (await wire.ask(node, QUEUE, QueueRequest(job=job), QueueList, within_s=timeout_s)).message
     raise PeerUnreachable(f"no answer within {timeout_s:.0f} s")
-
-
-def release_without_queue(presence: PresenceService, node: NodeId) -> str:
-    """Return the release of a live node that is too old to have a queue, or else an empty string."""
-    offer = presence.alive().get(node)
-    return plain_name(offer.version) if offer is not None and offer.version.startswith("0.4.") else ""
 
 
 def with_own_jobs(queue: NetworkQueue, job_index: JobIndex) -> NetworkQueue:

@@ -14,7 +14,7 @@ from ...scheduler.wire.supervision import plain_nursery
 from ..record.activity import JobActivity, entry_activity
 from ..record.run_view import stored_contract
 from ..record.states import JobState
-from .queue import ask_queue, release_without_queue
+from .queue import ask_queue
 
 
 async def ask_workers(presence: PresenceService, job_logs: Iterable[JobLog]) -> dict[int, JobActivity]:
@@ -49,9 +49,7 @@ async def _ask_worker(
                     reports[job_log.number] = entry_activity(entry, answer.sent_at_ms, wire.clock.unix_ms())
     except (RemoteError, TransientError) as error:
         name = wire.members.home_of(worker) or base58(worker)[:8]
-        if release := release_without_queue(presence, worker):
-            report = JobActivity(JobState.RUNNING, f"its worker runs release {release}, which reports no details")
-        elif isinstance(error, TransientError):
+        if isinstance(error, TransientError):
             report = JobActivity(JobState.WORKER_OFFLINE, f"no answer from {name}; the job continues when it is back")
         else:
             report = JobActivity(JobState.UNKNOWN, f"{name} did not report on it")

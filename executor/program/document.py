@@ -113,12 +113,6 @@ class ProgramDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Frozen tensors that are already quantized in their files. The graphs use their dequantized numbers too."""
 
     @property
-    def needs_0_6(self) -> bool:
-        """Whether it has weights that are stored quantized or NF4 experts, which earlier releases refuse."""
-        stacks = {tensor.name for tensor in self.tensors if len(tensor.shape) == 3}
-        return bool(self.quantized) or not stacks.isdisjoint(self.nf4 or ())
-
-    @property
     def dequantized_names(self) -> set[str]:
         """The names of the tensors that a device holds quantized."""
         return {*(self.nf4 or ()), *(self.quantized or ())}

@@ -6,13 +6,12 @@ from dataclasses import replace
 
 import msgspec
 
-from ...client.asking import ModelProviders, Offers, conversation_request
+from ...client.asking import ModelProviders, conversation_request
 from ...client.chat.output_limit import within_units
 from ...protocol.errors import LocalError, PromptError
 from ...protocol.inference import InferTask, max_prompt_tokens
 from ...protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
 from ...protocol.units import MicroCyx
-from ...scheduler.buyer.capacity import runs_0_6
 from ..limits import (
     BUDGETED_TOKENS_MIN,
     PROMPT_BYTES_PER_TOKEN_MAX,
@@ -41,14 +40,6 @@ def capable_providers(providers: ModelProviders, task: InferTask) -> ModelProvid
     if not nodes:
         fix = "leave the images out, or choose a model for which /v1/models lists image_input"
         raise LocalError(f"{providers.name} cannot read images", field="model", fix=fix)
-    return replace(providers, nodes=nodes, sellers=replace(providers.sellers, only=frozenset(nodes)))
-
-
-def token_id_providers(providers: ModelProviders, offers: Offers) -> ModelProviders:
-    """Leave out the nodes whose release cannot read token ids, unless no others serve the model."""
-    nodes = {node: offer for node, offer in providers.nodes.items() if node in offers and runs_0_6(offers[node])}
-    if len(nodes) in (0, len(providers.nodes)):
-        return providers
     return replace(providers, nodes=nodes, sellers=replace(providers.sellers, only=frozenset(nodes)))
 
 

@@ -48,7 +48,7 @@ from ..refusals import Refused
 from .connections import ConnectionPool, WorkerConnection
 from .latency import Latency, measure_latency
 from .market import Market
-from .model_limits import capable_providers, fit_task, token_id_providers
+from .model_limits import capable_providers, fit_task
 from .pools import ModelConnections
 from .response_stream import CompletedResponse, InferenceRequest, ResponseStream
 
@@ -95,8 +95,6 @@ class Router:
         self, request: InferenceRequest, stream: ResponseStream, sellers: Sellers, providers: ModelProviders
     ) -> CompletedResponse:
         providers = capable_providers(providers, request.task)
-        if request.task.tokenized:
-            providers = token_id_providers(providers, self.service.presence.alive())
         task = await self._affordable_task(request.task, providers, stream)
         # Reserve the budget first, so that a request does not hold a connection while it waits for funds.
         async with stream.reserve(providers.cost(max_billable_tokens(task))):
@@ -140,9 +138,6 @@ class Router:
                 # Only an external server may reason without saying so.
                 if (task.thinking or task.effort) and not offer.thinking and offer.kind != "server":
                     stream.details.is_effort_ignored = True
-            if task.effort and not connection.conversation.runs_0_6:
-                task = structs.replace(task, effort=UNSET)
-                stream.details.is_effort_ignored = True
             fresh = connection.was_reserved and not connection.conversation.usage.number
             tokens_before = stream.tokens
             connection.charge = stream.charge

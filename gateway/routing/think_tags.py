@@ -1,4 +1,4 @@
-"""Separates reasoning from a response that carries it between tags, as 0.4.0 nodes and some model servers do."""
+"""Separates reasoning from a response that carries it between tags, as some model servers do."""
 
 from __future__ import annotations
 

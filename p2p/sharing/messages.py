@@ -12,7 +12,7 @@ from ...protocol.errors import (
     RemoteError,
     TransientError,
 )
-from ...protocol.legacy.refusals import decode_refusal
+from ...protocol.phrases.refusals import decode_refusal
 from ...protocol.units import NodeId
 
 VERSION = 1

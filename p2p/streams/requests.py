@@ -14,8 +14,8 @@ import trio
 
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, LocalError, PeerUnreachable, Refusal
-from ...protocol.legacy.refusals import decode_refusal
 from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S, RESPONSE_MAX_BYTES
+from ...protocol.phrases.refusals import decode_refusal
 from ...protocol.ports.transport import RequestHandler, Stream
 from ...protocol.units import NodeId, base58
 from ..limits.transport import REQUEST_HANDLER_TIMEOUT_S, REQUEST_MAX_BYTES, REQUEST_WATCH_S

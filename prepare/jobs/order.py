@@ -196,7 +196,6 @@ def request_of(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], terms
         unverified_memory_mb=_unverified_memory_mb(checked_order, verified_bytes, terms),
         offloaded_mb=-(-offloaded_bytes(checked_order, verified_bytes, has_jury=True) // MICRO),
         unverified_offloaded_mb=-(-offloaded_bytes(checked_order, verified_bytes, has_jury=False) // MICRO),
-        needs_0_6=checked_order.program.document.needs_0_6,
         **memory_of(verified_bytes, terms),
     )
     metrics = checked_order.program.training.metrics

@@ -203,7 +203,6 @@ def prediction_request(
         work_mflop=checked_order.work_mflop,
         state_bytes=checked_order.result_bytes,
         judged_bytes=checked_order.judged_bytes,
-        needs_0_6=checked_order.document.needs_0_6,
         **memory_of(checked_order.memory_bytes, terms),
     )
     terms = replace(terms, patience=None, name="")  # These terms of a job file apply only to training.

@@ -23,7 +23,6 @@ from ..causes import shortened
 from ..envelope.codec import read_json
 from ..envelope.identity import KeyPair
 from ..errors import CyxError, LocalError
-from ..legacy.receipt_errors import invalid_receipt
 from ..units import format_cyx
 from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5, receipt6
 from .frozen.receipt2 import Evidence, ReceiptFormat, Settled
@@ -133,7 +132,7 @@ def verify_receipt(receipt: dict[str, Any]) -> list[str]:
     except LocalError:
         raise
     except CyxError as error:
-        raise invalid_receipt(error) from None
+        raise _invalid_receipt(error) from None
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError, RecursionError) as error:
         raise LocalError(f"is malformed ({error})", field="receipt") from None
 
@@ -214,3 +213,9 @@ def _stage_findings(receipt: dict[str, Any]) -> list[str]:
 def _rank_text(place: int) -> str:
     """Describe the winner's rank. A buyer skips better bids if their nodes decline or it prefers another node."""
     return f"number {place + 1}, after better bids were skipped" if place else "the best"
+
+
+def _invalid_receipt(error: CyxError) -> LocalError:
+    """Return a frozen verifier's error, whose message begins with the invalid field, with that as its `field`."""
+    name, _, message = str(error).partition(": ")
+    return LocalError(message or name, field=f"receipt.{name}" if message else "receipt.evidence")

@@ -97,7 +97,7 @@ class Reason(IntEnum):
 
 
 class DeclineCause(Enum):
-    """Tells apart the declines that share a `Reason`. Protocol 3 has no field for it; see `legacy.hints`."""
+    """Tells apart the declines that share a `Reason`. Protocol 3 has no field for it; see `phrases.hints`."""
 
     NO_DATA = auto()
     SLOW_UPLINK = auto()
@@ -110,6 +110,7 @@ class DeclineCause(Enum):
     REFUSED_CLAIM = auto()
     DOWNLOAD_LIMIT = auto()
     STAKE_LIMIT = auto()
+    OLD_RELEASE = auto()
 
 
 class NoBid(JobMessage, frozen=True):

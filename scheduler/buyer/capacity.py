@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 
@@ -45,19 +44,9 @@ class Requirement:
         return self.offered(node) >= (self.needed_with_offloading if is_reduced else self.needed)
 
 
-def runs_0_6(node: Capability) -> bool:
-    """Return whether a node runs release 0.6.0 or a later one."""
-    return is_0_6(node.version)
-
-
-def is_0_6(version: str) -> bool:
-    """Return whether a version is 0.6.0 or a later one."""
-    return tuple(map(int, re.findall("[0-9]+", version)[:2])) >= (0, 6)
-
-
 def can_offload(node: Capability) -> bool:
     """Return whether a node can train a job that is too large for its GPU, by keeping parts of it in RAM."""
-    return node.device == "cuda" and not node.judge_only and runs_0_6(node)
+    return node.device == "cuda" and not node.judge_only
 
 
 def requirements(
@@ -72,7 +61,6 @@ def requirements(
     saved_mb: int = 0,
     judged: bool = True,
     offloaded_mb: int = 0,
-    needs_0_6: bool = False,
     frozen_mb: int = 0,
     trained_mb: int = 0,
     requested_mb: int = 0,
@@ -104,9 +92,6 @@ def requirements(
             return smaller_result
         return f"use {'a smaller model' if frozen_mb >= offered_mb else 'less data'}, or free a provider's disk"
 
-    if needs_0_6:
-        message = "quantized repositories and NF4 experts need release 0.6.0, which no live node runs"
-        yield Requirement("model", 1, runs_0_6, message, lambda _: "update the nodes, or train without quantization")
     if pool.precision != "float32":
         message = f"no live node supports {pool.precision}"
         yield Requirement("precision", 1, throughput, message, lambda _: 'use precision="float32"')

@@ -7,7 +7,7 @@ decides which worker to try next.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -22,21 +22,18 @@ from ...protocol.envelope.envelope import Signed, open_any
 from ...protocol.errors import LocalError, PeerUnreachable, RemoteError, TransientError
 from ...protocol.evidence.replies import Reply
 from ...protocol.inference import InferTask, max_quiet_s
-from ...protocol.legacy.refusals import prompt_refusal
 from ...protocol.limits.conversation import ANSWER_SILENT_S, REJOIN_DELAYS_S
 from ...protocol.limits.shared import FRAME_MAX_BYTES, MICRO
 from ...protocol.messages.conversation import Answered, Piece, Prompt, Replay, Stop
 from ...protocol.messages.deal import AcceptAnswer
 from ...protocol.order import ConversationOrder
-from ...protocol.plain_chat import PLAIN_TEXT_MAX_BYTES, UPDATE_FIX, is_plain_release, plain_task
+from ...protocol.phrases.refusals import prompt_refusal
 from ...protocol.ports.transport import Stream
-from ...protocol.tool_text import ToolTextParser
 from ...protocol.units import base58
 from ..contract.prompt_parts import split_prompt
 from ..contract.usage import CallCallback, LogprobsCallback, MeteredResponse, TextCallback, UsageMeter, overcharged
 from ..contract.watcher import ContractWatcher
-from ..wire.protocols import CONVERSATION, PLAIN_CONVERSATION
-from .capacity import is_0_6
+from ..wire.protocols import CONVERSATION
 
 CLEANUP_TIMEOUT_S = 2.0
 log = structlog.get_logger()
@@ -56,7 +53,6 @@ class _Exchange:
     prompt: Prompt
     response: MeteredResponse
     on_status: TextCallback = lambda _: None
-    is_complete: Callable[[], bool] = lambda: False  # Whether the rest of the response is of no use.
     was_sent: bool = False
     _quiet_until_s: float | None = None
 
@@ -84,8 +80,6 @@ class Conversation:
     usage: UsageMeter
     unfinished: Prompt | None = None  # a prompt whose answer was not signed for when `ask` was cancelled
     tokens: int = 0  # Tokens received for the latest response, or 0 if the server returns only text.
-    is_plain: bool = False  # The worker runs release 0.4.0, and reads only plain chats.
-    runs_0_6: bool = False  # The worker reads reasoning efforts and token ids, and reports `input_counts`.
     input_counts: tuple[int, int] = (0, 0)  # The latest prompt's tokens and cached tokens, or 0 while unknown.
     cpu_notice: str = ""  # Why the latest response came from a CPU beside a GPU, in printable ASCII.
     _is_sending: bool = False
@@ -111,45 +105,12 @@ class Conversation:
         gone, has failed or has ended the conversation, and RemoteError if it overcharges.
         """
         response = MeteredResponse(task, on_text, on_logprobs, on_reasoning=on_reasoning, on_call=on_call)
-        if self.is_plain and task.tools:
-            await self._ask_with_text_tools(task, response, on_logprobs, on_status)
-        else:
-            await self._ask(plain_task(task) if self.is_plain else task, b"", response, on_status)
+        await self._ask(task, b"", response, on_status)
         return response
-
-    async def _ask_with_text_tools(
-        self, task: InferTask, response: MeteredResponse, on_logprobs: LogprobsCallback, on_status: TextCallback
-    ) -> None:
-        """Describe the tools in the prompt, and parse the worker's text into `response`."""
-        parser = ToolTextParser(task)
-
-        def parse(text: str) -> None:
-            visible_text, calls = parser.feed(text)
-            if not (visible_text or calls):
-                on_status("writing a tool call")
-            response.add_output(visible_text, calls)
-
-        # Only the worker knows which schemas it supports, and a refusal is free.
-        strict_task = plain_task(task, lambda schema: None)
-        text_response = MeteredResponse(strict_task, parse, on_logprobs)
-        try:
-            answered = await self._ask(strict_task, b"", text_response, on_status, lambda: parser.overrun)
-        except LocalError:
-            if (loose_task := plain_task(task)) == strict_task:
-                raise
-            answered = await self._ask(loose_task, b"", text_response, on_status)
-        response.add_output(*parser.feed("", last=True))
-        response.end(
-            msgspec.structs.replace(answered, outcome="end") if parser.overrun else answered, text_response.units
-        )
-        response.signed = text_response.signed
 
     async def judge(self, task: InferTask, reply: Reply) -> str:
         """Have this worker verify another worker's reply to `task`. Return why it is invalid, or an empty string."""
-        encoded_reply = codec.encode(reply)
-        if self.is_plain and (plain_task(task) != task or len(encoded_reply) > PLAIN_TEXT_MAX_BYTES):
-            raise LocalError("cannot be verified by a node of release 0.4.0", field="answer", fix=UPDATE_FIX)
-        answered = await self._ask(task, encoded_reply, MeteredResponse(task))
+        answered = await self._ask(task, codec.encode(reply), MeteredResponse(task))
         return (answered.reason or "the response is invalid") if answered.excess_ppm > MICRO else ""
 
     async def stop(self) -> None:
@@ -172,16 +133,8 @@ class Conversation:
                 log.info("no goodbye", job=base58(self.contract.job), cause=str(error))
 
     async def _ask(
-        self,
-        task: InferTask,
-        reply: bytes,
-        response: MeteredResponse,
-        on_status: TextCallback = lambda _: None,
-        is_complete: Callable[[], bool] = lambda: False,
+        self, task: InferTask, reply: bytes, response: MeteredResponse, on_status: TextCallback = lambda _: None
     ) -> Answered:
-        if (task.effort or task.tokenized) and not self.runs_0_6:
-            content = "token ids" if task.tokenized else "a reasoning effort"
-            raise LocalError(f"has {content}, for which its node needs release 0.6.0", field="prompt", fix=UPDATE_FIX)
         async with self._lock:
             await self._finish_cancelled()
             if not self.usage.covers(task, reply):
@@ -192,14 +145,14 @@ class Conversation:
                 number=self.usage.number + 1,
                 task=task,
                 reply=reply,
-                wants_counts=self.runs_0_6 or msgspec.UNSET,
+                wants_counts=True,
             )
             self.input_counts = 0, 0
             self.cpu_notice = ""
             self.unfinished = prompt
             self._is_stopped = False
             units_before = self.usage.units
-            answered = await self._exchange(_Exchange(prompt, response, on_status, is_complete))
+            answered = await self._exchange(_Exchange(prompt, response, on_status))
             response.end(answered, answered.units - units_before)
             return answered
 
@@ -225,7 +178,7 @@ class Conversation:
         """Send a prompt and receive its whole response on a single stream."""
         stream = await self._ensure_stream()
         prompt = exchange.prompt
-        parts = [] if self.is_plain else split_prompt(prompt)
+        parts = split_prompt(prompt)
         try:
             if parts and exchange.was_sent:
                 answered = await self._request(stream, [Replay(job=prompt.job, number=prompt.number)], exchange)
@@ -268,12 +221,10 @@ class Conversation:
             if message.cpu_notice:
                 self.cpu_notice = re.sub("[^ -~]", "?", message.cpu_notice.strip())
             exchange.take(message)
-            if exchange.is_complete() and not self._is_stopped:
-                await self.stop()
 
     async def _pay(self, prompt: Prompt, response: MeteredResponse, answered: Answered) -> Answered:
         """Check the worker's bill against the response, and sign the new total unless the response was free."""
-        if reason := overcharged(self.usage, prompt, response, answered, is_plain=self.is_plain):
+        if reason := overcharged(self.usage, prompt, response, answered):
             await self.reset_stream()
             raise RemoteError(reason, peer=self.contract.worker)
         self.unfinished = None
@@ -291,8 +242,7 @@ class Conversation:
 
     async def _ensure_stream(self) -> Stream:
         if self._stream is None:
-            protocol = PLAIN_CONVERSATION if self.is_plain else CONVERSATION
-            stream = await self.chain.party.wire.transport.open_stream(self.contract.worker, protocol)
+            stream = await self.chain.party.wire.transport.open_stream(self.contract.worker, CONVERSATION)
             await self._sign(stream)
             self._stream = stream
         return self._stream
@@ -333,9 +283,6 @@ def _cleanup_scope() -> trio.CancelScope:
     return trio.CancelScope(shield=True, deadline=trio.current_time() + CLEANUP_TIMEOUT_S)
 
 
-def open_conversation(
-    chain: ContractWatcher, contract: Contract, order: ConversationOrder, release: str = ""
-) -> Conversation:
-    """Return a Conversation for an open contract with a worker of `release`. It connects on first use."""
-    usage = UsageMeter(order, contract.terms.units)
-    return Conversation(chain, contract, usage, is_plain=is_plain_release(release), runs_0_6=is_0_6(release))
+def open_conversation(chain: ContractWatcher, contract: Contract, order: ConversationOrder) -> Conversation:
+    """Return a Conversation for an open contract. It connects on first use."""
+    return Conversation(chain, contract, UsageMeter(order, contract.terms.units))

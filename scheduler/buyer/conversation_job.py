@@ -114,8 +114,7 @@ class ConversationJob:
         task = request.task
         assert isinstance(order, ConversationOrder) and task is not None
         self.recorder.emit(Kept("order", encode_order(order)))
-        release = await self.seller.providers.presence.exchange.release_of(contract.worker)
-        conversation = open_conversation(self.chain, contract, order, release)
+        conversation = open_conversation(self.chain, contract, order)
         bookkeeper = self.seller.funds.bookkeeper
         failure = None
         try:

@@ -11,10 +11,10 @@ import trio
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import TransientError
-from ...protocol.legacy.refusals import sent_fix
 from ...protocol.limits.job import CLOSING_TIMEOUT_S
 from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.order import AnyOrder, TrainOrder, decode_order
+from ...protocol.phrases.refusals import sent_fix
 from ...protocol.problems import Problem
 from ...protocol.units import Buffer, parse_id
 from ..contract.events import Kept, Reached

@@ -16,14 +16,13 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.job import ABSENT_JURORS_WAIT_S, JURORS_ASKED_AGAIN_S, JURORS_ASKED_MAX, JURORS_ASKED_S
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.presence import Capability
-from ...protocol.order import ProgramOrder, is_readable_by_0_4
-from ...protocol.units import NodeId, base58
+from ...protocol.order import ProgramOrder
+from ...protocol.units import NodeId
 from ..peers.service import PresenceService
+from ..peers.versions import outdated_text
 from ..wire.party import Party
 from ..wire.supervision import plain_nursery
 from .auction.sellers import Sellers
-from .capacity import runs_0_6
-from .named_nodes import IDS_SHOWN_MAX
 from .queues import slot_count
 from .request import JobRequest
 
@@ -119,12 +118,6 @@ def choose_jury(
     return replace(jury, min_jury=0, workers=frozenset((online_workers or online) if could_judge_others else ()))
 
 
-def _can_read(offer: Capability, request: JobRequest) -> bool:
-    if request.size.needs_0_6:
-        return runs_0_6(offer)
-    return is_readable_by_0_4(request.order) or not offer.version.startswith("0.4.")
-
-
 def _earliest_claim_ms(request: JobRequest, workers: Mapping[NodeId, Capability]) -> int:
     """Return a lower bound on the time until the first claim.
 
@@ -211,9 +204,8 @@ class JuryFinder:
             await self._wait_for_answer(node, timeout_s)
             silent.discard(node)
             offer = self.presence.alive().get(node)
-            if offer is None or (
-                offer.disk_mb >= fetch_mb and _can_read(offer, request)
-            ):  # The worker checks both too.
+            has_disk = offer is None or offer.disk_mb >= fetch_mb
+            if has_disk and node not in self.party.wire.outdated_peers:  # The worker checks both too.
                 online.add(node)
             if not JuryChoice(min_jury, len(online) - 1, len(candidates) - 1).missing:
                 scope.cancel()
@@ -234,7 +226,7 @@ class JuryFinder:
             registered |= eligible_at_claim
         choice = choose_jury(min_jury, registered, online, workers, absent=len(eligible_at_claim - registered))
         choice = replace(
-            choice, occupied=self._count_occupied(request, capable), obstacle=self._name_outdated(request, capable)
+            choice, occupied=self._count_occupied(request, capable), obstacle=outdated_text(self.party.wire, capable)
         )
         if choice.missing or choice.awaits_expiry:
             self._silent_until_s |= dict.fromkeys(silent, trio.current_time() + JURORS_ASKED_S)
@@ -243,15 +235,6 @@ class JuryFinder:
             wait_slots = min(absent_until + 2 - claim_slot, int(1_000 * ABSENT_JURORS_WAIT_S) // ledger.slot_ms)
             return replace(choice, ready_slot=slot + wait_slots)
         return choice
-
-    def _name_outdated(self, request: JobRequest, jurors: Set[NodeId]) -> str:
-        members = self.party.wire.members
-        nodes = [
-            node for node, offer in self.presence.alive().items() if node in jurors and not _can_read(offer, request)
-        ]
-        names = ", ".join(sorted({members.home_of(node) or base58(node)[:8] for node in nodes})[:IDS_SHOWN_MAX])
-        release = "0.5.0 or earlier" if request.size.needs_0_6 else "0.4.0"
-        return names and f"the node of {names} runs release {release}, and cannot verify this job until it is updated"
 
     def _count_occupied(self, request: JobRequest, jurors: Set[NodeId]) -> int:
         """Count the live members that have the hardware for a job, and are missing from a jury that they could form."""

@@ -117,7 +117,7 @@ class Providers:
 
     def _is_away(self, request: JobRequest, node: NodeId) -> bool:
         is_allowed = self.party.wire.members.admits(node) and request.terms.sellers.admit(node)
-        return is_allowed and node not in self.presence.alive()
+        return is_allowed and node not in self.presence.state.alive()
 
     async def _registrations(self, pool: bytes) -> tuple[list[Registration], list[Registration]]:
         """Return the registrations of all providers, also expired ones, and those of the nodes that may be in `pool`.

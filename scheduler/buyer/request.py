@@ -58,7 +58,6 @@ class OrderSize:
     offloaded_mb: int = 0  # The VRAM of a worker that keeps parts of the job in RAM, or 0 if that saves nothing.
     unverified_offloaded_mb: int = 0  # The same without a jury.
     weighed_tokens: int = 0  # The maximum billable tokens of a conversation.
-    needs_0_6: bool = False  # Whether the model is quantized in a way that earlier releases cannot compute.
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,7 +230,6 @@ class JobRequest:
             saved_mb=in_mb(self.saved_bytes),
             judged=bool(self.terms.min_jury),
             offloaded_mb=self.offloaded_mb,
-            needs_0_6=self.size.needs_0_6,
             frozen_mb=in_mb(self.hub_bytes + len(self.blobs.get(self.order.fixed or "", b""))),
             trained_mb=self.trained_memory_mb,
             requested_mb=self.terms.min_memory_mb,

@@ -50,6 +50,7 @@ from ..contract.ports import Ports, registered_nodes
 from ..contract.watcher import NO_JOB
 from ..peers.known import KnownPeers
 from ..peers.service import PresenceService
+from ..peers.versions import refuse_outdated
 from ..wire.party import Party
 from ..wire.supervision import contained, plain_nursery, supervised
 from .auction.auction import Unsold
@@ -158,8 +159,7 @@ class BuyerService:
                     raise busy_error(request.model, outcome.busy_hints, self.party.wire.clock.unix_ms())
                 raise LocalError(f"no worker accepted the job: {outcome.cause}", field="model", fix=outcome.fix)
             run.recorder.emit(Kept("order", encode_order(order)))  # for the receipts of its answers
-            release = await self.presence.exchange.release_of(outcome.contract.worker)
-            conversation = open_conversation(chain, outcome.contract, order, release)
+            conversation = open_conversation(chain, outcome.contract, order)
             try:
                 yield conversation
             finally:
@@ -510,7 +510,9 @@ class BuyerService:
         if not isinstance(request.order, ProgramOrder):  # The search for the model has found its nodes.
             return None
         await find_named_nodes(self.presence, request.terms.sellers.only)
-        return absence_error(request.terms.sellers.only, self.presence.alive())
+        if (absence := absence_error(request.terms.sellers.only, self.presence.alive())) is not None:
+            refuse_outdated(self.party.wire, request.terms.sellers.only)
+        return absence
 
     def check_max_cost(self, request: JobRequest) -> None:
         """Raise LocalError if the request's `max_cost` is too low for every live node."""

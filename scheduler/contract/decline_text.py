@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from ...protocol.legacy.hints import decline_cause
 from ...protocol.messages.trade import DeclineCause, Reason
+from ...protocol.phrases.hints import decline_cause
 
 PASSED_OVER = "PASSED OVER"  # The reason logged for an auction winner that did not start.
 NO_OWNER_ADVICE = "Only the buyer can change this."
@@ -137,6 +137,7 @@ CAUSE_TEXTS: Mapping[DeclineCause, Mapping[str, str]] = {
         "owner": "Downloads that led to no contract have used up the allowance. It refills over a day.",
     },
     DeclineCause.STAKE_LIMIT: {"owner": MORE_STAKE},
+    DeclineCause.OLD_RELEASE: {"label": "on an old release", "buyer": "ask the node's owner to update cyxnode"},
 }
 """The texts that a cause replaces in those of its reason."""
 SILENT_WINNER = DeclineText("silent after the award", "check your connection with `cyxnode doctor`, and submit again")

@@ -215,7 +215,7 @@ class _PartReader:
         return chunk
 
     async def _resume(self, request: ShowRequest, header: Shown, offset: int) -> bool:
-        """Try for RECONNECT_S to open a stream that continues at `offset`. A worker of release 0.4.0 offers none."""
+        """Try for RECONNECT_S to open a stream that continues at `offset`."""
         peer = self.stream.peer
         deadline = trio.current_time() + RECONNECT_S
         while trio.current_time() < deadline:

@@ -278,13 +278,10 @@ class MeteredResponse:
             self._on_logprobs(new_logprobs)
 
 
-def overcharged(
-    usage: UsageMeter, prompt: Prompt, response: MeteredResponse, answered: Answered, *, is_plain: bool = False
-) -> str:
+def overcharged(usage: UsageMeter, prompt: Prompt, response: MeteredResponse, answered: Answered) -> str:
     """Return the reason why the buyer must not sign for a response, or an empty string if the bill is correct.
 
     An empty response may still be billed, because a model server counts the end-of-sequence token without returning it.
-    A worker of release 0.4.0 (`is_plain`) bills all input tokens, which is accepted within the request's maximum cost.
     """
     input_tokens = answered.prompt_tokens
     output_tokens = answered.generated_tokens
@@ -299,8 +296,7 @@ def overcharged(
     if received_tokens is not None and output_tokens != received_tokens and not is_empty:
         return f"the worker charged for {output_tokens} tokens but delivered {received_tokens}"
     charged = answered.units - usage.units
-    billed_input, billed_output = billable_tokens(prompt, output, input_tokens, output_tokens)
-    units_due = usage.order.units_of(input_tokens if is_plain else billed_input, billed_output)
+    units_due = usage.order.units_of(*billable_tokens(prompt, output, input_tokens, output_tokens))
     if charged > units_due and output_tokens > output.max_tokens:
         return f"the worker charged for {output_tokens} tokens but delivered {output.size} bytes of text"
     if charged != units_due or charged > usage.max_units(prompt.task, prompt.reply):

@@ -27,7 +27,7 @@ from ..wire.network_time import author_time_ms
 from ..wire.wire import PEERS
 from .access import MEMBERS_ONLY, is_members_only, join_fix
 from .sight import PeerView
-from .versions import IncompatiblePeers, mismatch_text, upgrade_advice, version_behind
+from .versions import UPDATE_FIX, IncompatiblePeers, mismatch_text, outdated_text, upgrade_advice, version_behind
 
 SURVEY_NODES = 2
 VERSION_PROOFS_MAX = 8  # envelopes of incompatible peers in one response
@@ -128,13 +128,6 @@ class PeerExchange:
         if (time_ms := author_time_ms(own_records)) is not None:
             self.presence.wire.time.observe(peer, time_ms)
 
-    async def release_of(self, node: NodeId) -> str:
-        """Return the release that a provider runs, asking it if necessary. It is empty if the node does not say."""
-        if self._capability_of(node, []) is None:
-            await self.ask(node, within_s=PROBE_TIMEOUT_S)
-        capability = self._capability_of(node, [])
-        return capability.version if capability is not None else ""
-
     def other_versions(self) -> dict[NodeId, int]:
         """Return the protocol version of each running peer that cannot work with this node."""
         alive = self.presence.alive()
@@ -142,8 +135,13 @@ class PeerExchange:
         return {peer: version for peer, version in versions.items() if peer not in alive}
 
     def release_mismatch(self) -> tuple[str, str] | None:
-        """Return a cause and a fix if no provider is known, and a bootstrap node or juror is incompatible."""
-        if self.presence.alive():
+        """Return a cause and a fix if no provider is known, and a peer that matters runs an unsuitable release."""
+        alive = self.presence.alive()
+        if all(offer.judge_only for offer in alive.values()):
+            workers = (node for node, offer in self.presence.state.alive().items() if not offer.judge_only)
+            if cause := outdated_text(self.presence.wire, workers):
+                return cause, UPDATE_FIX
+        if alive:
             return None
         for peer, version in self.other_versions().items():
             if peer in self.bootstrap_nodes:

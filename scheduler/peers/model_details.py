@@ -1,4 +1,4 @@
-"""Fetches the fields of model offers that gossip leaves out, because nodes of release 0.4.0 would reject them."""
+"""Fetches the fields of model offers that gossip leaves out, and a context length above GOSSIPED_CONTEXT_MAX."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from ...protocol.errors import CyxError
 from ...protocol.limits.presence import DETAILS_AGE_MAX_S, DETAILS_AT_ONCE, DETAILS_TIMEOUT_S
 from ...protocol.limits.shared import PEERS_KNOWN_MAX
 from ...protocol.messages.presence import Capability, ModelOffer
-from ...protocol.plain_chat import PLAIN_CONTEXT_MAX, is_plain_release
 from ...protocol.units import NodeId, base58
 from ..wire.protocols import OFFERS
 from ..wire.wire import Wire
 
+GOSSIPED_CONTEXT_MAX = 65_536
 _ABSENT_FIELDS: dict[str, Any] = {info.name: UNSET for info in fields(ModelOffer) if info.default is UNSET}
 log = structlog.get_logger()
 
 
 def without_details(capability: Capability) -> Capability:
-    """Return a capability record as release 0.4.0 can read it."""
+    """Return a capability record as protocol 3 gossips it."""
     offers = (
-        replace(offer, context_length=min(offer.context_length, PLAIN_CONTEXT_MAX), **_ABSENT_FIELDS)
+        replace(offer, context_length=min(offer.context_length, GOSSIPED_CONTEXT_MAX), **_ABSENT_FIELDS)
         for offer in capability.models
     )
     return replace(capability, models=tuple(offers))
@@ -53,7 +53,7 @@ class ModelDetails:
 
     def completed(self, node: NodeId, capability: Capability) -> Capability:
         """Return a gossiped record with its offers' details. A new model is left out until the next `refresh`."""
-        if not (self._is_used and _has_details(capability)):
+        if not (self._is_used and capability.models):
             return capability
         details = self._nodes.get(node) or _NodeDetails()
         offers = (
@@ -72,7 +72,7 @@ class ModelDetails:
     async def refresh(self, capabilities: Mapping[NodeId, Capability]) -> None:
         """Ask up to DETAILS_AT_ONCE providers whose details are missing or outdated, the longest due first."""
         self._is_used = True
-        due_times = {node: self._due_s(node, record) for node, record in capabilities.items() if _has_details(record)}
+        due_times = {node: self._due_s(node, record) for node, record in capabilities.items() if record.models}
         async with trio.open_nursery() as nursery:
             for node in sorted(due_times, key=due_times.__getitem__)[:DETAILS_AT_ONCE]:
                 if due_times[node] <= trio.current_time():
@@ -97,10 +97,6 @@ class ModelDetails:
             details.due_s = trio.current_time() + (DETAILS_AGE_MAX_S if is_complete else details.retry_delay_s)
         details.states = _model_states(capability)
         self._nodes[node] = details
-
-
-def _has_details(capability: Capability) -> bool:
-    return bool(capability.models) and not is_plain_release(capability.version)
 
 
 def _model_states(capability: Capability) -> dict[bytes, tuple[bytes, bool]]:

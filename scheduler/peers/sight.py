@@ -20,6 +20,7 @@ from ..presence.split import PartitionDetector
 from ..wire.wire import Wire
 from .known import KnownPeers
 from .model_details import ModelDetails, without_details
+from .versions import is_outdated
 
 RegistryReader = Callable[[bytes], Awaitable[tuple[frozenset[NodeId], int]]]
 log = structlog.get_logger()
@@ -121,8 +122,13 @@ class PeerView:
             self.state.forget_after_ms = OBSERVER_FORGETS_MS
 
     def alive(self, execution_class: bytes = b"") -> dict[NodeId, Capability]:
-        """Return the capabilities of the live, tracked nodes of one pool, or of all pools by default."""
+        """Return the capabilities of the live, tracked nodes of one pool, or of all pools by default.
+
+        Outdated nodes are left out, so that nobody counts on them.
+        """
         nodes = self.state.alive(execution_class)
+        for node in self.wire.outdated_peers:
+            nodes.pop(node, None)
         nodes |= {node: self.model_details.completed(node, offer) for node, offer in nodes.items() if offer.models}
         members = self.wire.members
         return {node: offer for node, offer in nodes.items() if members.admits(node)} if members.has_list else nodes
@@ -166,6 +172,8 @@ class PeerView:
         if isinstance(message, Capability):
             if member.capability is None or member.capability.addresses != message.addresses:
                 self.wire.transport.learn(node, message.addresses)
+            if not member.has(message):
+                self._note_release(node, message.version)
         elif self.cell.execution_class and delay_ms < SPLIT_MEMORY_MS and not member.has(message):
             digest = message.membership_digest if message.shards == self.cell.shards else None
             self.split.on_heartbeat(node, digest, now_ms, is_forwarded=reported_age_ms is not None)
@@ -173,6 +181,12 @@ class PeerView:
             delay_ms = min(delay_ms, member.lag_ms)
         if self.state.apply_record(node, message, raw, now_ms, delay_ms, reported_age_ms or 0):
             self._notify_change("NodeAppeared", node)
+
+    def _note_release(self, node: NodeId, release: str) -> None:
+        if is_outdated(release):
+            self.wire.outdated_peers[node] = release
+        else:
+            self.wire.outdated_peers.pop(node, None)
 
     def _was_set_back(self, node: NodeId, record: Heartbeat | Capability) -> bool:
         """Return whether a node has restarted after its fast clock was set, so that its sequence numbers fell."""

@@ -1,28 +1,70 @@
-"""Detects, remembers and describes peers whose release speaks another protocol version."""
+"""Detects, remembers and describes peers whose release cannot work with this one.
+
+An incompatible peer speaks another protocol version, so none of its messages can be read. An outdated peer speaks ours,
+but its release is older than MIN_PEER_RELEASE. It still exchanges peers and finishes its open contracts, but it is not
+listed as a live node, its bids are refused, and it is not asked to verify.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 import msgspec
 
 from ... import __version__
 from ...protocol.bounded_dict import BoundedDict
+from ...protocol.contract.accounts import JurorRegistry
 from ...protocol.envelope import codec
 from ...protocol.envelope.envelope import PROTOCOL_VERSION, Envelope, envelope_message, open_any
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import CyxError, Refusal, VersionMismatch
-from ...protocol.legacy.refusals import may_be_version_1, refuser_version
+from ...protocol.errors import CyxError, LocalError, Refusal, VersionMismatch
 from ...protocol.limits.presence import OBSERVER_FORGETS_MS, PROBE_TIMEOUT_S
+from ...protocol.phrases.refusals import may_be_version_1, refuser_version
 from ...protocol.ports.transport import Transport
-from ...protocol.units import NodeId
-from ..wire.wire import PEERS
+from ...protocol.units import NodeId, base58
+from ..wire.wire import PEERS, Wire
 
+MIN_PEER_RELEASE = "0.6.0"
+UPDATE_FIX = "ask its owner to update cyxnode"
 _VERSION_1_REQUEST = msgspec.msgpack.encode({"capability": b"", "heartbeat": b"", "execution_class": b"", "wanted": []})
 _RELEASES = {1: "0.2.0", 2: "0.3.0"}  # by protocol version
 _INCOMPATIBLE_PEERS_MAX = 64
 _ENVELOPE_MAX_BYTES = 8 * 1024  # Several must fit into one peer exchange response.
+
+
+@lru_cache(maxsize=64)
+def is_outdated(release: str) -> bool:
+    """Return whether a release is older than MIN_PEER_RELEASE. A text that is no release number is not."""
+    match = re.match(r"([0-9]+)\.([0-9]+)\.([0-9]+)", release)
+    return match is not None and [*map(int, match.groups())] < [*map(int, MIN_PEER_RELEASE.split("."))]
+
+
+def too_old_text(subject: str, release: str) -> str:
+    """Say that the peer which `subject` names is outdated. Only the digits of its `release` are shown."""
+    number = re.split(r"[^0-9.]", release)[0]
+    return f"{subject} runs cyxnode {number} and needs an update to {MIN_PEER_RELEASE} or later"
+
+
+def outdated_text(wire: Wire, nodes: Iterable[NodeId]) -> str:
+    """Name one of `nodes` that is outdated, with its release. Return an empty string if none is."""
+    node = min((node for node in nodes if node in wire.outdated_peers), default=None)
+    if node is None:
+        return ""
+    return too_old_text(f"the provider {wire.members.home_of(node) or base58(node)[:8]}", wire.outdated_peers[node])
+
+
+def outdated_jurors_text(wire: Wire, registry: JurorRegistry, slot: int) -> str:
+    """Name an outdated node that is registered as a juror at `slot`, or return an empty string."""
+    return outdated_text(wire, (entry.key for entry in registry.places if entry.until > slot))
+
+
+def refuse_outdated(wire: Wire, nodes: Iterable[NodeId]) -> None:
+    """Raise LocalError if one of `nodes` is outdated. Call this once it is clear that no other node can do the work."""
+    if cause := outdated_text(wire, nodes):
+        raise LocalError(cause, field="release", fix=UPDATE_FIX)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ PROGRESS = "/cyx/1/progress"
 UPDATE = "/cyx/1/update"
 # Served by the worker.
 SHOW = "/cyx/1/show"
-SHOW_REST = "/cyx/1/show-rest"  # Release 0.4.0 cannot read a ShowRequest with an offset.
+SHOW_REST = "/cyx/1/show-rest"  # Like SHOW, for a ShowRequest with an offset.
 CANCEL = "/cyx/1/cancel"
 UNPAID = "/cyx/1/unpaid"
 ACCEPT = "/cyx/1/accept"
@@ -18,14 +18,13 @@ COMPUTED = "/cyx/1/computed"
 METRICS = "/cyx/1/metrics"
 QUEUE = "/cyx/1/queue"
 HOSTING = "/cyx/1/hosting"
-OFFERS = "/cyx/1/offers"  # Release 0.4.0 cannot read the newer fields of a ModelOffer.
+OFFERS = "/cyx/1/offers"
 CONVERSATION = "/cyx/1/chat"
-PLAIN_CONVERSATION = "/cyx/1/conversation"  # Release 0.4.0 knows no tools, reasoning, images or large prompts.
 # Buyer and worker serve the order to jurors. Nodes that store a paid claim serve it to the buyer.
 JUDGED_ORDER = "/cyx/1/judged-order"
 CLAIM_FILE = "/cyx/1/claim-file"
 # Served by jurors.
 SUMMONS = "/cyx/1/summons"
-SUMMONS_AFTER_ACCEPTANCE = "/cyx/1/summons-after-acceptance"  # Release 0.4.0 would refuse the history or the order.
+SUMMONS_AFTER_ACCEPTANCE = "/cyx/1/summons-after-acceptance"  # Like SUMMONS. Only release 0.6.0 dials it.
 SHOW_AGAIN = "/cyx/1/show-again"
 PREFETCH = "/cyx/1/prefetch"

@@ -24,6 +24,7 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import NotReady, PeerUnreachable, Refusal, RemoteError
 from ...protocol.limits.shared import (
     GOSSIP_RECORDS_KNOWN_MAX,
+    PEERS_KNOWN_MAX,
     REQUEST_TIMEOUT_S,
     RESPONSE_MAX_BYTES,
     SHUTDOWN_TIMEOUT_S,
@@ -64,6 +65,8 @@ class Wire:
     has_faucet: bool = field(default=False, kw_only=True)
     read_chain_time: Callable[[], Awaitable[int]] | None = field(default=None, kw_only=True)
     time: NetworkTime = field(init=False)
+    outdated_peers: BoundedDict[NodeId, str] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX), init=False)
+    """The release of each peer whose latest capability record names one that is too old to trade with."""
     _pending: dict[str, list[bytes]] = field(default_factory=dict)  # Records waiting to be batched, by topic.
 
     def __post_init__(self) -> None:

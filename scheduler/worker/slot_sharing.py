@@ -9,9 +9,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...protocol.contract.pools import precision_of
-from ...protocol.legacy.hints import with_wait
 from ...protocol.limits.conversation import STATED_WAIT_MIN_MS
 from ...protocol.order import AnswerOrder
+from ...protocol.phrases.hints import with_wait
 from ...protocol.pool_ids import model_pool
 from ...protocol.slots import DeviceSlot, JobDemand, main_slot
 from .queue.queue import JobQueue

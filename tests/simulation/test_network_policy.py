@@ -1,4 +1,4 @@
-"""The rules for outdated jurors, local networks, slow workers, an empty faucet, restores and the scripts of 0.4.0."""
+"""The rules for unreadable orders, local networks, slow workers, an empty faucet, restores and the scripts of 0.4.0."""
 
 from dataclasses import replace
 
@@ -12,7 +12,6 @@ from cyxnode.protocol.errors import DeviceFailed, LocalError, RemoteError
 from cyxnode.protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, LARGE_UNIT_MFLOP
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.buyer.log.phases import JobPhase
-from cyxnode.scheduler.worker.bidding.offers import OfferSource
 from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.owners import pause_node
 from cyxnode.simulation.world.world import REAL_BALANCE
@@ -28,24 +27,6 @@ async def reopen(group):
     roster = group.world.founder.roster
     roster.publish(structs.replace(roster.signed.content, closed=False))
     await until(lambda: not any(peer.node.party.policy.is_group for peer in group.world.peers))
-
-
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
-async def test_an_old_juror_is_named_before_a_job_that_it_cannot_read(autojump_clock, monkeypatch, release):
-    def with_old_juror(source, *arguments):
-        offer = capability(source, *arguments)
-        return structs.replace(offer, version=release) if offer.rate_micro_per_s == WEAK_MACHINE.rate else offer
-
-    capability = OfferSource.capability
-    monkeypatch.setattr(OfferSource, "capability", with_old_juror)
-    finetuning = replace(sample_request(), order=structs.replace(sample_request().order, data_format="token_stream"))
-    finetuning = finetuning.with_size(needs_0_6=release == "0.5.0")
-    async with open_group(MACHINE, WEAK_MACHINE) as (group, _, juror), group.command() as (service, _):
-        assert (await service.priced(sample_request())).jury.min_jury == 1
-        jury = (await service.priced(finetuning)).jury
-        assert not jury.min_jury and f"{juror.name} runs release {release}" in jury.warning
-        with pytest.raises(LocalError, match=f"runs release {release}"):
-            await service.priced(finetuning.with_terms(min_jurors=1))
 
 
 async def test_a_juror_that_cannot_read_an_order_is_absent_until_it_is_updated(autojump_clock, monkeypatch):

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 from ....common.text import clock_text, plain
 from ....protocol.errors import TransientError
-from ....protocol.legacy.hints import split_wait
 from ....protocol.messages.trade import NoBid, Reason
+from ....protocol.phrases.hints import split_wait
 
 
 class NodesBusy(TransientError):

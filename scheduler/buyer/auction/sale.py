@@ -40,6 +40,7 @@ from ...contract.ignore_list import IgnoreList
 from ...contract.market import MarketTopics
 from ...contract.stage_facts import StageFacts
 from ...contract.watcher import backoff
+from ...peers.versions import outdated_text
 from ...wire.party import Party
 from ...wire.protocols import ORDER, QUEUE_BID, STARTED
 from ...wire.supervision import plain_nursery, supervised
@@ -113,6 +114,8 @@ class Sales:
         sale = self.sales.get(JobId(signed.message.job))
         if sale is None or not sale.may_queue:
             raise Refusal("this job is not offered for a queue", peer=signed.sender)
+        if mismatch := outdated_text(wire, [signed.sender]):
+            raise Refusal(mismatch, peer=signed.sender)
         raw = signed.message.response
         response = wire.opener(raw, wire.genesis)
         if response.sender != signed.sender or (isinstance(response.message, Bid) and len(raw) > BID_MAX_BYTES):
@@ -243,6 +246,8 @@ class Sale:
     def on_response(self, signed: Signed[msgspec.Struct], queue_bid: QueueBid | None = None) -> None:
         """Pass a bid or a decline to the auction. It came by gossip, or else inside `queue_bid`."""
         message = signed.message
+        if isinstance(message, Bid) and (mismatch := outdated_text(self.sales.party.wire, [signed.sender])):
+            message = NoBid(job=message.job, reason=Reason.ORDER, hint=mismatch)
         if isinstance(message, Bid) and message.job == self.job:
             bid = Signed(signed.sender, message, signed.raw)
             if queue_bid is None:

@@ -28,11 +28,11 @@ from ....protocol.contract.statements import job_id
 from ....protocol.envelope.envelope import Signed
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.evidence.ranking import AwardAudit, asked, terms_of
-from ....protocol.legacy.hints import decline_cause
 from ....protocol.limits import trade as limits
 from ....protocol.limits.deal import LEAVING_S
 from ....protocol.limits.shared import AMOUNT_MAX, SLOT_MS
 from ....protocol.messages.trade import Announce, Bid, DeclineCause, NoBid, Reason
+from ....protocol.phrases.hints import decline_cause
 from ....protocol.ports.compute import Compute, ComputeMode
 from ....protocol.precision import PRECISIONS
 from ....protocol.slots import DeviceSlot, SlotKind, main_slot
@@ -40,6 +40,7 @@ from ....protocol.units import JobId, JobKind, MicroCyx, NodeId, Precision, base
 from ...contract.decline_text import decline_text
 from ...contract.ignore_list import IgnoreList
 from ...contract.stake import FreeStake, fixed_stake
+from ...peers.versions import outdated_jurors_text
 from ...wire.party import Party
 from ...wire.supervision import supervised
 from .bid_log import BidLog
@@ -478,7 +479,8 @@ class Bidder:
         self, slot: int, registry: JurorRegistry, buyer: NodeId, announce: Announce, terms: Terms
     ) -> JurorCount:
         ahead = min(terms.work_slots, 1_000 * announce.instalment_s // (announce.slot_ms or SLOT_MS))
-        return count_jurors(registry, slot, terms, self.is_live, buyer, self.party.me, ahead=ahead)
+        count = count_jurors(registry, slot, terms, self.is_live, buyer, self.party.me, ahead=ahead)
+        return replace(count, mismatch=outdated_jurors_text(self.party.wire, registry, slot))
 
     def _quote_on(
         self, job: JobId, announce: Announce, group: Group, offer: Offer, situation: Situation, reserved_stake: int

@@ -19,12 +19,10 @@ from ....protocol.errors import DiskFull, LocalError
 from ....protocol.limits import deal as limits
 from ....protocol.limits.verification import DRAWN_SAVED_AFTER_S
 from ....protocol.messages.deal import Approval, PaymentState
-from ....protocol.order import is_readable_by_0_4
 from ....protocol.slots import device_text, main_slot
 from ....protocol.units import NodeId, base58, format_cyx
 from ...contract.records import ContractStore, StoredClaim
 from ...contract.watcher import FollowedContract, backoff, log
-from ...wire.protocols import SUMMONS, SUMMONS_AFTER_ACCEPTANCE
 from ..training.backlog import Backlog, GiveUp
 from ..training.changes import Changes
 from ..training.device_turn import DeviceTurn
@@ -35,10 +33,6 @@ from .policy import WorkerPolicy
 from .readiness import funding, registered_jurors, why_no_jury
 from .signatures import SignatureCollector
 from .unpaid import ClaimRefusal, UnpaidWork
-
-OUTDATED_JURORS = (
-    "mismatch of releases: jurors that run 0.4.0 cannot verify this job (fix: ask their owners to update cyxnode)"
-)
 
 
 class ClaimStage(Enum):
@@ -238,7 +232,7 @@ class ClaimSender:
         stake_instructions, obstacle = await funding(self._chain, self.contract, units, self._policy.free_stake)
         state: PaymentState = "no funds" if obstacle else "no jurors"
         if needs_jury and not obstacle:
-            obstacle = await self._why_no_jury()
+            obstacle = await why_no_jury(self._chain, self.contract, self._policy.is_live)
         has_landed = self.contract.claims >= number
         if not (has_landed or may_claim(self.contract)):
             raise GiveUp("the buyer gave notice")
@@ -256,19 +250,6 @@ class ClaimSender:
             self._enter(ClaimStage.WAITING)
         if self._unpaid.set_state(state, f"the worker waits to claim: {obstacle}"):
             self._chain.reached(self.job, "waiting to claim", obstacle)
-
-    @property
-    def _needs_updated_jurors(self) -> bool:
-        return self._unpaid.follows_acceptance or not is_readable_by_0_4(self._backlog.order)
-
-    async def _why_no_jury(self) -> str:
-        def can_verify(node: NodeId, disk_mb: int) -> bool:
-            return self._policy.is_live(node, disk_mb) and not self._policy.is_outdated(node)
-
-        if obstacle := await why_no_jury(self._chain, self.contract, self._policy.is_live):
-            return obstacle
-        is_outdated = self._needs_updated_jurors and await why_no_jury(self._chain, self.contract, can_verify)
-        return OUTDATED_JURORS if is_outdated else ""
 
     async def _pay_accepted(self, stored_claim: StoredClaim, units: int, *, is_last: bool) -> None:
         """Get an instalment paid by the buyer's signature for `units`, which needs neither jurors nor the device.
@@ -327,13 +308,7 @@ class ClaimSender:
         if self.evidence is None:
             return "the worker's own recheck failed"
         collector = SignatureCollector(
-            self._chain,
-            contract,
-            stored_claim,
-            evidence.probes,
-            self._on_jury_change,
-            asks_all=self.is_audit,
-            protocol=SUMMONS_AFTER_ACCEPTANCE if self._needs_updated_jurors else SUMMONS,
+            self._chain, contract, stored_claim, evidence.probes, self._on_jury_change, asks_all=self.is_audit
         )
         approvals = await collector.collect(self._is_judging_over, evidence.is_available)
         self.opinions = () if approvals else collector.envelopes
@@ -448,7 +423,11 @@ class ClaimSender:
         """
         if self._turn.is_paused or (self.evidence is not None and not self.evidence.is_available()):
             return False
-        return not await self.judging_left_s() and may_claim(self.contract) and not await self._why_no_jury()
+        return (
+            not await self.judging_left_s()
+            and may_claim(self.contract)
+            and not await why_no_jury(self._chain, self.contract, self._policy.is_live)
+        )
 
     async def _submit(self, approvals: tuple[Approval, ...], *, is_last: bool) -> None:
         """Submit the approvals, after storing them for the history that the next claim needs."""

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ....protocol.ports.compute import ComputeMode
-from ....protocol.units import NodeId
 from ...contract.stake import FreeStake
 from ..bidding.jurors import IsLive
 from .cooldown import BuyerCooldown
@@ -17,7 +16,6 @@ class WorkerPolicy:
     cooldown: BuyerCooldown
     free_stake: FreeStake
     is_live: IsLive
-    is_outdated: Callable[[NodeId], bool]  # Whether a node runs release 0.4.0.
     checkpoints_bytes: int  # The owner's disk limit for the checkpoints of all slots, or 0 for no limit.
     compute_mode: ComputeMode
     starts_small: bool  # Whether the first claim is sized to the free stake, and later ones grow with the earnings.

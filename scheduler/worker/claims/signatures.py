@@ -12,16 +12,17 @@ from ....protocol.contract.statements import approval_message
 from ....protocol.envelope.envelope import Signed
 from ....protocol.envelope.identity import verify
 from ....protocol.errors import CyxError, RemoteError
-from ....protocol.legacy.refusals import is_postponed
 from ....protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S, POSTPONED_MAX_S, VERIFICATION_MAX_S
 from ....protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ....protocol.messages.deal import Approval, Looking, Opinion, Summons
 from ....protocol.messages.fields import Message
+from ....protocol.phrases.refusals import is_postponed
 from ....protocol.probe import probe_matches
 from ....protocol.units import NodeId, base58
 from ...contract.records import StoredClaim
 from ...contract.state_transfer import slowest_download_s
 from ...contract.watcher import ContractWatcher
+from ...peers.versions import outdated_text
 from ...wire.protocols import SUMMONS
 from ...wire.supervision import plain_nursery
 from .quorum import Answer, QuorumTracker
@@ -47,7 +48,6 @@ class SignatureCollector:
         on_change: Callable[[SignatureCollector], None],
         *,
         asks_all: bool = False,
-        protocol: str = SUMMONS,
     ) -> None:
         assert contract.claim is not None
         self._chain = chain
@@ -55,7 +55,6 @@ class SignatureCollector:
         self._claim = contract.claim
         self._probes = probes
         self._on_change = on_change
-        self._protocol = protocol
         self._postponed_until_s = trio.current_time() + POSTPONED_MAX_S * chain.party.policy.waits_for_peers
         self._summons = Summons(contract.job, contract.claim.number, stored_claim.file, stored_claim.history or UNSET)
         # Before the first approval, summoning more jurors would not help: they would only share our uplink.
@@ -169,11 +168,13 @@ class SignatureCollector:
     async def _request_opinion(self, juror: NodeId) -> Signed[Opinion]:
         wire = self._chain.party.wire
         claim = self._claim
+        if mismatch := outdated_text(wire, [juror]):  # It might take an order that it cannot read for invalid work.
+            raise RemoteError(mismatch, peer=juror)
         try:
-            stream = await wire.transport.open_stream(juror, self._protocol)
+            stream = await wire.transport.open_stream(juror, SUMMONS)
         except CyxError:
             await wire.find(juror)  # The juror's address may have changed.
-            stream = await wire.transport.open_stream(juror, self._protocol)
+            stream = await wire.transport.open_stream(juror, SUMMONS)
         try:
             await stream.send(wire.seal(self._summons))
             while True:

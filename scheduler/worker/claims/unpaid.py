@@ -127,11 +127,6 @@ class UnpaidWork:
         """Return the buyer's signature for the instalment that ends at `units`, or empty bytes."""
         return dict(self._record.acceptances).get(units, b"")
 
-    @property
-    def follows_acceptance(self) -> bool:
-        """Whether the buyer has accepted one of the paid instalments."""
-        return any(units <= self._followed.contract.paid_units for units, _ in self._record.acceptances)
-
     def until_accepted(self, units: int) -> trio.CancelScope:
         """Return a scope that is cancelled when the buyer accepts the instalment that ends at `units`."""
         self._verification = units, trio.CancelScope()

@@ -12,7 +12,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import partial
 from hashlib import sha256
 
 import msgspec
@@ -41,7 +40,7 @@ from ....protocol.units import JobId, base58
 from ...contract.prompt_parts import PromptAssembler
 from ...contract.usage import ResponseOutput, UsageMeter
 from ...contract.watcher import ContractWatcher, FollowedContract
-from ...wire.protocols import CONVERSATION, PLAIN_CONVERSATION
+from ...wire.protocols import CONVERSATION
 from ...wire.supervision import plain_nursery, supervised
 from ..bidding.bidding import Bidder
 from .response import PendingResponse
@@ -125,7 +124,7 @@ class ServedConversation:
         self._activity.set()
         self._activity = trio.Event()
 
-    async def serve_stream(self, stream: Stream, *, is_plain: bool = False) -> None:
+    async def serve_stream(self, stream: Stream) -> None:
         """Serve one stream from the buyer, until the buyer closes it or the conversation ends."""
         wire = self.chain.party.wire
         delivery_slot = trio.Semaphore(1)
@@ -145,7 +144,7 @@ class ServedConversation:
                     case Prompt() | PromptPart() | Replay() as request:
                         # Deliver one response at a time, or unread responses could fill our memory.
                         await delivery_slot.acquire()
-                        response = self._find_response(request, stream, is_plain)
+                        response = self._find_response(request, stream)
                         nursery.start_soon(self._deliver, response, stream, delivery_slot)
             self.end()
 
@@ -161,9 +160,7 @@ class ServedConversation:
             self._assembler.clear()
         return self._assembler.add(part) if self._upload is stream else None
 
-    def _find_response(
-        self, request: Prompt | PromptPart | Replay, stream: Stream, is_plain: bool
-    ) -> PendingResponse | Answered:
+    def _find_response(self, request: Prompt | PromptPart | Replay, stream: Stream) -> PendingResponse | Answered:
         """Return the response to a complete request, starting it unless it exists, or else the failure."""
         prompt = self._add_part(request, stream) if isinstance(request, PromptPart) else request
         if self.response is not None and self.response.prompt.number == request.number:
@@ -175,7 +172,7 @@ class ServedConversation:
         if reason := self._rejection_reason(prompt):
             return self._failure(request, reason)
         self._prompt_bytes = request.size if isinstance(request, PromptPart) else 0
-        return self._start_response(prompt, is_plain)
+        return self._start_response(prompt)
 
     def _failure(self, request: Prompt | PromptPart | Replay, reason: str) -> Answered:
         return Answered(
@@ -232,9 +229,9 @@ class ServedConversation:
             return self.usage.units
         return self.response.answered.units if self.response.answered is not None else math.inf
 
-    def _start_response(self, prompt: Prompt, is_plain: bool) -> PendingResponse:
+    def _start_response(self, prompt: Prompt) -> PendingResponse:
         """Start generating the response to a valid prompt."""
-        response = PendingResponse(self.usage, self._salted(prompt), is_plain)
+        response = PendingResponse(self.usage, self._salted(prompt))
         pool = model_pool(self.usage.order.model)
         if self.bidder is not None and not self.bidder.take_for_prompt(self.contract.job, pool):
             self.end()  # Another buyer has taken the slot in the meantime.
@@ -386,20 +383,19 @@ class ConversationWorker:
             if not conversation.leaving:
                 conversation.end(now=False)
 
-    async def answer(self, stream: Stream, *, is_plain: bool = False) -> None:
+    async def answer(self, stream: Stream) -> None:
         """Handle a stream from a buyer, whose first message is the buyer's latest signature."""
         opening = await self.chain.party.wire.receive(stream, AcceptAnswer, within_s=limits.STREAM_ATTACH_TIMEOUT_S)
         conversation = self._conversations.get(JobId(opening.message.job))
         if conversation is None or opening.sender != conversation.contract.requester:
             raise Refusal("this node has no such conversation", peer=stream.peer)
         conversation.accept(opening.message)
-        await conversation.serve_stream(stream, is_plain=is_plain)
+        await conversation.serve_stream(stream)
 
 
 async def open_worker(chain: ContractWatcher, models: Models) -> ConversationWorker:
     """Start serving conversations, and resume those that a crash interrupted."""
     worker = ConversationWorker(chain, models)
     chain.party.wire.transport.serve_stream(CONVERSATION, worker.answer)
-    chain.party.wire.transport.serve_stream(PLAIN_CONVERSATION, partial(worker.answer, is_plain=True))
     await worker.resume()
     return worker

@@ -32,7 +32,6 @@ from ....protocol.limits.conversation import (
     UNCOUNTED_CHARS_PER_TOKEN,
 )
 from ....protocol.messages.conversation import Answered, Outcome, Piece, Prompt
-from ....protocol.plain_chat import inline_reasoning
 from ....protocol.pool_ids import is_replayed
 from ....protocol.ports.compute import InferenceSession, Models
 from ....protocol.ports.transport import Stream
@@ -48,7 +47,6 @@ class PendingResponse:
 
     usage: UsageMeter
     prompt: Prompt
-    is_plain: bool = False  # The buyer runs release 0.4.0, and reads only text.
     pieces: list[Piece] = field(default_factory=list)
     answered: Answered | None = None
     _sent: int = 0  # The number of pieces already handed to a stream.
@@ -59,7 +57,6 @@ class PendingResponse:
     _loaded_at: float = math.inf
     _output_at: float | None = None  # The time of the latest output.
     _has_token_ids: bool = False
-    _is_reasoning: bool = False
     _scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     _changed: trio.Event = field(default_factory=trio.Event)
     _ended: trio.Event = field(default_factory=trio.Event)
@@ -119,9 +116,6 @@ class PendingResponse:
 
     async def _verify_reply(self, session: InferenceSession, models: Models) -> None:
         offers = [offer for offer in models.offers() if offer.model == self.usage.order.model]
-        if self.is_plain and any(offer.engine for offer in offers):
-            # Such a buyer cannot tell engines apart, and would take an honest worker of its own release for a cheat.
-            raise LocalError("may come from another inference engine", field="answer", fix="update cyxnode")
         claimed = claimed_response(read_reply(self.prompt.reply), 0)
         check = await session.check(claimed)
         if any(is_replayed(pool) for offer in offers for pool in offer.pools):
@@ -143,8 +137,6 @@ class PendingResponse:
             merge_calls(delta for piece in self.pieces for delta in piece.calls or ()),
         )
         billed_tokens = billable_tokens(self.prompt, output, self._input_tokens, self._output_tokens)
-        if self.is_plain:  # Such a buyer expects every stated token to be billed.
-            self._input_tokens, self._output_tokens = billed_tokens
         self.answered = Answered(
             job=self.prompt.job,
             number=self.prompt.number,
@@ -214,9 +206,6 @@ class PendingResponse:
         """Append an event's output, in as many pieces as their size limits require."""
         text = event.text
         reasoning = event.reasoning
-        if self.is_plain:
-            text, self._is_reasoning = inline_reasoning(reasoning, text, self._is_reasoning)
-            reasoning = ""
         if text:  # The tokens and their log probabilities belong with the text.
             for part in _slices(reasoning, PIECE_MAX_CHARS):
                 self._add_piece(reasoning=part)
@@ -236,7 +225,7 @@ class PendingResponse:
             self._add_piece(tokens=token_part or b"", logprobs=logprob_part or (), **content or {})
 
     def _add_status(self, status: str) -> None:
-        self._add_piece(status=status if status and not self.is_plain else UNSET)
+        self._add_piece(status=status or UNSET)
 
     def _add_piece(self, text: str = "", tokens: bytes = b"", **fields: Any) -> None:
         """Append a piece, or merge it into the previous one if that has not been sent yet."""

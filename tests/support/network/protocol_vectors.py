@@ -6,7 +6,6 @@ from pathlib import Path
 
 import msgspec
 
-from cyxnode.protocol import plain_chat
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, kind_of, seal
 from cyxnode.protocol.envelope.gossip import pack
@@ -29,23 +28,23 @@ ADDED_FIELDS = {
     *(("ModelOffer", name) for name in ("image_tokens", "thinking", "engine")),
 }
 """Optional fields that were added to a released protocol version. Nodes of its release are never sent them."""
-_PLAIN_TEXT = {"max_length": plain_chat.PLAIN_TEXT_MAX_BYTES}
+_PLAIN_TEXT = {"max_length": 64 * 1024}
 RELEASED_BOUNDS = {
     ("InferTask", "prompts"): {"item_type": msgspec.inspect.StrType(**_PLAIN_TEXT)},
     ("InferTask", "system"): _PLAIN_TEXT,
     ("InferTask", "begun"): _PLAIN_TEXT,
-    ("InferTask", "turns"): {"max_length": plain_chat.PLAIN_TURNS_MAX},
-    ("InferTask", "num_predict"): {"le": plain_chat.PLAIN_PREDICT_MAX},
+    ("InferTask", "turns"): {"max_length": 512},
+    ("InferTask", "num_predict"): {"le": 4_096},
     ("Turn", "role"): {"values": ("assistant", "system", "user")},
     ("Turn", "text"): _PLAIN_TEXT,
-    ("Penalties", "window"): {"le": plain_chat.PLAIN_CONTEXT_MAX},
+    ("Penalties", "window"): {"le": 65_536},
     ("Prompt", "reply"): _PLAIN_TEXT,
-    ("Piece", "sequence"): {"lt": 2 * plain_chat.PLAIN_PREDICT_MAX},
-    ("Answered", "prompt_tokens"): {"le": 64 * plain_chat.PLAIN_CONTEXT_MAX},
-    ("Answered", "generated_tokens"): {"le": plain_chat.PLAIN_PREDICT_MAX},
-    ("ModelOffer", "context_length"): {"le": plain_chat.PLAIN_CONTEXT_MAX},
+    ("Piece", "sequence"): {"lt": 2 * 4_096},
+    ("Answered", "prompt_tokens"): {"le": 64 * 65_536},
+    ("Answered", "generated_tokens"): {"le": 4_096},
+    ("ModelOffer", "context_length"): {"le": 65_536},
 }
-"""The bounds that have been widened since the release. What its nodes are sent stays within them."""
+"""The bounds that have been widened since the release. Its nodes are no longer traded with."""
 
 
 def vectors_path(version):

@@ -5,7 +5,7 @@ import pickle
 import pytest
 
 from cyxnode.protocol.errors import ExecutionFailed, LocatedError
-from cyxnode.protocol.legacy.refusals import prompt_refusal
+from cyxnode.protocol.phrases.refusals import prompt_refusal
 
 OVERFLOW = "has 99 tokens, and the context of the model is 64"
 

@@ -11,7 +11,6 @@ from msgspec import structs
 from cyxnode.client import limits
 from cyxnode.client.chat.adapter_folder import read_adapter
 from cyxnode.client.chat.hosts import Hosts
-from cyxnode.client.chat.naming import hub_model
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.messages.hosting import HostStatus, adapter_job, config_proof
 from cyxnode.scheduler.buyer.auction.busy import NodesBusy
@@ -114,14 +113,3 @@ async def test_a_gated_model_gets_the_proof_of_access(autojump_clock, tmp_path, 
         await hosts.prepare(model, ANYBODY)
         proof = config_proof(b"('me/Tiny', 'main')", hosts.service.party.me)
         assert [request.access for request in host.starts] == [None, proof, proof]
-
-
-async def test_a_node_of_0_5_is_never_asked_for_a_published_gguf(autojump_clock, tmp_path, monkeypatch):
-    async with network(tmp_path, 1) as (hosts, _, (host,)):
-        presence = hosts.service.presence
-        await presence.exchange.survey()
-        offers = {host.id: structs.replace(presence.alive()[host.id], version="0.5.0")}
-        monkeypatch.setattr(type(presence), "alive", lambda *_: offers)
-        with pytest.raises(LocalError, match=r"a published GGUF needs a node of release 0\.6\.0"):
-            await hosts.prepare(hub_model("hf.co/a/b", has_members=True), ANYBODY)
-        assert not host.requests

@@ -42,7 +42,6 @@ def test_a_packed_job_round_trips_and_outlives_its_file(job: JobRequest, tmp_pat
         (replace(JOB, order=structs.replace(ORDER, eval_steps=3)), 2),
         (JOB.with_terms(instalment_s=60), 2),
         (JOB.with_size(checkpoint_bytes=1), 2),
-        (JOB.with_size(needs_0_6=True), 5),
         (JOB.with_size(unverified_offloaded_mb=2, unverified_memory_mb=4), 5),
         (JOB.with_size(offloaded_mb=3).with_terms(min_memory_mb=4), 5),
         (replace(JOB, stops_on_dead_step=True), 6),

@@ -18,8 +18,8 @@ from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.json_text import replace_lone_surrogates
-from cyxnode.protocol.legacy.refusals import prompt_refusal
 from cyxnode.protocol.limits.compute import DIALOGUE_MAX_BYTES, TURNS_MAX
+from cyxnode.protocol.phrases.refusals import prompt_refusal
 from cyxnode.protocol.token_ids import read_token_ids
 from support.serving.scripted_worker import Worker, ask
 

@@ -12,7 +12,6 @@ from cyxnode.gateway.dialects import anthropic, openai
 from cyxnode.gateway.dialects.context_overflow import is_context_overflow
 from cyxnode.gateway.routing.response_stream import InferenceRequest, ResponseStream
 from cyxnode.gateway.routing.token_estimator import TokenEstimator
-from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Image, InferTask, Turn
 from support.gateway.gateway_lines import open_router, say
@@ -98,21 +97,6 @@ async def test_an_effort_for_a_model_that_cannot_reason_is_reported(autojump_clo
     async with open_router() as (router, _):
         await ask(openai.chat, router, CHAT | {"reasoning_effort": "high", "max_tokens": 2}, headers := {})
     assert headers["x-cyxnode-ignored"] == "reasoning_effort"
-
-
-async def test_a_node_of_release_0_5_is_sent_nothing_new(autojump_clock, monkeypatch):
-    prompts = list[bytes]()
-    monkeypatch.setattr("cyxnode.scheduler.buyer.conversation.is_0_6", lambda _: False)
-    monkeypatch.setattr(
-        "cyxnode.scheduler.buyer.conversation.split_prompt", lambda prompt: prompts.append(codec.encode(prompt))
-    )
-    async with open_router(serve=lambda _: ScriptedModels([{"text": "Boats.", "cached_tokens": 3}])) as (router, _):
-        body = await ask(openai.chat, router, CHAT | {"reasoning_effort": "high"}, headers := {})
-        assert headers["x-cyxnode-ignored"] == "reasoning_effort" and b'"cached_tokens":0' in body
-        with pytest.raises(LocalError, match="token ids, for which its node needs release"):
-            await ask(openai.complete, router, {"model": "sim", "prompt": [1]})
-    (prompt,) = prompts
-    assert b"thinking" in prompt and b"effort" not in prompt and b"wants_counts" not in prompt
 
 
 def test_the_estimate_counts_the_templates_tokens_once():

@@ -105,7 +105,7 @@ async def test_insufficient_funds_give_status_402_immediately(autojump_clock: Mo
 @pytest.mark.parametrize(
     "hint",
     ["another job is running; it can run in about {} minutes", "another job is running, for about {} minutes"],
-    ids=["current", "release 0.4.0"],
+    ids=["in a group", "on a market"],
 )
 async def test_nobody_waits_for_nodes_that_are_busy_for_long(autojump_clock: MockClock, hint: str) -> None:
     async with open_router() as (here, world):

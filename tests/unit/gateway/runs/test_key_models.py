@@ -12,8 +12,8 @@ from cyxnode.gateway.runs.adapters import store_adapter
 from cyxnode.gateway.runs.results import new_checkpoint
 from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
 from cyxnode.protocol.envelope.cid import cid_of
-from cyxnode.protocol.legacy.hints import with_wait
 from cyxnode.protocol.messages.hosting import HostStatus
+from cyxnode.protocol.phrases.hints import with_wait
 from cyxnode.protocol.units import base58
 from support.gateway.gateway_world import opened
 from support.serving.scripted_hosts import lora_tensors, run_threads_inline, save_adapter, scripted_hosts

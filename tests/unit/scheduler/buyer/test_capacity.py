@@ -104,19 +104,13 @@ def test_the_duration_covers_trial_claims_and_the_jurors_download():
     assert duration_range_s(job, gpu_offer(), 4) == pytest.approx((4_160 + 10, 4_160 + 80), abs=5)
 
 
-def test_a_quantized_model_is_refused_until_a_node_is_updated():
-    job = sample_request().with_size(needs_0_6=True)
-    assert "need release 0.6.0" in shortfall(job.requirements, [gpu_offer(version="0.5.0")]).message
-    assert job.fits(gpu_offer(version="0.6.0")) and job.fits(gpu_offer(version="0.10.0"))
-
-
 def offloadable():
     return sample_request().with_size(memory_mb=9_400, offloaded_mb=7_400, unverified_offloaded_mb=6_600)
 
 
 def test_a_small_gpu_is_a_candidate_if_it_can_offload_and_no_gpu_is_large_enough():
-    small = gpu_offer(memory_mb=7_500, version="0.6.0")
-    offers = {"small": small, "old": altered(small, version="0.5.0"), "cpu": altered(small, device="cpu")}
+    small = gpu_offer(memory_mb=7_500)
+    offers = {"small": small, "cpu": altered(small, device="cpu")}
     job = offloadable()
     assert job.candidates(offers).keys() == {"small"}
     assert job.candidates(offers | {"large": gpu_offer()}).keys() == {"large"}

@@ -8,7 +8,6 @@ from msgspec import UNSET, structs
 
 from cyxnode.client.asking import find_model, inference_request
 from cyxnode.gateway.routing import router
-from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.pool_ids import inference_pool, model_pool
@@ -142,11 +141,3 @@ async def test_a_replay_costs_as_much_as_the_response(autojump_clock):
         response = await conversation.ask(task)
         assert await conversation.judge(task, response.reply()) == ""
         assert conversation.usage.units == 2 * response.units
-
-
-async def test_a_gateway_of_release_0_4_gets_no_verdict_from_a_new_engine(autojump_clock):
-    task = InferTask(prompts=("Well",))
-    async with conversations(EngineModels()) as world:
-        conversation = open_conversation(world.offices["buyer"], world.start(), ORDER, "0.4.0")
-        with pytest.raises(LocalError, match="another inference engine"):
-            await conversation.judge(task, (await conversation.ask(task)).reply())

@@ -12,13 +12,14 @@ from cyxnode.cli.job.text import explanation_json, explanation_lines
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
 from cyxnode.protocol.errors import with_fix
-from cyxnode.protocol.legacy.hints import PHRASES
 from cyxnode.protocol.limits.shared import TEXT_MAX_CHARS
 from cyxnode.protocol.limits.trade import HINT_MAX_CHARS
 from cyxnode.protocol.messages.trade import NoBid, Reason
+from cyxnode.protocol.phrases.hints import PHRASES
 from cyxnode.scheduler.buyer.auction.declines import why_unsold
 from cyxnode.scheduler.contract.decline_text import DECLINES, PASSED_OVER, decline_text
 from cyxnode.scheduler.contract.events import Declined, Reached
+from cyxnode.scheduler.peers.versions import too_old_text
 from cyxnode.scheduler.worker.bidding.bid_log import BidOutcome
 from cyxnode.scheduler.worker.bidding.quoting import Unfit
 from cyxnode.status.diagnosis import NodeFacts, diagnose
@@ -53,6 +54,7 @@ def test_every_view_shows_the_cause_and_a_fix_but_no_reason_code(reason, hint):
 
 def test_the_phrases_that_select_a_fix_occur_in_the_workers_source():
     source = "".join(path.read_text() for path in Path(cyxnode.scheduler.worker.__file__).parent.rglob("*.py"))
+    source += too_old_text("the provider", "0.5.0")  # The buyer puts this in place of an outdated node's bid.
     assert DECLINES.keys() == set(Reason) and not [words for _, words in PHRASES.values() if words not in source]
     assert "--uplink" not in decline_text("SLOW", "the first steps take more than 60 s on this node").owner
     text = decline_text("MODEL", "this node has reached its limit for unpaid downloads, 5 MB a day")

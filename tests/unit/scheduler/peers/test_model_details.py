@@ -1,4 +1,4 @@
-"""The fields of a model's offer that release 0.4.0 cannot read reach buyers without appearing in gossip."""
+"""The details of a model's offer reach buyers without appearing in gossip."""
 
 import trio
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ async def test_a_buyer_gets_whole_offers_and_never_a_new_model_without_its_detai
     models = [VISION]
 
     def capability(sequence, now_ms):
-        return gpu_offer(sequence=sequence, sent_at_ms=now_ms, version="0.5.0", models=tuple(models))
+        return gpu_offer(sequence=sequence, sent_at_ms=now_ms, models=tuple(models))
 
     async with conversations() as world:
         worker, buyer = (world.offices[name].party for name in ("worker", "buyer"))

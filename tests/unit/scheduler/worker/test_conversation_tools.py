@@ -1,4 +1,4 @@
-"""Conversations with reasoning, tool calls, large prompts and slow models, and with nodes of release 0.4.0."""
+"""Conversations with reasoning, tool calls, large prompts and slow models."""
 
 from contextlib import asynccontextmanager
 from itertools import pairwise
@@ -14,7 +14,6 @@ from cyxnode.protocol.inference import (
     TokensGenerated,
     ToolCall,
     Turn,
-    max_prompt_tokens,
     merge_calls,
 )
 from cyxnode.protocol.limits import conversation as limits
@@ -23,7 +22,7 @@ from cyxnode.scheduler.buyer.conversation import open_conversation
 from support.market.conversation_world import MODEL, ORDER, conversations
 from support.models.inference_models import ask
 from support.serving.simulated_models import SimulatedModels
-from support.serving.tool_tasks import AFTER_CALL, CALL, CALL_TEXT, PNG_SIGNATURE, QUESTION, image_task
+from support.serving.tool_tasks import AFTER_CALL, CALL, PNG_SIGNATURE, QUESTION, image_task
 
 LARGE = image_task(PNG_SIGNATURE + bytes(1_000_000))
 
@@ -57,9 +56,9 @@ class ScriptedModels(SimulatedModels):
 
 
 @asynccontextmanager
-async def conversation_with(models, release=""):
+async def conversation_with(models):
     async with conversations(models) as world:
-        yield open_conversation(world.offices["buyer"], world.start(units=10**8), ORDER, release)
+        yield open_conversation(world.offices["buyer"], world.start(units=10**8), ORDER)
 
 
 def disconnect_after(conversation, seconds):
@@ -184,27 +183,6 @@ async def test_a_buyer_ignores_statuses_that_its_task_cannot_explain(monkeypatch
     async with conversation_with(ScriptedModels(200, chunk("Yes"))) as conversation:
         await conversation.ask(ask("Hi"), on_status=statuses.append)
     assert len(statuses) == 2
-
-
-async def test_the_stream_of_release_0_4_has_reasoning_as_text_and_only_billed_counts(autojump_clock):
-    models = ScriptedModels(chunk(reasoning="Hm"), chunk(reasoning="."), chunk("Yes"), prompt_tokens=420)
-    async with conversation_with(models, "0.4.0") as conversation:
-        response = await conversation.ask(task := ask("Hi.", num_predict=16_000))
-        for unsupported in (image_task(), ask("a" * 70_000)):
-            with pytest.raises(LocalError, match=r"release 0\.4\.0"):
-                await conversation.ask(unsupported)
-    assert (response.text, response.reasoning) == ("<think>\nHm.\n</think>\n\nYes", "")
-    assert response.prompt_tokens == max_prompt_tokens(task)
-    assert [task.num_predict for task in models.tasks] == [4_096]
-
-
-async def test_a_worker_of_release_0_4_gets_tools_as_text_and_is_stopped_after_its_call(autojump_clock):
-    models = ScriptedModels(chunk("Wait.\n"), chunk(CALL_TEXT), chunk("It is"), 60, chunk(" noon."))
-    async with conversation_with(models, "0.4.0") as conversation:
-        response = await conversation.ask(AFTER_CALL)
-    assert (response.text, response.calls, response.outcome, response.generated_tokens) == ("Wait.", (CALL,), "end", 3)
-    assert models.tasks[0].turns == (Turn("user", "When?"), Turn("assistant", CALL_TEXT))
-    assert models.tasks[0].prompts == ("<tool_response>\nAt noon.\n</tool_response>",)
 
 
 async def test_a_prompt_is_not_free_if_the_server_was_stopped_before_it_reported_a_count(autojump_clock):

@@ -18,8 +18,8 @@ from cyxnode.executor.slot_set import SlotSet
 from cyxnode.node.desktop import Devices
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.legacy.hints import split_wait
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S, RESPONSE_GRACE_S
+from cyxnode.protocol.phrases.hints import split_wait
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.scheduler.buyer.terms import terms_of
 from cyxnode.scheduler.node import open_node

@@ -150,17 +150,12 @@ async def test_accepted_instalments_are_paid_without_buyer_or_jurors_after_a_res
         assert deal.saved == [deal.weights()] and world.gains("buyer", "worker") == (-PRICE, PAY)
 
 
-async def test_jurors_verify_the_instalments_after_accepted_ones_once_they_are_updated(autojump_clock):
+async def test_jurors_verify_the_instalments_after_accepted_ones(autojump_clock):
     async with open_deals() as world:
         make_private(world)
-        policy = world["worker"].node.worker.policy
-        policy.is_outdated = lambda node: True
         deal = await start_without_jurors(world)
         await accept(deal, 6, 12)
         await world.restart(*world.jurors)
-        await trio.sleep(60)
-        assert "mismatch of releases" in (await accept(deal, 6, 12)).reason and deal.contract.claims == 2
-        policy.is_outdated = lambda node: False
         claims = (await deal.outcome()).work.claims
         assert [(bool(claim.acceptance), len(claim.approvals)) for claim in claims] == [(1, 0)] * 2 + [(0, 2)] * 3
         assert deal.saved == [deal.weights()] and world.gains("worker") == (PAY,)

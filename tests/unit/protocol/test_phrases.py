@@ -6,9 +6,10 @@ from pathlib import Path
 import pytest
 
 from cyxnode.protocol.errors import LocalError, VersionMismatch
-from cyxnode.protocol.legacy.hints import decline_cause, split_wait, with_wait
-from cyxnode.protocol.legacy.refusals import decode_refusal, prompt_refusal, refuser_version
 from cyxnode.protocol.messages.trade import DeclineCause, Reason
+from cyxnode.protocol.phrases.hints import decline_cause, split_wait, with_wait
+from cyxnode.protocol.phrases.refusals import decode_refusal, prompt_refusal, refuser_version
+from cyxnode.scheduler.peers.versions import too_old_text
 
 ROOT = Path(__file__).parents[3]
 
@@ -55,8 +56,15 @@ class Source:
 
 
 def test_every_cause_and_wait_is_read_from_a_decline_that_workers_send():
-    modules = ("awards/awards", "awards/unpaid_downloads", "bidding/bidding", "bidding/quoting")
+    modules = (
+        "awards/market_jobs",
+        "awards/order_fetch",
+        "awards/unpaid_downloads",
+        "bidding/bidding",
+        "bidding/quoting",
+    )
     declines = [decline for module in modules for decline in Source(f"scheduler/worker/{module}").declines()]
+    declines.append((Reason.ORDER, too_old_text("the provider", "0.5.0")))  # in place of an outdated node's bid
     assert {decline_cause(*decline) for decline in declines} == {None, *DeclineCause}
     assert ("another job is running", 420) in [split_wait(hint) for _, hint in declines]
     assert [split_wait(with_wait("busy", wait_ms)) for wait_ms in (1, 60_001)] == [("busy", 60), ("busy", 120)]

@@ -29,7 +29,7 @@ def decode_refusal(text: str, *, peer: bytes = b"") -> Refusal:
 
 
 def is_postponed(opinion: Opinion) -> bool:
-    """Return whether a juror will verify the claim once its device is free. Release 0.4.0 sees only "unavailable"."""
+    """Return whether a juror will verify the claim once its device is free."""
     return opinion.status == "unavailable" and opinion.reason.startswith(NotReady.WIRE_CODE)
 
 

@@ -20,6 +20,7 @@ PHRASES = {
     DeclineCause.REFUSED_CLAIM: (Reason.ORDER, "a claim for this buyer was refused"),
     DeclineCause.DOWNLOAD_LIMIT: (Reason.MODEL, "its limit for unpaid downloads"),
     DeclineCause.STAKE_LIMIT: (Reason.BUSY, "stake is the limit"),
+    DeclineCause.OLD_RELEASE: (Reason.ORDER, "needs an update to"),
 }
 
 
