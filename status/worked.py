@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Literal
 
 import trio
 from msgspec.structs import replace
@@ -13,6 +12,7 @@ from ..protocol.contract.accounts import Contract
 from ..protocol.contract.money import claim_price, deposit
 from ..protocol.limits.shared import MICRO
 from ..protocol.messages.deal import Progress
+from ..protocol.messages.queue import QueueEntry, QueueState
 from ..protocol.order import AnswerOrder, PredictOrder, TrainOrder, decode_order
 from ..protocol.units import JobId, base58
 from ..scheduler.contract.events import PAID, JobEvent, Paid, Reached, Troubled
@@ -25,6 +25,16 @@ from .status import ClaimRow, JobRow, OpenContract
 
 JOBS_FOLLOWED_MAX = 256
 EVENTS_MAX = 12
+_WAITS: dict[QueueState, tuple[str, str]] = {
+    "downloading": ("its weights", ""),
+    "queued": ("a free slot", ""),
+    "paused": ("the end of a pause", ""),
+    "no jurors": ("jurors", ""),
+    "no funds": ("its next claim to be possible", ""),
+    "refused": ("its buyer to accept the refused claim or to give notice", "claim refused: "),
+    "closed": ("the chain to close its contract", "gave up: "),
+}
+"""What a contract waits for in each state in which it neither computes nor is verified, and its reason's prefix."""
 
 
 @dataclass(slots=True)
@@ -38,8 +48,6 @@ class WorkedJobs:
     _rows: BoundedDict[JobId, tuple[JobRow, TrainingMetrics]] = field(
         default_factory=lambda: BoundedDict(JOBS_FOLLOWED_MAX)
     )
-    _obstacles: BoundedDict[JobId, tuple[int, str]] = field(default_factory=lambda: BoundedDict(JOBS_FOLLOWED_MAX))
-    """The reason why each job's next claim is delayed, after the number of claims that it had at that time."""
     _changed: set[JobId] = field(default_factory=set)
     _saving: trio.Lock = field(default_factory=trio.Lock)
 
@@ -60,9 +68,6 @@ class WorkedJobs:
                 row = _with_event(row, f"computed {event.detail}")
             case Reached(stage="gave up"):
                 row = _with_event(replace(row, reason=event.detail), f"gave up: {event.detail}")
-            case Reached(stage="waiting to claim"):
-                self._obstacles[job] = run.contract.claims, event.detail
-                row = _with_event(row, f"{event.stage}: {event.detail}")
             case Reached():
                 row = _with_event(row, f"{event.stage}: {event.detail}")
             case Troubled():
@@ -86,42 +91,32 @@ class WorkedJobs:
                 raise
 
     def open_contracts(self) -> dict[str, OpenContract]:
-        return {base58(job): self._open_contract(run) for job, run in self.node.worker.runs.items()}
+        entries = {job: self.node.listing.entry_of(job) for job in self.node.worker.runs}
+        return {base58(job): self._open_contract(run, entries[job]) for job, run in self.node.worker.runs.items()}
 
-    def _open_contract(self, run: ContractRun) -> OpenContract:
-        """Describe a contract's live state. It counts as running if it computes while a claim is being verified."""
+    def _open_contract(self, run: ContractRun, entry: QueueEntry | None) -> OpenContract:
+        """Describe a contract by its queue entry. It counts as running if it computes while a claim is verified."""
         contract = run.contract
-        claim = run.contract.claim
-        claim_row = None
-        claims, obstacle = self._obstacles.get(run.job, (0, ""))
-        reason = f"waiting to claim: {obstacle}" if obstacle and claims == contract.claims else ""
-        status: Literal["running", "verifying", "waiting"] = "waiting" if reason else "running"
-        waits_for = f"its next claim to be possible: {obstacle}" if reason else ""
+        claim = contract.claim
+        row = OpenContract(status="running", paid_units=contract.paid_units)
         if claim is not None:
             price = claim_price(contract.terms, contract.paid_units, claim.units)
             locked = deposit(contract.terms, price, self.node.chain.config)
             claim_row = ClaimRow(
                 number=claim.number, units=claim.units, jurors=len(claim.jury), deposit_micro_cyx=locked
             )
-            if not reason and not run.is_computing:
-                status = "verifying"
-                waits_for = "the jurors' approvals" if claim.jury else "jurors to be selected"
-                reason = f"waiting for {waits_for}"
-        if run.unpaid.state == "refused":
-            status = "waiting"
-            reason = f"claim refused: {run.unpaid.reason}"
-            waits_for = "its buyer to accept the refused claim or to give notice"
-        if run.turn.is_waiting:
-            status = "waiting"
-            reason = f"paused: {run.turn.pause_reason}" if run.turn.is_paused else "waiting for its turn"
-            waits_for = "the end of the pause" if run.turn.is_paused else "a free slot"
-        elif run.status.state == "paused":
-            status = "waiting"
-            reason = run.status.cause
-            waits_for = f"the end of a pause: {reason}"
-        return OpenContract(
-            status=status, reason=reason, waits_for=waits_for, paid_units=contract.paid_units, claim=claim_row
-        )
+            row = replace(row, claim=claim_row)
+        if entry is None:
+            return row
+        if entry.state in _WAITS:
+            waits_for, prefix = _WAITS[entry.state]
+            reason = prefix + entry.reason or f"waiting for {waits_for}"
+            waits_for = f"{waits_for}: {entry.reason}" if entry.reason else waits_for
+            return replace(row, status="waiting", reason=reason, waits_for=waits_for)
+        if claim is not None and not run.is_computing:
+            waits_for = "the jurors' approvals" if claim.jury else "jurors to be selected"
+            return replace(row, status="verifying", reason=f"waiting for {waits_for}", waits_for=waits_for)
+        return replace(row, reason=entry.reason)
 
     def _new_row(self, contract: Contract) -> JobRow:
         kind = ""

@@ -19,7 +19,7 @@ from ...protocol.contract.instructions import Close
 from ...protocol.contract.money import first_claim_units
 from ...protocol.errors import ChainReset, CyxError, DiskFull, SlotLost
 from ...protocol.limits import deal as limits
-from ...protocol.messages.queue import QueueState
+from ...protocol.messages.queue import QueueEnding, QueueState
 from ...protocol.order import AnswerOrder
 from ...protocol.ports.compute import Compute, ComputeMode
 from ...protocol.units import format_cyx
@@ -47,7 +47,7 @@ REMOVED = "the buyer is no longer a member of the network"
 
 @dataclass(frozen=True, slots=True)
 class ContractStatus:
-    """What a contract is doing at its worker. The queue, the buyer and the owner's page all show this."""
+    """What a contract is doing at its worker. Everybody reads this through the job's `QueueEntry`."""
 
     state: QueueState
     cause: str = ""
@@ -118,12 +118,14 @@ class ContractRun:
 
     @property
     def status(self) -> ContractStatus:
-        if self._step is not None and self.turn.is_frozen:
-            return ContractStatus("paused", self._queue.why_paused(self.runner.slots()))
-        if self._step is not None:
-            return ContractStatus("running", self._computation.activity if self.is_computing else "preparing a claim")
-        if self.faults.error is not None and not self.turn.is_waiting:
-            return ContractStatus("paused", self.faults.reason)
+        fault = self.faults.reason if self.faults.error is not None else ""
+        if self._step is not None and not self.turn.is_waiting:
+            if self.turn.is_frozen:
+                return ContractStatus("paused", self._queue.why_paused(self.runner.slots()))
+            activity = self._computation.activity if self.is_computing else "preparing a claim"
+            return ContractStatus("running", "; ".join(filter(None, (activity, fault or self.unpaid.reason))))
+        if fault and not self.turn.is_waiting:
+            return ContractStatus("paused", fault)
         if self.unpaid.state != "working":
             return ContractStatus(self.unpaid.state, self.unpaid.reason)
         if self.turn.is_waiting:
@@ -188,8 +190,8 @@ class ContractRun:
         except (GiveUp, CyxError) as error:
             self.is_closing = True
             self._chain.reached(self.job, "gave up", str(error))
-            if self._party.policy.queues_jobs:  # Its buyer may ask weeks later.
-                self._queue.record_ending(self.job, self.contract.requester, "node", str(error))
+            queue_ending: QueueEnding = "cancelled" if self.contract.notice_slot else "node"
+            self._queue.record_ending(self.job, self.contract.requester, queue_ending, str(error))
             await self.progress.explain(str(error), self.claims.opinions)
         await self._free_device()
         await self.followed.commit(Close(self.job), done=lambda contract: False)

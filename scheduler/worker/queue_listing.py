@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from functools import partial
 
 from msgspec.structs import replace
 
@@ -48,22 +47,30 @@ class QueueListing:
             if not (self.wire.policy.queues_jobs and members.admits(signed.sender)):
                 raise Refusal("only the members of a private network can list a queue", peer=signed.sender)
             return self.report()
-        is_own = partial(self.wire.policy.is_same_party, signed.sender)
-        entries = self._entries_of(JobId(signed.message.job))
-        return self._list(tuple(entry for entry in entries if is_own(NodeId(entry.buyer))))
+        entry = self.entry_of(JobId(signed.message.job))
+        if entry is None or not self.wire.policy.is_same_party(signed.sender, NodeId(entry.buyer)):
+            return self._list(())
+        return self._list((entry,))
 
-    def _entries_of(self, job: JobId) -> Iterator[QueueEntry]:
-        if (run := self.runs.get(job)) is not None and not run.contract.closed:
-            yield self._run_entry(run, self.expected_turns())
-        elif (ending := self.queue.store.ending(job)) is not None:
+    def entry_of(self, job: JobId, turns: Mapping[JobId, ExpectedTurn] | None = None) -> QueueEntry | None:
+        """Return a job's status, or None if it is unknown or its contract has ended as agreed.
+
+        `turns` saves computing the forecast again for each job of a list.
+        """
+        run = self.runs.get(job)
+        if run is not None and not (run.contract.closed or run.is_closing):
+            return self._with_times(self._run_entry(run), turns)
+        if (ending := self.queue.store.ending(job)) is not None:
             entry = self._entry(job, NodeId(ending.buyer), ending.kind, "closed")
-            yield replace(entry, reason=ending.reason, ending=ending.ending)
-        elif (queued_job := self.queued.jobs.get(job)) is not None:
-            yield self._queued_entry(queued_job, self.expected_turns())
-        elif (award := self.downloading_awards.get(job)) and (
-            download := self.queue.records.data.weights.progress(job)
-        ):
-            yield _with_download(self._entry(job, award.requester, award.announce.kind, "downloading"), download)
+            return replace(entry, reason=ending.reason, ending=ending.ending)
+        if (queued_job := self.queued.jobs.get(job)) is not None:
+            return self._with_times(self._queued_entry(queued_job), turns)
+        if (award := self.downloading_awards.get(job)) and (download := self._download_of(job)):
+            return _with_download(self._entry(job, award.requester, award.announce.kind, "downloading"), download)
+        if job in self._unresumed_jobs() and (record := self.queue.records.get(job)) is not None and record.order:
+            entry = self._entry(job, NodeId(record.requester), decode_order(record.order).kind, "paused")
+            return replace(entry, reason="the node has just restarted")
+        return None
 
     def report(self) -> QueueList:
         """Return the whole queue."""
@@ -77,13 +84,9 @@ class QueueListing:
     def entries(self) -> tuple[QueueEntry, ...]:
         """Return the open jobs: those that hold a slot first, and those that wait for one last."""
         turns = self.expected_turns()
-        entries = [self._run_entry(run, turns) for run in self.runs.values() if not run.contract.closed]
-        entries += [self._queued_entry(entry, turns) for entry in self.queued.jobs.values() if not entry.ending]
-        for job in self._unresumed_jobs():
-            if (record := self.queue.records.get(job)) is not None and record.order:
-                entry = self._entry(job, NodeId(record.requester), decode_order(record.order).kind, "paused")
-                entries.append(replace(entry, reason="the node has just restarted"))
-        return tuple(sorted(entries, key=lambda entry: (not entry.slots, entry.position)))
+        entries = (self.entry_of(job, turns) for job in (*self.runs, *self.queued.jobs, *self._unresumed_jobs()))
+        open_entries = (entry for entry in entries if entry is not None and entry.state != "closed")
+        return tuple(sorted(open_entries, key=lambda entry: (not entry.slots, entry.position)))
 
     def _unresumed_jobs(self) -> list[JobId]:
         """Return the jobs that a restart has interrupted, and whose contracts have not been read again yet."""
@@ -93,37 +96,50 @@ class QueueListing:
     def _entry(self, job: JobId, buyer: NodeId, kind: JobKind, state: QueueState) -> QueueEntry:
         return QueueEntry(job, buyer, self.wire.members.home_of(buyer) or "", kind, state)
 
-    def _run_entry(self, run: ContractRun, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
+    def _download_of(self, job: JobId) -> DownloadProgress | None:
+        return self.queue.records.data.weights.progress(job)
+
+    def _run_entry(self, run: ContractRun) -> QueueEntry:
         status = run.status
         order = run.progress.order
         progress_ppm = min(MICRO, MICRO * (order.before + run.computed_units) // (order.before + order.units))
         entry = self._entry(run.job, run.contract.requester, order.kind, status.state)
-        return self._with_times(replace(entry, reason=shortened(status.cause), progress_ppm=progress_ppm), turns)
+        entry = replace(entry, reason=shortened(status.cause), progress_ppm=progress_ppm)
+        if status.state == "running" and (download := self._download_of(run.job)):  # Its weights were deleted.
+            return _with_download(entry, download)
+        if status.state != "paused":
+            return entry
+        ticket = self.queue.tickets.get(run.job)
+        return replace(entry, waits_for=run.faults.waits_for) if ticket is None else self._with_obstacle(entry, ticket)
 
-    def _queued_entry(self, queued_job: AwardedJob, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
+    def _queued_entry(self, queued_job: AwardedJob) -> QueueEntry:
         award = queued_job.award
+        faults = queued_job.faults
         entry = self._entry(award.job, award.requester, award.announce.kind, "queued")
-        if queued_job.faults.error is not None:
-            entry = replace(entry, reason=shortened(queued_job.faults.reason))
-        elif award.job in self.queue.leases.by_job:
-            entry = replace(entry, state="running", reason="trying the first step")
-        elif queued_job.state == "uploading":
-            entry = replace(entry, state="uploading")
-        elif (download := self.queue.records.data.weights.progress(award.job)) is not None:
-            entry = _with_download(entry, download)
-        elif (ticket := self.queue.tickets.get(award.job)) is not None:
-            lacks_memory = self.queue.is_short_of_memory(ticket)
-            entry = replace(entry, waits_for="memory" if lacks_memory else "", reason=self.queue.obstacle(ticket))
-        return self._with_times(entry, turns)
+        if queued_job.ending is not None:  # The disk was too full to store this.
+            return replace(entry, state="closed", ending=queued_job.ending[0], reason=shortened(queued_job.ending[1]))
+        if faults.error is not None:
+            return replace(entry, reason=shortened(faults.reason), waits_for=faults.waits_for)
+        if award.job in self.queue.leases.by_job:
+            return replace(entry, state="running", reason="trying the first step")
+        if queued_job.state == "uploading":
+            return replace(entry, state="uploading")
+        if (download := self._download_of(award.job)) is not None:
+            return _with_download(entry, download)
+        return self._with_obstacle(entry, self.queue.tickets[award.job])
 
-    def _with_times(self, entry: QueueEntry, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
+    def _with_obstacle(self, entry: QueueEntry, ticket: Ticket) -> QueueEntry:
+        lacks_memory = self.queue.is_short_of_memory(ticket)
+        return replace(entry, waits_for="memory" if lacks_memory else "", reason=self.queue.obstacle(ticket))
+
+    def _with_times(self, entry: QueueEntry, turns: Mapping[JobId, ExpectedTurn] | None) -> QueueEntry:
         job = JobId(entry.job)
         if (lease := self.queue.leases.by_job.get(job)) is not None:
             start = self._unknown() if entry.state == "paused" else self._now()
             end = after_work(start, self._remaining_ms(job), self.queue.working_period)
             started_at_ms = None if entry.state == "paused" else lease.granted_at_ms or None
             return replace(entry, slots=lease.slots, starts_at_ms=started_at_ms, ends_at_ms=end.known_ms)
-        if (turn := turns.get(job)) is None:
+        if (turn := (self.expected_turns() if turns is None else turns).get(job)) is None:
             return entry
         return replace(entry, position=turn.position, starts_at_ms=turn.start.known_ms, ends_at_ms=turn.end.known_ms)
 
@@ -166,7 +182,7 @@ class QueueListing:
             if (earlier_job := self.queued.jobs_by_hub_mb.get(hub_mb)) is None:
                 return 1_000 * hub_mb * MB // self._hub_bytes_per_s
             job = earlier_job
-        if (download := self.queue.records.data.weights.progress(job)) is None:
+        if (download := self._download_of(job)) is None:
             return 0
         if download.waits_for:
             return None

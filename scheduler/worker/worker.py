@@ -37,6 +37,7 @@ from .training.session import SessionHandle
 
 PAUSED = "the worker's owner paused it"
 CANCELLED = "the buyer cancelled"
+NO_RECORD = "this node has no record of the contract"
 
 
 @dataclass(slots=True)
@@ -191,7 +192,8 @@ class Worker:
             if self.records.get(job) is None and contract.terms.instalment and not contract.claims:
                 await supervised(job, self._recover_order, contract)
             if self.records.get(job) is None or not contract.terms.instalment:
-                self.chain.reached(job, "gave up", "this node has no record of the contract")
+                self.chain.reached(job, "gave up", NO_RECORD)
+                self.queue.record_ending(job, contract.requester, "node", NO_RECORD)
                 await FollowedContract(self.chain, contract).commit(Close(job), done=lambda contract: False)
             else:
                 self.records.hold_inputs(job)

@@ -7,6 +7,7 @@ FAILURES_MAX failures in the plainest mode end the job. Failures count only unti
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Literal
 
 import trio
 
@@ -62,9 +63,13 @@ class Faults:
         self._shortage_delays_s = backoff(SHORTAGE_BACKOFF_S)
 
     @property
+    def waits_for(self) -> Literal["", "disk", "memory"]:
+        return "disk" if isinstance(self.error, DiskFull) else "memory" if isinstance(self.error, DeviceBusy) else ""
+
+    @property
     def shortage(self) -> str:
         """Why the job waits for disk or memory, or an empty string."""
-        return self.reason if isinstance(self.error, DiskFull | DeviceBusy) else ""
+        return self.reason if self.waits_for else ""
 
     @property
     def is_exhausted(self) -> bool:

@@ -62,7 +62,7 @@ async def test_status_follows_a_contract_through_its_instalments(autojump_clock,
             await jurors[0].party.ledger.submit(CheckIn(POOL, 0))
             row, text = await wait_for_status(lambda now: now.status == "waiting")
             assert (row.active, row.claim) == (True, None) and row.earned_micro_cyx > 0
-            assert "600 of 1200 units paid; waiting to claim: " in text and "a jury needs 3" in row.reason
+            assert "600 of 1200 units paid; the worker waits to claim: " in text and "a jury needs 3" in row.reason
 
             await jurors[0].party.ledger.submit(CheckIn(POOL, 16_000))
             row, _ = await wait_for_status(lambda now: now.claim and now.claim.jurors)

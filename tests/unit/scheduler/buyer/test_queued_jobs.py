@@ -377,14 +377,14 @@ async def test_a_provider_that_registers_during_the_search_is_waited_for(autojum
 
 
 async def test_a_bid_holds_if_its_node_measures_a_lower_speed_before_the_award(autojump_clock, monkeypatch):
-    admit = QueueBidder.admit
+    admit = QueueBidder.check_award
     current_speed = Throughput.current
 
     async def slow_down_and_admit(bidder, award):
         monkeypatch.setattr(Throughput, "current", lambda *arguments: current_speed(*arguments) // 4)
         await admit(bidder, award)
 
-    monkeypatch.setattr(QueueBidder, "admit", slow_down_and_admit)
+    monkeypatch.setattr(QueueBidder, "check_award", slow_down_and_admit)
     async with open_laptop(1, private=True) as laptop:
         laptop.submit(job(100, budget=0))
         assert (await laptop.result()).phase is JobPhase.SETTLED

@@ -23,6 +23,6 @@ async def test_only_a_node_whose_registration_has_ended_is_known_to_be_off(autoj
         async def fail(_ledger):
             raise ChainUnreachable("no answer")
 
-        for silent_chain in (fail, lambda _ledger: trio.sleep_forever()):
+        for silent_chain in (fail, lambda _ledger: trio.Event().wait()):
             monkeypatch.setattr(type(ledger), "slot", silent_chain)
             assert not await is_known_off(ledger, seller.me)

@@ -43,9 +43,14 @@ async def seller_with_hub(market, hub, buyer, **settings):
     data = seller.awards.market_jobs.data = DataService(wire, memory_store(10**8, wire.clock), HubFetcher([hub]))
     await data.of_buyer(buyer.party.me).blobs.put(TRAIN, until_ms=2**50)
     queue = SimpleNamespace(
-        records=SimpleNamespace(data=data), store=SimpleNamespace(ending={}.get), slots=tuple, why_paused=str
+        records=SimpleNamespace(data=data, chain=SimpleNamespace(party=seller.party)),
+        store=SimpleNamespace(ending={}.get),
+        slots=tuple,
+        why_paused=str,
     )
-    listing = QueueListing(wire, queue, SimpleNamespace(jobs={}), {}, seller.awards.market_jobs.downloads.awards)
+    listing = QueueListing(
+        wire, queue, SimpleNamespace(jobs={}, interrupted_jobs=[]), {}, seller.awards.market_jobs.downloads.awards
+    )
     wire.serve(QUEUE, QueueRequest, listing.serve)
     return seller
 
