@@ -1,4 +1,4 @@
-"""Finds peers and advertises this node through the DHT, rendezvous points, and mDNS on a LAN.
+"""Finds peers and advertises this node through the DHT, and mDNS on a LAN.
 
 Discovered peers are only suggested to `scheduler/peers/exchange.py`, which dials within its own budget, applies bans
 and the deny list, and trusts only signed records. A failure here is logged and retried; it never stops a node.
@@ -16,7 +16,7 @@ import structlog
 import trio
 
 from ..common import links
-from ..p2p.discovery.names import class_key, class_namespace, lan_service
+from ..p2p.discovery.names import class_key, lan_service
 from ..p2p.discovery.raw_streams import RawStreams, is_loopback
 from ..p2p.limits.discovery import DISCOVERY_TICK_S, FOUND_PEERS_MAX, SEARCH_FIRST_S
 from ..p2p.transport import Libp2pTransport
@@ -30,7 +30,6 @@ from .relays import advertise_relay, find_relays
 if TYPE_CHECKING:
     from ..p2p.discovery.dht import Dht
     from ..p2p.discovery.lan import Lan
-    from ..p2p.discovery.rendezvous import RendezvousPoint
 
 log = structlog.get_logger()
 
@@ -39,12 +38,12 @@ log = structlog.get_logger()
 class DiscoveryModes:
     """The discovery roles of a process.
 
-    With `serves`, it answers DHT requests while others can dial it. With `point`, it is a rendezvous point. While `lan`
-    returns true, it announces itself and listens by mDNS.
+    With `serves`, it answers DHT requests while others can dial it. With `relays`, it advertises itself as a relay.
+    While `lan` returns true, it announces itself and listens by mDNS.
     """
 
     serves: bool = True
-    point: bool = False
+    relays: bool = False
     lan: Callable[[], bool] | None = None
 
 
@@ -57,7 +56,6 @@ class Discovery:
     execution_class: bytes
     modes: DiscoveryModes
     dht: Dht
-    point: RendezvousPoint | None
     lan: Lan | None
     plan: DiscoveryPlan
     suggested: dict[str, int] = field(default_factory=dict)
@@ -93,17 +91,13 @@ class Discovery:
             self.dht.serve(serving)
         await self.dht.meet()
         self.dht.tidy()
-        if self.point is not None:
-            self.point.tidy()
         for step in self.plan.due(self.facts(), trio.current_time()):
             self.plan.done(step, await self._try_step(step), trio.current_time())
 
     def facts(self) -> DiscoveryState:
         """Return the current state on which the plan decides."""
-        exchange = self.presence.exchange
         return DiscoveryState(
             self.dht.table.size(),
-            len(exchange.bootstrap_only),
             bool(self.execution_class),
             self.presence.connections.has_few_peers,
             self.dht.serving,
@@ -122,8 +116,6 @@ class Discovery:
 
     async def _run_step(self, step: DiscoveryStep) -> bool:
         match step:
-            case DiscoveryStep.REGISTER:
-                return await self._register()
             case DiscoveryStep.WALK:
                 return await self._walk()
             case DiscoveryStep.SEARCH:
@@ -134,25 +126,6 @@ class Discovery:
     @property
     def _genesis(self) -> bytes:
         return self.presence.wire.genesis
-
-    async def _register(self) -> bool:
-        """Register at every rendezvous point and fetch its peers. Return whether any registration succeeded."""
-        from ..p2p.discovery import rendezvous
-        from ..p2p.discovery.raw_streams import dialable_addresses
-
-        name = class_namespace(self._genesis, self.execution_class)
-        registered = False
-        for point in sorted(self.presence.exchange.bootstrap_only):
-            try:
-                if dialable_addresses(
-                    self.raw.addresses(), self.raw.node_id, self.raw.remote_host(point) or "127.0.0.1"
-                ):
-                    await rendezvous.register(self.raw, self._genesis, point, name)
-                    registered = True  # a node behind a NAT retries later, when it may have a relay
-                self._suggest("rendezvous", await rendezvous.discover(self.raw, self._genesis, point, name))
-            except CyxError as error:
-                log.info("not registered at a rendezvous point", peer=base58(point), cause=str(error))
-        return registered
 
     async def _walk(self) -> bool:
         result = await self.dht.find_closest(self.raw.node_id)
@@ -219,15 +192,10 @@ async def open_discovery(
     genesis = presence.wire.genesis
     dht = Dht(raw, genesis, keeps=presence.connections.wants)
     dht.serve(modes.serves)
-    point = None
-    if modes.point:
-        from ..p2p.discovery.rendezvous import RendezvousPoint
-
-        point = RendezvousPoint(raw, genesis)
-    discovery = Discovery(raw, presence, execution_class, modes, dht, point, None, DiscoveryPlan(presence.jittered))
+    discovery = Discovery(raw, presence, execution_class, modes, dht, None, DiscoveryPlan(presence.jittered))
     async with plain_nursery() as nursery:
         nursery.start_soon(discovery.run)
-        relay_task = advertise_relay if modes.point else partial(find_relays, transport)
+        relay_task = advertise_relay if modes.relays else partial(find_relays, transport)
         nursery.start_soon(_run_logged, partial(relay_task, dht, genesis))
         yield discovery
         nursery.cancel_scope.cancel()

@@ -2,8 +2,7 @@
 
 - A DHT server that knows a peer looks up its own id immediately, and then every WALK_INTERVAL_S. A DHT client does so
   only while it has too few connections.
-- A node in a pool advertises that in the DHT every PROVIDE_INTERVAL_S, and at rendezvous points every
-  REGISTER_INTERVAL_S.
+- A node in a pool advertises that in the DHT every PROVIDE_INTERVAL_S.
 - While it has too few connections to its pool, it searches with exponential backoff up to SEARCH_LAST_S.
 - A failed step is retried with exponential backoff, from SEARCH_FIRST_S up to the step's usual interval.
 """
@@ -14,26 +13,18 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum
 
-from ..p2p.limits.discovery import (
-    PROVIDE_INTERVAL_S,
-    REGISTER_INTERVAL_S,
-    SEARCH_FIRST_S,
-    SEARCH_LAST_S,
-    WALK_INTERVAL_S,
-)
+from ..p2p.limits.discovery import PROVIDE_INTERVAL_S, SEARCH_FIRST_S, SEARCH_LAST_S, WALK_INTERVAL_S
 
 
 class DiscoveryStep(Enum):
     """The discovery actions, in the order in which they run if several are due."""
 
-    REGISTER = "register"
     WALK = "walk"
     SEARCH = "search"
     PROVIDE = "provide"
 
 
 INTERVALS_S = {
-    DiscoveryStep.REGISTER: REGISTER_INTERVAL_S,
     DiscoveryStep.WALK: WALK_INTERVAL_S,
     DiscoveryStep.SEARCH: SEARCH_LAST_S,
     DiscoveryStep.PROVIDE: PROVIDE_INTERVAL_S,
@@ -45,7 +36,6 @@ class DiscoveryState:
     """The state of a node that decides which steps are possible."""
 
     neighbours: int  # peers in the DHT's routing table
-    points: int  # known rendezvous points
     in_pool: bool
     needs_peers: bool
     serves: bool = True  # whether the node answers DHT requests
@@ -92,7 +82,5 @@ def _is_possible(step: DiscoveryStep, facts: DiscoveryState) -> bool:
             return facts.neighbours > 0 and (facts.serves or facts.needs_peers)
         case DiscoveryStep.PROVIDE:
             return facts.in_pool and facts.neighbours > 0
-        case DiscoveryStep.REGISTER:
-            return facts.in_pool and facts.points > 0
         case DiscoveryStep.SEARCH:
-            return facts.in_pool and facts.needs_peers and facts.neighbours + facts.points > 0
+            return facts.in_pool and facts.needs_peers and facts.neighbours > 0

@@ -107,11 +107,11 @@ _NETWORK = _table(
     ("dht_records", "Deprecated and always 0: the DHT stores no capability records."),
     ("dht_requests_served_total", "DHT requests served.", "kind"),
     ("dht_requests_refused_total", "DHT requests refused.", "cause"),
-    ("rendezvous_registrations", "Nodes registered at this rendezvous point."),
-    ("rendezvous_requests_served_total", "Rendezvous requests served.", "kind"),
-    ("rendezvous_requests_refused_total", "Rendezvous requests refused.", "cause"),
+    ("rendezvous_registrations", "Always 0, since nodes do not use rendezvous."),
+    ("rendezvous_requests_served_total", "Always empty.", "kind"),
+    ("rendezvous_requests_refused_total", "Always empty.", "cause"),
     ("lan_announcements_total", "mDNS announcements: heard, rate, malformed, unanswered, queue.", "outcome"),
-    ("peers_found_total", "New peers discovered: dht, rendezvous, lan.", "way"),
+    ("peers_found_total", "New peers discovered: dht, lan.", "way"),
 )
 CURRENT_METRICS = _NODE | _MACHINE | _NETWORK
 RENAMED = {

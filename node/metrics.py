@@ -235,9 +235,8 @@ def reachability_samples(figures: ReachFigures) -> Samples:
 
 
 def discovery_samples(discovery: Discovery) -> Samples:
-    """Return the samples for the DHT, the rendezvous point and mDNS."""
+    """Return the samples for the DHT and mDNS."""
     dht = discovery.dht
-    point = discovery.point
     lan = discovery.lan
     return {
         "cyxnode_dht_peers": {(): dht.table.size()},
@@ -245,9 +244,9 @@ def discovery_samples(discovery: Discovery) -> Samples:
         "cyxnode_dht_records": {(): 0},
         "cyxnode_dht_requests_served_total": _labelled(dht.gate.served, ""),
         "cyxnode_dht_requests_refused_total": _labelled(dht.gate.refused, ""),
-        "cyxnode_rendezvous_registrations": {(): len(point) if point is not None else 0},
-        "cyxnode_rendezvous_requests_served_total": _labelled(point.gate.served if point is not None else {}, ""),
-        "cyxnode_rendezvous_requests_refused_total": _labelled(point.gate.refused if point is not None else {}, ""),
+        "cyxnode_rendezvous_registrations": {(): 0},
+        "cyxnode_rendezvous_requests_served_total": {},
+        "cyxnode_rendezvous_requests_refused_total": {},
         "cyxnode_lan_announcements_total": _labelled(lan.counts if lan is not None else {}, ""),
         "cyxnode_peers_found_total": _labelled(discovery.suggested, ""),
     }

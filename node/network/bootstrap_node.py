@@ -56,7 +56,7 @@ async def open_bootstrap_node(
                 key_pair, transport, genesis, SystemClock(), SystemRandomness(), peers, transport.members
             ) as presence,
             open_discovery(
-                transport, presence, DiscoveryModes(point=True, lan=lambda: wants_lan(host, options.mdns))
+                transport, presence, DiscoveryModes(relays=True, lan=lambda: wants_lan(host, options.mdns))
             ) as discovery,
             open_metrics(options.metrics, Gauges(transport, presence, discovery=discovery)) as url,
             plain_nursery() as nursery,

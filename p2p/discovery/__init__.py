@@ -1,4 +1,4 @@
-"""Peer discovery: DHT, rendezvous and mDNS, with shared rate limits."""
+"""Peer discovery: the DHT and mDNS, with shared rate limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Admission control for the library's DHT and rendezvous: untrusted requests are bounded and validated first.
+"""Admission control for the library's DHT: untrusted requests are bounded and validated first.
 
 The library's handlers read up to 4 MiB per request without a timeout, check signatures that are unnecessary here, and
 occupy one of a dozen slots while a slow peer reads the response. Behind this gate, a handler gets one complete,

@@ -1,4 +1,4 @@
-"""The keys, namespaces and protocol ids under which a network's peers are discovered.
+"""The keys and protocol ids under which a network's peers are discovered.
 
 Every name holds the genesis hash, so that two networks on the same machines, LAN or bootstrap nodes do not mix.
 """
@@ -18,24 +18,9 @@ def relay_key(genesis: bytes) -> bytes:
     return sha256(b"cyx/1/relay" + genesis).digest()
 
 
-def class_namespace(genesis: bytes, execution_class: bytes) -> str:
-    """Return the rendezvous namespace of an execution class."""
-    return f"{namespace_prefix(genesis)}{execution_class[:8].hex()}"
-
-
-def namespace_prefix(genesis: bytes) -> str:
-    """Return the prefix of a network's rendezvous namespaces, which 16 hexadecimal digits follow."""
-    return f"cyx/1/class/{genesis[:8].hex()}/"
-
-
 def dht_protocol(genesis: bytes) -> str:
     """Return the protocol of a network's DHT; its frames are those of libp2p's kad-DHT."""
     return f"/cyx/1/{genesis[:8].hex()}/kad/1.0.0"
-
-
-def rendezvous_protocol(genesis: bytes) -> str:
-    """Return the protocol of a network's rendezvous points; its frames are libp2p's."""
-    return f"/cyx/1/{genesis[:8].hex()}/rendezvous/1.0.0"
 
 
 def lan_service(genesis: bytes) -> str:

@@ -1,4 +1,4 @@
-"""Limits on seed lists, the DHT, rendezvous and mDNS."""
+"""Limits on seed lists, the DHT and mDNS."""
 
 # bootstrap: seed lists
 SEEDS_MAX = 64  # addresses per DNS name or signed list
@@ -30,16 +30,6 @@ DHT_PROVIDERS_SENT_MAX = 20  # providers per response, sampled at random so that
 DHT_PROVIDERS_PER_SUBNET_MAX = 8  # providers per key from one public /24 (IPv6: /64)
 DHT_KEYS_PER_PROVIDER_MAX = 8
 DHT_PROVIDER_EXPIRES_S = 3_600.0
-# discovery: rendezvous
-RENDEZVOUS_NAMESPACES_MAX = 256
-RENDEZVOUS_PER_NAMESPACE_MAX = 512
-RENDEZVOUS_REGISTRATIONS_MAX = 2_048
-RENDEZVOUS_PER_PEER_MAX = 4
-RENDEZVOUS_PER_SUBNET_MAX = 32  # registrations per namespace from one public subnet
-RENDEZVOUS_REQUEST_MAX_BYTES = 4 * 1024
-RENDEZVOUS_TTL_S = 1_800  # the TTL that nodes request, and the maximum that servers accept
-RENDEZVOUS_TTL_MIN_S = 120
-RENDEZVOUS_SENT_MAX = 32  # registrations in one answer
 # discovery: request limits, mDNS and intervals
 DISCOVERY_REQUESTS_PER_PEER = (4.0, 64)  # requests per second, and burst size
 DISCOVERY_STREAMS_PER_PEER_MAX = 4
@@ -54,10 +44,6 @@ DISCOVERY_TICK_S = 5.0
 WALK_INTERVAL_S = 1_800.0  # interval between lookups of the node's own id
 PROVIDE_INTERVAL_S = 1_200.0
 assert PROVIDE_INTERVAL_S < DHT_PROVIDER_EXPIRES_S, "live nodes would vanish from the DHT before they advertise again"
-REGISTER_INTERVAL_S = 300.0  # also the time until a restarted bootstrap node has all registrations again
-assert REGISTER_INTERVAL_S < RENDEZVOUS_TTL_S, (
-    "live nodes would vanish from rendezvous points before they register again"
-)
 SEARCH_FIRST_S = 15.0  # initial interval between searches while peers are scarce; doubles up to SEARCH_LAST_S
 SEARCH_LAST_S = 900.0
 FOUND_PEERS_MAX = 32  # peers that one search returns for dialling

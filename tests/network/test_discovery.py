@@ -15,6 +15,7 @@ import trio
 from cyxnode.node.checks.checkup import Level
 from cyxnode.node.metrics import METRICS, discovery_samples
 from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.messages.presence import Capability
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.peers import connections
@@ -105,7 +106,7 @@ async def test_a_pool_is_found_through_other_peers_after_the_bootstrap_node_dies
     death = trio.Event()
 
     async def live(task_status: trio.TaskStatus[Peer]) -> None:
-        async with peer(1, b"", point=True) as bootstrap:
+        async with peer(1, b"", relays=True) as bootstrap:
             task_status.started(bootstrap)
             await death.wait()
 
@@ -118,7 +119,7 @@ async def test_a_pool_is_found_through_other_peers_after_the_bootstrap_node_dies
             await until(lambda one=one: nodes - {one.node} <= one.presence.alive(HERE).keys())
         for one in (*pool_members, *outsiders):
             await until(lambda one=one: one.discovery.dht.gate.served["add_provider"] > 0)
-        await until(lambda: len(bootstrap.discovery.point) == 6)
+        await until(lambda: len(bootstrap.presence.alive()) == 6)
         death.set()
         for one in (*pool_members, *outsiders):
             await until(lambda one=one: bootstrap.node not in one.transport.connected())
@@ -157,17 +158,24 @@ async def test_a_suggested_peer_without_an_offer_is_forgotten() -> None:
 
 
 async def test_all_discovery_metrics_are_reported() -> None:
-    async with peer(1, b"", point=True) as bootstrap, peer(2, HERE, bootstrap.address):
-        await until(lambda: bootstrap.discovery.point is not None and len(bootstrap.discovery.point) == 1)
+    async with peer(1, b"", relays=True) as bootstrap, peer(2, HERE, bootstrap.address):
         await until(lambda: bootstrap.discovery.dht.gate.served["add_provider"] == 1)
         samples = discovery_samples(bootstrap.discovery)
         of_all = ("cyxnode_dht_", "cyxnode_rendezvous_", "cyxnode_lan_", "cyxnode_peers_found_")
         assert set(samples) == {name for name in METRICS if name.startswith(of_all)}
-        assert samples["cyxnode_rendezvous_registrations"] == {(): 1}
+        assert samples["cyxnode_rendezvous_registrations"] == {(): 0}
         assert samples["cyxnode_dht_peers"] == samples["cyxnode_dht_providers"] == {(): 1}
         assert samples["cyxnode_dht_records"] == {(): 0}
         assert samples["cyxnode_dht_requests_served_total"][("add_provider",)] == 1
-        assert samples["cyxnode_rendezvous_requests_served_total"][("register",)] == 1
+
+
+async def test_a_peer_that_asks_for_rendezvous_is_refused_and_stays_connected() -> None:
+    async with peer(1, b"", relays=True) as bootstrap, peer(2, HERE, bootstrap.address) as node:
+        await until(lambda: node.node in bootstrap.presence.alive())
+        with pytest.raises(CyxError):  # Release 0.6.0 catches this, and goes on.
+            await node.discovery.raw.open(bootstrap.node, f"/cyx/1/{GENESIS[:8].hex()}/rendezvous/1.0.0")
+        assert bootstrap.node in node.transport.connected()
+        assert await node.presence.exchange.ask(bootstrap.node)
 
 
 async def test_the_doctor_reports_the_state_of_the_dht() -> None:
@@ -196,7 +204,7 @@ async def test_the_doctor_reports_the_state_of_the_dht() -> None:
 
 async def test_an_idle_node_sends_no_lookups() -> None:
     """No request is sent while no step of the discovery plan is due."""
-    async with peer(1, b"", point=True) as bootstrap, peer(2, HERE, bootstrap.address) as node:
+    async with peer(1, b"", relays=True) as bootstrap, peer(2, HERE, bootstrap.address) as node:
         await until(lambda: bootstrap.discovery.dht.gate.served["add_provider"] == 1)
         await until(lambda: bootstrap.discovery.dht.gate.served["get_providers"] >= 1)
         node.discovery.plan._due_s = {step: time.monotonic() + 1e9 for step in node.discovery.plan._due_s}

@@ -24,7 +24,7 @@ async def test_a_node_that_a_full_relay_refuses_gets_a_reservation_at_another(mo
             wire = Wire(transport, key(number), bytes(32), SystemClock())
             bootstrap = () if transport is first else first.addresses()
             presence = await stack.enter_async_context(open_presence(wire, SystemRandomness(), bootstrap))
-            modes = DiscoveryModes(serves=transport is not late, point=transport is not late)
+            modes = DiscoveryModes(serves=transport is not late, relays=transport is not late)
             await stack.enter_async_context(open_discovery(transport, presence, modes))
             if transport is late:  # Like a node that has enough peers, it does not walk the DHT for more.
                 monkeypatch.setattr(type(presence.connections), "has_few_peers", False)

@@ -7,16 +7,15 @@ from itertools import pairwise
 from cyxnode.bootstrap.discovery_plan import DiscoveryPlan, DiscoveryState, DiscoveryStep
 from cyxnode.p2p.limits.discovery import (
     PROVIDE_INTERVAL_S,
-    REGISTER_INTERVAL_S,
     SEARCH_FIRST_S,
     SEARCH_LAST_S,
     WALK_INTERVAL_S,
 )
 
-ISOLATED = DiscoveryState(neighbours=0, points=0, in_pool=True, needs_peers=True)
-NEEDS_PEERS = DiscoveryState(neighbours=1, points=1, in_pool=True, needs_peers=True)
-SETTLED = DiscoveryState(neighbours=9, points=1, in_pool=True, needs_peers=False)
-BOOTSTRAP_NODE = DiscoveryState(neighbours=9, points=0, in_pool=False, needs_peers=True)
+ISOLATED = DiscoveryState(neighbours=0, in_pool=True, needs_peers=True)
+NEEDS_PEERS = DiscoveryState(neighbours=1, in_pool=True, needs_peers=True)
+SETTLED = DiscoveryState(neighbours=9, in_pool=True, needs_peers=False)
+BOOTSTRAP_NODE = DiscoveryState(neighbours=9, in_pool=False, needs_peers=True)
 
 
 def run(
@@ -41,7 +40,6 @@ def test_an_isolated_node_runs_no_discovery_steps() -> None:
 
 def test_a_new_node_runs_all_steps_immediately() -> None:
     assert DiscoveryPlan().due(NEEDS_PEERS, 0) == [
-        DiscoveryStep.REGISTER,
         DiscoveryStep.WALK,
         DiscoveryStep.SEARCH,
         DiscoveryStep.PROVIDE,
@@ -53,7 +51,6 @@ def test_a_settled_node_keeps_its_intervals_and_does_not_search() -> None:
     assert times(steps, DiscoveryStep.SEARCH) == []
     assert times(steps, DiscoveryStep.WALK) == [0, WALK_INTERVAL_S, 2 * WALK_INTERVAL_S]
     assert times(steps, DiscoveryStep.PROVIDE)[:3] == [0, PROVIDE_INTERVAL_S, 2 * PROVIDE_INTERVAL_S]
-    assert times(steps, DiscoveryStep.REGISTER)[:3] == [0, REGISTER_INTERVAL_S, 2 * REGISTER_INTERVAL_S]
 
 
 def test_a_bootstrap_node_only_walks_the_dht() -> None:
@@ -61,8 +58,8 @@ def test_a_bootstrap_node_only_walks_the_dht() -> None:
 
 
 def test_a_client_walks_the_dht_only_while_it_needs_peers() -> None:
-    assert run(DiscoveryPlan(), DiscoveryState(9, 0, in_pool=False, needs_peers=False, serves=False), 10_000) == []
-    assert run(DiscoveryPlan(), DiscoveryState(9, 0, in_pool=False, needs_peers=True, serves=False), 100) == [
+    assert run(DiscoveryPlan(), DiscoveryState(9, in_pool=False, needs_peers=False, serves=False), 10_000) == []
+    assert run(DiscoveryPlan(), DiscoveryState(9, in_pool=False, needs_peers=True, serves=False), 100) == [
         (0, DiscoveryStep.WALK)
     ]
 
@@ -80,8 +77,8 @@ def test_a_node_that_lost_its_peers_searches_immediately() -> None:
 
 
 def test_a_failed_step_is_retried_with_backoff() -> None:
-    at_s = times(run(DiscoveryPlan(), SETTLED, 5_000, ok=False), DiscoveryStep.REGISTER)
-    assert at_s[:3] == [0, SEARCH_FIRST_S, 3 * SEARCH_FIRST_S] and at_s[-1] - at_s[-2] == REGISTER_INTERVAL_S
+    at_s = times(run(DiscoveryPlan(), SETTLED, 5_000, ok=False), DiscoveryStep.PROVIDE)
+    assert at_s[:3] == [0, SEARCH_FIRST_S, 3 * SEARCH_FIRST_S] and at_s[-1] - at_s[-2] == PROVIDE_INTERVAL_S
 
 
 def test_a_node_walks_the_dht_again_after_being_isolated() -> None:
@@ -92,5 +89,5 @@ def test_a_node_walks_the_dht_again_after_being_isolated() -> None:
 
 def test_intervals_are_jittered() -> None:
     plan = DiscoveryPlan(jittered=lambda seconds: seconds * 1.1)
-    at_s = times(run(plan, SETTLED, 3 * REGISTER_INTERVAL_S), DiscoveryStep.REGISTER)
-    assert at_s == [0, 330, 660]
+    at_s = times(run(plan, SETTLED, 3 * PROVIDE_INTERVAL_S), DiscoveryStep.PROVIDE)
+    assert at_s == [0, 1_320, 2_640]
