@@ -9,11 +9,11 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from ..client.legacy.status_words import dashboard_status, phase_word
 from ..client.programs import ProgramFiles
 from ..client.record.states import JobState
 from ..client.requester.explanation import explain
 from ..client.requester.job_index import JobIndex
+from ..client.requester.status_words import dashboard_status, phase_word
 from ..client.requester.summary import JobSummary, summarise
 from ..ledger.identity_journal import read_journal
 from ..protocol.limits.shared import MICRO

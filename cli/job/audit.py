@@ -74,25 +74,17 @@ def audit(
 
 def _audit_auction(job_id: str, home: Path, name: str, as_json: bool) -> None:
     from ...client.requester.job_index import open_job_index
-    from ...protocol.evidence.receipt import NEWEST, is_version_1, load_receipt, open_receipt, verify_receipt
+    from ...protocol.evidence.receipt import NEWEST, load_receipt, open_receipt, verify_receipt
     from .receipt import read_receipt
     from .text import audit_json, show_audit, wide_console
 
     if Path(job_id).is_file():
         receipt = load_receipt(read_receipt(Path(job_id)))
         verify_receipt(receipt)
-        if is_version_1(receipt):
-            from ...client.legacy import receipts
-
-            return _show_first_release_audit(receipts.audit(receipt), as_json)
         audited_award = open_receipt(receipt).award
     else:
         with open_job_index(home, name) as job_index:
             job_log = job_index.find(job_id)
-        if job_log.archived is not None:
-            from ...client.legacy import jobs
-
-            return _show_first_release_audit(jobs.audit(job_log), as_json)
         if "award" not in job_log.evidence:
             text = f"the journal has no award of this job, which is {job_log.phase.value}"
             raise LocalError(text, field="job_id", fix=f"cyxnode job explain {job_log.name}")
@@ -103,9 +95,3 @@ def _audit_auction(job_id: str, home: Path, name: str, as_json: bool) -> None:
         click.echo(json.dumps(audit_json(audited_award)))
     else:
         show_audit(wide_console(), audited_award)
-
-
-def _show_first_release_audit(report: dict[str, Any], as_json: bool) -> None:
-    from ...client.legacy.jobs import audit_lines
-
-    click.echo(json.dumps(report) if as_json else "\n".join(audit_lines(report)))

@@ -38,9 +38,6 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
         job_log = job_index.find(job_id)
         running = job_index.running(job_log)
     pid = job_log.placed.process if job_log.placed is not None else 0
-    if job_log.archived is not None:
-        fix = f"see what it cost: cyxnode job status {job_log.name}"
-        raise LocalError("is a job of release 0.1.0, which no longer runs", field="job_id", fix=fix)
     if job_log.ended:
         raise LocalError(
             f"has ended: {job_log.outcome}", field="job_id", fix="no action is needed: it costs nothing more"

@@ -60,7 +60,7 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     has_ended = LocalError(
         f"has ended: {job_log.phase.value}", field="job_id", fix=f"cyxnode job result {job_log.name}"
     )
-    if job_log.archived is not None or (job_log.ended and not (policy.is_group and job_log.phase is JobPhase.FAILED)):
+    if job_log.ended and not (policy.is_group and job_log.phase is JobPhase.FAILED):
         raise has_ended
     if job_log.placed is None or job_log.placed.kind not in ("train", "predict"):
         fix = f"only training and prediction jobs have them; use cyxnode job result {job_log.name}"

@@ -29,7 +29,7 @@ def _find_open_job(profile: Profile, job_id: str) -> JobLog:
 
     with open_job_index(profile.home, profile.name) as job_index:
         job_log = job_index.find(job_id)
-    if job_log.ended or job_log.job is None or job_log.archived is not None:
+    if job_log.ended or job_log.job is None:
         message = f"has ended: {job_log.phase.value}" if job_log.ended else "has no contract on this network"
         raise LocalError(message, field="job_id", fix=f"see cyxnode job explain {job_log.name}")
     return job_log

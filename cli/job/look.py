@@ -9,8 +9,9 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -21,6 +22,11 @@ from ..options.display import current_display
 from ..options.settings import Command, home_option, name_option, program_option, rpc_option
 from .accounts import endpoint_options, given_rpc, updated_job_index
 from .detached import read_chain_state, read_reports
+
+if TYPE_CHECKING:
+    from ...client.requester.explanation import Explanation
+    from ...client.requester.summary import JobPart, PhaseSpan
+    from ...scheduler.buyer.log.job_log import JobLog
 
 JOBS_LISTED = 20
 
@@ -124,7 +130,6 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
     """Explain the state of JOB_ID: what it is waiting for and until when, which nodes declined and why, and
     what you can do."""
     from ...client.requester.explanation import explain as explain_job
-    from .text import explanation_json, explanation_lines
 
     with updated_job_index(
         home, name, given_rpc(rpc), program, lambda job_index: [job_index.find(job_id)], caller_reads_chain=True
@@ -134,21 +139,18 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
     chain = None if running else read_chain_state(job_index, job_log, rpc, program)
     report = read_reports(job_index, [job_log], program).get(job_log.number)
     now_ms = now_unix_ms()
-    display = current_display()
-    shows_prices = as_json or display.shows_prices
-    if job_log.archived is not None:
-        from ...client.legacy import jobs
-        from ...client.record.run_view import RunView
+    shows_prices = as_json or current_display().shows_prices
+    explanation = explain_job(job_log, now_ms, running=running, chain=chain, report=report, shows_prices=shows_prices)
+    print_explanation(job_log, explanation, now_ms, as_json=as_json)
 
-        explanation = replace(jobs.explain(job_log), view=RunView.of(job_log, now_ms, running=False))
-    else:
-        explanation = explain_job(
-            job_log, now_ms, running=running, chain=chain, report=report, shows_prices=shows_prices
-        )
+
+def print_explanation(job_log: JobLog, explanation: Explanation, now_ms: int, *, as_json: bool) -> None:
+    from .text import explanation_json, explanation_lines
+
     if as_json:
         click.echo(json.dumps(explanation_json(job_log.name, explanation)))
     else:
-        click.echo("\n".join(explanation_lines(job_log.name, explanation, now_ms, display)))
+        click.echo("\n".join(explanation_lines(job_log.name, explanation, now_ms, current_display())))
 
 
 @click.command()
@@ -158,17 +160,16 @@ def trace(job_id: str, home: Path, name: str, as_json: bool) -> None:
     """Show the timeline of JOB_ID: each state change with its cause, and the duration of each phase."""
     from ...client.requester.job_index import open_job_index
     from ...client.requester.summary import parts, phase_spans
-    from .text import show_trace, trace_json, wide_console
 
     with open_job_index(home, name) as job_index:
         job_log = job_index.find(job_id)
         now_ms = now_unix_ms() if job_index.running(job_log) else job_log.last_ms
-    phases = phase_spans(job_log, now_ms)
-    job_parts = parts(job_log, now_ms)
-    if job_log.archived is not None:
-        from ...client.legacy import jobs
+    print_trace(job_log, phase_spans(job_log, now_ms), parts(job_log, now_ms), as_json=as_json)
 
-        job_log, phases, job_parts = jobs.trace(job_log)
+
+def print_trace(job_log: JobLog, phases: list[PhaseSpan], job_parts: list[JobPart], *, as_json: bool) -> None:
+    from .text import show_trace, trace_json, wide_console
+
     if as_json:
         click.echo(json.dumps(trace_json(job_log, phases, job_parts)))
         return

@@ -141,10 +141,10 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
 
 def print_result(job_result: Result, *, as_json: bool, more_json: Mapping[str, object] | None = None) -> int:
     """Print a job's status, files and costs, and return the exit code."""
-    from ...client.legacy.status_words import status_text
     from ...client.requester.job_index import RESULT_FILES, RESULTS
     from ...client.requester.results import money_json
     from ...client.requester.saved_checkpoints import checkpoints_json
+    from ...client.requester.status_words import status_text
     from ...client.requester.summary import cost_rows
     from ...client.requester.worker_figures import saved_worker_figures
     from ...scheduler.contract.start_comparison import comparison_json

@@ -18,6 +18,7 @@ from ..chain.session import open_wallet
 from ..job.accounts import given_rpc
 from ..options.settings import profile_options
 from .extending import Json, add_keys, parameter, subcommand, warn
+from .first_release_jobs import route_first_release_jobs
 
 if TYPE_CHECKING:
     from ...protocol.evidence.frozen.protocol1 import AuditedAward
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 def extend_job(group: click.Command) -> None:
     assert isinstance(group, click.Group)
     group.add_command(reclaim)
+    route_first_release_jobs(group)
     rpc = parameter(subcommand(group, "status"), "rpc")
     rpc.default = DEFAULT_RPC
     rpc.callback = lambda _, __, url: given_rpc(url)  # The job's own endpoint takes precedence over the default.

@@ -10,11 +10,11 @@ import trio
 from rich.console import Console
 from rich.table import Table
 
-from ...client.legacy.status_words import status_text
 from ...client.network.display import MARKET, Display
 from ...client.requester.progress import TICK_S, JobProgress, Line, comparison_lines, loss_lines, metrics_text
 from ...client.requester.result import Result
 from ...client.requester.saved_checkpoints import checkpoints_json
+from ...client.requester.status_words import status_text
 from ...client.requester.summary import cost_rows
 from ...client.runs.events import Estimated, Note, RunEvent
 from ...common.screen import Show, elapsed_s, print_notes, terminal_bar

@@ -7,10 +7,10 @@ import json
 import click
 
 from ...client.json_keys import with_standard_keys
-from ...client.legacy.status_words import status_text
 from ...client.requester.progress import comparison_lines
 from ...client.requester.result import Result
 from ...client.requester.results import check_free_space, money_json, save_combined
+from ...client.requester.status_words import status_text
 from ...client.requester.summary import cost_rows
 from ...client.training.chart import VALIDATION_PREFIX
 from ...client.training.following import end_metrics, follow, tracking

@@ -13,12 +13,12 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from ...client.legacy.status_words import jobs_api_status
 from ...client.limits import JOBS_LISTED_MAX
 from ...client.record.store import RunRecord
 from ...client.requester.job_index import RESULTS
 from ...client.requester.queue import NetworkQueue, QueuedJob
 from ...client.requester.session import JobSession
+from ...client.requester.status_words import jobs_api_status
 from ...client.requester.summary import JobSummary
 from ...client.requester.worker_figures import saved_worker_figures
 from ...scheduler.buyer.log.job_log import JobLog

@@ -14,11 +14,11 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.envelope.identity import KeyPair, verify
 from ...protocol.errors import CyxError, LocalError, RemoteError
-from ...protocol.evidence.frozen import receipt3, receipt5, receipt6
+from ...protocol.evidence.frozen import receipt5, receipt6
 from ...protocol.evidence.frozen.protocol1 import Answered, AuditedAward
 from ...protocol.evidence.frozen.receipt2 import Evidence, Network, Settled
 from ...protocol.evidence.frozen.receipt4 import ProvenStage, is_leaf
-from ...protocol.evidence.frozen.receipt5 import VERSION_4, ClaimEvidence
+from ...protocol.evidence.frozen.receipt5 import ClaimEvidence
 from ...protocol.evidence.receipt import NEWEST, VERSION_5, format_for, job_fields, payment_fields, sign_receipt
 from ...protocol.evidence.verification import FailedClaim
 from ...protocol.messages.deal import Approval, ApprovedClaim
@@ -28,7 +28,7 @@ from ...protocol.ports.machine import Store
 from ...protocol.units import Buffer, JobId, NodeId
 from ..contract.events import PAYMENT, Sent
 from ..contract.instalments import read_claim
-from ..legacy.receipts import prove_former_stage
+from ..legacy.receipts import encode_former_stage, former_receipt, prove_former_stage
 from .log.costs import JurorFees, write_juror_fees
 from .log.job_log import JobLog
 from .plan import read_stages, write_stage
@@ -86,7 +86,7 @@ class ReceiptLog:
         earlier = self.before(decode_order(work.order).before)
         if earlier and (receipt := self._chained_receipt(earlier, buyer_fields, stage)):
             return receipt
-        return _single_receipt(stage, buyer_fields, self.chain.party.wire.key, self._failed_claims())
+        return _signed_receipt([stage], buyer_fields, self.chain.party.wire.key, self._failed_claims())
 
     async def last_result(self, unit: int) -> tuple[Buffer, Receipt | None] | None:
         """Return the result and receipt of the contracts before `unit`, or None if no result is stored."""
@@ -108,8 +108,7 @@ class ReceiptLog:
         try:
             if format_for(Evidence(award)) is not VERSION_5:
                 file = work.claims[-1].file if work.claims else job_log.evidence.get("claim", b"")
-                opinions = (*work.former_opinions, *job_log.opinions.values())
-                evidence = Evidence(job_log.evidence["award"], file, opinions=opinions)
+                evidence = Evidence(award, file, opinions=(*work.stored.opinions, *job_log.opinions.values()))
                 return prove_former_stage(work.contract, work.stored, evidence, network, self.chain.party.wire.key)
             audited = receipt6.audit_award(network, award)
             claims = []
@@ -136,7 +135,7 @@ class ReceiptLog:
     ) -> Receipt | None:
         try:
             stages = [*map(_decode_stage, stored), *last]
-            return _staged_receipt(stages, buyer_fields, self.chain.party.wire.key, self._failed_claims())
+            return _signed_receipt(stages, buyer_fields, self.chain.party.wire.key, self._failed_claims())
         except RemoteError as error:
             self.recorder.warn(f"the receipt does not cover the earlier contracts: {error}")
             return None
@@ -175,7 +174,7 @@ def answer_receipt(job_log: JobLog, chain: ContractWatcher, answered: bytes, at_
     else:
         settled = writer.accept(writer.settle(network, evidence, draw=0, fault=False), key, units)
     earlier_stages = {name: ms for name, ms in job_log.stages.items() if ms <= at_ms}
-    return _single_receipt(ProvenStage(settled, evidence.order), _buyer_fields(job_log, earlier_stages, at_ms), key)
+    return _signed_receipt([ProvenStage(settled, evidence.order)], _buyer_fields(job_log, earlier_stages, at_ms), key)
 
 
 def _network(chain: ContractWatcher) -> Network:
@@ -216,9 +215,9 @@ def _claim_evidence(
 
 
 def _encode_stage(stage: ProvenStage) -> dict[str, Any]:
-    """Return a stage's journal entry. Older contracts use receipt version 4 with its `draw`, as in release 0.3.0."""
+    """Return a stage's journal entry."""
     if not isinstance(stage.found, receipt5.Settled):
-        return VERSION_4.stage_entry(stage) | {"network": VERSION_4.derive(stage.found)["network"]}
+        return encode_former_stage(stage)
     derived = NEWEST.derive(stage.found)
     return NEWEST.evidence_of(stage.found) | {name: derived[name] for name in ("network", *receipt5.STAGE_FIELDS)}
 
@@ -227,31 +226,16 @@ def _decode_stage(entry: dict[str, Any]) -> ProvenStage:
     return NEWEST.open_stage(entry["network"], entry)
 
 
-def _single_receipt(
-    stage: ProvenStage, buyer_fields: Receipt, key: KeyPair, failed_claims: Sequence[FailedClaim] = ()
+def _signed_receipt(
+    stages: list[ProvenStage], buyer_fields: Receipt, key: KeyPair, failed_claims: Sequence[FailedClaim] = ()
 ) -> Receipt:
-    if isinstance(stage.found, receipt5.Settled):
-        return _staged_receipt([stage], buyer_fields, key, failed_claims)
-    writer = format_for(stage.found.evidence)
-    return writer.sign({"version": writer.version, **buyer_fields, **writer.derive(stage.found)}, key)
-
-
-def _staged_receipt(
-    stages: list[ProvenStage], buyer_fields: Receipt, key: KeyPair, failed_claims: Sequence[FailedClaim]
-) -> Receipt:
-    """Return the signed receipt for a sequence of contracts.
-
-    If all of them are from older releases, the receipt has the format of release 0.3.0. Raises RemoteError if a
-    contract does not continue the previous one.
-    """
+    """Return the signed receipt for a sequence of contracts. Raises RemoteError if one does not continue another."""
     for index, stage in enumerate(stages):
         claim = stage.found.claim
         first = stages[index - 1].last_leaf if index else b""
         if claim is None or not is_leaf(claim.root, claim.charged + 1, 0, first, stage.first_proof):
             stages[index] = replace(stage, first_proof=())  # a worker must not spoil the receipt with a false proof
-    if isinstance(stages[-1].found, receipt5.Settled):
-        fields = job_fields(stages, failed_claims)
-        return sign_receipt({"version": fields["version"], **buyer_fields, **fields}, key)
-    writer = VERSION_4 if len(stages) > 1 else receipt3.ReceiptFormat()
-    staged = VERSION_4.derive_stages(stages) if len(stages) > 1 else {}
-    return writer.sign({"version": writer.version, **buyer_fields, **writer.derive(stages[-1].found), **staged}, key)
+    if not isinstance(stages[-1].found, receipt5.Settled):
+        return former_receipt(stages, buyer_fields, key)
+    fields = job_fields(stages, failed_claims)
+    return sign_receipt({"version": fields["version"], **buyer_fields, **fields}, key)

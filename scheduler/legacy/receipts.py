@@ -1,9 +1,10 @@
-"""Rebuilds the receipt evidence of contracts from before release 0.4.0."""
+"""Rebuilds the receipts of contracts from before release 0.4.0."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.identity import KeyPair
@@ -49,3 +50,16 @@ def prove_former_stage(
     if stored.last_state is None:
         return stage
     return replace(stage, last_leaf=state_hash(stored.last_state.hashes), last_proof=stored.last_state.proof)
+
+
+def encode_former_stage(stage: ProvenStage) -> dict[str, Any]:
+    """Return the journal entry of an old contract: a stage of receipt version 4, as release 0.3.0 stored it."""
+    return VERSION_4.stage_entry(stage) | {"network": VERSION_4.derive(stage.found)["network"]}
+
+
+def former_receipt(stages: list[ProvenStage], buyer_fields: dict[str, Any], key: KeyPair) -> dict[str, Any]:
+    """Return the signed receipt of a job whose contracts are all old, in the format that their release wrote."""
+    settled = stages[-1].found
+    writer = VERSION_4 if len(stages) > 1 else format_for(settled.evidence)
+    staged = VERSION_4.derive_stages(stages) if len(stages) > 1 else {}
+    return writer.sign({"version": writer.version, **buyer_fields, **writer.derive(settled), **staged}, key)

@@ -46,7 +46,10 @@ def machines(request, tmp_path_factory):
             assert "0.5.0" in pc.as_friend(f"{CYXNODE} --version")
             pc.as_friend(f"{CYXNODE} network create --name friends --service --linger")
             pc.as_friend(f"{CYXNODE} {UP} --service")
-            yield pc, Host(world, "laptop", tmp_path_factory.mktemp("hosts"))
+            # Today's release gives no job to a provider of 0.5.0, so the buyer runs that release too.
+            release = tmp_path_factory.mktemp("release")
+            subprocess.run(["sh", "-ec", f"git -C '{CHECKOUT}' archive 23177151 | tar -x -C '{release}'"], check=True)
+            yield pc, Host(world, "laptop", tmp_path_factory.mktemp("hosts"), ("env", f"PYTHONPATH={release}/src"))
             pc.as_root(JOURNAL)
 
 

@@ -71,7 +71,7 @@ class PaidWork:
         first_unit = decode_order(self.order).before
         ranges = list[PaidUnits]()
         for claim in self.claims:
-            basis: Basis = "jurors" if claim.approvals or self.former_opinions else "unknown"
+            basis: Basis = "jurors" if claim.approvals or self.stored.opinions else "unknown"
             if claim.acceptance:
                 basis = "buyer"
             elif not self.contract.terms.min_jury:
@@ -83,11 +83,6 @@ class PaidWork:
             first_unit += instalments.read_claim(claim.file).units
             ranges.append(PaidUnits(basis, start, first_unit - start))
         return tuple(ranges)
-
-    @property
-    def former_opinions(self) -> tuple[bytes, ...]:
-        """The jurors' unverified envelopes for a claim from before release 0.4.0."""
-        return self.stored.opinions
 
 
 def holders(contract: Contract) -> tuple[NodeId, ...]:

@@ -164,9 +164,13 @@ def test_an_award_of_an_earlier_release_gets_the_receipt_that_it_wrote(release):
                 contract=SimpleNamespace(signers=contract.right, paid_units=contract.units),
                 order=order,
                 claims=(SimpleNamespace(file=evidence.file),),
-                former_opinions=(b"junk", *reversed(evidence.opinions)),
                 stored=SimpleNamespace(
-                    order=order, fault=False, accepted=bool(evidence.acceptance), first_proof=proof, last_state=None
+                    order=order,
+                    fault=False,
+                    accepted=bool(evidence.acceptance),
+                    first_proof=proof,
+                    last_state=None,
+                    opinions=(b"junk", *reversed(evidence.opinions)),
                 ),
             )
             rebuilt_receipt = buyer.log.receipt(work)

@@ -6,7 +6,7 @@ from ...protocol.evidence.verification import NOT_VERIFIED
 from ...scheduler.buyer.log.phases import Outcome
 from ..record.run_view import RunView
 from ..record.states import JobState
-from ..requester.summary import JobSummary
+from .summary import JobSummary
 
 _DASHBOARD_WORDS = {"draft": "queued", "claimed": "verifying", "carried": "verified", "settled": "completed"}
 _JOBS_API_WORDS = {"settled": "completed", "unsold": "failed", "failed": "failed", "cancelled": "failed"}
