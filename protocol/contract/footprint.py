@@ -6,6 +6,7 @@ MB of 10^6 bytes, rounded up as an announce states them.
 
 from __future__ import annotations
 
+from ..job_kinds import traits
 from ..limits.shared import MICRO
 from ..limits.trade import (
     FETCH_MB_PER_S,
@@ -54,7 +55,7 @@ def computing_ms(work_mflop: int, units: int, mflop_per_s: int, device: str, ran
 
 def is_sliced(kind: str, state_mb: int) -> bool:
     """Return whether jurors fetch slices of this job's states."""
-    return kind == "train" and state_mb * MICRO > SLICED_FROM_BYTES
+    return traits(kind).has_weights and state_mb * MICRO > SLICED_FROM_BYTES
 
 
 def juror_states_mb(kind: str, state_mb: int, *, split: bool = False) -> int:
@@ -103,7 +104,7 @@ def disk_mb(kind: str, data_mb: int, state_mb: int, units: int, saved_mb: int = 
     A training job also needs the minimum number of checkpoints, and two copies of the states drawn for verification: in
     the checkpoint file and in the blob store.
     """
-    checkpoints = min(units + 1, CHECKPOINTS_MIN + 2 * REBUILT_KEPT) if kind == "train" else 0
+    checkpoints = min(units + 1, CHECKPOINTS_MIN + 2 * REBUILT_KEPT) if traits(kind).has_weights else 0
     return max(1, data_mb + (RESULT_COPIES + checkpoints) * state_mb + SAVED_COPIES * saved_mb)
 
 

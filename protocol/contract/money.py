@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 
+from ..job_kinds import traits
 from ..units import MicroCyx, NodeId
 from .accounts import Config, Contract, Terms, Waits
 from .draw import SIGNERS_MAX
@@ -33,7 +34,7 @@ def largest_deposit(terms: Terms, config: Config) -> MicroCyx:
 
 def min_deposit(kind: str, terms: Terms, config: Config) -> MicroCyx:
     """Return the minimum stake needed to start a contract. An inference job cannot begin with a shorter claim."""
-    units = _shortest_first_claim(terms) if kind in ("train", "predict") else terms.instalment
+    units = _shortest_first_claim(terms) if traits(kind).has_instalments else terms.instalment
     return largest_deposit(replace(terms, instalment=units), config)
 
 

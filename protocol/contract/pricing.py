@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ..job_kinds import traits
 from ..limits import trade as limits
 from ..pool_ids import is_replayed
 from ..units import MicroCyx
@@ -54,7 +55,7 @@ class JobSize:
 
     def instalments(self, work_ms: int, upload_ms: int, instalment_s: int) -> int:
         """Return the number of equal claims for `work_ms` of work. Inference cannot be resumed, so it has one."""
-        if self.kind not in ("train", "predict"):
+        if not traits(self.kind).has_instalments:
             return 1
         instalment_ms = max(1_000 * instalment_s, self.judging_ms(upload_ms, with_hub=False))
         count = max(1, min((2 * work_ms + instalment_ms) // (2 * instalment_ms), self.units, limits.INSTALMENTS_MAX))

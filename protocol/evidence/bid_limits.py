@@ -8,6 +8,7 @@ of the other bids, and the audit of an award, are the same as in release 0.4.0.
 from __future__ import annotations
 
 from ..contract.footprint import upload_s
+from ..job_kinds import traits
 from ..limits import trade as limits
 from ..messages.trade import Announce, Bid
 from .ranking import longest_ms, size_of, terms_of
@@ -25,7 +26,7 @@ def max_instalment_ms(announce: Announce) -> int:
 
     It is at least an hour, so INSTALMENTS_MAX of them allow a contract of six weeks or more.
     """
-    if announce.kind not in ("train", "predict"):  # These cannot be split.
+    if not traits(announce.kind).has_instalments:
         return longest_ms(announce)
     judging_ms = size_of(announce).judging_ms(max_upload_ms(announce), with_hub=False)
     # An instalment has whole units, which can make it almost twice as long as intended.

@@ -20,6 +20,7 @@ from ..contract.statements import award_message, job_id
 from ..envelope.envelope import Signed, open_as
 from ..envelope.identity import verify
 from ..errors import RemoteError
+from ..job_kinds import traits
 from ..limits import trade as limits
 from ..limits.data import HUB_MIN_BYTES_PER_S, LOAD_MB_PER_S, LOADED_AT_ONCE_MB, SLOW_DOWNLOAD_MAX_MS
 from ..limits.shared import GOSSIP_MESSAGE_MAX_BYTES, MICRO, SLOT_MS
@@ -165,7 +166,7 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
     units = min(max(1, announce.tokens), limits.UNITS_MAX) if announce.kind == "infer" else announce.units
     work_ms = max(0, bid.work_ms - bid.upload_ms)
     count = size.instalments(work_ms, bid.upload_ms, announce.instalment_s)
-    min_jury = 0 if announce.kind == "converse" else announce.min_jury
+    min_jury = 0 if traits(announce.kind).is_interactive else announce.min_jury
     fee = size.fee(bid.price, count) if min_jury else MicroCyx(0)
     judging_slots = announce.judging_slots + 2 * size.judging_ms(bid.upload_ms, with_hub=True) // slot_ms
     validity_slots = (
@@ -178,7 +179,7 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
         price=price_with_fees(bid.price, fee, count),
         fee=fee,
         units=units,
-        instalment=0 if announce.kind == "converse" else -(-units // count),
+        instalment=0 if traits(announce.kind).is_interactive else -(-units // count),
         memory_mb=announce.juror_memory_mb,
         min_jury=min_jury,
         quorum=max(announce.quorum, majority(min_jury)) if announce.quorum and min_jury else 0,

@@ -23,6 +23,7 @@ from ..causes import shortened
 from ..envelope.codec import read_json
 from ..envelope.identity import KeyPair
 from ..errors import CyxError, LocalError
+from ..job_kinds import traits
 from ..units import format_cyx
 from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5, receipt6
 from .frozen.receipt2 import Evidence, ReceiptFormat, Settled
@@ -175,7 +176,7 @@ def _findings(receipt: dict[str, Any], settlement: Settled) -> list[str]:
         lines.append(
             f"the worker signed response {receipt['result']['answer']}, its hash and its tokens; no juror verified it"
         )
-    at_most = "at most " if award.announce.kind in ("infer", "converse") else ""
+    at_most = "at most " if traits(award.announce.kind).counts_tokens else ""
     units = f"{contract.units} of {at_most}{contract.terms.units} units"
     if instalments:
         signatures = [f"{len(jurors)} juror{'s' * (len(jurors) > 1)} signed their approval"] if jurors else []

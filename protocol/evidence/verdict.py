@@ -13,6 +13,7 @@ import msgspec
 
 from ..envelope.identity import verify
 from ..errors import LocalError
+from ..job_kinds import traits
 from ..precision import guarantee
 from ..units import Precision
 from .frozen import receipt1, receipt3, receipt5, receipt6
@@ -51,7 +52,7 @@ def assess(receipt: dict[str, Any], *, on_chain: bool = False, failures: Sequenc
     had_jury = bool(failed_claims) or any(getattr(part.contract.terms, "min_jury", 1) for part in contracts)
     verification = verification_of(
         kind=kind,
-        jury=kind != "converse" and had_jury,
+        jury=not traits(kind).is_interactive and had_jury,
         ended=True,
         paid=_paid_units(receipt, contracts),
         failed_claims=failed_claims,

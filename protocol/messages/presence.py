@@ -66,7 +66,7 @@ class ModelOffer(Message, frozen=True):
     """The input tokens that an image is expected to take. It is absent if the model cannot read images."""
     thinking: bool | UnsetType = UNSET  # true if the model is known to reason before it responds
     engine: EngineName | UnsetType = UNSET
-    """Empty if no juror could repeat the node's sampling. It is absent for model servers, and in release 0.4.0."""
+    """Empty if no juror could repeat the node's sampling. It is absent for model servers."""
 
     def cost(self, tokens: int) -> int:
         """Return the price of this many billable tokens, in micro-CYX."""

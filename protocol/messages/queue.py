@@ -1,4 +1,4 @@
-"""The direct messages about a provider's queue. None of them is gossiped, so release 0.4.0 never receives one."""
+"""The direct messages about a provider's queue. None of them is gossiped."""
 
 from __future__ import annotations
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from ...protocol.contract import footprint
 from ...protocol.contract.pools import ProgramPool
 from ...protocol.errors import LocalError
+from ...protocol.job_kinds import traits
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, LARGE_UNIT_MFLOP, REFERENCE_MFLOP_PER_S, UPLOAD_MAX_S
 from ...protocol.messages.presence import Capability
@@ -76,7 +77,7 @@ def requirements(
         return node.throughput(pool.precision)
 
     save_less = "raise save_steps, or " if saved_mb else ""
-    smaller_result = save_less + FEWER_WEIGHTS if kind == "train" else "predict fewer examples in one job"
+    smaller_result = save_less + FEWER_WEIGHTS if traits(kind).has_weights else "predict fewer examples in one job"
 
     def memory_fix(offered_mb: int) -> str:
         if requested_mb > offered_mb:

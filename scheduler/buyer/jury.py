@@ -13,6 +13,7 @@ import trio
 
 from ...protocol.contract.draw import JURORS_MIN, capable_jurors, majority
 from ...protocol.errors import LocalError
+from ...protocol.job_kinds import traits
 from ...protocol.limits.job import ABSENT_JURORS_WAIT_S, JURORS_ASKED_AGAIN_S, JURORS_ASKED_MAX, JURORS_ASKED_S
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.presence import Capability
@@ -162,7 +163,7 @@ class JuryFinder:
         if request.terms.no_jury:
             self.check_waiver()
             return JuryChoice(0, 0, 0, is_waived=True)
-        if request.kind == "converse" or (self.network_min >= JURORS_MIN and not request.terms.min_jurors):
+        if traits(request.kind).is_interactive or (self.network_min >= JURORS_MIN and not request.terms.min_jurors):
             return None
         gpus = [offer for offer in workers.values() if offer.device == "cuda"]
         is_crowded = gpus and all(slot_count(gpu) == 1 and gpu.memory_mb < 2 * request.juror_memory_mb for gpu in gpus)

@@ -15,6 +15,7 @@ from ...protocol.contract.statements import FLOAT32
 from ...protocol.evidence.responses import SignedResponse
 from ...protocol.evidence.verification import Verification
 from ...protocol.inference import InferTask, max_billable_tokens
+from ...protocol.job_kinds import traits
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import SLOWEST
 from ...protocol.messages.presence import Capability
@@ -185,7 +186,7 @@ class JobRequest:
     @property
     def trained_memory_mb(self) -> int:
         """The approximate memory of the trained weights with their optimizer state and gradients."""
-        return in_mb(3 * self.size.state_bytes) if self.kind == "train" else 0
+        return in_mb(3 * self.size.state_bytes) if traits(self.kind).has_weights else 0
 
     @property
     def billed_size(self) -> JobSize:
@@ -202,7 +203,7 @@ class JobRequest:
 
     def fee(self, price: int = 0, instalments: int = 1) -> MicroCyx:
         """Return one juror's fee for one claim. Without a price, this is the minimum fee."""
-        is_judged = self.terms.min_jury and self.kind != "converse"
+        is_judged = self.terms.min_jury and not traits(self.kind).is_interactive
         return self.billed_size.fee(price, instalments) if is_judged else MicroCyx(0)
 
     def cost_of(self, price: int, instalments: int = 1) -> MicroCyx:

@@ -1,7 +1,7 @@
 """Bids for a place in this node's queue, and admits the awarded jobs within their home's limits.
 
-Such a bid goes directly to its buyer. A buyer that does not confirm it, such as one of release 0.4.0, gets the gossiped
-response instead, which offers only a slot that no queued job wants.
+Such a bid goes directly to its buyer. A buyer that does not confirm it gets the gossiped response instead, which
+offers only a slot that no queued job wants.
 """
 
 from __future__ import annotations

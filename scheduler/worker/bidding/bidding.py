@@ -28,6 +28,7 @@ from ....protocol.contract.statements import job_id
 from ....protocol.envelope.envelope import Signed
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.evidence.ranking import AwardAudit, asked, terms_of
+from ....protocol.job_kinds import traits
 from ....protocol.limits import trade as limits
 from ....protocol.limits.deal import LEAVING_S
 from ....protocol.limits.shared import AMOUNT_MAX, SLOT_MS
@@ -237,13 +238,15 @@ class Bidder:
             lease.was_shared = True
         self.active_leases[job] = Lease(
             tuple(slot.name for slot in group),
-            model_pool=pool if kind == "converse" else b"",
+            model_pool=pool if traits(kind).is_interactive else b"",
             granted_at_ms=self.party.wire.clock.unix_ms(),
         )
         return self.active_leases[job]
 
     def _is_free(self, kind: str, pool: bytes, group: Group) -> bool:
-        return not self._conversation_obstacle(pool, group) if kind == "converse" else self.leases.is_free(group)
+        return (
+            not self._conversation_obstacle(pool, group) if traits(kind).is_interactive else self.leases.is_free(group)
+        )
 
     def _conversation_obstacle(self, pool: bytes, group: Group) -> str:
         model = self.offer(pool, group).model
@@ -267,7 +270,9 @@ class Bidder:
         """Record that a job's contract has started and is expected to take `work_ms`."""
         self._purses.pop(self.party.me, None)
         lease = self.active_leases.get(job)
-        if lease is not None and announce.kind != "converse":  # A conversation lasts as long as its buyer wants.
+        if (
+            lease is not None and not traits(announce.kind).is_interactive
+        ):  # A conversation lasts as long as its buyer wants.
             lease.announce = announce
             lease.began_ms = self.now_ms()
             if work_ms >= limits.LONG_WORK_MS:
@@ -289,7 +294,7 @@ class Bidder:
     def sells_to(self, buyer: NodeId, announce: Announce) -> bool:
         """Return False for all but the conversations of its own buyers in a private pool."""
         buyers = self.private_pools.get(announce.pool)
-        return buyers is None or (buyer in buyers and announce.kind == "converse")
+        return buyers is None or (buyer in buyers and traits(announce.kind).is_interactive)
 
     def on_announce(self, announce: Signed[Announce]) -> None:
         """Respond to an announce in the background, unless we have just bid or too many responses are in progress."""
@@ -496,7 +501,7 @@ class Bidder:
         remaining_offer = replace(offer, disk_mb=max(0, offer.disk_mb - sum(lease.disk_mb for lease in earlier_leases)))
         response = quote(job, announce, remaining_offer, replace(situation, own=own_purse, busy=not is_free))
         if (
-            announce.kind == "converse"
+            traits(announce.kind).is_interactive
             and not is_free
             and isinstance(response, NoBid)
             and response.reason == Reason.BUSY

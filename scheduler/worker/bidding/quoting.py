@@ -16,6 +16,7 @@ from ....protocol.contract.money import largest_deposit, min_deposit
 from ....protocol.errors import CyxError
 from ....protocol.evidence.bid_limits import max_upload_ms, within_limits
 from ....protocol.evidence.ranking import MB, longest_ms, size_of, terms_of, unit_ms
+from ....protocol.job_kinds import traits
 from ....protocol.limits.trade import (
     GPU_STARTS_IN_MS,
     HINT_MAX_CHARS,
@@ -102,7 +103,7 @@ def quote(job: JobId, announce: Announce, offer: Offer, situation: Situation) ->
     price = max(1, lease_ms * announce.ranks * offer.rate_micro_per_s // 1_000)
     price += footprint.saving_price(announce.saved_mb or 0)
     if offer.model is not None:  # A conversation is priced by its units, whatever token count it declares.
-        price = offer.model.cost(announce.units if announce.kind == "converse" else announce.tokens)
+        price = offer.model.cost(announce.units if traits(announce.kind).is_interactive else announce.tokens)
     starts_in_ms = GPU_STARTS_IN_MS if offer.device == "cuda" and offer.model is None else 0
     starts_in_ms += RANKS_START_MS if announce.ranks > 1 else 0
     done, failed = (0, 0) if situation.own is None else (situation.own.done, situation.own.failed)
@@ -187,7 +188,7 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
             f"{announce.memory_mb} MB of {memory} are needed, {offer.memory_mb} MB {available}",
         ),
         (
-            offer.device == "cuda" and announce.kind == "train" and announce.state_mb > offer.host_memory_mb,
+            offer.device == "cuda" and traits(announce.kind).has_weights and announce.state_mb > offer.host_memory_mb,
             Reason.MEMORY,
             f"{announce.state_mb} MB of RAM are needed for checkpoints, {offer.host_memory_mb} MB {available}",
         ),
@@ -224,7 +225,7 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
             f"a claim's deposit is {format_cyx(deposit)} CYX, and this node has {format_cyx(stake)} CYX of free stake",
         ),
         (
-            announce.kind != "converse" and (jurors.live < needed or not jurors.can_approve(terms)),
+            not traits(announce.kind).is_interactive and (jurors.live < needed or not jurors.can_approve(terms)),
             Reason.ROLL,
             f"{jurors}, but {needed} and a majority are required" + f": {missing} missing" * (missing > 0),
         ),
