@@ -160,16 +160,18 @@ async def find_model(
             await trio.sleep(POLL_INTERVAL_S)
     providers = model_named(name, offers)
     if providers is None:
-        all_offers = restrict_to(service.presence.state.alive(), only)
-        refuse_outdated(
-            service.party.wire, (node for node, offer in all_offers.items() if only or model_named(name, {node: offer}))
-        )
+        refuse_outdated(service.party.wire, only or nodes_that_announce(service, name))
         if (absence := absence_error(only, offers)) is not None:
             raise absence
         raise LocalError(
             f"no {'named ' * bool(only)}node serves {plain(name)}", field="model", fix=alternative_models(offers)
         )
     return replace(check_model_kind(providers, offers, judged=judged), sellers=Sellers(only=only))
+
+
+def nodes_that_announce(service: BuyerService, name: str) -> list[NodeId]:
+    """Return the live nodes whose record lists a model, including those that are too old to trade with."""
+    return [node for node, offer in service.presence.state.alive().items() if model_named(name, {node: offer})]
 
 
 def restrict_to(offers: Offers, only: frozenset[NodeId]) -> Offers:

@@ -21,6 +21,7 @@ from ...client.asking import (
     check_model_kind,
     latest_alias,
     model_named,
+    nodes_that_announce,
     restrict_to,
 )
 from ...client.cache import Cache
@@ -31,6 +32,7 @@ from ...protocol.messages.presence import ModelOffer
 from ...protocol.units import NodeId, parse_id
 from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.service import BuyerService
+from ...scheduler.peers.versions import UPDATE_FIX, outdated_text
 from ..limits import FASTEST_RANKED_MAX, MODEL_SEARCH_INTERVAL_S
 from ..refusals import Refused
 from .latency import LatencyHistory
@@ -105,6 +107,8 @@ class Market:
             await self._force_survey()
             providers = self._resolve(name) or (None if vectors or for_job else await self._find_on_hub(name))
         if providers is None:
+            if mismatch := outdated_text(self.service.party.wire, nodes_that_announce(self.service, name)):
+                raise Refused(404, mismatch, field="model", fix=UPDATE_FIX)
             raise Refused(
                 404,
                 f"no node serves {name[:96]!r}",

@@ -255,7 +255,7 @@ class MemberGate:
             return None  # A greeting never dials, since each new connection causes another greeting.
         try:
             return await self.exchange.greet(self._transport, peer)
-        except CyxError as error:  # as with every node of release 0.4.0
+        except CyxError as error:
             _log.debug("greeting_failed", peer=base58(peer), cause=str(error))
             return None
 

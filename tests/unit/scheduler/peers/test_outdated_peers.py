@@ -5,12 +5,17 @@ import trio
 from msgspec import structs
 
 from cyxnode.client.asking import find_model
+from cyxnode.client.chat.hosts import Hosts
+from cyxnode.client.chat.naming import hub_model
 from cyxnode.client.network.survey import heard_members
 from cyxnode.client.requester.queue import ask_providers
+from cyxnode.gateway.refusals import Refused
 from cyxnode.protocol.errors import LocalError
-from cyxnode.scheduler.buyer.auction.sellers import Sellers
+from cyxnode.scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from cyxnode.scheduler.peers.versions import is_outdated, too_old_text
+from cyxnode.scheduler.worker.bidding import offers
 from cyxnode.scheduler.worker.bidding.offers import OfferSource
+from support.gateway.gateway_lines import open_router, say
 from support.market.group_world import WEAK_MACHINE, open_group, until
 from support.market.node_world import MACHINE, sample_request
 from support.network.sample_messages import OFFERED
@@ -83,3 +88,13 @@ async def test_a_claim_waits_for_the_update_of_its_only_juror_and_says_so(autoju
         releases.clear()
         await juror.node.presence.announce_capability()
         await job.assert_ends_by_itself()
+
+
+@pytest.mark.slow
+async def test_a_gateway_and_a_chat_name_the_outdated_node_that_would_serve_them(autojump_clock, monkeypatch):
+    monkeypatch.setattr(offers, "__version__", "0.5.0")
+    async with open_router() as (router, world):
+        with pytest.raises(Refused, match=r"runs cyxnode 0\.5\.0"):
+            await say(router, "a")
+        with pytest.raises(LocalError, match=r"runs cyxnode 0\.5\.0"):
+            await Hosts(world.service).prepare(hub_model("hf.co/a/b", has_members=True), ANYBODY)
