@@ -59,6 +59,10 @@ WORKER_START_TIMEOUT_S = 120.0
 WORKER_FORK_TIMEOUT_S = 30.0  # a fork server that takes longer to fork a worker is considered hung
 WORKER_HEARTBEAT_TIMEOUT_S = 300.0
 """The heartbeat timeout. A worker sends a heartbeat every second, unless one step or batch takes longer."""
+WORKER_HUNG_S = 180.0
+"""Where a step may take any time, a worker has hung if it neither sends nor computes anything for this long."""
+WORKER_HUNG_CHECK_S = 5.0
+WORKER_ACTIVE_CORES_MIN = 0.005  # the polling threads of a deadlocked process use less
 WORKER_TIME_MAX_S = 24 * 3600.0
 WORKER_EXIT_TIMEOUT_S = 5.0
 RANK_EXIT_TIMEOUT_S = 2.0  # how long rank 0 waits after a failure, to see whether another rank was killed

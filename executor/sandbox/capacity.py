@@ -83,7 +83,7 @@ class SlotCapacity:
         self._also_computes = frozenset(self.settings_of)
         self._sessions = list[_Session]()
         self._reading: tuple[float, int, int | None] | None = None
-        self._suspended = False
+        self.is_suspended = False
         has_bf16 = float(ready.description.get("gpu_capability", BF16_MIN_CAPABILITY)) >= BF16_MIN_CAPABILITY
         self.precisions: tuple[str, ...] = tuple(
             precision for precision in PRECISIONS if precision != "bf16" or has_bf16
@@ -158,7 +158,7 @@ class SlotCapacity:
         session = _Session(pipe, ProcessFamily(pipe.pid), slot_count)
         self._sessions.append(session)
         self._budget.sessions.append(pipe)
-        if self._suspended:
+        if self.is_suspended:
             session.family.suspend(True)
         try:
             yield
@@ -173,7 +173,7 @@ class SlotCapacity:
 
         A session that is serving a claim keeps running, because a claim that jurors cannot check loses its deposit.
         """
-        self._suspended = suspended
+        self.is_suspended = suspended
         for session in self._sessions:
             session.family.suspend(suspended and not session.pipe.serves_claim)
 

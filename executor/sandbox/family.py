@@ -12,6 +12,7 @@ from contextlib import ExitStack, suppress
 
 import psutil
 
+from ..limits import WORKER_ACTIVE_CORES_MIN
 from ..program import interruption
 
 
@@ -62,6 +63,16 @@ class ProcessFamily:
         self._sampled_at_s = time.monotonic()
         self._cpu_time_s = self._cpu_seconds()
         return max(0.0, self._cpu_time_s - spent_s) / max(1e-3, self._sampled_at_s - since_s)
+
+    def is_active(self) -> bool:
+        """Return whether a process has used the CPU since the last call, or now waits for the CPU or a disk."""
+        if self.busy_cores() >= WORKER_ACTIVE_CORES_MIN:
+            return True
+        for process in self._members:
+            with suppress(psutil.Error):
+                if process.status() in (psutil.STATUS_RUNNING, psutil.STATUS_DISK_SLEEP):
+                    return True
+        return False
 
     def _cpu_seconds(self) -> float:
         spent_s = 0.0

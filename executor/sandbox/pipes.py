@@ -24,6 +24,8 @@ from ..device.notices import MemoryNeed, Notice
 from ..limits import (
     WORKER_EXIT_TIMEOUT_S,
     WORKER_FILE_BYTES_MAX,
+    WORKER_HUNG_CHECK_S,
+    WORKER_HUNG_S,
     WORKER_NOTICES_MAX,
     WORKER_READ_BYTES,
     WORKER_STDERR_TAIL_BYTES,
@@ -82,6 +84,7 @@ class WorkerPipe:
         self.needed_bytes = 0  # see `MemoryNeed`
         self._notices = set[Notice]()
         self.serves_claim = False  # its work is done, and jurors may be waiting for it
+        self.shows_life: Callable[[], bool] | None = None  # If this is set, a silent process is checked for a hang.
         self.idle_since_s = math.inf
         """The trio time at which the last command finished. Infinite before the first command and during one."""
 
@@ -176,12 +179,21 @@ class WorkerPipe:
     async def _fill(self, count: int) -> None:
         while len(self._buffer) < count:
             try:
-                data = await self._output.receive_some(WORKER_READ_BYTES)
+                data = await self._receive_some()
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 data = b""
             if not data:
                 raise await self._exit_error()
             self._buffer += data
+
+    async def _receive_some(self) -> bytes:
+        """Wait for output, unless the process has hung. Only checks count as time, since the machine may sleep."""
+        idle_s = 0.0
+        while idle_s < WORKER_HUNG_S:
+            with trio.move_on_after(math.inf if self.shows_life is None else WORKER_HUNG_CHECK_S):
+                return await self._output.receive_some(WORKER_READ_BYTES)
+            idle_s = 0.0 if self.shows_life is None or self.shows_life() else idle_s + WORKER_HUNG_CHECK_S
+        raise ExecutionFailed(f"the job's process has hung: it has used no CPU time for {idle_s:.0f} s")
 
     async def _exit_error(self) -> ExecutionFailed:
         """Return the error for a process that is gone. Unlike a kill, a crash casts doubt on its earlier results."""
@@ -196,7 +208,8 @@ class WorkerPipe:
             return error_type(f"the worker process was killed by {signal.Signals(signal_number).name}{hint}")
         tail = os.pread(self._errors, WORKER_STDERR_TAIL_BYTES, max(0, self._stderr_size() - WORKER_STDERR_TAIL_BYTES))
         last_line = tail.rstrip(b"\0").decode(errors="replace").strip().rpartition("\n")[2]
-        message = f"the worker process exited with {code}: {shortened(last_line, 200) or 'no message'}"
+        cause = shortened(last_line, 200) or "it left no error message, so it may have been killed from outside"
+        message = f"the worker process exited with {code}: {cause}"
         error = UnexplainedFailure(message, is_out_of_memory=reports_no_memory(last_line))
         error.process_exit_code = code
         return error

@@ -274,6 +274,8 @@ class ProcessRunner:
             exchange = self._open_exchange(pipe, load, lambda error: diagnosis.error_for(error, pipe.needed_bytes))
             if not order.limits_speed:
                 exchange.allow_slow_steps()
+                family = ProcessFamily(pipe.pid)
+                pipe.shows_life = lambda: family.is_active() or any(runner.capacity.is_suspended for runner in group)
             yield ProcessWork(exchange, partial(Collector, folder, max_bytes), on_work_done)
 
     def _worker_for(

@@ -30,6 +30,7 @@ from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import BatchDone, Order, WorkDone
 from cyxnode.protocol.ports.machine import BlobFile
+from cyxnode.protocol.tree import Part
 from support.harness.patience import HANG_S, until
 from support.processes.worker_processes import (
     descendants,
@@ -214,6 +215,27 @@ async def test_an_order_without_a_speed_limit_outlasts_the_heartbeat_timeout() -
     order = dataclasses.replace(posted(), limits_speed=False)
     async with runner_without_leaks(silence_max_s=0.0) as runner, runner.work(order) as session:
         assert (await session.repeat(3)).units == 3
+
+
+@pytest.mark.long
+async def test_without_a_speed_limit_only_a_process_that_uses_no_cpu_has_hung(monkeypatch: pytest.MonkeyPatch) -> None:
+    order = dataclasses.replace(posted(), limits_speed=False)
+    monkeypatch.setattr("cyxnode.executor.sandbox.pipes.WORKER_HUNG_CHECK_S", 0.1)
+    monkeypatch.setattr("cyxnode.executor.sandbox.pipes.WORKER_HUNG_S", 1.0)
+    async with runner_without_leaks() as runner, runner.work(order) as session:
+
+        async def end_owners_pause() -> None:
+            await trio.sleep(1.5)
+            runner.suspend(False)
+
+        runner.suspend(True)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(end_owners_pause)
+            assert (await session.repeat(3)).units == 3
+        only_worker().suspend()
+        with trio.fail_after(HANG_S), pytest.raises(ExecutionFailed, match="has hung") as failure:
+            await session.show(1, Part.WEIGHTS)
+        assert type(failure.value) is ExecutionFailed, "its checkpoints stay valid"
 
 
 @pytest.mark.long
