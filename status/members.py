@@ -13,7 +13,9 @@ from ..client.record.run_view import contract_activity, with_next_command
 from ..client.record.states import DELAYS, JobState
 from ..client.requester.queue import ProviderQueue
 from ..protocol.contract.accounts import Contract
+from ..protocol.job_kinds import traits
 from ..protocol.units import base58
+from ..scheduler.peers.absence import SILENCE_CAUSES
 from .status import JobRow, MemberRow, MemberState, WaitingJob
 
 ID_CHARS = 8
@@ -79,12 +81,14 @@ def with_activity(job: JobRow, contract: Contract | None, queues: Sequence[Provi
     if job.role == "worked" and job.active:
         activity = next(activities, None)
         return replace(job, activity=activity, job_state=None if activity is None else activity.state)
-    if job.status != "detached" or job.kind == "converse":
+    if job.status != "detached" or traits(job.kind).is_interactive:
         return job
     activity = None if contract is None else contract_activity(contract, job.kind, job.started_at_ms, now_ms)
     activity = activity or next(activities, job.activity)
-    if activity is None and any(queue.node == job.peer and queue.state == "offline" for queue in queues):
-        activity = JobActivity(JobState.WORKER_OFFLINE)
+    silent_worker = next((queue for queue in queues if queue.node == job.peer and queue.state == "offline"), None)
+    if activity is None and silent_worker is not None:
+        detail = "" if silent_worker.is_known_off else f"its worker does not answer: {SILENCE_CAUSES}"
+        activity = JobActivity(JobState.WORKER_OFFLINE, detail)
     if activity is None:
         return job
     state = job.job_state if job.job_state == JobState.CANCELLING else activity.state
@@ -100,7 +104,8 @@ def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, Me
     nodes = [job.peer] if job.role == "bought" else []
     if contract is not None and contract.closed:
         if job.role == "bought":
-            waits_for = "its contract to be released" if job.kind == "converse" else "its result to be downloaded"
+            is_interactive = traits(job.kind).is_interactive
+            waits_for = "its contract to be released" if is_interactive else "its result to be downloaded"
         nodes = []
     elif job.activity is not None and job.activity.state in DELAYS:
         waits_for = f"{DELAYS[job.activity.state][1]} ({job.activity.detail})"

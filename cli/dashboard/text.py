@@ -39,7 +39,8 @@ def _node_lines(identity: IdentityStatus, shows_prices: bool) -> Iterator[str]:
     live = identity.running
     heading = f"Node {identity.name} ({identity.address[:8]})"
     if live is None:
-        yield f"{heading}: offline"
+        is_running = any(finding.code == "no_answer" for finding in identity.findings)
+        yield f"{heading}: {'does not answer' if is_running else 'offline'}"
     else:
         rate = f", asks {format_cyx(live.rate_micro_cyx_per_s)} CYX/s" if shows_prices else ""
         yield f"{heading}: {live.state}, {live.peers} peer{'s' * (live.peers != 1)}{rate}"

@@ -97,6 +97,8 @@ def network_lines(network: NetworkStatus) -> list[str]:
 
 
 def _member_lines(network: NetworkStatus) -> Iterator[str]:
+    from ...scheduler.peers.absence import SILENCE_CAUSES
+
     states = [member.state for member in network.members]
     counts = ", ".join(f"{states.count(state)} {state}" for state in sorted(set(states)))
     yield f"Members{f' of {network.name}' if network.name else ''}: {counts}"
@@ -113,6 +115,8 @@ def _member_lines(network: NetworkStatus) -> Iterator[str]:
         for member in network.members
     ]
     yield from (f"  {line}" for line in aligned([("id", "name", "state", "role", "release", "hardware"), *rows]))
+    if "missing" in states:
+        yield f"A missing member does not answer: {SILENCE_CAUSES}."
 
 
 def _state_text(member: MemberRow) -> str:

@@ -117,7 +117,7 @@ export function QuoteDetails({ quote, showsPrices }: { quote: ReadyQuote; showsP
 
 function prospectText(provider: Provider, showsPrices: boolean): string {
   if (provider.obstacle) return capitalized(provider.obstacle);
-  if (!provider.is_online) return "Fits, but is offline";
+  if (!provider.is_online) return "Fits, but does not answer";
   const duration = rangeText(provider.duration_s ?? [], roughDuration);
   const cost = showsPrices ? ` · ${formatCyx(provider.cost_micro_cyx)}` : "";
   return `Fits · starts ${startText(provider.starts_in_s)} · ${duration}${cost}`;

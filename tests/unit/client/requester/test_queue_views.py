@@ -76,7 +76,10 @@ async def test_every_view_follows_detached_jobs_through_the_queue(autojump_clock
         began_s = trio.current_time()
         assert await states(ada) == ["worker offline"] * 2
         assert trio.current_time() - began_s < 10
-        assert "offline, last seen at" in queue_lines(await ben.queue())[0]
+        queue = await ben.queue()
+        assert (queue.providers[0].state, queue.providers[0].is_known_off) == ("offline", False)
+        assert "does not answer, last seen at" in queue_lines(queue)[0]
+        assert "offline" not in "\n".join(queue_lines(queue))
 
         await world.start(provider)
         await trio.sleep(150)
@@ -88,6 +91,17 @@ async def test_a_public_network_has_no_queue(autojump_clock, tmp_path):
     async with open_laptop(0) as laptop, plain_nursery() as nursery:
         session = await open_buyer(laptop.world, nursery, tmp_path / "ada")
         assert "no member list" in queue_lines(await session.queue())[0]
+
+
+async def test_a_provider_that_has_left_the_juror_registry_is_called_offline(autojump_clock, tmp_path):
+    async with open_laptop(1, private=True) as laptop, plain_nursery() as nursery:
+        session = await open_buyer(laptop.world, nursery, tmp_path / "ada")
+        await session.queue()
+        await laptop.world.peers[0].node.leave()
+        laptop.world.kill(laptop.world.peers[0])
+        await trio.sleep(5)
+        queue = await session.queue()
+        assert queue.providers[0].is_known_off and "offline, last seen at" in queue_lines(queue)[0]
 
 
 async def test_a_silent_provider_is_not_called_offline_while_nobody_relays(autojump_clock, tmp_path):

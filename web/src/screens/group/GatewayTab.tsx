@@ -164,7 +164,7 @@ function Prices({ market }: { market: Market }) {
             header: "Node",
             cell: ({ id, own }) => (own ? <span title={id}>{own.name} (yours)</span> : <NodeId id={id} />),
           },
-          { header: "Device", secondary: true, cell: ({ offer }) => offer?.device ?? "offline" },
+          { header: "Device", secondary: true, cell: ({ offer }) => offer?.device ?? "does not answer" },
           { header: "Models", secondary: true, cell: ({ offer }) => (offer?.models ?? []).join(", ") || "–" },
           { header: "Region", secondary: true, cell: ({ offer }) => (offer?.region ?? "") || "–" },
           {

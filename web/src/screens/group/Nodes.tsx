@@ -42,6 +42,7 @@ export function Nodes({ status, controls }: Props) {
 function OwnNode({ node, status, controls }: Props & { node: Identity }) {
   const showsPrices = useShowsPrices();
   const report = node.running;
+  const isSilent = node.findings.some(({ code }) => code === "no_answer");
   const rules = controls?.group.nodes.find(({ name }) => name === node.name);
   const jobs = status.jobs.filter((job) => job.identity === node.name);
   return (
@@ -52,7 +53,7 @@ function OwnNode({ node, status, controls }: Props & { node: Identity }) {
           <span className="muted small mono" title={node.address}>
             {shortId(node.address)}
           </span>
-          <StateBadge state={report?.state ?? "offline"} />
+          <StateBadge state={report?.state ?? (isSilent ? "unreachable" : "offline")} />
         </Row>
         <p className="muted small">{describe(node, status.at_ms, showsPrices)}</p>
         {rules && controls?.group.can.control && <NodeControls rules={rules} controls={controls} />}
