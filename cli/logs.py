@@ -39,6 +39,7 @@ def configure_logs(level: str, log_format: str) -> None:
     )
     logging.basicConfig(stream=sys.stderr, level=logging.ERROR)
     logging.getLogger("libp2p").setLevel(logging.CRITICAL)
+    logging.getLogger("zeroconf").setLevel(logging.ERROR)  # It warns with a traceback whenever an address changes.
 
 
 def _plain_event(_logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:

@@ -32,8 +32,18 @@ def listen_address(ctx: click.Context, options: PeerConfig, ports: Iterable[int]
 
 
 def join_lines(options: PeerConfig, addresses: Sequence[str]) -> list[str]:
-    """Return the line with a node's pinned address, if its network is open."""
+    """Return the line with a node's pinned address, if its network is open. It says who can dial a private one."""
     from ...client.network.membership import invite_for
 
     invite = invite_for(options.profile.home, program_id(options.profile.program))
-    return [f"others join through {addresses[0]}#{invite.fingerprint}"] if invite and invite.open and addresses else []
+    return [join_line(addresses, invite.fingerprint)] if invite and invite.open and addresses else []
+
+
+def join_line(addresses: Sequence[str], fingerprint: str) -> str:
+    from ...p2p.addresses import parse_address
+    from ...p2p.discovery.raw_streams import is_private
+
+    public_addresses = [address for address in addresses if not is_private(parse_address(address).host)]
+    if public_addresses:
+        return f"others join through {public_addresses[0]}#{fingerprint}"
+    return f"others on this local network join through {addresses[0]}#{fingerprint}"

@@ -250,7 +250,9 @@ class Dht:
             return raw
         except Exception as error:
             # The library has many exception types for resets, early ends and malformed frames.
-            raise PeerUnreachable(shortened(f"the DHT query to {base58(node)} failed: {error!r}", 200)) from None
+            raise PeerUnreachable(
+                shortened(f"the DHT query to {base58(node)} failed: {cause_of(error)}", 200)
+            ) from None
         finally:
             if not completed:
                 with trio.CancelScope(shield=True, deadline=trio.current_time() + 1), suppress(Exception):

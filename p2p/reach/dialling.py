@@ -21,8 +21,8 @@ from multiaddr import Multiaddr
 
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.callers import is_loopback
-from ...protocol.causes import ID_SHOWN_CHARS, shortened
-from ...protocol.errors import CyxError, PeerUnreachable
+from ...protocol.causes import ID_SHOWN_CHARS, cause_of, shortened
+from ...protocol.errors import PeerUnreachable, first_error
 from ...protocol.units import NodeId, base58
 from ..addresses import AddressBook, PeerAddress
 from ..host.host import libp2p_id
@@ -241,7 +241,7 @@ async def bounded(
     except Exception as error:
         # The library raises many exception types here, and groups of them.
         cause = error
-    message = str(cause) if isinstance(cause, CyxError) else repr(cause)
+    message = cause_of(first_error(cause))
     if isinstance(cause, trio.TooSlowError):
         message = f"no answer within {within_s:g} s"
     raise _ActionFailed(action, node, message) from cause

@@ -7,7 +7,7 @@ from contextlib import suppress
 from libp2p.network.stream.exceptions import StreamEOF
 from libp2p.network.stream.net_stream import NetStream
 
-from ...protocol.causes import shortened
+from ...protocol.causes import cause_of
 from ...protocol.errors import PeerUnreachable
 from ..patches.streams import forget
 
@@ -32,21 +32,21 @@ class MuxedStream:
             return b""
         except Exception as error:
             # The library has many exception types for resets, closed connections and failed decryption.
-            raise PeerUnreachable(shortened(f"the stream broke: {error!r}", 200)) from error
+            raise PeerUnreachable(f"the stream broke: {cause_of(error, 180)}") from error
 
     async def write(self, data: bytes) -> None:
         """Write all of `data`, waiting for the reader at most WINDOW_WAIT_S."""
         try:
             await self._stream.write(data)
         except Exception as error:
-            raise PeerUnreachable(shortened(f"the stream broke: {error!r}", 200)) from error
+            raise PeerUnreachable(f"the stream broke: {cause_of(error, 180)}") from error
 
     async def close_write(self) -> None:
         """Close the sending direction."""
         try:
             await self._stream.close_write()
         except Exception as error:
-            raise PeerUnreachable(shortened(f"the stream broke: {error!r}", 200)) from error
+            raise PeerUnreachable(f"the stream broke: {cause_of(error, 180)}") from error
 
     async def release(self) -> None:
         """Give the stream's slot back after both sides have ended."""

@@ -11,7 +11,7 @@ import trio
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Close
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import DamagedRecord, DiskFull, NotReady, Refusal
+from ...protocol.errors import CyxError, DamagedRecord, DiskFull, NotReady, Refusal
 from ...protocol.limits.deal import LEAVING_S, RELEASE_POLL_S
 from ...protocol.messages.deal import AcceptRequest, Cancel, Unpaid, UnpaidRequest
 from ...protocol.order import AnswerOrder
@@ -190,7 +190,7 @@ class Worker:
             if (contract := await self.chain.read(job)) is None or contract.closed:  # the listing may be old
                 return
             if self.records.get(job) is None and contract.terms.instalment and not contract.claims:
-                await supervised(job, self._recover_order, contract)
+                await self._recover_order(contract)
             if self.records.get(job) is None or not contract.terms.instalment:
                 self.chain.reached(job, "gave up", NO_RECORD)
                 self.queue.record_ending(job, contract.requester, "node", NO_RECORD)
@@ -203,8 +203,12 @@ class Worker:
 
     async def _recover_order(self, contract: Contract) -> None:
         """Fetch the order again, after a crash between starting the contract and storing its record."""
-        order = await ask_order(self.chain.party.wire, contract.job, contract.terms.spec_hash, (contract.requester,))
-        self.records.open(contract.job, contract.requester, contract.worker, order=order)
+        job = contract.job
+        try:
+            order = await ask_order(self.chain.party.wire, job, contract.terms.spec_hash, (contract.requester,))
+            self.records.open(job, contract.requester, contract.worker, order=order)
+        except CyxError as error:
+            log.warning("could not fetch an interrupted job's order from its buyer", job=base58(job), cause=str(error))
 
     async def _run(self, contract: Contract, session: SessionHandle | None) -> None:
         job = contract.job

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 
 import pytest
@@ -31,3 +32,10 @@ def test_control_characters_from_a_peer_are_not_logged(form: str, capsys: pytest
     log_text = capsys.readouterr().err
     assert log_text.count("owned") == 2 and "Traceback" in log_text
     assert not {"\x1b", "\x07"} & {*log_text}
+
+
+def test_zeroconfs_warning_about_a_changed_address_is_not_logged() -> None:
+    import zeroconf
+
+    configure_logs("info", "console")
+    assert not logging.getLogger(zeroconf.__name__).isEnabledFor(logging.WARNING)
