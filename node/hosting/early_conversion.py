@@ -21,6 +21,7 @@ from ...executor.limits import CONVERSION_MEMORY_MAX_BYTES
 from ...executor.program.document import ModelTensor
 from ...protocol.envelope.cid import CHUNK_BYTES
 from ...protocol.errors import CyxError, TransientError
+from ...protocol.job_kinds import traits
 from ...protocol.limits import hosting as limits
 from ...protocol.limits.data import UNPAID_BYTES_PER_DAY
 from ...protocol.limits.shared import MICRO
@@ -112,7 +113,7 @@ class EarlyConverter:
             await trio.sleep(limits.EARLY_CONVERSION_POLL_S)
             self._handled_jobs &= self._leases.by_job.keys()
             for job, lease in list(self._leases.by_job.items()):
-                if lease.announce is not None and lease.announce.kind == "train" and job not in self._handled_jobs:
+                if lease.announce and traits(lease.announce.kind).has_weights and job not in self._handled_jobs:
                     await supervised(job, self.consider, job)
 
     async def consider(self, job: JobId) -> None:

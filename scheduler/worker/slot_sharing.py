@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...protocol.contract.pools import precision_of
+from ...protocol.job_kinds import traits
 from ...protocol.limits.conversation import STATED_WAIT_MIN_MS
 from ...protocol.order import AnswerOrder
 from ...protocol.phrases.hints import with_wait
@@ -62,7 +63,7 @@ class SlotSharing:
         if not self.queue.policy.waits_for_peers or has_other_model:
             cause = f"another job is using the {device}"
         elif not self.model_fits(pool, None):
-            work = "a training" if orders[0].kind == "train" else "another job"
+            work = "a training" if traits(orders[0].kind).has_weights else "another job"
             cause = f"{work} is using the {device}, and the model does not fit beside it"
         else:
             return ""

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from ....protocol.contract.accounts import NO_DIGEST
 from ....protocol.contract.footprint import disk_mb
 from ....protocol.contract.money import break_even_units, next_claim_units
+from ....protocol.job_kinds import traits
 from ....protocol.limits.deal import HISTORY_MAX_BYTES, JUROR_DISK_MIN_BYTES, UNPAID_MAX
 from ....protocol.limits.shared import MICRO
 from ....protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT
@@ -118,7 +119,7 @@ class Backlog:
         if data.store.room() < DISK_MARGIN * needed_bytes + JUROR_DISK_MIN_BYTES:
             return "the disk has no room for another instalment"
         states = sum(min(claim.units, CHECKPOINTS_MAX + len(claim.saved)) + 1 + REBUILT_KEPT for claim in claims)
-        if kind == "train" and 0 < checkpoints_bytes < states * state_bytes + needed_bytes:
+        if traits(kind).has_weights and 0 < checkpoints_bytes < states * state_bytes + needed_bytes:
             return "--max-disk leaves no room for the checkpoints of another instalment"
         return ""
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 import pytest
 import trio
 
-from cyxnode.protocol.errors import DeviceFailed, ExecutionFailed
+from cyxnode.protocol.errors import ChainUnreachable, DeviceFailed, ExecutionFailed
 from cyxnode.protocol.limits.trade import EMPTY_AWARDS_MAX
 from cyxnode.scheduler.contract.events import Declined
+from cyxnode.scheduler.worker.queue_bids import QueueBidder
+from support.market.node_world import sample_request
+from support.market.queue_world import shared_machine
 from support.market.sale_world import announce, sale, world
 
 
@@ -31,3 +34,14 @@ async def test_a_buyer_is_ignored_for_a_failing_order_but_not_for_a_failing_devi
             ]
         assert bool(seller.bidder.ignored["train"].nodes(seller.bidder.now_ms())) == ignored
         assert not market.chain.program.contracts
+
+
+@pytest.mark.slow
+async def test_a_members_node_that_loses_the_chain_at_the_award_declines(autojump_clock, monkeypatch):
+    async def lose_chain(_bidder, _award):
+        raise ChainUnreachable("the chain is silent")
+
+    monkeypatch.setattr(QueueBidder, "check_award", lose_chain)
+    async with shared_machine() as machine:
+        result = await machine.detach(await machine.buyer("ada"), sample_request(20))
+        assert "the chain is silent" in result.reason
