@@ -11,6 +11,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import TypeAlias
 
 import trio
 
@@ -40,7 +41,7 @@ from .training.progress import ProgressReporter
 from .training.runner import InstalmentRunner, NotReproduced, WorkPaused
 from .training.session import SessionHandle
 
-Step = Instalment | DeviceRequest
+Step: TypeAlias = Instalment | DeviceRequest
 NOTICE = "the buyer gave notice"
 REMOVED = "the buyer is no longer a member of the network"
 
