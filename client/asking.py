@@ -160,7 +160,7 @@ async def find_model(
             await trio.sleep(POLL_INTERVAL_S)
     providers = model_named(name, offers)
     if providers is None:
-        refuse_outdated(service.party.wire, only or nodes_that_announce(service, name))
+        refuse_outdated(service.party.wire, only or outdated_servers(service, name))
         if (absence := absence_error(only, offers)) is not None:
             raise absence
         raise LocalError(
@@ -169,9 +169,11 @@ async def find_model(
     return replace(check_model_kind(providers, offers, judged=judged), sellers=Sellers(only=only))
 
 
-def nodes_that_announce(service: BuyerService, name: str) -> list[NodeId]:
-    """Return the live nodes whose record lists a model, including those that are too old to trade with."""
-    return [node for node, offer in service.presence.state.alive().items() if model_named(name, {node: offer})]
+def outdated_servers(service: BuyerService, name: str) -> list[NodeId]:
+    """Return the providers that offer a model, but are too old to trade with."""
+    outdated_peers = service.party.wire.outdated_peers
+    offers = {node: offer for node, offer in service.presence.state.alive().items() if node in outdated_peers}
+    return [node for node, offer in offers.items() if model_named(name, {node: offer})]
 
 
 def restrict_to(offers: Offers, only: frozenset[NodeId]) -> Offers:

@@ -201,7 +201,7 @@ class Hosts:
             if _limited(model, sellers).admit(node) and not offer.judge_only
         }
         if not providers:
-            refuse_outdated(presence.wire, presence.state.alive())
+            refuse_outdated(presence.wire, presence.exchange.outdated_providers())
             raise TransientError(f"no provider is online to serve {plain(model.name)}")
         if not self.service.party.policy.downloads_on_request:
             await self.service.funds.open_escrow()

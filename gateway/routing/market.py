@@ -21,7 +21,7 @@ from ...client.asking import (
     check_model_kind,
     latest_alias,
     model_named,
-    nodes_that_announce,
+    outdated_servers,
     restrict_to,
 )
 from ...client.cache import Cache
@@ -107,7 +107,7 @@ class Market:
             await self._force_survey()
             providers = self._resolve(name) or (None if vectors or for_job else await self._find_on_hub(name))
         if providers is None:
-            if mismatch := outdated_text(self.service.party.wire, nodes_that_announce(self.service, name)):
+            if mismatch := outdated_text(self.service.party.wire, outdated_servers(self.service, name)):
                 raise Refused(404, mismatch, field="model", fix=UPDATE_FIX)
             raise Refused(
                 404,

@@ -134,11 +134,21 @@ class PeerExchange:
         versions = self.incompatible.versions(self.presence.wire.clock.monotonic_ms())
         return {peer: version for peer, version in versions.items() if peer not in alive}
 
+    def outdated_providers(self) -> dict[NodeId, Capability]:
+        """Return the live nodes that are too old to trade with. Keys are free, so only members and jurors count."""
+        state = self.presence.state
+        wire = self.presence.wire
+        return {
+            node: offer
+            for node, offer in state.alive().items()
+            if node in wire.outdated_peers and (node in state.staked or wire.members.home_of(node) is not None)
+        }
+
     def release_mismatch(self) -> tuple[str, str] | None:
         """Return a cause and a fix if no provider is known, and a peer that matters runs an unsuitable release."""
         alive = self.presence.alive()
         if all(offer.judge_only for offer in alive.values()):
-            workers = (node for node, offer in self.presence.state.alive().items() if not offer.judge_only)
+            workers = (node for node, offer in self.outdated_providers().items() if not offer.judge_only)
             if cause := outdated_text(self.presence.wire, workers):
                 return cause, UPDATE_FIX
         if alive:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 import msgspec
 import trio
 
+from cyxnode import __version__
 from cyxnode.p2p.limits.transport import REQUEST_MAX_BYTES
 from cyxnode.p2p.memory.transport import MemoryTransport
 from cyxnode.protocol.envelope import codec
@@ -89,6 +90,7 @@ async def sybil_presence(me: Flooder) -> None:
     sample = next(message for message in MESSAGES if isinstance(message, Heartbeat))
     beat = msgspec.structs.replace(sample, sequence=now_ms, sent_at_ms=now_ms)
     offer = next(message for message in MESSAGES if isinstance(message, Capability))
+    offer = msgspec.structs.replace(offer, version=__version__)  # An outdated record would be ignored anyway.
     for _ in range(100):
         sybil = KeyPair(me.rng.randbytes(32))
         record = msgspec.structs.replace(offer, sequence=now_ms, sent_at_ms=now_ms)

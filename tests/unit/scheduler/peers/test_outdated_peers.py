@@ -53,6 +53,8 @@ async def test_every_command_names_the_only_provider_if_it_is_outdated(autojump_
             await service.priced(sample_request())
         with pytest.raises(LocalError, match=NEEDS_UPDATE):
             await find_model(service, OFFERED.name)
+        with pytest.raises(LocalError, match=NEEDS_UPDATE):
+            await Hosts(service).prepare(hub_model("hf.co/a/b", has_members=True), ANYBODY)
         (provider,) = await ask_providers(service.presence, list(heard_members(service.presence, ())))
         assert provider.state == "unknown" and "ask its owner to update" in provider.detail
 
@@ -91,10 +93,8 @@ async def test_a_claim_waits_for_the_update_of_its_only_juror_and_says_so(autoju
 
 
 @pytest.mark.slow
-async def test_a_gateway_and_a_chat_name_the_outdated_node_that_would_serve_them(autojump_clock, monkeypatch):
+async def test_a_gateway_names_the_outdated_node_that_serves_a_model(autojump_clock, monkeypatch):
     monkeypatch.setattr(offers, "__version__", "0.5.0")
-    async with open_router() as (router, world):
+    async with open_router() as (router, _):
         with pytest.raises(Refused, match=r"runs cyxnode 0\.5\.0"):
             await say(router, "a")
-        with pytest.raises(LocalError, match=r"runs cyxnode 0\.5\.0"):
-            await Hosts(world.service).prepare(hub_model("hf.co/a/b", has_members=True), ANYBODY)
