@@ -36,10 +36,10 @@ from ..protocol.order import AnswerOrder, ConversationOrder
 from ..protocol.units import Buffer, MicroCyx, NodeId
 from ..scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from ..scheduler.buyer.named_nodes import absence_error, find_named_nodes
-from ..scheduler.buyer.patience import with_deadline
 from ..scheduler.buyer.request import JobRequest, OrderSize
 from ..scheduler.buyer.service import BuyerService
 from ..scheduler.buyer.terms import JobTerms
+from ..scheduler.buyer.waiting import with_deadline
 from ..scheduler.peers.versions import refuse_outdated
 from .limits import TOKENS_READ_PER_S_ASSUMED
 

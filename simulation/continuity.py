@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from ..protocol.contract.accounts import Contract
 from ..protocol.errors import CauseCode
 from ..protocol.messages.trade import Reason
+from ..scheduler.buyer.log.blocker import BlockerCause
 from ..scheduler.buyer.log.phases import JobPhase
-from ..scheduler.buyer.log.waits import NO_JURY_TO_SELL, STOPPED
 from .world.market_job import MarketJob
 
 
@@ -34,7 +34,7 @@ def continuity_faults(record: MarketJob, contracts: Sequence[Contract], *, hones
 
 def _has_asked_its_user(record: MarketJob) -> bool:
     """Return whether failed claims or missing nodes left the rest of the job to its user. `outcomes` lists these."""
-    return bool(record.abandoned_wait) or record.last_stage in (STOPPED, NO_JURY_TO_SELL)
+    return bool(record.abandoned_wait) or record.last_stage in (BlockerCause.STOPPED, BlockerCause.AWAITING_JURY)
 
 
 def is_out_of_money(record: MarketJob) -> bool:

@@ -13,8 +13,8 @@ from typing import Any
 
 from ..protocol.errors import CauseCode
 from ..protocol.messages.trade import Reason
+from ..scheduler.buyer.log.blocker import BlockerCause
 from ..scheduler.buyer.log.phases import JobPhase
-from ..scheduler.buyer.log.waits import NO_JURY_TO_SELL, STOPPED
 from .invariants import Auditor
 from .verification import FAILED_CLAIMS_PER_JOB, has_false_weights
 from .world.market_job import MarketJob
@@ -80,14 +80,14 @@ def _cause(world: World, job: MarketJob, failed_claims: int) -> str:
     if failed_claims >= FAILED_CLAIMS_PER_JOB:
         return "two claims failed"
     if len(members) < min(2, len(world.peers)) and (
-        not members or job.abandoned_wait or job.last_stage == NO_JURY_TO_SELL
+        not members or job.abandoned_wait or job.last_stage == BlockerCause.AWAITING_JURY
     ):
         return "a removal left no worker or no juror"
     if job.abandoned_wait:
         return (
             "its buyer stopped waiting for a hostile provider" if any(peer.cheat for peer in members) else UNEXPLAINED
         )
-    if failed_claims and job.last_stage == STOPPED:
+    if failed_claims and job.last_stage == BlockerCause.STOPPED:
         return "a claim failed, and no other home took the job"
     if "started" not in job.stages and CauseCode.NO_RESPONSE in job.cause_codes and _had_outage(world, job):
         return "the providers were cut off or switched off during the auction"

@@ -10,6 +10,7 @@ from datetime import datetime
 from functools import reduce
 from operator import add
 
+from ...client.record.states import JobState
 from ...common.text import aligned, plain
 from ...protocol.evidence.verification import NOT_VERIFIED
 from ...protocol.loss_curve import metric_text
@@ -108,7 +109,7 @@ def _contract_line(job: JobRow, shows_prices: bool) -> str:
 def _job_row(job: JobRow) -> tuple[str, ...]:
     name = job.name or job.what
     validation = [point[2] for point in job.curve if point[2] is not None]
-    state = job.outcome or job.job_state or job.status
+    state = job.outcome or (job.job_state and JobState(job.job_state).label) or job.status
     progress = f" {100 * job.progress:.0f} %" if state == "running" and job.progress else ""
     is_unverified = job.verification is not None and job.verification.verdict == NOT_VERIFIED
     if job.role == "bought":

@@ -14,6 +14,7 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.text import plain
 from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused
+from ...protocol.job_kinds import traits
 from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
@@ -42,7 +43,7 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
         raise LocalError(
             f"has ended: {job_log.outcome}", field="job_id", fix="no action is needed: it costs nothing more"
         )
-    is_conversation = job_log.placed is not None and job_log.placed.kind == "converse"
+    is_conversation = traits(job_log.kind).is_interactive
     if not running and (is_conversation or job_log.job is None):
         raise LocalError(
             "no `submit` of this job is running", field="job_id", fix="no action is needed: it costs nothing more"
@@ -50,7 +51,7 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
     if not running:
         from ...client.network.outage import joined_policy
         from ...client.requester.without_chain import cancel_job
-        from ...scheduler.buyer.pausing import JobPaused
+        from ...scheduler.buyer.log.blocker import JobPaused
 
         async def cancel_and_wait(session: JobSession) -> Result:
             await session.cancel(job_log.name)

@@ -13,7 +13,7 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.text import plain
 from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused
-from ...protocol.job_kinds import unit_word
+from ...protocol.job_kinds import traits, unit_word
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from .accounts import account_for
@@ -62,11 +62,11 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     )
     if job_log.ended and not (policy.is_group and job_log.phase is JobPhase.FAILED):
         raise has_ended
-    if job_log.placed is None or job_log.placed.kind not in ("train", "predict"):
+    if not traits(job_log.kind).has_instalments:
         fix = f"only training and prediction jobs have them; use cyxnode job result {job_log.name}"
         raise LocalError("has no checkpoints", field="job_id", fix=fix)
     adapter = plan_of_job(job_log, job_index.folder)
-    units = unit_word(job_log.placed.kind)
+    units = unit_word(job_log.kind)
     if output.is_dir() and not adapter:
         raise LocalError(f"{output} is a folder", field="output", fix="name a file, such as weights.safetensors")
     ensure_writable(output if adapter else output.parent)

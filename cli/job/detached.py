@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
-from ...client.record.states import DELAYS, JobState
+from ...client.record.states import JobState
 from ...common.text import plain
 from ...protocol.errors import CyxError
 from ...protocol.units import base58
@@ -16,35 +16,16 @@ from ...protocol.units import base58
 if TYPE_CHECKING:
     from ...client.account import Account
     from ...client.record.activity import JobActivity
-    from ...client.requester.explanation import OnChain
     from ...client.requester.job_index import JobIndex
     from ...scheduler.buyer.log.job_log import JobLog
 
 WORKER_ASKED_S = 15.0  # the time for joining the network and asking the workers
 
 
-def read_chain_state(job_index: JobIndex, job_log: JobLog, rpc: str | None, program: str | None) -> OnChain | None:
-    """Return the on-chain state of an unfinished job, and update `job_log.wait` in memory."""
-    from ...client.requester.explanation import OnChain
-    from ...client.requester.job_index import ask_chain
-    from ...ledger.client.endpoint import check_url
-    from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED
-
-    if job_log.ended or not (rpc := job_index.rpc or rpc):
-        return None
-    if job_index.rpc and job_index.chain_problem:
-        check_url(rpc)  # A malformed --rpc is an error, and not an outage.
-        return OnChain(fault=job_index.chain_problem)
-    chain = trio.run(ask_chain, rpc, program, job_log)
-    if chain is not None and not chain.fault and (job_log.wait is None or job_log.wait.stage in (NO_JURORS, REFUSED)):
-        job_log.wait = chain.wait
-    return chain
-
-
 def read_reports(job_index: JobIndex, job_logs: Sequence[JobLog], program: str | None) -> dict[int, JobActivity]:
     """Ask the workers of the detached jobs among `job_logs`, and return their reports by job number.
 
-    The network is joined only if there is such a job. A wait for jurors or a refusal also updates `JobLog.wait`.
+    The network is joined only if there is such a job.
     """
     from ...client.account import find_account
     from ...client.record.activity import JobActivity
@@ -78,7 +59,7 @@ async def _ask_without_chain(account: Account, job_logs: Sequence[JobLog], repor
     from ...client.requester.worker_reports import ask_workers
 
     async with open_without_chain(account.profile.home) as presence:
-        reports.update(await ask_workers(presence, job_logs))
+        reports.update(await ask_workers(presence, job_logs, None))
 
 
 async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: dict[int, JobActivity]) -> None:
@@ -87,11 +68,9 @@ async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: di
 
     with trio.fail_after(WORKER_ASKED_S):
         async with open_session(account) as session:
-            reports.update(await ask_workers(session.service.presence, job_logs))
+            reports.update(await ask_workers(session.service.presence, job_logs, session.service.party.ledger))
             for job_log in job_logs:
                 report = reports[job_log.number]
                 if report.state in (JobState.UNKNOWN, JobState.STOPPED):  # It may have ended since the chain was read.
                     await session.service.funds.bookkeeper.try_update(job_log.number)
                     job_log.costs = session.job_index.find(job_log.name).costs
-                if job_log.verification.jury and report.progress is not None and report.state not in DELAYS:
-                    job_log.wait = await session.service.decisions.wait_of(job_log) or job_log.wait

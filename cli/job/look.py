@@ -18,10 +18,11 @@ import click
 from ...client.json_keys import with_standard_keys
 from ...client.limits import JOBS_LISTED_MAX
 from ...protocol.errors import LocalError
+from ...protocol.job_kinds import traits
 from ..options.display import current_display
 from ..options.settings import Command, home_option, name_option, program_option, rpc_option
 from .accounts import endpoint_options, given_rpc, updated_job_index
-from .detached import read_chain_state, read_reports
+from .detached import read_reports
 
 if TYPE_CHECKING:
     from ...client.requester.explanation import Explanation
@@ -98,8 +99,6 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
     ):
         running = job_index.running(job_log)
         files = job_index.results(job_log)
-        if not running and job_log.verification.jury:
-            read_chain_state(job_index, job_log, rpc, program)
     report = read_reports(job_index, [job_log], program).get(job_log.number)
     record = job_index.record(job_log)
     try:
@@ -116,7 +115,7 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
         click.echo(json.dumps({**with_standard_keys(asdict(summary)), **paths, **run_fields}))
     else:
         lines = status_lines(summary, files, current_display())
-        if summary.kind == "train":
+        if traits(summary.kind).has_weights:
             lines += record_lines(record, summary.job_id)
         click.echo("\n".join(lines))
 
@@ -130,17 +129,26 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
     """Explain the state of JOB_ID: what it is waiting for and until when, which nodes declined and why, and
     what you can do."""
     from ...client.requester.explanation import explain as explain_job
+    from ...ledger.client.endpoint import check_url
 
     with updated_job_index(
         home, name, given_rpc(rpc), program, lambda job_index: [job_index.find(job_id)], caller_reads_chain=True
     ) as selection:
         job_index, (job_log,) = selection
         running = job_index.running(job_log)
-    chain = None if running else read_chain_state(job_index, job_log, rpc, program)
+    if job_index.chain_problem and job_index.rpc:
+        check_url(job_index.rpc)  # A malformed --rpc is an error, and not an outage.
     report = read_reports(job_index, [job_log], program).get(job_log.number)
     now_ms = now_unix_ms()
     shows_prices = as_json or current_display().shows_prices
-    explanation = explain_job(job_log, now_ms, running=running, chain=chain, report=report, shows_prices=shows_prices)
+    explanation = explain_job(
+        job_log,
+        now_ms,
+        running=running,
+        chain_problem=job_index.chain_problem,
+        report=report,
+        shows_prices=shows_prices,
+    )
     print_explanation(job_log, explanation, now_ms, as_json=as_json)
 
 

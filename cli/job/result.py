@@ -90,8 +90,8 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
             state = JobPhase.SETTLED.value
             view = RunView(JobState.ENDED, Outcome.COMPLETED)
             reason = ""
-    elif running and job_log.wait is not None:
-        reason = job_log.wait.text(job_log.name)
+    elif running and job_log.decision:
+        reason = job_log.decision
     elif running:
         reason = f"its `submit` is still running and will write it: see cyxnode job explain {job_log.name}"
     elif job_log.job is None:

@@ -26,6 +26,7 @@ from ...scheduler.buyer.log.job_log import JobLog
 
 BAR_WIDTH = 40
 WIDTH = 180
+ACTORS = {"time": "time", "buyer": "you", "owner": "a provider's owner", "founder": "the network's founder"}
 PART_LABELS = {"purse": "deposit", "sale": "auction", "judging": "verification"}
 
 
@@ -86,7 +87,7 @@ def list_lines(jobs: list[JobSummary], display: Display = MARKET) -> list[str]:
         if (activity := summary.activity).state != JobState.ENDED:
             remark = summary.reason if activity.state == JobState.SUBMITTED else summary.waiting
             is_said_by_wait = summary.waiting and activity.state in (JobState.WAITING_FOR_JUROR, JobState.STOPPED)
-            detail = remark if is_said_by_wait else "; ".join(filter(None, [activity.detail, remark]))
+            detail = remark if is_said_by_wait else "; ".join(filter(None, dict.fromkeys([activity.detail, remark])))
             next_command = activity.next_command
             if summary.left and summary.job_state == JobState.CANCELLING:
                 next_command = f"cyxnode job result {summary.job_id[:ID_SHOWN]}"
@@ -174,6 +175,8 @@ def explanation_lines(name: str, explanation: Explanation, now_ms: int, display:
     lines.append(f"why        {explanation.why}")
     if explanation.waits_for:
         lines.append(f"waits for  {explanation.waits_for}")
+    if (blocker := view.activity.blocker) is not None:
+        lines.append(f"ended by   {ACTORS[blocker.ended_by]}")
     if explanation.until_ms is not None:
         lines.append(f"until      {format_relative_time(explanation.until_ms, now_ms)}, at most")
     if explanation.then:

@@ -94,9 +94,9 @@ def watch(
             for row in progress_rows(digest):
                 record(row)
 
-    async def print_delays(wire: Wire, ledger: Ledger) -> None:
+    async def print_blockers(wire: Wire, ledger: Ledger) -> None:
         if wire.policy.queues_jobs and (contract := await ledger.contract(job)) is not None:
-            async for stage in follow_delays(wire, contract):
+            async for stage in follow_blockers(wire, contract, ledger):
                 view.observe(stage)
 
     async def main() -> None:
@@ -113,7 +113,7 @@ def watch(
             ):
                 nursery.start_soon(print_progress, presence)
                 if not as_json:
-                    nursery.start_soon(print_delays, wire, reader.ledger)
+                    nursery.start_soon(print_blockers, wire, reader.ledger)
                 async for contract in follow_contract(reader.ledger, job):
                     if as_json:
                         print_json(contract_json(contract))
@@ -171,28 +171,29 @@ async def follow_progress(presence: PresenceService, job: JobId) -> AsyncIterato
             yield digest
 
 
-async def follow_delays(wire: Wire, contract: Contract) -> AsyncIterator[Stage]:
-    """Yield the delays of a member's job and its worker's tasks between steps, until cancelled."""
-    from ...scheduler.buyer.log.delays import RUNNING, TASK
-    from ...scheduler.buyer.purchase.queue_watch import delay_of
+async def follow_blockers(wire: Wire, contract: Contract, ledger: Ledger) -> AsyncIterator[Stage]:
+    """Yield the blockers of a member's job and its worker's tasks between steps, until cancelled."""
+    from ...scheduler.buyer.log.blocker import blocker_event
+    from ...scheduler.buyer.log.delays import TASK, delay_of
+    from ...scheduler.buyer.purchase.status import silence_blocker, worker_blocker
     from ...scheduler.buyer.queues import ask_queue
+    from ...scheduler.contract.events import facts_of
 
-    last_stage = RUNNING
+    blocker = None
     while True:
+        previous = blocker
+        entry = delay = None
         listing = await ask_queue(wire, contract.worker)
         now_ms = wire.clock.unix_ms()
-        stage = entry = None
         if listing is None:
-            if last_stage != RUNNING:  # A worker of release 0.4.0 never answers, and is not away.
-                stage = Stage("waiting for worker", now_ms, "it does not answer")
+            blocker = previous and await silence_blocker(contract.worker, wire.policy, ledger)  # Steps may still come.
         elif entry := next((entry for entry in listing.entries if entry.job == contract.job), None):
-            stage = Stage(RUNNING, now_ms, "the worker computes the job")
-            if (delay := delay_of(entry, listing.sent_at_ms, now_ms)) is not None:
-                stage = Stage(delay.stage, now_ms, delay.detail, delay=delay)
-        if stage is not None and (stage.delay is not None or stage.name != last_stage):
-            last_stage = stage.name
-            yield stage
-        if entry is not None and last_stage == RUNNING:
+            delay = delay_of(entry, listing.sent_at_ms, now_ms)
+            blocker = worker_blocker(entry, delay, None, wire.policy)
+        if blocker != previous or delay is not None:
+            event = blocker_event(blocker, previous)
+            yield Stage(event.stage, now_ms, event.detail, delay=delay, facts=facts_of(event))
+        if entry is not None and blocker is None:
             yield Stage(TASK, now_ms, entry.reason if entry.state == "running" else "")
         await trio.sleep(QUEUE_INTERVAL_S)
 

@@ -20,9 +20,8 @@ from ...client.runs.events import Estimated, Note, RunEvent
 from ...common.screen import Show, elapsed_s, print_notes, terminal_bar
 from ...common.text import elapsed_text, plain, unmarked
 from ...install import shell_line
-from ...scheduler.buyer.log.delays import DELAY_STAGES, RUNNING
+from ...scheduler.buyer.log.blocker import RUNNING, BlockerCause, stage_of_cause
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
-from ...scheduler.buyer.log.waits import WAIT_STAGES
 from ...scheduler.buyer.request import JobUpdate, Stage
 from ..options.display import current_display
 from .prices import show_estimate
@@ -47,7 +46,7 @@ COLOURS = {
     "notice": "yellow",
     "left": "yellow",
     "not verified": "yellow",
-    **dict.fromkeys(WAIT_STAGES, "yellow"),
+    **dict.fromkeys(("no jurors", "refused", "stopped", "awaiting jury", "worker silent", "worker off"), "yellow"),
     "waiting": "dim",
 }
 
@@ -149,7 +148,7 @@ def _waited_before_work(timeline_ms: Mapping[str, int]) -> bool:
     """Return whether a job's first delay was a queue or a download before its work, and not an interruption."""
     if RUNNING not in timeline_ms or "started" not in timeline_ms:
         return False
-    later_stages = timeline_ms.keys() & {DELAY_STAGES["paused"], "claimed", "carried"}
+    later_stages = timeline_ms.keys() & {stage_of_cause(BlockerCause.PAUSED), "claimed", "carried"}
     return all(timeline_ms[RUNNING] <= timeline_ms[stage] for stage in later_stages)
 
 

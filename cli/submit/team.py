@@ -73,7 +73,7 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
     }
     if options.as_json:
         outcome = {"job_id": result.job, "status": result.status, "reason": result.reason, "weights": weights}
-        outcome |= {"job_state": result.job_state, "outcome": result.view.label, "fix": result.fix}
+        outcome |= {"job_state": result.job_state, "outcome": result.outcome or result.job_state, "fix": result.fix}
         parts = {"jobs": [job.job for job in jobs], "receipts": receipts, **result.files}
         metrics = {"held_out": validation, "training_metrics": end_metrics(metric_rows)}
         click.echo(

@@ -125,7 +125,7 @@ class Hosts:
                 preparation.offers = {node: offer}
                 preparation.ready_at = trio.current_time()
             ((node, offer),) = preparation.offers.items()
-        self.service.private_offers[node, offer.model] = offer
+        self.service.providers.private_offers[node, offer.model] = offer
         return ModelProviders(model.name, offer.model, {node: offer}, Sellers(only=frozenset({node})), model)
 
     async def use(

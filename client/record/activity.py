@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from ...common.text import clock_text, duration_text, plain, size_text
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.queue import QueueEntry, QueueState
+from ...scheduler.buyer.log.blocker import Blocker
 from ...scheduler.buyer.log.delays import Delay
 from .states import JobState
 
@@ -48,9 +49,11 @@ class JobActivity:
     download_bytes_per_s: int = 0
     reason: str = ""
     """Why the job is not being computed, or what its worker does between two steps, as the worker reports it."""
+    blocker: Blocker | None = None
+    """What keeps your job from advancing, and who can end that."""
 
     def __str__(self) -> str:
-        return f"{self.state}, {self.detail}" if self.detail else self.state
+        return f"{self.state.label}, {self.detail}" if self.detail else self.state.label
 
 
 def entry_activity(entry: QueueEntry, sent_at_ms: int, now_ms: int) -> JobActivity:

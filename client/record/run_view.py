@@ -6,29 +6,23 @@ from dataclasses import dataclass, replace
 
 from ...common.text import clock_text, plain
 from ...protocol.contract.accounts import Contract
-from ...protocol.limits.deal import RESULTS_KEPT_S, WORKER_SILENT_S
+from ...protocol.job_kinds import traits
+from ...protocol.limits.deal import RESULTS_KEPT_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
 from ...protocol.units import base58
+from ...scheduler.buyer.log.blocker import DELAY_CAUSES, PAYMENT_CAUSES, Blocker, BlockerCause
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase, Outcome
-from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
 from ..limits import ID_SHOWN
 from .activity import JobActivity, delay_activity, local_forecast, with_detail
+from .blockers import EXPLAIN, FETCH, QUEUE, with_blocker
 from .duration import remaining_s
 from .entries import RunLink
 from .states import DELAYS, JobState
 
-FETCH = "cyxnode job result {job}"
-EXPLAIN = "cyxnode job explain {job}"
-_WAITS: dict[str, tuple[JobState, str]] = {
-    NO_JURORS: (JobState.WAITING_FOR_JUROR, EXPLAIN),
-    NO_JURY_TO_SELL: (JobState.WAITING_FOR_JUROR, EXPLAIN),
-    REFUSED: (JobState.STOPPED, EXPLAIN),
-    STOPPED: (JobState.STOPPED, "cyxnode job retry {job}"),
-}
 _NEXT_COMMANDS = {
-    **dict.fromkeys((*DELAYS, JobState.WORKER_OFFLINE), "cyxnode queue"),
+    **dict.fromkeys((*DELAYS, JobState.WORKER_OFFLINE), QUEUE),
     JobState.RUNNING: "cyxnode job watch {job}",
     JobState.READY: FETCH,
     JobState.ENDED: "",
@@ -52,7 +46,7 @@ class RunView:
     @property
     def label(self) -> str:
         """The word that users see: the outcome of a job that has ended, and else its state."""
-        return self.outcome or self.state
+        return self.outcome or JobState(self.state).label
 
     def __str__(self) -> str:
         detail = self.activity.detail if self.state == self.activity.state else str(self.activity)
@@ -77,7 +71,7 @@ def job_activity(job_log: JobLog, now_ms: int, *, running: bool, report: JobActi
     """Return what a job is doing, whether or not it is being cancelled."""
     if job_log.ended:
         activity = JobActivity(JobState.ENDED, plain(job_log.shortcoming))
-    elif job_log.archived is not None or (job_log.placed is not None and job_log.placed.kind == "converse"):
+    elif job_log.archived is not None or traits(job_log.kind).is_interactive:
         activity = JobActivity(JobState.RUNNING if running else JobState.STOPPED, next_command=EXPLAIN)
     elif job_log.is_conversation and not running:
         activity = JobActivity(JobState.STOPPED, "the process that had its prompts has exited", FETCH)
@@ -118,26 +112,25 @@ def contract_activity(contract: Contract, kind: str, started_ms: int, now_ms: in
     if not contract.closed:
         return None
     detail = f"its contract closed with {contract.paid_units:,} of {contract.terms.units:,} units paid"
-    return JobActivity(JobState.STOPPED, detail, FETCH)
+    return detached_activity(detail)
+
+
+def detached_activity(detail: str) -> JobActivity:
+    """Return the activity of a job that goes on only once a process resumes it."""
+    return with_blocker(JobActivity(), Blocker.of(BlockerCause.DETACHED, detail))
 
 
 def _is_complete(contract: Contract, kind: str) -> bool:
-    # An inference job has one claim, and its completions may be shorter than the contract allows.
-    return contract.paid_units == contract.terms.units or (kind == "infer" and contract.paid_units > 0)
-
-
-def _wait_activity(wait: Wait) -> JobActivity:
-    state, command = _WAITS[wait.stage]
-    return JobActivity(state, plain(wait.cause if wait.stage == REFUSED else wait.detail), command)
+    return contract.paid_units == contract.terms.units or (traits(kind).has_single_claim and contract.paid_units > 0)
 
 
 def _followed_activity(job_log: JobLog, now_ms: int) -> JobActivity:
-    if _is_worker_away(job_log, now_ms):
-        return JobActivity(JobState.WORKER_OFFLINE, "the job continues when its worker is back")
-    if job_log.delay is not None:
-        return delay_activity(job_log.delay, now_ms)
-    if job_log.wait is not None:
-        return _wait_activity(job_log.wait)
+    if (blocker := job_log.blocker) is not None:
+        if blocker.cause in DELAY_CAUSES and job_log.delay is not None:
+            return with_blocker(delay_activity(job_log.delay, now_ms), replace(blocker, detail=job_log.delay.detail))
+        activity = with_blocker(JobActivity(), blocker)
+        is_for_sale = blocker.cause is BlockerCause.CHAIN and job_log.phase in (JobPhase.DRAFT, JobPhase.QUEUED)
+        return replace(activity, state=JobState.SUBMITTED) if is_for_sale else activity
     if job_log.phase in (JobPhase.DRAFT, JobPhase.QUEUED):
         return JobActivity(JobState.SUBMITTED, "no provider has taken it yet")
     if job_log.phase is JobPhase.AWARDED:
@@ -165,11 +158,6 @@ def _end_ms(job_log: JobLog) -> int | None:
     return local_forecast(at_ms + round(1_000 * rest_s), at_ms, at_ms)
 
 
-def _is_worker_away(job_log: JobLog, now_ms: int) -> bool:
-    heard_ms = max(job_log.worked[0] if job_log.worked else 0, job_log.delay.heard_at_ms if job_log.delay else 0)
-    return "waiting for worker" in job_log.details and now_ms - heard_ms > 1_000 * WORKER_SILENT_S
-
-
 def _with_reason(activity: JobActivity, reason: str) -> JobActivity:
     reason = plain(reason)
     return replace(activity, detail=f"{reason}; {activity.detail}", reason=reason) if reason else activity
@@ -177,23 +165,27 @@ def _with_reason(activity: JobActivity, reason: str) -> JobActivity:
 
 def _detached_activity(job_log: JobLog, now_ms: int, report: JobActivity | None) -> JobActivity:
     contract = stored_contract(job_log)
-    wait = job_log.wait
+    blocker = job_log.blocker
     if job_log.job is None:
         return JobActivity(JobState.STOPPED, "it was never announced, so submit it again")
-    if wait is not None and wait.stage in (STOPPED, NO_JURY_TO_SELL):
-        return replace(_wait_activity(wait), state=JobState.STOPPED)
+    if blocker is not None and blocker.cause in (BlockerCause.STOPPED, BlockerCause.AWAITING_JURY, BlockerCause.UNSOLD):
+        activity = with_blocker(JobActivity(reason=plain(job_log.interruption)), replace(blocker, ended_by="buyer"))
+        return replace(activity, state=JobState.STOPPED)
     if contract is None:
         record = job_log.costs.contracts.get(job_log.job)
         if job_log.bound is None or (record is not None and record.status in ("unsold", "unknown")):
-            return _with_reason(JobActivity(JobState.STOPPED, "no worker has it", FETCH), job_log.interruption)
-    elif activity := contract_activity(contract, job_log.kind, job_log.since_ms, now_ms):
-        if activity.state != JobState.STOPPED:
-            return activity
+            return _with_reason(detached_activity("no worker has it"), job_log.interruption)
+    elif closed_activity := contract_activity(contract, job_log.kind, job_log.since_ms, now_ms):
+        if closed_activity.state != JobState.STOPPED:
+            return closed_activity
         is_reported = report is not None and report.state == JobState.STOPPED
-        return _with_reason(activity, report.reason if report and is_reported else job_log.interruption)
+        return _with_reason(closed_activity, report.reason if report and is_reported else job_log.interruption)
+    if job_log.interruption:
+        return _with_reason(detached_activity("no worker has it"), job_log.interruption)
     if report is not None and report.state != JobState.UNKNOWN:
         return report
     parts = [report.detail if report is not None else "its worker has not been asked"]
     if job_log.delay is not None:
         parts.append(f"it was {job_log.delay.state} at {clock_text(job_log.delay.heard_at_ms, now_ms)}")
-    return JobActivity(JobState.UNKNOWN, "; ".join(parts))
+    is_held_up = blocker is not None and blocker.cause in PAYMENT_CAUSES  # Its choices may still be open.
+    return JobActivity(JobState.UNKNOWN, "; ".join(parts), blocker=blocker if is_held_up else None)

@@ -28,9 +28,9 @@ class JobState(StrEnum):
     RUNNING = "running"
     """The job is being computed or verified."""
     PAUSED = "paused"
-    """The worker has interrupted the job, and says why."""
+    """The worker has interrupted the job, or the chain is off."""
     WORKER_OFFLINE = "worker offline"
-    """The job continues when its worker is back. `job result` moves it if another provider is free."""
+    """Its worker is off or does not answer, and is shown as "worker unreachable". `job result` may move the job."""
     WAITING_FOR_JUROR = "waiting for a juror"
     """Too few other providers are online to verify the work."""
     STOPPED = "stopped"
@@ -45,6 +45,11 @@ class JobState(StrEnum):
     """The worker could not be asked."""
     ENDED = "ended"
     """The job is over, and is shown by its outcome."""
+
+    @property
+    def label(self) -> str:
+        """The words that people see. A worker that does not answer may well be on."""
+        return "worker unreachable" if self is JobState.WORKER_OFFLINE else self.value
 
 
 DELAYS = {

@@ -1,7 +1,6 @@
 """Explains a job's state: its cause, what the job waits for and how long, and what the buyer can do.
 
-The explanation is a pure function of the job log and, for a detached job, of its contract on the chain. There is always
-an explanation, even if the job log is damaged.
+The explanation only words the job's `RunView` and its log. There is always one, even if the log is damaged.
 """
 
 from __future__ import annotations
@@ -9,17 +8,18 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field, replace
 
-from ...protocol.contract.accounts import Contract
 from ...protocol.evidence.verification import Verification
+from ...protocol.job_kinds import traits
 from ...protocol.limits.trade import SILENT_WINNER_S, UNSOLD_AFTER_S
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.account import Money
+from ...scheduler.buyer.log.blocker import DELAY_CAUSES, Blocker, BlockerCause
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase, Outcome
-from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
 from ...scheduler.contract.decline_text import counted, decline_text
 from ..record.activity import JobActivity
-from ..record.run_view import RunView, step_counts
+from ..record.blockers import QUEUE, WORDINGS
+from ..record.run_view import RunView, step_counts, stored_contract
 from ..record.states import DELAYS, JobState
 
 UNDECIDED = frozenset({JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED, JobPhase.UNSOLD})
@@ -65,25 +65,16 @@ class Explanation:
     fix: str = ""  # as in `JobSummary`
 
 
-@dataclass(frozen=True, slots=True)
-class OnChain:
-    """A job's contract, if it exists on the chain. `fault` is the error message if the chain could not be read."""
-
-    contract: Contract | None = None
-    fault: str = ""
-    wait: Wait | None = None  # Set if the juror registry is too small for the contract.
-
-
 def explain(
     job_log: JobLog,
     now_ms: int,
     *,
     running: bool,
-    chain: OnChain | None = None,
+    chain_problem: str = "",
     report: JobActivity | None = None,
     shows_prices: bool = True,
 ) -> Explanation:
-    """Explain a job's state. `chain` and the worker's `report` are used if no process is `running` the job."""
+    """Explain a job's state. The worker's `report` is used if no process is `running` the job."""
     is_detached = not job_log.ended and not running
     lacks_worker = job_log.phase in UNDECIDED or job_log.outcome is Outcome.UNSOLD
     causes = _causes(job_log) if shows_prices or lacks_worker else ()
@@ -96,14 +87,14 @@ def explain(
     elif activity.state == JobState.READY:
         why = f"the work is finished{' and paid' * shows_prices}, and its result is {activity.detail}"
         explanation = Explanation(why, advice=(f"download it: cyxnode job result {job_log.name}",))
-    elif activity.state in (*DELAYS, JobState.WORKER_OFFLINE):
-        explanation = _explain_delay(job_log, activity, is_detached=is_detached, shows_prices=shows_prices)
-    elif job_log.wait is not None:
-        explanation = _explain_wait(job_log, job_log.wait, is_detached=is_detached)
+    elif activity.blocker is not None:
+        explanation = _explain_blocker(job_log, activity, activity.blocker, is_detached, shows_prices)
     elif is_detached:
-        explanation = _explain_detached(job_log, chain, activity, shows_prices)
+        explanation = _explain_detached(job_log, activity, shows_prices)
     else:
         explanation = _explain_running(job_log, now_ms, shows_prices)
+    if is_detached and chain_problem:
+        explanation = replace(explanation, why=f"{explanation.why}; the chain could not be reached: {chain_problem}")
     advice = explanation.advice
     if lacks_worker and not is_detached:
         advice += tuple(hint for hint in dict.fromkeys(cause.advice for cause in causes) if hint not in advice)
@@ -132,7 +123,7 @@ def _notes(job_log: JobLog, now_ms: int, why: str) -> tuple[str, ...]:
         at_ms, detail = job_log.last_problem
         ago = f", {max(0, now_ms - at_ms) // 1000} s ago" if not job_log.ended else ""
         report = detail.split(": ", 1)[-1]  # A worker's report follows its id.
-        if job_log.wait is None or report not in why:
+        if job_log.blocker is None or report not in why:
             notes.append(f"last error{ago}: {detail}")
     if len(job_log.jobs) > 1:
         notes.append(f"it was announced {len(job_log.jobs)} times: each replaced worker closes its own contract")
@@ -210,31 +201,25 @@ def _explain_running(job_log: JobLog, now_ms: int, shows_prices: bool) -> Explan
             return _add_contract_details(job_log, Explanation(why, "the worker's next claim", then=then))
 
 
-def _explain_delay(job_log: JobLog, activity: JobActivity, *, is_detached: bool, shows_prices: bool) -> Explanation:
-    absence = ("its worker does not answer, and its contract is still open", "the worker to come back")
-    why, waits_for = DELAYS.get(activity.state, absence)
-    if activity.reason:
-        why += f": {activity.reason}"
-    advice = ["see all providers and their jobs: cyxnode queue"]
-    if is_detached:
-        advice.append(f"wait for it and download its result: cyxnode job result {job_log.name}")
-    effect = "pay only for" if shows_prices else "keep the"
-    advice.append(f"end it, and {effect} work that is done: cyxnode job cancel {job_log.name}")
-    then = "it runs without you" + "; waiting costs nothing, and the price stays as agreed" * shows_prices
-    return Explanation(why, waits_for, then=then, advice=tuple(advice))
-
-
-def _explain_wait(job_log: JobLog, wait: Wait, *, is_detached: bool) -> Explanation:
-    waits_for, then = {
-        NO_JURORS: ("jurors to come online, or your decision", "the computed work is claimed and paid"),
-        REFUSED: ("your decision", "without one, the contract closes within a day, and the claim costs you nothing"),
-        STOPPED: ("your decision", "nothing more is bought without it"),
-        NO_JURY_TO_SELL: ("jurors to come online, or your decision", "the remaining work is sold"),
-    }[wait.stage]
-    advice = wait.choices(job_log.name)
-    if is_detached and wait.stage != STOPPED:
-        advice += (f"resume it and download its result: cyxnode job result {job_log.name}",)
-    return Explanation(wait.cause, waits_for, then=then, advice=advice)
+def _explain_blocker(
+    job_log: JobLog, activity: JobActivity, blocker: Blocker, is_detached: bool, shows_prices: bool
+) -> Explanation:
+    name = job_log.name
+    wording = WORDINGS[blocker.cause]
+    why = activity.detail if blocker.cause is BlockerCause.DETACHED else str(blocker)
+    if activity.state in DELAYS and blocker.cause in DELAY_CAUSES:
+        why = ": ".join(filter(None, [DELAYS[activity.state][0], activity.reason]))
+    has_queue = wording.next_command == QUEUE
+    choices = blocker.choices(name)
+    advice = [*choices, *[f"see all providers and their jobs: {QUEUE}"] * has_queue]
+    if is_detached and blocker.cause is not BlockerCause.STOPPED:
+        action = "wait for it" if has_queue else "resume it"
+        advice.append(f"{action} and download its result: cyxnode job result {name}")
+    if not choices:
+        effect = "pay only for" if shows_prices else "keep the"
+        advice.append(f"end it, and {effect} work that is done: cyxnode job cancel {name}")
+    then = wording.then + "; waiting costs nothing, and the price stays as agreed" * (shows_prices and has_queue)
+    return Explanation(why, wording.waits_for, then=then, advice=tuple(advice))
 
 
 def _progress_text(job_log: JobLog, now_ms: int) -> str:
@@ -258,13 +243,12 @@ def _add_contract_details(job_log: JobLog, explanation: Explanation) -> Explanat
 
 
 def _checkpoint_advice(job_log: JobLog) -> tuple[str, ...]:
-    is_training = job_log.placed is not None and job_log.placed.kind == "train"
-    return (f"save the last paid weights: cyxnode job checkpoint {job_log.name} --output FILE",) if is_training else ()
+    advice = f"save the last paid weights: cyxnode job checkpoint {job_log.name} --output FILE"
+    return (advice,) if traits(job_log.kind).has_weights else ()
 
 
 def _is_started_conversation(job_log: JobLog) -> bool:
-    is_conversation = job_log.placed is not None and job_log.placed.kind == "converse"
-    return is_conversation and job_log.phase in (JobPhase.RUNNING, JobPhase.SETTLED)
+    return traits(job_log.kind).is_interactive and job_log.phase in (JobPhase.RUNNING, JobPhase.SETTLED)
 
 
 def _explain_conversation(job_log: JobLog, *, is_detached: bool) -> Explanation:
@@ -312,8 +296,8 @@ def _explain_ended(job_log: JobLog, shows_prices: bool) -> Explanation:
             return Explanation(f"it was cancelled: {cause}{cost}", advice=retry_advice)
 
 
-def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActivity, shows_prices: bool) -> Explanation:
-    """Explain a job whose `submit` process has exited. Its contract and payments continue without that process."""
+def _explain_detached(job_log: JobLog, activity: JobActivity, shows_prices: bool) -> Explanation:
+    """Explain a job that has no blocker and no process. Its contract and payments continue without one."""
     preamble = "its `submit` process exited before the job ended"
     if job_log.job is None:
         return Explanation(f"{preamble}, before the job was announced: nothing is owed", advice=("submit it again",))
@@ -321,34 +305,14 @@ def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActiv
         next_steps = (f"save the responses that were paid: cyxnode job result {job_log.name}", "submit the rest again")
         return Explanation(f"{preamble}, and only that process had the prompts", advice=next_steps)
     resume_advice = f"wait for it and download its result: cyxnode job result {job_log.name}"
-    if activity.state == JobState.STOPPED and activity.reason:
-        preamble = activity.reason
-    elif job_log.interruption:
-        preamble = job_log.interruption
-    elif job_log.bound is not None:
-        preamble = "it is detached"  # Once it has a contract, the exit of `submit` stops nothing.
-    if chain is None or chain.fault:
-        why = f"{preamble}; its state is read from the chain"
-        why += f", but the chain could not be reached: {chain.fault}" if chain is not None else ""
-        return Explanation(why, "the chain's answer", advice=(resume_advice,))
-    if chain.contract is None and job_log.bound is None:
-        why = f"{preamble}; it was waiting for a worker, and has no contract on the chain"
-        why += _cost_suffix(job_log, shows_prices, ", and ")
-        return Explanation(why, advice=(f"announce it again: cyxnode job result {job_log.name}",))
-    contract = chain.contract
+    contract = stored_contract(job_log)
+    is_running = activity.state == JobState.RUNNING
+    preamble = "it is detached, and needs no process of yours" if is_running else f"it is detached; {activity.detail}"
     if contract is None:
-        choice = f"download what was finished, and offer any remaining work again: cyxnode job result {job_log.name}"
-        return Explanation(f"{preamble}; its contract has ended", advice=(choice,))
-    payment_text = f"{contract.paid_units} of {contract.terms.units} units are {'paid' if shows_prices else 'done'}"
-    if contract.closed:
-        choices = (
-            f"offer any remaining work again, and download the result: cyxnode job result {job_log.name}",
-            f"end it and keep what is paid: cyxnode job cancel {job_log.name}",
-        )
-        return Explanation(f"{preamble}; its contract is closed, and {payment_text}", advice=choices)
-    if activity.state == JobState.RUNNING:
-        preamble = "it is detached, and needs no process of yours"
-    work_text = "the worker is computing" if activity.state == JobState.RUNNING else "its contract is open"
+        return Explanation(preamble, advice=(resume_advice,))
+    payment_word = "paid" if shows_prices else "delivered"
+    payment_text = f"{contract.paid_units} of {contract.terms.units} units are {payment_word}"
+    work_text = "the worker is computing" if is_running else "its contract is open"
     waits_for = "the worker's next claim"
     if contract.claim is not None:
         work_text = "jurors are verifying an instalment"

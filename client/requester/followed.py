@@ -19,12 +19,10 @@ class FollowedJob:
     `run` drives the job until `scope` is cancelled. `failure` is the exception that stopped it early, if any.
     """
 
+    run: JobRun
+    resumed_number: int = 0  # number of the resumed job log, which `run` reads only once it has started
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    run: JobRun | None = None
-    resumed_number: int = 0  # number of the resumed job log, which is known before `run` is set
     ended: bool = False
-    is_cancelled: bool = False
-    is_cancel_delivered: bool = False  # whether the job stops even if this process exits
     failure: Exception | None = None
     encoded_answers: bytes | memoryview | None = None  # an inference result, as the bytes behind the receipt's CID
     event_count: int = 0  # includes events that the buffer has dropped
@@ -34,27 +32,13 @@ class FollowedJob:
     @property
     def name(self) -> str:
         """The job's current id, or an empty string before it has one."""
-        return self.run.recorder.job_log.name if self.run is not None and self.run.recorder.job_log.jobs else ""
+        return self.run.job.log.name if self.run.job.log.jobs else ""
 
     def add_event(self, event: JobUpdate) -> None:
         """Append an event and wake the readers."""
         self._events.append(event)
         self.event_count += 1
         self._wake()
-
-    async def cancel(self) -> None:
-        """Cancel the job. If its task has not started yet, that task cancels it first."""
-        self.is_cancelled = True
-        if self.run is not None and not self.ended:
-            await self.run.cancel()
-
-    def confirm_cancel(self) -> None:
-        self.is_cancel_delivered = True
-        self._wake()
-
-    async def wait_until_cancel_delivered(self) -> None:
-        while not (self.is_cancel_delivered or self.ended):
-            await self._changed.wait()
 
     def end(self, failure: Exception | None) -> None:
         """Mark the job as ended and wake the readers."""

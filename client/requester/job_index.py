@@ -11,8 +11,7 @@ from pathlib import Path
 from ...common.text import plain, utc_text
 from ...ledger.identity_journal import open_buyer_journal, read_journal
 from ...ledger.sqlite_journal import has_sqlite
-from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import CyxError, LocalError
+from ...protocol.errors import LocalError
 from ...protocol.limits.shared import ID_BYTES
 from ...protocol.ports.machine import Journal
 from ...scheduler.buyer.log.job_log import (
@@ -25,12 +24,11 @@ from ...scheduler.buyer.log.job_log import (
     read_submissions,
 )
 from ..limits import CANDIDATES_SHOWN_MAX, ID_SHOWN
-from ..profile import identity_folder, program_id
+from ..profile import identity_folder
 from ..programs import ProgramFiles
 from ..record.entries import RunLink
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
-from .explanation import OnChain
 from .locations import resolve_location
 
 FIX_ID = "see cyxnode job list; --home and --name select the buyer; job watch takes the full id of anybody's job"
@@ -149,28 +147,3 @@ def open_job_index(home: Path, name: str) -> Iterator[JobIndex]:
             with suppress(LocalError):  # a node has it open, or the disk is read-only
                 open_buyer_journal(path).close()
         yield JobIndex(folder, journal)
-
-
-async def ask_chain(rpc: str, program: str | None, job_log: JobLog) -> OnChain | None:
-    """Read a detached job's contract from the chain. Returns None if the job never had an id."""
-    if job_log.job is None:
-        return None
-    from ...ledger.client.http import open_http_rpc
-    from ...ledger.client.ledger import LedgerClient
-    from ...scheduler.buyer.purchase.unpaid import registry_wait
-
-    announcement = job_log.jobs[-1]
-    async with open_http_rpc(rpc) as client:
-        ledger = LedgerClient(
-            client, KeyPair.generate(), announcement.program if program is None else program_id(program)
-        )
-        try:
-            if (await ledger.config()).genesis != announcement.genesis:
-                return OnChain(fault="--rpc belongs to another network")
-            contract = await ledger.contract(job_log.job)
-            if contract is None or contract.closed or not contract.terms.min_jury:
-                return OnChain(contract)
-            registry = await ledger.roll(contract.terms.pool)
-            return OnChain(contract, wait=registry_wait(contract, registry, await ledger.slot()))
-        except CyxError as error:
-            return OnChain(fault=str(error))

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
-from ...protocol.errors import ChainUnreachable, RpcRefused
+from ...protocol.errors import RpcRefused, TransientError
 from ...protocol.ports.machine import Clock
-from ...scheduler.buyer.patience import wait_while, with_deadline
+from ...scheduler.buyer.log.blocker import Blocker, chain_blocker
 from ...scheduler.buyer.terms import JobTerms
+from ...scheduler.buyer.waiting import wait_while, with_deadline
 from ..account import Account
 from ..compose import check_network
 from ..network.membership import is_url_of, joined_invite
@@ -24,20 +26,21 @@ async def wait_for_network(account: Account, terms: JobTerms, clock: Clock, repo
     terms = with_deadline(terms, clock)
     start_by_ms = 0
 
-    async def find_obstacle(has_waited: bool) -> str:
+    async def find_blocker(has_waited: bool) -> Blocker | None:
         nonlocal start_by_ms
         try:
             await check_network(account)
         except RpcRefused:  # The chain is up, and the check below reports its answer.
-            return ""
-        except ChainUnreachable:
+            return None
+        except TransientError:
             start_by_ms = terms.start_by_ms
-            raise
-        return ""
+            blocker = chain_blocker(policy)
+            hint = "" if policy.members.founder else " (its PC may be switched off; see `cyxnode network status`)"
+            return replace(blocker, detail=blocker.detail + hint)
+        return None
 
     if invite is not None and is_url_of(profile.home, invite, profile.rpc):
         policy = joined_policy(profile.home, profile.rpc)
-        hint = "" if policy.members.founder else " (its PC may be switched off; see `cyxnode network status`)"
-        await wait_while(find_obstacle, terms, clock, report, policy.chain_outage + hint)
+        await wait_while(find_blocker, terms, clock, report, policy)
     await check_network(account)
     return start_by_ms

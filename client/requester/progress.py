@@ -13,17 +13,9 @@ from ...protocol.limits.deal import ALIVE_INTERVAL_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
 from ...protocol.loss_curve import metric_text
-from ...scheduler.buyer.log.delays import DELAY_STAGES, NO_PROVIDER, RUNNING, TASK, Delay
+from ...scheduler.buyer.log.blocker import Blocker, BlockerCause, blocker_after
+from ...scheduler.buyer.log.delays import TASK, Delay
 from ...scheduler.buyer.log.phases import stage_label
-from ...scheduler.buyer.log.waits import (
-    NO_JURORS,
-    NO_JURY_TO_SELL,
-    REFUSED,
-    STOPPED,
-    WAIT_ENDING_STAGES,
-    WAIT_STAGES,
-    Wait,
-)
 from ...scheduler.buyer.recorder import evaluation_text
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.stage_facts import stage_detail
@@ -32,8 +24,10 @@ from ...scheduler.legacy.stage_details import with_unit_name, without_prices
 from ..limits import ID_SHOWN
 from ..network.display import MARKET, Display
 from ..record.activity import JobActivity, delay_activity
+from ..record.blockers import WORDINGS
 from ..record.duration import remaining_s
 from ..record.entries import RunEvent
+from ..record.states import JobState
 
 TICK_S = 1.0  # interval between calls of `due_lines`
 FIRST_LINES_S = 10.0  # interval between log lines at the start of a stage; it then grows
@@ -46,7 +40,6 @@ EVALUATIONS_IN_FULL = 200  # after this many evaluation lines, at most one is lo
 WORKING = "working"
 ACTIVITIES = {
     "": "connecting to the network",
-    NO_PROVIDER: "waiting for a provider to come online",
     "submitted": "depositing into escrow",
     "announced": "finding a worker",
     "awarded": "the worker is fetching the job",
@@ -58,19 +51,19 @@ ACTIVITIES = {
     "checkpoint": WORKING,
     "notice": "the worker has notice, and may make its last claim",
     "left": "finding another worker",
-    "waiting for worker": "the worker is away, and no other can take the job",
     "completed": "done",
     "cancelled": "done",
     "failed": "done",
     "unsold": "done",
 }
 """The activity to display after each stage."""
-_WAIT_ACTIVITIES = {
-    NO_JURORS: "jurors are missing: wait, or run cyxnode job accept {job}",
-    REFUSED: "the jury refused a claim: run cyxnode job accept {job}, or job retry",
-    STOPPED: "stopped after a failed claim",
-    NO_JURY_TO_SELL: "jurors are missing, so no node can take the job",
+_DECISION_ACTIVITIES = {
+    BlockerCause.NO_JURORS: "jurors are missing: wait, or run cyxnode job accept {job}",
+    BlockerCause.REFUSED: "the jury refused a claim: run cyxnode job accept {job}, or job retry",
+    BlockerCause.STOPPED: "stopped after a failed claim",
+    BlockerCause.AWAITING_JURY: "jurors are missing, so no node can take the job",
 }
+"""Short forms, since a bar has no room for all choices."""
 MONEY_STAGES = ("deposited", "bids", "paid")
 _UNDER_CONTRACT = ("started", "claimed", "seated", "carried", "fetched", "checkpoint")
 
@@ -138,7 +131,7 @@ class JobProgress:
     validation_step: int | None = None
     job: str = "JOB"  # The id to use in suggested commands.
     display: Display = MARKET
-    _wait_stage: str = ""
+    _blocker: Blocker | None = None
     _delay: Delay | None = None
     _delay_s: float = 0.0  # when that delay was reported
     _download: str = ""
@@ -228,8 +221,8 @@ class JobProgress:
         """Return the line that reports a stage."""
         if stage.delay is not None:
             return stage.delay.state, delay_activity(stage.delay, stage.delay.heard_at_ms).detail
-        if stage.name in WAIT_STAGES:
-            stage = replace(stage, detail=Wait(stage.name, stage.detail).text(self.job))
+        if (blocker := blocker_after(None, stage.name, stage.detail, stage.facts)) is not None:
+            stage = replace(stage, detail=blocker.with_choices(self.job) or str(blocker))
         return stage_text(stage, self.display, self.units)
 
     def _delay_activity(self, now_s: float) -> JobActivity | None:
@@ -242,18 +235,20 @@ class JobProgress:
         if self._delay is not None:
             return self._delay.state != "downloading"
         is_computing = self.is_working and now_s - self._step_s <= self._late_s
-        return self.stage in (NO_PROVIDER, "waiting for worker") or (bool(self._wait_stage) and not is_computing)
+        return self._blocker is not None and not is_computing
 
     @property
     def _late_s(self) -> float:
         return LATE_STEPS * max(ALIVE_INTERVAL_S, self._report.step_s if self._report else 0)
 
-    def _on_delay(self, stage: Stage, now_s: float) -> None:
-        """Begin, update or end a delay. Its time does not count as the worker's silence."""
+    def _on_blocker(self, stage: Stage, blocker: Blocker | None, now_s: float) -> None:
+        """Begin, update or end a blocker. Its time does not count as the worker's silence."""
         if self.is_news(stage):
             self._line_s = self._stage_s = now_s
-        if self.stage in ("", "waiting for worker"):
-            self.stage = "started"
+        if not self.stage:
+            is_for_sale = blocker is not None and WORDINGS[blocker.cause].state is JobState.SUBMITTED
+            self.stage = "announced" if is_for_sale else "started"
+        self._blocker = blocker
         self._delay = stage.delay
         self._delay_s = self._report_s = self._step_s = now_s
 
@@ -263,7 +258,7 @@ class JobProgress:
             self._step_s = now_s
             if task and ACTIVITIES[self.stage] == WORKING and not self.is_working:
                 self._line_s = self._stage_s = now_s
-        if self.stage in ("", "waiting for worker"):
+        if not self.stage:
             self.stage = "started"
         self._task = task
         self._report_s = now_s
@@ -273,10 +268,10 @@ class JobProgress:
         if self.stage == "submitted" and not self.display.shows_prices:
             return "submitting the job"
         late_s = self._late_s
+        if (blocker := self._blocker) is not None and not self.has_ended:
+            return _DECISION_ACTIVITIES.get(blocker.cause, "").format(job=self.job) or plain(str(blocker))
         if (activity == WORKING or self.is_working) and now_s - self._report_s > late_s:
             return f"the worker has been silent for {duration_text(now_s - self._report_s)}"
-        if self._wait_stage and not self.has_ended and self.stage != "waiting for worker":
-            return _WAIT_ACTIVITIES[self._wait_stage].format(job=self.job)
         if self._task and (activity == WORKING or self.is_working):
             return plain(self._task)
         if activity != WORKING or self._report is None:
@@ -292,15 +287,12 @@ class JobProgress:
             return self._evaluation_lines(stage.detail, now_s)
         if stage.name == TASK:
             self._on_task(stage.detail, now_s)
-        elif stage.name in (*DELAY_STAGES.values(), RUNNING):
-            self._on_delay(stage, now_s)
-        elif stage.name in ACTIVITIES and not {self.stage, stage.name} <= set(_UNDER_CONTRACT):
-            self._delay = None  # On an open network, a download ends with the start of the contract.
+        blocker = blocker_after(self._blocker, stage.name, stage.detail, stage.facts)
+        if blocker != self._blocker or stage.delay is not None:
+            self._on_blocker(stage, blocker, now_s)
         if stage.name == "named":
             self.job = stage.detail[:ID_SHOWN]
             self._task = ""
-        if stage.name in (*WAIT_STAGES, *WAIT_ENDING_STAGES):
-            self._wait_stage = stage.name if stage.name in WAIT_STAGES else ""
         if stage.name in ("named", "not verified"):  # each contract gets a new id before it is marked as unverified
             self.is_verified = stage.name == "named"
         # The jury of the next claim may be selected before the last instalment is downloaded.
@@ -321,7 +313,7 @@ class JobProgress:
 
     def _on_report(self, report: Measured, now_s: float) -> list[Line]:
         self._report_s = now_s
-        if self.stage in ("", "waiting for worker"):
+        if not self.stage:
             self.stage = "started"
         if not report.step:
             return []

@@ -14,11 +14,12 @@ import trio
 
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
+from ...protocol.job_kinds import traits
 from ...protocol.order import ProgramOrder, TrainOrder
 from ...protocol.units import Precision, base58, format_cyx, format_sol
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
-from ...scheduler.buyer.log.delays import NO_PROVIDER
+from ...scheduler.buyer.log.blocker import BlockerCause, stage_of_cause
 from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, numbers_named, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
@@ -174,7 +175,9 @@ class JobSession:
 
         def report(detail: str) -> None:
             assert self.observe is not None
-            self.observe(Stage(NO_PROVIDER, self.service.party.wire.clock.unix_ms(), detail))
+            self.observe(
+                Stage(stage_of_cause(BlockerCause.NO_PROVIDER), self.service.party.wire.clock.unix_ms(), detail)
+            )
 
         return await self.service.wait_for_provider(request, None if self.observe is None else report)
 
@@ -184,11 +187,11 @@ class JobSession:
         Raises LocalError if it timed out, and any error that has stopped it before it had a contract.
         """
         job = self._find_followed(self.job_index.find(name))
-        if job is not None and job.run is not None:
+        if job is not None:
             await job.run.handed_over.wait()
-            if job.run.timeout is not None:
-                raise job.run.timeout
-            if job.failure is not None and job.run.recorder.job_log.bound is None:
+            if (timeout := job.run.job.timeout) is not None:
+                raise timeout
+            if job.failure is not None and job.run.job.log.bound is None:
                 raise job.failure
 
     def _with_record(self, request: JobRequest) -> JobRequest:
@@ -232,7 +235,8 @@ class JobSession:
             for summary in summaries.values()
             if summary is not None and summary.left and self._reports.get(summary.number) is None
         ]
-        reports = await ask_workers(self.service.presence, filter(needs_report, detached_logs))
+        ledger = None if self.service.purchases.chain.is_unreachable else self.service.party.ledger
+        reports = await ask_workers(self.service.presence, filter(needs_report, detached_logs), ledger)
         with trio.move_on_after(QUEUE_TIMEOUT_S):
             for number, report in reports.items():
                 if report.state not in DELAYS:  # It may have been paid or closed since the last read.
@@ -278,8 +282,11 @@ class JobSession:
         job_log = self.job_index.find(name)
         if self._is_followed_elsewhere(job_log):
             return self.service.party.programs.request_cancel(job_log.number)
-        if (job := self._find_or_resume(name)) is not None:
-            await job.cancel()
+        job = self._find_or_resume(name)
+        if job is not None and job.ended and not job_log.ended:  # It was submitted with `detach`.
+            job = self._resume(job_log)
+        if job is not None:
+            await job.run.cancel()
 
     async def cancel_and_confirm(self, name: str) -> None:
         """Cancel a job, and wait until its worker knows or the chain has the notice, so that this process may exit."""
@@ -287,7 +294,7 @@ class JobSession:
         with trio.move_on_after(CANCEL_TIMEOUT_S):
             await self.cancel(name)
             if (job := self._find_followed(job_log)) is not None:
-                await job.wait_until_cancel_delivered()
+                await job.run.stop_delivered.wait()
             return
         self.nursery.start_soon(supervised, job_log.job or b"", self.cancel, name)
         fix = f"keep this process running, or run cyxnode job cancel {name} later"
@@ -324,13 +331,12 @@ class JobSession:
         name = self.job_index.find(name).name  # A later job may get the same run name.
         fetch_again = fetch_again and self.job_index.find(name).ended
         job_log = await self.ended(name)
-        is_conversation = job_log.placed is not None and job_log.placed.kind == "converse"
         damage = await trio.to_thread.run_sync(set_aside_damaged, self.job_index.results(job_log))
         for note in damage:
             log.warning("a result is fetched again", cause=note)
         files = self.job_index.results(job_log)
         is_missing = RESULTS.keys().isdisjoint(files) and (job_log.phase is JobPhase.SETTLED or "receipt" in files)
-        can_fetch = not (is_conversation or job_log.is_deleted) and job_log.archived is None
+        can_fetch = not (traits(job_log.kind).is_interactive or job_log.is_deleted) and job_log.archived is None
         if can_fetch and (damage or is_missing or fetch_again):
             await self._resume(job_log).wait_finished()
         if not job_log.account.is_final:
@@ -371,7 +377,7 @@ class JobSession:
         job = self._find_followed(job_log)
         if job is not None and (job_log.ended or job.failure is None):  # An error may have ended that attempt.
             return job
-        if job_log.ended or (job_log.placed is not None and job_log.placed.kind == "converse"):
+        if job_log.ended or traits(job_log.kind).is_interactive:
             return None
         if job_log.job is None:
             raise LocalError("was never announced", field="job", fix="submit it again")
@@ -380,7 +386,7 @@ class JobSession:
     def _find_followed(self, job_log: JobLog) -> FollowedJob | None:
         """Return this process's latest attempt to follow a job."""
         for job in reversed(self.jobs):
-            if job_log.number == (job.resumed_number or (job.run.recorder.job_log.number if job.run else 0)):
+            if job_log.number == (job.resumed_number or job.run.job.log.number):
                 return job
         return None
 
@@ -403,7 +409,7 @@ class JobSession:
     async def _wait_for_other_program(self, name: str) -> None:
         """Wait while another process follows the job, because that process downloads the result."""
         job_log = self.job_index.find(name)
-        if job_log.placed is None or job_log.placed.kind != "converse":
+        if not traits(job_log.kind).is_interactive:
             while self._is_followed_elsewhere(job_log):  # noqa: ASYNC110 -- a lock file has no event
                 await trio.sleep(OTHER_PROGRAM_POLL_S)
 
@@ -412,7 +418,21 @@ class JobSession:
     ) -> FollowedJob:
         for ended_job in [job for job in self.jobs if job.ended][:-FOLLOWED_MAX]:
             self.jobs.remove(ended_job)
-        job = FollowedJob()
+
+        def on_event(event: JobUpdate) -> None:
+            if isinstance(event, Measured):
+                self.metrics.put(run.job.log.number, event)
+            if writer is not None:
+                writer.add_event(event)
+            job.add_event(event)
+            if self.observe is not None:
+                self.observe(event)
+
+        run = self.service.new_run(result_saver(results), on_event)
+        run.keep_checkpoint = partial(keep_checkpoint, run.recorder, self.folder, results)
+        run.is_in_server = self.is_server
+        run.recorder.sink = writer
+        job = FollowedJob(run)
         self.jobs.append(job)
         self.nursery.start_soon(self._run_job, job, work, results, writer)
         return job
@@ -420,26 +440,10 @@ class JobSession:
     async def _run_job(
         self, job: FollowedJob, work: Callable[[JobRun], Awaitable[JobResult]], results: Path, writer: JobWriter | None
     ) -> None:
-        """Run a job to its end, and store its events and any failure in `job` for the readers."""
-
-        def on_event(event: JobUpdate) -> None:
-            if isinstance(event, Measured) and job.run is not None:
-                self.metrics.put(job.run.recorder.job_log.number, event)
-            if writer is not None:
-                writer.add_event(event)
-            job.add_event(event)
-            if self.observe is not None:
-                self.observe(event)
-
+        """Run a job to its end, and store any failure in `job` for the readers."""
         failure: Exception | None = LocalError("is detached", field="job", fix="request its result to resume it")
         try:
-            with job.scope, self.service.running(result_saver(results), on_event) as job.run:
-                job.run.keep_checkpoint = partial(keep_checkpoint, job.run.recorder, self.folder, results)
-                job.run.on_cancel_delivered = job.confirm_cancel
-                job.run.is_in_server = self.is_server
-                job.run.recorder.sink = writer
-                if job.is_cancelled:
-                    await job.run.cancel()
+            with job.scope, self.service.routing_events(job.run):
                 result = await work(job.run)
                 save_result(result, results)
                 job.encoded_answers = result.result if result.kind == "infer" else None

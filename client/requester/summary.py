@@ -108,6 +108,8 @@ def summarise(
     comparison = comparison_of(job_log, record)
     view = RunView.of(job_log, now_ms or SystemClock().unix_ms(), running=running, report=report)
     steps_done, steps_ordered = step_counts(job_log)
+    blocker = view.activity.blocker
+    waiting = "" if blocker is None else blocker.with_choices(job_log.name[:ID_SHOWN])
     summary = JobSummary(
         job_id=job_log.name,
         earlier_ids=tuple(base58(announcement.job) for announcement in job_log.jobs[:-1]),
@@ -116,7 +118,7 @@ def summarise(
         what=submission.what if submission is not None else "its order cannot be read",
         status=job_log.phase.value,
         left=is_detached,
-        reason=_reason(job_log, is_detached=is_detached),
+        reason=waiting or _reason(job_log, view.activity, is_detached=is_detached),
         submitted_at_ms=job_log.placed_at_ms,
         since_ms=job_log.since_ms,
         completed_at_ms=job_log.ended_at_ms or None,
@@ -135,7 +137,7 @@ def summarise(
         locked_micro_cyx=money.locked_micro_cyx,
         money=money,
         verification=job_log.verification,
-        waiting="" if job_log.wait is None else job_log.wait.text(job_log.name[:ID_SHOWN]),
+        waiting=waiting,
         activity=view.activity,
         job_state=view.state,
         outcome=view.outcome,
@@ -161,16 +163,16 @@ def cost_rows(money: Money, display: Display) -> list[tuple[str, str]]:
     return [("worker", workers)] if workers else []
 
 
-def _reason(job_log: JobLog, *, is_detached: bool) -> str:
+def _reason(job_log: JobLog, activity: JobActivity, *, is_detached: bool) -> str:
     """Return one line that says why the job ended early or is not progressing, or an empty string."""
-    if job_log.wait is not None:
-        return job_log.wait.text(job_log.name[:ID_SHOWN])
     if is_detached and job_log.interruption:
         return job_log.interruption
     if is_detached:
         return f"`submit` exited or was detached: cyxnode job explain {job_log.name[:ID_SHOWN]}"
     if job_log.ended:
         return job_log.shortcoming
+    if activity.blocker is not None:
+        return activity.detail
     if job_log.last_problem is not None:
         return job_log.last_problem[1]
     labels = Counter(

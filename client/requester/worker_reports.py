@@ -3,55 +3,80 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 
+from ...protocol.contract.accounts import Contract
 from ...protocol.errors import RemoteError, TransientError
+from ...protocol.messages.queue import QueueList
+from ...protocol.ports.ledger import Ledger
 from ...protocol.units import NodeId, base58
+from ...scheduler.buyer.log.delays import delay_of
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.named_nodes import find_named_nodes
+from ...scheduler.buyer.purchase.status import silence_blocker, worker_blocker
+from ...scheduler.buyer.purchase.unpaid import ask_unpaid, payment_blocker
 from ...scheduler.peers.service import PresenceService
 from ...scheduler.wire.supervision import plain_nursery
+from ...scheduler.wire.wire import Wire
 from ..record.activity import JobActivity, entry_activity
-from ..record.run_view import stored_contract
+from ..record.blockers import with_blocker
+from ..record.run_view import detached_activity, stored_contract
 from ..record.states import JobState
 from .queue import ask_queue
 
 
-async def ask_workers(presence: PresenceService, job_logs: Iterable[JobLog]) -> dict[int, JobActivity]:
-    """Return a report for each job with a contract, by job number. Offline workers cost one timeout in all."""
-    jobs_by_worker = defaultdict[NodeId, list[JobLog]](list)
+async def ask_workers(
+    presence: PresenceService, job_logs: Iterable[JobLog], ledger: Ledger | None
+) -> dict[int, JobActivity]:
+    """Return a report for each job with a contract, by job number. `ledger` is None if the chain does not answer.
+
+    Silent workers cost one timeout in all.
+    """
+    contracts_by_worker = defaultdict[NodeId, dict[int, Contract]](dict)
     for job_log in job_logs:
         if (contract := stored_contract(job_log)) is not None:
-            jobs_by_worker[contract.worker].append(job_log)
+            contracts_by_worker[contract.worker][job_log.number] = contract
     reports = dict[int, JobActivity]()
+
+    async def ask(worker: NodeId, contracts: Mapping[int, Contract]) -> None:
+        wire = presence.wire
+        try:
+            listing = await ask_queue(wire, worker) if wire.policy.queues_jobs and len(contracts) > 1 else None
+            for number, contract in contracts.items():
+                reports[number] = await _ask_about(wire, contract, listing)
+        except (RemoteError, TransientError) as error:
+            report = await _unanswered_report(wire, worker, error, ledger)
+            reports.update(dict.fromkeys(contracts.keys() - reports.keys(), report))
+
     async with plain_nursery() as search:
-        search.start_soon(find_named_nodes, presence, frozenset(jobs_by_worker))
+        search.start_soon(find_named_nodes, presence, frozenset(contracts_by_worker))
         async with plain_nursery() as nursery:
-            for worker, jobs in jobs_by_worker.items():
-                nursery.start_soon(_ask_worker, presence, worker, jobs, reports)
+            for worker, contracts in contracts_by_worker.items():
+                nursery.start_soon(ask, worker, contracts)
         search.cancel_scope.cancel()
     return reports
 
 
-async def _ask_worker(
-    presence: PresenceService, worker: NodeId, job_logs: Sequence[JobLog], reports: dict[int, JobActivity]
-) -> None:
-    wire = presence.wire
-    try:
-        listing = await ask_queue(wire, worker) if wire.policy.queues_jobs and len(job_logs) > 1 else None
-        for job_log in job_logs:
-            answer = listing
-            if answer is None or all(entry.job != job_log.job for entry in answer.entries):
-                answer = await ask_queue(wire, worker, job_log.job)  # Only this request lists a closed contract.
-            reports[job_log.number] = JobActivity(JobState.UNKNOWN, "its worker does not list it")
-            for entry in answer.entries:
-                if entry.job == job_log.job:
-                    reports[job_log.number] = entry_activity(entry, answer.sent_at_ms, wire.clock.unix_ms())
-    except (RemoteError, TransientError) as error:
-        name = wire.members.home_of(worker) or base58(worker)[:8]
-        if isinstance(error, TransientError):
-            report = JobActivity(JobState.WORKER_OFFLINE, f"no answer from {name}; the job continues when it is back")
-        else:
-            report = JobActivity(JobState.UNKNOWN, f"{name} did not report on it")
-        for job_log in job_logs:
-            reports.setdefault(job_log.number, report)
+async def _ask_about(wire: Wire, contract: Contract, listing: QueueList | None) -> JobActivity:
+    if listing is None or all(entry.job != contract.job for entry in listing.entries):
+        listing = await ask_queue(wire, contract.worker, contract.job)  # Only this request lists a closed contract.
+    if (entry := next((entry for entry in listing.entries if entry.job == contract.job), None)) is None:
+        return JobActivity(JobState.UNKNOWN, "its worker does not list it")
+    now_ms = wire.clock.unix_ms()
+    activity = entry_activity(entry, listing.sent_at_ms, now_ms)
+    delay = delay_of(entry, listing.sent_at_ms, now_ms)
+    payment = None
+    if contract.terms.min_jury and delay is None and entry.progress_ppm and entry.state != "closed":
+        with suppress(RemoteError, TransientError):  # The entry alone gives the state.
+            payment = payment_blocker(await ask_unpaid(wire, contract), contract, wire.genesis)
+    blocker = worker_blocker(entry, delay, payment, wire.policy)
+    return activity if blocker is None else with_blocker(activity, blocker)
+
+
+async def _unanswered_report(wire: Wire, worker: NodeId, error: Exception, ledger: Ledger | None) -> JobActivity:
+    if not wire.members.admits(worker):
+        return detached_activity("its worker is no longer a member of the network")
+    if isinstance(error, TransientError):
+        return with_blocker(JobActivity(), await silence_blocker(worker, wire.policy, ledger))
+    return JobActivity(JobState.UNKNOWN, f"{wire.members.home_of(worker) or base58(worker)[:8]} did not report on it")

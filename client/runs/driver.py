@@ -17,12 +17,11 @@ from ...prepare.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.messages.trade import Reason
 from ...protocol.problems import Problem
+from ...scheduler.buyer.log.blocker import PAYMENT_CAUSES, JobStopped, blocker_after
 from ...scheduler.buyer.log.phases import Outcome
-from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED, Wait
-from ...scheduler.buyer.patience import TIMED_OUT
-from ...scheduler.buyer.pausing import JobStopped
 from ...scheduler.buyer.recorder import EarlyStopping
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
+from ...scheduler.buyer.waiting import TIMED_OUT
 from ...scheduler.contract.start_comparison import StartComparison
 from ..record.store import RunRecord
 from ..requester.estimate import Estimate, scale_estimate
@@ -215,8 +214,9 @@ class Driver:
         """Report that a job whose progress is not shown is delayed, or needs its buyer."""
         if isinstance(update, Stage) and update.delay is not None and update.delay.state != "downloading":
             await self._emit(Note(f"job {job} of this round is {update.delay.state}: {update.detail}"))
-        if isinstance(update, Stage) and update.name in (NO_JURORS, REFUSED):
-            await self._emit(Note(Wait(update.name, update.detail).text(job)))
+        blocker = blocker_after(None, update.name, update.detail, update.facts) if isinstance(update, Stage) else None
+        if blocker is not None and blocker.cause in PAYMENT_CAUSES:
+            await self._emit(Note(blocker.with_choices(job)))
 
     async def _run_rounds(self, rounds: Rounds, patience: int | None) -> tuple[Result, list[Result]]:
         """Run all rounds, and return the combined result and the result of each job."""

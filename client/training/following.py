@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from ...common.screen import Show, elapsed_s, is_watched, log_line, print_notes, progress_bar
 from ...common.text import plain
 from ...protocol.dead_steps import WARNING_TEXT
-from ...scheduler.buyer.log.waits import REFUSED
+from ...scheduler.buyer.log.blocker import BlockerCause
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.training_metrics import STANDARD
 from ..network.display import Display
@@ -112,7 +112,9 @@ class ProgressTracker:
                     warnings.warn_explicit(f"this job is not verified: {event.detail}", UserWarning, "cyxnode", 0)
                 if event.name == "trouble" and WARNING_TEXT in event.detail and not self.writes_log:
                     warn_of(plain(event.detail))
-                if event.name == REFUSED and not self.writes_log:  # The bar has no room for the figures.
+                if (
+                    event.facts.blocker == BlockerCause.REFUSED and not self.writes_log
+                ):  # The bar has no room for the figures.
                     print_notes([self.progress.stage_line(event)[1]])
                 self.share = 1.0 if event.name in ("completed", "cancelled") else self.share
                 if event.name != "not verified" and self.progress.is_news(event):

@@ -16,7 +16,7 @@ from ...common.records import reporting_damage
 from ...protocol.errors import DamagedRecord
 from ...protocol.limits.job import ACCOUNTS_RETRY_S, DEFAULT_BUDGET_PRICES
 from ...protocol.units import JobId, MicroCyx, format_cyx, parse_id
-from ...scheduler.buyer.job_run import JobPaused
+from ...scheduler.buyer.log.blocker import JobPaused
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.wire.supervision import supervised
 from ..refusals import Refused

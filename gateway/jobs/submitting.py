@@ -16,9 +16,9 @@ from ...prepare.spec.graph_request import graph_request_schema, graph_spec
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
 from ...protocol.limits.job import PROVIDER_POLL_S
-from ...scheduler.buyer.patience import with_deadline
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.terms import JobTerms, terms_of
+from ...scheduler.buyer.waiting import with_deadline
 from ..auth.keys import Key
 from ..dialects.sampling import SamplingFields, Temperature
 from ..dialects.tasks import Text, output_token_limit, parse_output_schema, validate_task

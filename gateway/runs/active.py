@@ -28,8 +28,7 @@ from ...prepare.datasets.eval_cases import TRAINED_DOCUMENT
 from ...prepare.spec import SPECS, FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...scheduler.buyer.capacity import NoNodeFits
-from ...scheduler.buyer.job_run import JobPaused
-from ...scheduler.buyer.log.delays import RUNNING
+from ...scheduler.buyer.log.blocker import RUNNING, JobPaused
 from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.request import JobRequest, Measured, Stage
 from ..auth.orders import Orders
@@ -114,7 +113,7 @@ class ActiveRun:
                 return await (self._resume() if self.run.jobs else self._start())
             except JobPaused as pause:
                 job = self.run.jobs[-1]
-                if self.run.spec.get("nodes") or self._session.job_index.find(job).wait is None:
+                if self.run.spec.get("nodes") or not self._session.job_index.find(job).decision:
                     raise
                 self._warn(f"{pause.message}; go on with POST /v1/jobs/{job}/retry, or cancel the run")
             await self._orders.wait_resumed(job)

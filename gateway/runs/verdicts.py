@@ -26,7 +26,7 @@ def with_verdict(run: StoredRun, job_index: JobIndex) -> StoredRun:
         return replace(run, verification=unknown)
     parts = [job_log.verification for job_log in job_logs]
     verification = parts[0] if len(parts) == 1 else combined_verification(parts, ended=not run.is_active)
-    waits = (job_log.wait.text(job_log.name) for job_log in job_logs if job_log.wait is not None)
+    waits = (job_log.decision for job_log in job_logs if job_log.decision)
     return replace(run, verification=verification, waiting=next(waits, ""))
 
 

@@ -26,6 +26,7 @@ UPLOAD_STALLED_S = 90.0  # the winner of such an award is passed over after this
 QUEUE_ASKED_S = 5.0  # timeout for asking a provider about its queue
 QUEUE_POLL_S = (0.5, 10.0)  # first and longest interval between such requests about a job that reports no steps
 START_SHIFT_MS = 300_000  # an expected start is reported again once it has moved by this much
+SILENCE_SHOWN_S = 30.0  # how long a worker leaves such requests unanswered before its job is no longer shown as running
 MOVE_GAIN_MS = 600_000  # a queued job moves to a free node only if it would end this much sooner there
 MOVE_DOWNLOAD_BYTES_PER_S = 2_500_000  # the speed at which that node is assumed to fetch the data and the weights
 NAMED_NODES_WAIT_S = 10.0  # how long a buyer looks for the nodes to which a job is limited

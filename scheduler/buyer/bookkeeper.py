@@ -16,10 +16,12 @@ import trio
 from msgspec.structs import replace
 
 from ...protocol.contract.accounts import NO_DIGEST, Contract, Purse, Waits
+from ...protocol.contract.draw import capable_jurors
 from ...protocol.contract.instructions import Close, Notice, Release
 from ...protocol.contract.money import closable_from, instalment_slots
 from ...protocol.contract.restores import restore_that_lost
 from ...protocol.errors import ChainRejected, CyxError
+from ...protocol.job_kinds import traits
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR, RESULTS_KEPT_S
 from ...protocol.messages.deal import Progress
@@ -34,7 +36,6 @@ from ..contract.retention import UNFETCHED_KEPT_MS
 from .log.costs import ContractRecord, JurorFees, pending_numbers, set_pending, write_contract, write_fee
 from .log.job_log import JobLog, number_of, read_job_log
 from .log.settlement import count_juror_fees, settlement
-from .purchase.unpaid import registry_wait
 
 log = structlog.get_logger()
 
@@ -79,7 +80,7 @@ class Bookkeeper:
             stays=True,
             juror_fees=JurorFees(),
             offered_ms=self.clock.unix_ms(),
-            conversation=announce.kind == "converse",
+            conversation=traits(announce.kind).is_interactive,
             requester=self.ledger.signer,
         )
         if number := number_of(self.journal, job):
@@ -214,7 +215,9 @@ class Bookkeeper:
             return False
         registry = await self.ledger.roll(contract.terms.pool)
         is_worker_online = any(entry.key == contract.worker and entry.until >= slot for entry in registry.places)
-        return is_worker_online and registry_wait(contract, registry, slot) is not None
+        terms = contract.terms
+        jurors = capable_jurors(registry, slot + 1, terms.memory_mb, contract.requester, contract.worker)
+        return is_worker_online and bool(terms.instalment) and len(jurors) < terms.min_jury
 
     def _can_release(self, contract: Contract, slot: int) -> bool:
         """Return whether a closed contract's account can be released.

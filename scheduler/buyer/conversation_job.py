@@ -7,7 +7,6 @@ A worker is replaced only while nothing is paid, because a receipt covers a sing
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
@@ -21,29 +20,26 @@ from ...protocol.evidence.responses import SignedResponse
 from ...protocol.inference import InferTask
 from ...protocol.limits.compute import PROMPTS_MAX
 from ...protocol.limits.conversation import ANSWER_SILENT_S
-from ...protocol.limits.job import CLOSING_TIMEOUT_S, PROVIDER_POLL_S
+from ...protocol.limits.job import CLOSING_TIMEOUT_S
 from ...protocol.order import ConversationOrder, encode_order
 from ...protocol.problems import Problem
-from ...protocol.units import NodeId
 from ..contract.events import Kept, Reached, ending
 from ..contract.stage_facts import problem_facts
 from ..contract.usage import MeteredResponse
 from ..contract.watcher import ContractWatcher, FollowedContract
 from ..wire.supervision import plain_nursery
-from .auction.auction import Sold, Unsold
-from .auction.declines import QUEUEING_REASONS
+from .auction.auction import Unsold
 from .conversation import Conversation, open_conversation
+from .job import Job
 from .job_sale import JobSeller
-from .log.delays import NO_PROVIDER
 from .plan import read_stages, write_stage
-from .quote import Quote
 from .receipts import answer_receipt, record_payment
 from .recorder import JobRecorder
+from .replacement import Successors
 from .request import JobRequest, JobResult
 
 WORKERS_TRIED_MAX = 4
 STALL_TIMEOUT_S = 2 * ANSWER_SILENT_S  # A worker that neither writes nor reports progress for this long has failed.
-CANCEL_POLL_S = 0.5
 STOP_TIMEOUT_S = 10.0  # After a cancellation, the worker has this long to end its response.
 CLOSE_POLL_S = 0.2
 INTERRUPTED = Problem.with_fix("the process that had its prompts has exited", "submit the unanswered prompts again")
@@ -51,38 +47,39 @@ INTERRUPTED = Problem.with_fix("the process that had its prompts has exited", "s
 
 @dataclass(slots=True)
 class ConversationJob:
-    """The buyer's side of one such job. `cancel_reason` says why the job was cancelled, once its seller is."""
+    """The buyer's side of one such job."""
 
+    job: Job
     seller: JobSeller
-    recorder: JobRecorder
     chain: ContractWatcher
-    has_other_worker: Callable[[JobRequest, NodeId], Awaitable[bool]]
-    cancel_reason: Callable[[], Problem]
+    successors: Successors
     _responses: list[SignedResponse] = field(default_factory=list)
 
-    async def run(self, quote: Quote) -> JobResult:
-        """Run a job that is placed and funded to its end."""
-        failure = None
+    @property
+    def recorder(self) -> JobRecorder:
+        return self.job.recorder
+
+    async def run(self) -> JobResult:
+        """Run a job that is placed to its end."""
+        job = self.job
+        sale = await self.seller.find_worker()
+        if isinstance(sale, Unsold):
+            return await self._end("unsold", sale.problem)
         for attempt in range(1, WORKERS_TRIED_MAX + 1):
-            sale = await self._sell(quote)
-            if isinstance(sale, Unsold):
-                return await (
-                    self._end("unsold", sale.problem) if failure is None else self._end("failed", Problem.of(failure))
-                )
-            failure = await self._converse(sale.contract, quote.request)
-            worker = sale.contract.worker
-            is_final = self._responses or self.seller.cancelled or isinstance(failure, LocalError)
-            if is_final or attempt == WORKERS_TRIED_MAX or not await self.has_other_worker(quote.request, worker):
+            if (failure := await self._converse(sale, job.request)) is None:
+                return await self._end("completed")
+            is_final = self._responses or job.stop or isinstance(failure, LocalError) or attempt == WORKERS_TRIED_MAX
+            if is_final or not await self.successors.exists(job.request, sale.worker):
                 break
             self.recorder.stage("left", str(failure))
-            sellers = quote.request.terms.sellers
-            quote = quote.with_terms(sellers=replace(sellers, but=sellers.but | {worker}))
+            job.save(quote=job.plan.with_sellers(but=job.request.terms.sellers.but | {sale.worker}).quote)
             try:
-                await self.seller.prepare(quote)
+                sale = await self.seller.find_worker()
             except CyxError as error:
                 return await self._end("failed", replace(Problem.of(error), text=f"{failure}; {error}"))
-        if failure is None:
-            return await self._end("completed")
+            if isinstance(sale, Unsold):
+                break
+        assert failure is not None
         return await self._end("failed", Problem.of(failure))
 
     async def resume(self) -> JobResult:
@@ -96,18 +93,6 @@ class ConversationJob:
             return await self._end("completed")
         return await self._end("failed", INTERRUPTED)
 
-    async def _sell(self, quote: Quote) -> Sold | Unsold:
-        """Run an auction. A job with `wait` repeats it while the nodes are busy or gone, until it is cancelled."""
-        while isinstance(sale := await self.seller.sell(quote), Unsold):
-            self.seller.void()
-            terms = quote.request.terms
-            is_temporary = not sale.reasons or not QUEUEING_REASONS.isdisjoint(sale.reasons.values())
-            if self.seller.cancelled or not (sale.is_overtaken or (terms.start_by_ms and is_temporary)):
-                break
-            self.recorder.stage(NO_PROVIDER, f"{sale.cause}, so the job waits")
-            await trio.sleep(PROVIDER_POLL_S)
-        return sale
-
     async def _converse(self, contract: Contract, request: JobRequest) -> CyxError | None:
         """Ask one worker for all responses and settle its contract. Return the error that ended this early, if any."""
         order = request.order
@@ -119,7 +104,7 @@ class ConversationJob:
         failure = None
         try:
             for number, prompt in enumerate(task.prompts, 1):
-                if self.seller.cancelled:
+                if self.job.stop is not None:
                     break
                 response = await self._ask(conversation, msgspec.structs.replace(task, prompts=(prompt,)))
                 self._keep(response, is_last=number == len(task.prompts))
@@ -156,8 +141,7 @@ class ConversationJob:
         raise TransientError(f"the worker sent no token for {STALL_TIMEOUT_S:.0f} s")
 
     async def _stop_when_cancelled(self, conversation: Conversation, request_scope: trio.CancelScope) -> None:
-        while not self.seller.cancelled:  # noqa: ASYNC110
-            await trio.sleep(CANCEL_POLL_S)
+        await self.job.stopping.wait()
         with trio.move_on_after(STOP_TIMEOUT_S):
             with suppress(TransientError):  # The pending request notices an unreachable worker.
                 await conversation.stop()
@@ -192,9 +176,9 @@ class ConversationJob:
         self.recorder.emit(ending(replace(contract, paid_units=signed_units, spent=spent)))
 
     async def _end(self, stage: str, problem: Problem | None = None) -> JobResult:
-        if self.seller.cancelled:
+        if self.job.stop is not None:
             stage = "cancelled"
-            problem = self.cancel_reason()
+            problem = Problem("cancelled by its buyer") if self.job.timeout is None else Problem.of(self.job.timeout)
         if problem is None:
             self.recorder.emit(Reached(stage, "every response is paid", complete=True))
         else:

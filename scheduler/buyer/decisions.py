@@ -11,11 +11,11 @@ from ...protocol.messages.deal import Unpaid
 from ...protocol.units import base58
 from ..contract.watcher import ContractWatcher, FollowedContract
 from .jury import JuryChoice, JuryFinder
+from .log.blocker import BlockerCause
 from .log.job_log import JobLog
-from .log.waits import REFUSED, Wait
 from .named_nodes import find_named_nodes
 from .plan import read_plan, write_plan
-from .purchase.unpaid import AcceptedWork, accept_unpaid, ask_unpaid, reported_wait
+from .purchase.unpaid import AcceptedWork, accept_unpaid, ask_unpaid, payment_blocker
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,12 +24,6 @@ class Decisions:
 
     chain: ContractWatcher
     juries: JuryFinder
-
-    async def wait_of(self, job_log: JobLog) -> Wait | None:
-        """Ask a job's worker whether its work waits for jurors or was refused."""
-        if (contract := await self._open_contract(job_log)) is None:
-            return None
-        return reported_wait(await self._ask_worker(contract), contract, self.chain.config.genesis)
 
     async def accept(self, job_log: JobLog) -> AcceptedWork:
         """Sign for the instalments that wait for jurors or were refused."""
@@ -43,11 +37,11 @@ class Decisions:
         """Give notice to a worker whose open claim was refused. Returns False if the job has no open contract."""
         if (contract := await self._open_contract(job_log)) is None:
             return False
-        wait = await self.wait_of(job_log)
-        if wait is None:
+        blocker = payment_blocker(await self._ask_worker(contract), contract, self.chain.config.genesis)
+        if blocker is None:
             raise _not_applicable(job_log, "has nothing to retry: its worker still has the job, and reports no refusal")
-        if wait.stage != REFUSED:
-            fix = ", or ".join(["wait until they are online", *wait.choices(job_log.name)])
+        if blocker.cause is not BlockerCause.REFUSED:
+            fix = ", or ".join(["wait until they are online", *blocker.choices(job_log.name)])
             raise LocalError("has nothing to retry: its work waits for jurors", field="job", fix=fix)
         followed = FollowedContract(self.chain, contract)
         await followed.commit(Notice(contract.job), done=lambda contract: contract.notice_slot)
@@ -87,12 +81,8 @@ class Decisions:
         worker = base58(contract.worker)[:8]
         await find_named_nodes(presence, frozenset({contract.worker}))
         try:
-            return await ask_unpaid(self.chain, contract)
+            return await ask_unpaid(self.chain.party.wire, contract)
         except (RemoteError, TransientError) as error:
-            offer = presence.alive().get(contract.worker)
-            if offer is not None and offer.version.startswith("0.4."):
-                message = f"mismatch of releases: its worker {worker} runs {offer.version}, and this needs 0.5.0"
-                raise LocalError(message, field="job", fix="ask its owner to update cyxnode") from None
             message = f"its worker {worker} did not list the unpaid work: {error}"
             raise LocalError(message, field="job", fix="try again when that node is online") from None
 

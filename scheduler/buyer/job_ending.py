@@ -1,8 +1,7 @@
-"""Ends a job for its buyer: gathers result, checkpoints and receipt, and takes back the contract's rent."""
+"""Ends a job for its buyer, with its result, checkpoints and receipt, or leaves it open for the buyer's decision."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -10,42 +9,73 @@ from typing import Any
 import trio
 
 from ...protocol.contract.accounts import Contract
-from ...protocol.errors import TransientError
+from ...protocol.errors import CauseCode, ContractUndone, CyxError, TransientError
 from ...protocol.limits.job import CLOSING_TIMEOUT_S
 from ...protocol.limits.shared import STATE_MAX_BYTES
+from ...protocol.messages.trade import Reason
 from ...protocol.order import AnyOrder, TrainOrder, decode_order
 from ...protocol.phrases.refusals import sent_fix
 from ...protocol.problems import Problem
 from ...protocol.units import Buffer, parse_id
 from ..contract.events import Kept, Reached
 from ..contract.instalments import read_claim
-from ..contract.stage_facts import StageFacts, problem_facts
+from ..contract.retention import UNFETCHED_KEPT_MS
+from ..contract.stage_facts import StageFacts, problem_facts, stage_detail
+from .auction.auction import Unsold
 from .funds import Funds
-from .log.phases import EARLY_STOP, Outcome
-from .plan import JobPlan, end_plan
-from .purchase.checkpoints import PaidWork, Save
+from .job import Job
+from .log.blocker import DELAY_CAUSES, PAYMENT_CAUSES, Blocker, BlockerCause, JobPaused, JobStopped
+from .log.phases import JobPhase, Outcome
+from .purchase.checkpoints import PaidWork, ResultUnavailable, Save
 from .purchase.purchase import Purchase
 from .purchase.purchases import Purchases
 from .purchase.saved_states import PaidClaims, SavedStates, gather_saved
+from .quote import Quote
 from .receipts import ReceiptLog, record_payment
 from .recorder import JobRecorder
 from .request import JobResult
+from .waiting import ends_as_in_0_4
+
+UNVERIFIABLE_FIX = 'order it with precision="float32" or a lower learning rate'
+
+
+def jury_blocker(quote: Quote, unsold: Unsold) -> Blocker | None:
+    """Return the blocker of a job that has begun with a jury, if nodes have now declined it for lack of jurors."""
+    if quote.has_decided_jury and quote.request.terms.min_jury and Reason.ROLL in unsold.reasons.values():
+        return Blocker.of(BlockerCause.AWAITING_JURY, "it began with a jury, and keeps it")
+    return None
+
+
+def ask_buyer(job: Job, blocker: Blocker) -> JobStopped:
+    """Log that a job needs its buyer's decision, and return the error that lists the choices."""
+    job.recorder.set_blocker(blocker)
+    return JobStopped(str(blocker), field="job", fix="; or ".join(blocker.choices(job.log.name)))
+
+
+def cancel_pending(job: str, blocker: Blocker) -> JobPaused:
+    """Return the error for a cancelled job whose computed work cannot be claimed yet."""
+    cause = f"it is {blocker.cause} ({blocker.detail})" if blocker.cause in DELAY_CAUSES else str(blocker)
+    acceptance = f"take it unverified with cyxnode job accept {job}, or " if blocker.cause in PAYMENT_CAUSES else ""
+    fix = f"{acceptance}run cyxnode job result {job} later"
+    return JobPaused(f"is cancelled, and its worker keeps the computed work, but {cause}", field="job", fix=fix)
 
 
 @dataclass(frozen=True, slots=True)
 class JobEnding:
     """The final steps of one job."""
 
+    job: Job
     purchases: Purchases
     funds: Funds
-    recorder: JobRecorder
     save: Save
-    is_cancelled: Callable[[], bool]
-    has_timed_out: bool  # The job was cancelled because it had not started within its `wait`.
+
+    @property
+    def recorder(self) -> JobRecorder:
+        return self.job.recorder
 
     @property
     def _early_stop_reason(self) -> str:
-        return self.recorder.job_log.details.get(EARLY_STOP, "")
+        return self.job.stop.reason if self.job.stop is not None and self.job.is_stopped_early else ""
 
     @property
     def receipts(self) -> ReceiptLog:
@@ -58,6 +88,12 @@ class JobEnding:
         with trio.move_on_after(CLOSING_TIMEOUT_S), suppress(TransientError):
             await self.funds.bookkeeper.release(contract)
 
+    async def record_stage(self, work: PaidWork) -> None:
+        """Store the evidence and the metrics of a contract after which another worker continues."""
+        await record_payment(self.recorder, self.funds.ledger, work.contract)
+        self.receipts.add(work)
+        self._fill_curve(work)
+
     async def conclude(self, purchase: Purchase, work: PaidWork) -> JobResult:
         """Finish a job whose result was delivered, and return the result with its receipt and costs."""
         recorder = self.recorder
@@ -67,23 +103,23 @@ class JobEnding:
             recorder.warn("the result is saved and paid; the worker has not closed the contract yet")
         self.funds.bookkeeper.see(purchase.contract)
         await record_payment(recorder, self.funds.ledger, work.contract)
-        self.fill_curve(work)
+        self._fill_curve(work)
         order = decode_order(work.order)
         saved = await self._gather_saved(order, work.paid_claims)
         shortcoming = self._early_stop_reason or work.claim.ended or ("" if work.is_last else "the buyer cancelled")
-        stage = "cancelled" if self.is_cancelled() else "completed"
+        stage = "cancelled" if self.job.stop is not None else "completed"
         if not shortcoming:
             outcome = Outcome.COMPLETED
         elif self._early_stop_reason:
             outcome = Outcome.STOPPED_EARLY
         else:
-            outcome = Outcome.CANCELLED if self.is_cancelled() else Outcome.FAILED
+            outcome = Outcome.CANCELLED if self.job.stop is not None else Outcome.FAILED
         fix = "" if self._early_stop_reason else sent_fix(work.claim.ended)
         facts = problem_facts(Problem(shortcoming, fix)) if shortcoming else StageFacts(is_accepted=True)
         done_units = order.before + work.units
         recorder.emit(Reached.of(stage, facts, complete=not shortcoming, outcome=outcome, done_units=done_units))
         job_result = recorder.result()
-        end_plan(recorder.journal, recorder.job_log.number)
+        self.job.end()
         job_result = _with_outputs(job_result, work.result, self.receipts.receipt(work), saved)
         self._keep_for_summary(work, job_result.receipt)
         if purchase.contract.closed:
@@ -99,7 +135,7 @@ class JobEnding:
         self.recorder.note_saved(saved)
         return saved
 
-    def fill_curve(self, work: PaidWork) -> None:
+    def _fill_curve(self, work: PaidWork) -> None:
         if isinstance(order := decode_order(work.order), TrainOrder):
             self.recorder.fill_curve(order.before, (read_claim(claim.file) for claim in work.claims))
 
@@ -113,9 +149,58 @@ class JobEnding:
             if juror not in job_log.opinions:
                 self.recorder.emit(Kept("opinion", b"", by=juror))
 
-    async def end_early(self, plan: JobPlan | None, stage: str, problem: Problem) -> JobResult:
-        """Finish an incomplete job, and return the result of its last paid instalment if there is one."""
+    async def end_unsold(self, unsold: Unsold) -> JobResult:
+        """End a job that no node takes. Raises JobPaused if it stays open, because its buyer has a choice."""
+        job = self.job
+        plan = job.plan
+        problem = replace(unsold, fix="").problem if plan.failed_contracts or plan.was_evicted else unsold.problem
+        if job.stop is not None:
+            return await self.end_early("cancelled", problem)
+        if plan.cause:
+            cause = plan.inconclusive[-1] if plan.inconclusive else plan.cause
+            code = CauseCode.EVICTED if plan.was_evicted else CauseCode.WORKER_LEFT
+            problem = problem.after(f"{cause}; no other worker accepts the job", code)
+        if job.is_resumable and (blocker := jury_blocker(plan.quote, unsold)) is not None:
+            raise ask_buyer(job, blocker).caused_by(*unsold.cause_codes)
+        if plan.failed_contracts:
+            raise ask_buyer(job, Blocker.of(BlockerCause.STOPPED, problem.text)).caused_by(*problem.cause_codes)
+        if job.has_paid_work:
+            done_units = plan.request.order.before
+            facts = problem_facts(problem, done_units, done_units + plan.request.units)
+            self.recorder.emit(Reached.of("paused", facts))
+            name = job.log.name
+            fix = f"cyxnode job result {name} resubmits the rest; cyxnode job cancel {name} keeps the partial result"
+            raise JobPaused(stage_detail("paused", facts), field="job", fix=fix).caused_by(*facts.cause_codes)
+        if job.log.phase is JobPhase.DRAFT:
+            self.recorder.stage("announced", "to nobody")
+        return await self.end_early("unsold", problem)
+
+    async def end_if_final(self, error: CyxError, purchase: Purchase | None) -> JobResult:
+        """End a job after an error that nothing can mend, and raise one after which it can be resumed."""
+        job = self.job
+        if isinstance(error, ContractUndone):
+            if purchase is not None and purchase.work is not None:
+                await self.save(purchase.work.result)
+                job.end()  # The result of an earlier contract must not replace these weights.
+            return await self.end_early("failed", Problem.of(error))
+        if isinstance(error, JobStopped) and ends_as_in_0_4(job.request.terms, self.purchases.chain.party.policy):
+            fix = UNVERIFIABLE_FIX if job.plan.inconclusive else ""
+            return await self.end_early("failed", Problem(error.message, fix, error.cause_codes))
+        is_expired = self.recorder.clock.unix_ms() >= (job.log.deadline_ms or 0) + UNFETCHED_KEPT_MS
+        if isinstance(error, ResultUnavailable) and is_expired:
+            return await self.end_early("failed", Problem(f"after a year, {error.message}"))
+        raise error
+
+    async def end_early(self, stage: str, problem: Problem) -> JobResult:
+        """Finish an incomplete job, and return the result of its last paid instalment if there is one.
+
+        A job that was told to stop ends as cancelled, whatever the `stage`.
+        """
         recorder = self.recorder
+        job = self.job
+        stage = stage if job.stop is None else "cancelled"
+        problem = problem if job.timeout is None else Problem.of(job.timeout)
+        plan = job.plan if job.is_resumable else None
         partial_result = await self.receipts.last_result(plan.request.order.before) if plan is not None else None
         saved = None
         done_units = 0
@@ -131,11 +216,11 @@ class JobEnding:
         outcome = Outcome(stage)
         if outcome is Outcome.CANCELLED and self._early_stop_reason:
             outcome = Outcome.FAILED if partial_result is None else Outcome.STOPPED_EARLY
-        elif self.has_timed_out and partial_result is None:
+        elif job.timeout is not None and partial_result is None:
             outcome = Outcome.UNSOLD
         recorder.emit(Reached.of(stage, facts, outcome=outcome, done_units=done_units))
         job_result = recorder.result()
-        end_plan(recorder.journal, recorder.job_log.number)
+        self.job.end()
         return await self.funds.accounted(
             recorder, job_result if partial_result is None else _with_outputs(job_result, *partial_result, saved)
         )

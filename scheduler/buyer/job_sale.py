@@ -1,175 +1,385 @@
-"""Auctions the contracts of one job, and updates its escrow funds, data grants and log for each auction."""
+"""Finds a worker for a job. `JobSeller.find_worker` is the one loop in which a placed job waits for a sale."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from contextlib import nullcontext
+from dataclasses import dataclass, replace
 
 import trio
 from msgspec import structs
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import job_id
+from ...protocol.errors import ChainUnreachable, CyxError, LocalError, RpcRefused
+from ...protocol.job_kinds import traits
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.queue import QueueEntry
-from ...protocol.order import ProgramOrder, encode_order
-from ..contract.events import Bound, Kept, Named, Sent, clipped
+from ...protocol.messages.trade import Reason
+from ...protocol.order import encode_order
+from ...protocol.problems import Problem
+from ...protocol.units import format_cyx
+from ..contract.events import Bound, Kept, Named, Reached, Sent, clipped
 from ..contract.funding import FaucetEmpty
+from ..contract.stage_facts import problem_facts
 from ..wire.supervision import plain_nursery
 from .auction.auction import Sold, Unsold
+from .auction.declines import QUEUEING_REASONS
 from .auction.sale import Sale, Sales
 from .funds import Funds
-from .log.delays import Delay
-from .patience import ends_as_in_0_4, is_patient
-from .providers import Providers
+from .job import CannotResume, Job
+from .job_ending import ask_buyer, jury_blocker
+from .jury import JuryChoice
+from .log.blocker import Actor, Blocker, BlockerCause, chain_blocker
+from .log.delays import Delay, delay_of
+from .log.phases import JobPhase, Outcome
+from .pricing import Pricing
+from .purchase.awake import AwakeClock
 from .purchase.purchases import Purchases
-from .purchase.queue_watch import delay_of
 from .quote import Quote
-from .recorder import JobRecorder
 from .request import Stage
+from .sale_turns import SaleTurns
 from .upload_meter import UploadMeter
+from .waiting import ends_as_in_0_4, is_patient
+
+_ENDED_BY_AWARD = (BlockerCause.NO_PROVIDER, BlockerCause.BUSY, BlockerCause.AWAITING_JURY)
+
+
+@dataclass(frozen=True, slots=True)
+class _Retry:
+    """The next attempt to sell follows after `delay_s`. Without a blocker, nothing stands in its way."""
+
+    blocker: Blocker | None = None
+    delay_s: float = 0.0
 
 
 @dataclass(slots=True)
 class JobSeller:
-    """Runs a job's auctions, one at a time. Once `cancelled` is set, any new auction ends immediately."""
+    """Runs a job's auctions, one at a time."""
 
+    job: Job
     sales: Sales
     purchases: Purchases
     funds: Funds
-    recorder: JobRecorder
-    providers: Providers
-    cancelled: bool = False
+    pricing: Pricing
+    turns: SaleTurns
     promised_delay: Delay | None = None  # What the latest winner has bid, if it queues its jobs.
-    _sale: Sale | None = None
-    _funding_wait: trio.CancelScope = field(default_factory=trio.CancelScope)
+    sale: Sale | None = None  # The auction that is running.
+    _unsold_count: int = 0  # The auctions without a winner in this search.
+    _is_repriced: bool = False
+
+    async def find_worker(self) -> Contract | Unsold:
+        """Auction the remaining work until a worker starts it, the job is cancelled, or waiting has no prospect.
+
+        Raises CannotResume, JobStopped if the buyer must decide, and the chain's errors unless the job waits for it.
+        """
+        job = self.job
+        self._unsold_count = 0
+        while True:
+            is_first = not job.log.jobs and self._can_queue
+            async with self.turns.turn(self.sales.party.programs, job.unless_stopped()) if is_first else nullcontext():
+                outcome = await self._attempt()
+            if not isinstance(outcome, _Retry):
+                return outcome
+            if outcome.blocker is not None:
+                job.recorder.set_blocker(outcome.blocker)
+            with job.unless_stopped():
+                await trio.sleep(outcome.delay_s)
+
+    async def _attempt(self) -> Contract | Unsold | _Retry:
+        job = self.job
+        policy = self.sales.party.policy
+        try:
+            quote = job.quote
+            with job.unless_stopped():
+                if self._unsold_count and self._is_patient and (blocker := await self._missing_provider()):
+                    return _Retry(blocker, limits.PROVIDER_POLL_S)
+                quote = await self._requote() if job.log.jobs else quote
+                await self._prepare(quote)
+            if job.stop is not None and job.log.jobs:  # A new job still gets its id, from an auction that ends at once.
+                return Unsold("cancelled")
+            began_s = trio.current_time()
+            outcome = await self._auction(quote)
+            if isinstance(outcome, Unsold) and job.stop is None:
+                return await self._retry_after(outcome, quote, trio.current_time() - began_s) or outcome
+            return outcome
+        except CyxError as error:
+            if isinstance(error, FaucetEmpty) and self._waits_for_faucet:
+                return _Retry(
+                    Blocker.of(BlockerCause.FAUCET, f"for the network's faucet: {error}"), limits.FAUCET_RETRY_S
+                )
+            if not job.log.jobs:
+                facts = problem_facts(Problem.of(error).after("refused before it was announced"))
+                job.recorder.emit(Reached.of("cancelled", facts, outcome=Outcome.FAILED))
+                job.end()
+            elif isinstance(error, ChainUnreachable) and not isinstance(error, RpcRefused) and self._waits_for_chain:
+                job.recorder.warn(f"{policy.chain_outage}: {error}")
+                return _Retry(chain_blocker(policy), limits.PROVIDER_POLL_S)
+            raise
+
+    # what the job waits for -----------------------------------------------------------------------------------------
 
     @property
-    def is_selling(self) -> bool:
-        return self._sale is not None
+    def _is_patient(self) -> bool:
+        """Whether the job waits for providers that are busy or away. One that a worker has left does not."""
+        job = self.job
+        return job.is_resumable and not job.plan.cause and is_patient(job.request.terms, self.sales.party.policy)
 
-    def cancel(self) -> None:
-        """Cancel the current auction and all later ones."""
-        self.cancelled = True
-        self._funding_wait.cancel()
-        if self._sale is not None:
-            self._sale.cancel()
+    @property
+    def _waits_for_faucet(self) -> bool:
+        terms = self.job.request.terms
+        policy = self.sales.party.policy
+        return policy.is_group and is_patient(terms, policy) and not terms.is_script
 
-    async def prepare(self, quote: Quote) -> None:
+    @property
+    def _waits_for_chain(self) -> bool:
+        return self.job.is_resumable and (self.job.log.was_awarded or self._is_patient)
+
+    @property
+    def _can_queue(self) -> bool:
+        request = self.job.request
+        policy = self.sales.party.policy
+        return policy.queues_jobs and traits(request.kind).has_instalments and not ends_as_in_0_4(request.terms, policy)
+
+    async def _missing_provider(self) -> Blocker | None:
+        try:
+            return await self.pricing.missing_provider(self.job.quote, has_waited=True)
+        except LocalError as error:  # The job fits no member.
+            raise Problem.of(error).as_error(CannotResume) from None
+
+    async def _retry_after(self, unsold: Unsold, quote: Quote, lasted_s: float) -> _Retry | None:
+        """Return how a job goes on after an auction without a winner, or None if it does not."""
+        job = self.job
+        self._unsold_count += 1
+        if unsold.is_overtaken or self._reprice(unsold):
+            return _Retry()
+        is_busy = not QUEUEING_REASONS.isdisjoint(unsold.reasons.values())
+        cause = BlockerCause.BUSY if is_busy else BlockerCause.NO_PROVIDER
+        blocker = Blocker.of(cause, f"{unsold.cause}, so the job waits", _who_frees(unsold))
+        lacks_jury = jury_blocker(quote, unsold)
+        is_resale = lacks_jury or (job.has_paid_work and not job.plan.was_evicted)
+        if is_resale and (self._is_patient or self._unsold_count * limits.RESALE_INTERVAL_S < limits.RESALE_TIMEOUT_S):
+            return _Retry(lacks_jury or blocker, max(0.0, limits.RESALE_INTERVAL_S - lasted_s))
+        if job.request.task is not None:  # Nothing tells whether a model's server will come online.
+            waits = bool(job.request.terms.start_by_ms) and (is_busy or not unsold.reasons)
+        else:
+            # The award has decided that the job has a jury, and one of the nodes for it may have gone since.
+            is_busy |= job.log.was_awarded and Reason.ROLL in unsold.reasons.values()
+            waits = self._is_patient and (is_busy or await self._are_providers_away(unsold))
+        return _Retry(blocker, limits.PROVIDER_POLL_S) if waits else None
+
+    async def _are_providers_away(self, unsold: Unsold) -> bool:
+        providers = self.pricing.providers
+        request = self.job.request
+        with self.job.unless_stopped():
+            if await providers.any_responds(request, unsold.reasons):
+                return False
+            return bool(await self._missing_provider() or providers.online(request))
+        return True
+
+    def _reprice(self, unsold: Unsold) -> bool:
+        """Raise the default budget and return whether to retry. This happens at most once, and before any payment."""
+        job = self.job
+        if not job.is_resumable or self._is_repriced or job.has_paid_work:
+            return False
+        if (quote := self.pricing.repriced(job.quote, unsold)) is None:
+            return False
+        self._is_repriced = True
+        job.recorder.reprice(quote)
+        job.save(quote=quote)
+        cause = "the one node that announced a lower price did not do the job"
+        job.recorder.warn(f"{cause}, so the default budget rises to {format_cyx(quote.job_budget)} CYX")
+        return True
+
+    # one auction ----------------------------------------------------------------------------------------------------
+
+    async def _requote(self) -> Quote:
+        """Return the quote for a further auction: with its data, its jury, and what the job's limits leave."""
+        job = self.job
+        plan = job.plan
+        if not job.is_resumable:
+            return plan.quote
+        if plan.needs_consent:
+            detail = f"{len(plan.failed_contracts)} claims failed; the last: {plan.cause}"
+            raise ask_buyer(job, Blocker.of(BlockerCause.STOPPED, detail))
+        blobs = dict(plan.request.blobs)
+        for cid in plan.request.order.blobs:
+            if cid not in blobs:
+                if (blob := await self.purchases.records.data.store.view(cid)) is None:
+                    cause = f"{plan.cause}; " if plan.cause else ""
+                    raise CannotResume(f"{cause}its data is no longer in this machine's store", fix="submit it again")
+                blobs[cid] = blob
+        quote = replace(plan.quote, request=replace(plan.request, blobs=blobs))
+        if job.log.was_awarded and quote.jury is not None and not quote.jury.is_waived:
+            quote = quote.with_jury(JuryChoice.decided(plan.request.terms.min_jury))
+        if quote.has_decided_jury or not (job.log.was_awarded or self._is_repriced):
+            quote = await self.pricing.with_jury(quote)
+        job.save(quote=quote)
+        lacks_jury = job.log.blocker is not None and job.log.blocker.cause is BlockerCause.AWAITING_JURY
+        if self._unsold_count and job.has_paid_work and not lacks_jury:
+            quote = replace(quote, default_budget=False)  # Later attempts may use the whole remaining budget.
+        try:
+            return await self.funds.afford(job.recorder, quote)
+        except LocalError as error:
+            raise Problem.of(error).as_error(CannotResume) from None
+
+    async def _prepare(self, quote: Quote) -> None:
         """Fund the escrow account and put the job's data into the store."""
+        recorder = self.job.recorder
         store = self.purchases.records.data.store
-        until_ms = self.recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
+        until_ms = recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
+
+        async def fund() -> None:
+            if await self.funds.cover(recorder.job_log.number, quote):
+                recorder.stage("deposited", "the escrow balance now covers the price and fees")
+
         async with plain_nursery() as nursery:
-            nursery.start_soon(self._fund, quote)
+            nursery.start_soon(fund)
             for cid, blob in quote.request.blobs.items():
                 if store.size(cid) is None:  # some may be there from the job before
                     await store.put(blob, until_ms=until_ms)
                 store.keep(cid, until_ms)
+        if (blocker := recorder.job_log.blocker) is not None and blocker.cause not in _ENDED_BY_AWARD:
+            recorder.set_blocker(None)
 
-    async def _fund(self, quote: Quote) -> None:
-        terms = quote.request.terms
-        policy = self.sales.party.policy
-        while not self.cancelled:
+    async def _auction(self, quote: Quote) -> Contract | Unsold | _Retry:
+        """Run one auction.
+
+        If this machine was suspended meanwhile, a worker may have started unnoticed, or no node may have seen the
+        announce. The chain is then checked, and the auction repeated if there is no contract.
+        """
+        awake = AwakeClock(self.job.recorder.clock)
+        began_s = trio.current_time()
+        async with plain_nursery() as nursery:
+            nursery.start_soon(awake.run)
             try:
-                if await self.funds.cover(self.recorder.job_log.number, quote):
-                    self.recorder.stage("deposited", "the escrow balance now covers the price and fees")
-                return
-            except FaucetEmpty as error:
-                if terms.is_script or not (policy.is_group and is_patient(terms, policy)):
-                    raise
-                self.recorder.stage("waiting", f"for the network's faucet: {error}")
-            with trio.move_on_after(limits.FAUCET_RETRY_S) as self._funding_wait:
-                await trio.sleep_forever()
+                outcome = await self._sell(quote)
+            except ChainUnreachable:  # An auction reads the chain before its first award, and later sits out outages.
+                self._void()
+                raise
+            nursery.cancel_scope.cancel()
+        if isinstance(outcome, Sold):
+            self._record_sale(outcome)
+            return outcome.contract
+        if awake.awake_s < trio.current_time() - began_s and self.job.is_resumable:
+            return await self.find_started() or _Retry()
+        self._void()
+        return outcome
 
-    def can_queue(self, quote: Quote) -> bool:
-        policy = self.sales.party.policy
-        may_wait = policy.queues_jobs and not ends_as_in_0_4(quote.request.terms, policy)
-        return may_wait and isinstance(quote.request.order, ProgramOrder)
-
-    async def sell(self, quote: Quote, *, may_queue: bool = False, is_patient: bool = False) -> Sold | Unsold:
-        """Run one auction under a new contract number, and return its outcome."""
+    async def _sell(self, quote: Quote) -> Sold | Unsold:
+        """Announce the job under a new contract number, and return the auction's outcome."""
         party = self.sales.party
-        data = self.purchases.records.data
-        backlogs_ms = await self.purchases.chain.ask(self.providers.backlogs_ms) if may_queue else {}
+        recorder = self.job.recorder
+        providers = self.pricing.providers
+        request = quote.request
+        is_interactive = traits(request.kind).is_interactive
+        may_queue = self._can_queue
+        backlogs_ms = await self.purchases.chain.ask(providers.backlogs_ms) if may_queue else {}
         self.promised_delay = None
         number = await self.sales.next_number()
-        encoded = encode_order(quote.request.order)
+        encoded = encode_order(request.order)
         job = job_id(party.me, number)
-        min_jury = 0 if quote.request.kind == "converse" else quote.request.terms.min_jury
-        self.recorder.emit(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job, min_jury=min_jury))
+        min_jury = 0 if is_interactive else request.terms.min_jury
+        recorder.emit(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job, min_jury=min_jury))
         announce = quote.announce(number, job, self.purchases.chain.config.waits.judging)
-        sellers = quote.request.terms.sellers
-        workers = self.providers.online(quote.request) if quote.request.offloaded_mb else {}
-        if any(map(quote.request.needs_offloading, workers.values())):
-            announce = structs.replace(announce, memory_mb=quote.request.offloaded_mb)
+        sellers = request.terms.sellers
+        workers = providers.online(request) if request.offloaded_mb else {}
+        if any(map(request.needs_offloading, workers.values())):
+            announce = structs.replace(announce, memory_mb=request.offloaded_mb)
             sellers = replace(sellers, only=frozenset(workers))  # Small nodes that cannot offload would bid too.
         if quote.jury is not None and not quote.jury.min_jury:
             sellers = quote.jury.restrict(sellers)
-            self.recorder.stage("not verified", quote.jury.warning)
+            recorder.stage("not verified", quote.jury.warning)
         elif quote.jury is not None and quote.jury.ready_slot:
             await self._wait_for_expiry(quote.jury.ready_slot)
         if quote.jury is not None and quote.jury.min_jury and quote.jury.obstacle:
-            self.recorder.warn(quote.jury.obstacle)
-        upload = UploadMeter(self.recorder, quote.request.data_bytes - quote.request.hub_bytes)
-        self._sale = Sale(
-            self.sales, announce, encoded, self.recorder.emit, sellers, upload.add, may_queue, is_patient, backlogs_ms
+            recorder.warn(quote.jury.obstacle)
+        upload = UploadMeter(recorder, request.data_bytes - request.hub_bytes)
+        sale = Sale(
+            self.sales, announce, encoded, recorder.emit, sellers, upload.add, may_queue, self._is_patient, backlogs_ms
         )
-        self._sale.model_nodes = quote.model_nodes
-        self._sale.judge_only_nodes = self.providers.judge_only_nodes()
-        self._sale.on_download = self._show_download
-        until_ms = self.recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
-        for cid in quote.request.blobs:
-            data.grant(cid, self._sale.admitted, job=job, until_ms=until_ms)
-        if quote.request.kind != "converse":  # An interrupted conversation is never resumed.
+        sale.model_nodes = quote.model_nodes
+        sale.judge_only_nodes = providers.judge_only_nodes()
+        sale.on_download = self._show_download
+        until_ms = recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
+        for cid in request.blobs:
+            self.purchases.records.data.grant(cid, sale.admitted, job=job, until_ms=until_ms)
+        if not is_interactive:
             self.purchases.offer(job, encoded)
         self.funds.bookkeeper.offered(job, announce)
-        if self.cancelled:
-            self._sale.cancel()
+        self.sale = sale
         try:
-            outcome = await self._sale.run()
+            with self.job.calling_on_stop(sale.cancel):
+                return await sale.run()
         finally:
-            self._sale = None
-        if isinstance(outcome, Sold):
-            if self.recorder.job_log.evidence.get("award") != outcome.award:  # The winner of an earlier award started.
-                self.recorder.emit(Kept("award", outcome.award))
-            self.bind(outcome.contract)
-            if (bid := outcome.queue_bid) is not None:
-                self.promised_delay = Delay(
-                    state="queued",
-                    heard_at_ms=self.recorder.clock.unix_ms(),
-                    position=bid.position,
-                    starts_at_ms=bid.starts_at_ms,
-                    reason=bid.reason,
-                )
-            if outcome.transaction:
-                self.recorder.emit(Sent("start", outcome.transaction))
-        return outcome
-
-    def _show_download(self, entry: QueueEntry) -> None:
-        """Show a winner's download. It is not stored as the job's delay, since the job has no contract yet."""
-        now_ms = self.recorder.clock.unix_ms()
-        if (delay := delay_of(entry, now_ms, now_ms)) is not None:
-            self.recorder.observe(Stage(delay.stage, now_ms, clipped(delay.detail), delay=delay))
+            self.sale = None
 
     async def _wait_for_expiry(self, ready_slot: int) -> None:
         """Wait for absent jurors to leave the draw. A jury without an online majority would take far longer."""
-        while not self.cancelled and await self.purchases.chain.slot() < ready_slot:
-            self.recorder.stage(
-                "waiting", "for the registrations of offline jurors to expire, since a majority decides"
-            )
-            await trio.sleep(CHAIN_REREAD_S)
+        detail = "for the registrations of offline jurors to expire, since a majority decides"
+        with self.job.unless_stopped():
+            while await self.purchases.chain.slot() < ready_slot:
+                self.job.recorder.set_blocker(Blocker.of(BlockerCause.ABSENT_JURORS, detail))
+                await trio.sleep(CHAIN_REREAD_S)
+        self.job.recorder.set_blocker(None)
 
-    def void(self) -> None:
+    def _show_download(self, entry: QueueEntry) -> None:
+        """Show a winner's download. It is not stored as the job's delay, since the job has no contract yet."""
+        recorder = self.job.recorder
+        now_ms = recorder.clock.unix_ms()
+        if (delay := delay_of(entry, now_ms, now_ms)) is not None:
+            recorder.observe(Stage(delay.stage, now_ms, clipped(delay.detail), delay=delay))
+
+    # its outcome ----------------------------------------------------------------------------------------------------
+
+    async def find_started(self) -> Contract | None:
+        """Return the contract of the latest auction, whose end this process has not seen, or None if there is none."""
+        job_log = self.job.log
+        if job_log.job is None:
+            return None
+        order = encode_order(self.job.request.order) if self.job.is_resumable else b""
+        contract = await self.purchases.find(job_log.job, job_log.evidence.get("award", b""), order)
+        if contract is None:
+            self._void()
+        elif not job_log.ended and (job_log.bound is None or job_log.phase in (JobPhase.QUEUED, JobPhase.AWARDED)):
+            self._bind(contract)
+        return contract
+
+    def _record_sale(self, sold: Sold) -> None:
+        recorder = self.job.recorder
+        if recorder.job_log.evidence.get("award") != sold.award:  # The winner of an earlier award started.
+            recorder.emit(Kept("award", sold.award))
+        self._bind(sold.contract)
+        if (bid := sold.queue_bid) is not None:
+            self.promised_delay = Delay(
+                state="queued",
+                heard_at_ms=recorder.clock.unix_ms(),
+                position=bid.position,
+                starts_at_ms=bid.starts_at_ms,
+                reason=bid.reason,
+            )
+        if sold.transaction:
+            recorder.emit(Sent("start", sold.transaction))
+
+    def _void(self) -> None:
         """Record that the latest auction can no longer lead to a contract."""
-        if (job := self.recorder.job_log.job) is not None:
+        if (job := self.job.log.job) is not None:
             self.funds.bookkeeper.unsold(job)
             self.purchases.offer(job, b"")
 
-    def bind(self, contract: Contract) -> None:
+    def _bind(self, contract: Contract) -> None:
         """Record that a worker has started the job's contract."""
+        recorder = self.job.recorder
         slots = LATENESS_FACTOR * contract.terms.work_slots + self.purchases.chain.config.waits.notice
-        deadline_ms = self.recorder.clock.unix_ms() + slots * self.sales.party.ledger.slot_ms
-        self.funds.release(self.recorder.job_log.number)
+        deadline_ms = recorder.clock.unix_ms() + slots * self.sales.party.ledger.slot_ms
+        self.funds.release(recorder.job_log.number)
         self.funds.bookkeeper.see(contract)
-        self.recorder.emit(Bound(worker=contract.worker, price=contract.terms.price, deadline_ms=deadline_ms))
+        if self.job.is_resumable:
+            recorder.begin_contract(self.job.request.order.before)
+        recorder.emit(Bound(worker=contract.worker, price=contract.terms.price, deadline_ms=deadline_ms))
+
+
+def _who_frees(unsold: Unsold) -> Actor | None:
+    """Return "owner" if every busy node is paused, since time alone may not end that."""
+    return None if Reason.BUSY in unsold.reasons.values() else "owner"

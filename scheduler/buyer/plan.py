@@ -18,6 +18,8 @@ from ...protocol.limits.job import JOB_FAILED_CLAIMS_MAX
 from ...protocol.order import decode_order, encode_order
 from ...protocol.ports.machine import Journal
 from ...protocol.units import NodeId
+from .log.blocker import Blocker
+from .log.phases import Outcome
 from .quote import Quote
 from .request import JobRequest, OrderSize
 from .terms import JobTerms
@@ -25,6 +27,17 @@ from .terms import JobTerms
 PREFIX = b"plan/"
 NUMBER_BYTES = 8
 _PRICES = [field.name for field in fields(Quote) if field.name != "request"]
+
+
+@dataclass(frozen=True, slots=True)
+class Stop:
+    """Why a job is to end before its work is done. UNSOLD means that it has not started within its `wait`."""
+
+    outcome: Outcome
+    reason: str = ""
+
+
+CANCELLED = Stop(Outcome.CANCELLED)
 
 
 class _PlanRecord(msgspec.Struct, frozen=True):
@@ -37,11 +50,13 @@ class _PlanRecord(msgspec.Struct, frozen=True):
     failures_excused: int = 0
     worker_home: tuple[NodeId, ...] = ()
     was_evicted: bool = False
+    stop: Stop | None = None
+    payment_blocker: Blocker | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class JobPlan:
-    """The remaining work of a job.
+    """The remaining work of a job, with its sellers, jury and deadline, and whether it is to stop.
 
     `quote` covers the unfinished units. When it is read from the journal it has no blobs, since those are in the store.
     `after` is the last contract whose outcome the plan reflects.
@@ -55,6 +70,8 @@ class JobPlan:
     failures_excused: int = 0  # How many of them there were when the buyer last said to go on.
     worker_home: tuple[NodeId, ...] = ()  # The keys of the latest worker's home, which may not list that worker.
     was_evicted: bool = False  # Whether the last worker's owner ended the contract.
+    stop: Stop | None = None
+    payment_blocker: Blocker | None = None  # What held up the current contract's computed work when last asked.
 
     @property
     def request(self) -> JobRequest:
@@ -69,27 +86,21 @@ class JobPlan:
         """Return the plan with a contract's failed claim counted once, and its worker excluded."""
         if contract.job in self.failed_contracts:
             return self
-        sellers = self.request.terms.sellers
         keys = self.worker_home if contract.worker in self.worker_home else (contract.worker,)
-        sellers = replace(sellers, failed=sellers.failed.union(keys), proven_first=True)
-        failed_contracts = (*self.failed_contracts, contract.job)
-        return replace(self, quote=self.quote.with_terms(sellers=sellers), failed_contracts=failed_contracts)
+        plan = self.with_sellers(failed=self.request.terms.sellers.failed.union(keys), proven_first=True)
+        return replace(plan, failed_contracts=(*self.failed_contracts, contract.job))
+
+    def with_sellers(self, **changes: Any) -> JobPlan:
+        return replace(self, quote=self.quote.with_terms(sellers=replace(self.request.terms.sellers, **changes)))
+
+
+_HISTORY = [field.name for field in fields(JobPlan) if field.name != "quote"]
 
 
 def write_plan(journal: Journal, number: int, plan: JobPlan) -> None:
     values = plan.quote.request.flat() | {name: getattr(plan.quote, name) for name in _PRICES}
     settings = {name: msgspec.Raw(msgspec.msgpack.encode(value)) for name, value in values.items()}
-    record = _PlanRecord(
-        encode_order(plan.quote.request.order),
-        settings,
-        plan.after,
-        plan.inconclusive,
-        plan.cause,
-        plan.failed_contracts,
-        plan.failures_excused,
-        plan.worker_home,
-        plan.was_evicted,
-    )
+    record = _PlanRecord(encode_order(plan.request.order), settings, **{name: getattr(plan, name) for name in _HISTORY})
     journal.put(_key(number), stored.encode(record))
 
 
@@ -113,16 +124,7 @@ def read_plan(journal: Journal, number: int) -> JobPlan | None:
         quote = Quote(JobRequest.of_flat(decode_order(record.order), {}, **settings), **prices)
     except TypeError as error:
         raise DamagedRecord(description, error) from None
-    return JobPlan(
-        quote,
-        record.after,
-        record.inconclusive,
-        record.cause,
-        record.failed_contracts,
-        record.failures_excused,
-        record.worker_home,
-        record.was_evicted,
-    )
+    return JobPlan(quote, **{name: getattr(record, name) for name in _HISTORY})
 
 
 def end_plan(journal: Journal, number: int) -> None:

@@ -10,22 +10,23 @@ from msgspec import structs
 
 from ...common.records import reporting_damage
 from ...protocol import stored
-from ...protocol.contract.accounts import Contract, Registration
+from ...protocol.bounded_dict import BoundedDict
+from ...protocol.contract.accounts import Registration
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import CauseCode, LocalError
-from ...protocol.limits.job import MOVE_DOWNLOAD_BYTES_PER_S, MOVE_GAIN_MS, QUEUE_ASKED_S
-from ...protocol.messages.presence import Capability
-from ...protocol.order import ProgramOrder
+from ...protocol.limits.job import QUEUE_ASKED_S
+from ...protocol.messages.presence import Capability, ModelOffer
+from ...protocol.order import ConversationOrder, ProgramOrder
 from ...protocol.units import NodeId, base58
 from ..peers.service import PresenceService
 from ..wire.party import Party
 from .capacity import shortfall
 from .named_nodes import IDS_SHOWN_MAX
-from .queues import ask_queue, can_start_now, expected_wait_ms, own_backlogs_ms, remaining_slots, slot_count
-from .quote import Quote
+from .queues import ask_queue, expected_wait_ms, own_backlogs_ms, slot_count
 from .request import JobRequest
 
 PREFIX = b"provider/"  # The journal keeps each member's latest offer, for the time when it is switched off.
+PRIVATE_OFFERS_MAX = 1_024
 NOBODY_ONLINE = "no provider is online"
 
 
@@ -43,13 +44,23 @@ class Providers:
 
     party: Party
     presence: PresenceService
-    successors: dict[int, NodeId] = field(default_factory=dict)
-    """The free node to which each job is about to move, by job number. One free slot must not attract a whole sweep."""
+    private_offers: BoundedDict[tuple[NodeId, bytes], ModelOffer] = field(
+        default_factory=lambda: BoundedDict(PRIVATE_OFFERS_MAX)
+    )
+    """The models that nodes have prepared for this buyer and do not announce, by node and model."""
+
+    def candidates(self, request: JobRequest) -> dict[NodeId, Capability]:
+        """Return the live nodes that may take a job and can hold it, including those that only verify."""
+        alive = dict(self.presence.alive())
+        if isinstance(request.order, ConversationOrder):
+            for node in request.terms.sellers.only.intersection(alive):
+                if (private_offer := self.private_offers.get((node, request.order.model))) is not None:
+                    alive[node] = structs.replace(alive[node], models=(private_offer,))
+        return request.candidates(alive)
 
     def online(self, request: JobRequest) -> dict[NodeId, Capability]:
         """Return the live nodes that may take a job and can hold it."""
-        candidates = request.candidates(self.presence.alive())
-        return {node: offer for node, offer in candidates.items() if not offer.judge_only}
+        return {node: offer for node, offer in self.candidates(request).items() if not offer.judge_only}
 
     async def any_responds(self, request: JobRequest, declined_nodes: Container[NodeId]) -> bool:
         """Return whether a suitable node answers. One that has just lost power still looks alive."""
@@ -102,7 +113,7 @@ class Providers:
                 nodes.add(node)
         if nodes:
             names = ", ".join(sorted({members.home_of(node) or base58(node)[:8] for node in nodes})[:IDS_SHOWN_MAX])
-            text = f"no provider {'that can take the job ' * bool(alive)}is online (offline: {names})"
+            text = f"no provider {'that can take the job ' * bool(alive)}is online (no answer from {names})"
             return Absence(text, has_offline_fit=True)
         if is_anybody_online or sellers.only:
             return None
@@ -157,26 +168,6 @@ class Providers:
         ledger = self.party.ledger
         contracts = [contract for contract in await ledger.contracts(ledger.signer) if contract.worker != ledger.signer]
         return own_backlogs_ms(contracts, self.presence.alive(), ledger.slot_ms)
-
-    async def reserve_successor(self, number: int, quote: Quote, contract: Contract, wait_ms: float) -> bool:
-        """Return whether another node could start a contract's work now, within its budget, and finish it sooner.
-
-        `wait_ms` is the expected time until the current worker continues.
-        """
-        request = quote.request.with_terms(sellers=quote.request.terms.sellers.among(self.party.wire.members))
-        price_limit = quote.limits.budget if contract.paid_units else quote.price_limit
-        ends_in_ms = wait_ms + remaining_slots(contract) * self.party.ledger.slot_ms
-        moving_ms = MOVE_GAIN_MS + 1_000 * request.data_bytes // MOVE_DOWNLOAD_BYTES_PER_S
-        slots = request.order.ranks if isinstance(request.order, ProgramOrder) else 1
-        self.successors.pop(number, None)
-        for node, offer in sorted(self.online(request).items()):
-            work_ms = request.times_ms(offer)[0] if isinstance(request.order, ProgramOrder) else 0
-            if node == contract.worker or request.price_at(offer) > price_limit or moving_ms + work_ms >= ends_in_ms:
-                continue
-            if await can_start_now(self.presence, node, slots) and node not in self.successors.values():
-                self.successors[number] = node
-                return True
-        return False
 
 
 def _may_take(request: JobRequest, node: NodeId, offer: Capability) -> bool:

@@ -18,7 +18,7 @@ from ..wire.wire import Wire
 
 
 async def ask_queue(wire: Wire, node: NodeId, job: JobId | None = None) -> QueueList | None:
-    """Return a node's queue, or only one job of it. Returns None if the node is offline or runs release 0.4.0."""
+    """Return a node's queue, or only one job of it. Returns None if the node does not answer."""
     try:
         return (await wire.ask(node, QUEUE, QueueRequest(job=job), QueueList, within_s=QUEUE_ASKED_S)).message
     except (RemoteError, TransientError):

@@ -20,9 +20,10 @@ from ...protocol.messages.deal import ClaimFile, Moment, Progress
 from ...protocol.messages.metrics import MetricsPage
 from ...protocol.ports.machine import Clock, Journal
 from ...protocol.ports.programs import Programs, SingleProgram
-from ..contract.events import JobEvent, Placed, Reached, Troubled, Worked, clipped, facts_of, stage_of
+from ..contract.events import JobEvent, Named, Placed, Reached, Troubled, Worked, clipped, facts_of, stage_of
 from ..contract.training_metrics import TrainingMetrics
-from .log.delays import RUNNING, TASK, TASK_PREFIX, Delay, write_delay
+from .log.blocker import DELAY_CAUSES, Blocker, blocker_event
+from .log.delays import TASK, TASK_PREFIX, Delay, write_delay
 from .log.job_log import JobLog, begin_job_log, read_job_log
 from .purchase.saved_states import SavedStates
 from .quote import Quote
@@ -33,6 +34,11 @@ log = structlog.get_logger()
 
 def evaluation_text(step: int, metrics: Mapping[str, float]) -> str:
     return f"step {step}: validation " + ", ".join(f"{name} {metric_text(value)}" for name, value in metrics.items())
+
+
+def _identity(blocker: Blocker | None) -> Blocker | None:
+    """Return a blocker without the figures of a delay, which change with every report."""
+    return replace(blocker, detail="") if blocker is not None and blocker.cause in DELAY_CAUSES else blocker
 
 
 @dataclass(slots=True)
@@ -97,7 +103,7 @@ class JobRecorder:
     _unwritten: Worked | None = None  # the newest progress, if it came too soon after the one before
     _collected_metrics: TrainingMetrics | None = None
     _evaluated: dict[int, str] = field(default_factory=dict)  # The evaluation lines already shown, by step.
-    _shown_delay: Delay | None = None
+    _shown: tuple[Blocker | None, Delay | None] = (None, None)  # What this process's user was last told.
 
     def __post_init__(self) -> None:
         self.job_log = JobLog(self.journal, 0)
@@ -107,7 +113,6 @@ class JobRecorder:
         request = quote.request
         limits = quote.limits
         self.job_log = begin_job_log(self.journal)
-        self.metrics = request.metrics
         self.programs.follow(self.job_log.number)
         description = clipped(request.what)
         process = 0 if is_in_server else os.getpid()
@@ -149,8 +154,8 @@ class JobRecorder:
         now_ms = self.clock.unix_ms()
         must_persist = self.job_log.needs(event)
         stage, detail = stage_of(event)
-        if stage == "waiting for worker":  # The delay is news again when the worker returns.
-            self._shown_delay = None
+        if isinstance(event, Named):
+            self._shown = None, None
         # Successive claims may have the same jury.
         if stage not in ("", "seated", "fetched") and not must_persist and self.job_log.details.get(stage) == detail:
             return  # nothing new
@@ -178,30 +183,34 @@ class JobRecorder:
     def stage(self, name: str, detail: str = "") -> None:
         self.emit(Reached(name, clipped(detail)))
 
-    def set_delay(self, delay: Delay | None) -> None:
-        """Store the worker's latest delay, and notify the user of a change. The log gets only changes of state."""
+    def set_blocker(self, blocker: Blocker | None, delay: Delay | None = None) -> None:
+        """Log a change of the job's blocker, and tell the user. The figures of a delay are stored beside the log."""
         job_log = self.job_log
-        previous = job_log.delay
-        if job_log.job is None or job_log.ended or (delay is None and previous is None):
+        previous = job_log.blocker
+        if job_log.ended or (blocker is None and previous is None):
             return
         now_ms = self.clock.unix_ms()
-        event = (
-            Reached(RUNNING, "the worker computes the job")
-            if delay is None
-            else Reached(delay.stage, clipped(delay.detail))
-        )
-        is_new_state = previous is None or previous.stage != event.stage
-        job_log.delay = delay
+        event = blocker_event(blocker, previous)
+        is_delay = blocker is not None and blocker.cause in DELAY_CAUSES
+        identity = _identity(blocker)
         try:
-            write_delay(self.journal, job_log.job, delay)
-            if is_new_state:
+            if job_log.job is not None and delay != job_log.delay:
+                job_log.delay = delay
+                write_delay(self.journal, job_log.job, delay)
+            if identity != _identity(previous):
                 job_log.write(now_ms, event)
-                job_log.add(now_ms, event)
         except LocalError as error:
             log.warning("could not write a job event to the journal", job=job_log.name, cause=str(error))
-        if is_new_state or delay is None or self._shown_delay is None or delay.differs_from(self._shown_delay):
-            self._shown_delay = delay
-            self.observe(Stage(event.stage, now_ms, event.detail, delay=delay))
+        if identity != _identity(previous):
+            job_log.add(now_ms, event)
+            log.info("stage", job=job_log.name, stage=event.stage, detail=event.detail)
+        shown_identity, shown_delay = self._shown
+        has_new_figures = is_delay and delay is not None and (shown_delay is None or delay.differs_from(shown_delay))
+        if blocker is None or identity != shown_identity or has_new_figures:
+            self._shown = identity, delay
+            self.observe(
+                Stage(event.stage, now_ms, event.detail, delay=delay if is_delay else None, facts=facts_of(event))
+            )
 
     def _set_task(self, task: str) -> None:
         """Show the worker's task. Only the latest is stored, since a job may evaluate thousands of times."""

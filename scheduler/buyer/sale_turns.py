@@ -7,8 +7,8 @@ not race either.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from contextlib import AbstractContextManager, asynccontextmanager
+from dataclasses import dataclass
 from typing import Any
 
 import trio
@@ -22,24 +22,32 @@ from ..wire.supervision import plain_nursery
 class SaleTurns:
     """A lock that expires after SALE_TURN_S, so that a long upload or an unwanted job does not block the others."""
 
-    _lock: trio.StrictFIFOLock = field(default_factory=trio.StrictFIFOLock)
+    _last_turn_over: trio.Event | None = None
 
     @asynccontextmanager
-    async def turn(self, programs: Programs, wait_scope: trio.CancelScope) -> AsyncIterator[None]:
+    async def turn(self, programs: Programs, wait_scope: AbstractContextManager[None]) -> AsyncIterator[None]:
         """Enter the context when the earlier jobs have had their turns, or when `wait_scope` is cancelled."""
-        async with plain_nursery() as nursery:
-            with wait_scope:
-                await nursery.start(self._hold, programs)
-            yield
-            nursery.cancel_scope.cancel()
+        previous_over = self._last_turn_over
+        turn_over = self._last_turn_over = trio.Event()
+        try:
+            async with plain_nursery() as nursery:
+                with wait_scope:
+                    if previous_over is not None:
+                        await previous_over.wait()
+                    await nursery.start(_hold, programs, turn_over)
+                yield
+                nursery.cancel_scope.cancel()
+        finally:
+            turn_over.set()
 
-    async def _hold(self, programs: Programs, task_status: Any) -> None:
-        async with self._lock:
-            try:
-                with trio.move_on_after(SALE_TURN_WAIT_S):  # The process that has the turn may be suspended.
-                    while not programs.begin_sale():  # noqa: ASYNC110 -- a lock file has no event
-                        await trio.sleep(SALE_TURN_POLL_S)
-                task_status.started()
-                await trio.sleep(SALE_TURN_S)
-            finally:
-                programs.end_sale()
+
+async def _hold(programs: Programs, turn_over: trio.Event, task_status: Any) -> None:
+    try:
+        with trio.move_on_after(SALE_TURN_WAIT_S):  # The process that has the turn may be suspended.
+            while not programs.begin_sale():  # noqa: ASYNC110 -- a lock file has no event
+                await trio.sleep(SALE_TURN_POLL_S)
+        task_status.started()
+        await trio.sleep(SALE_TURN_S)
+    finally:
+        programs.end_sale()
+        turn_over.set()

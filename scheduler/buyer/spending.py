@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from ...protocol.errors import CauseCode, LocalError
+from ...protocol.job_kinds import traits
 from ...protocol.limits.job import DEFAULT_BUDGET_PRICES
 from ...protocol.limits.shared import AMOUNT_MAX
 from ...protocol.units import MicroCyx, format_cyx
@@ -14,7 +15,7 @@ from .quote import Quote
 
 def within_limits(quote: Quote) -> Quote:
     """Return `quote` with the whole job's budget set, and its first price limit reduced to fit `max_cost`."""
-    multiplier = DEFAULT_BUDGET_PRICES if quote.default_budget and quote.request.kind != "converse" else 1
+    multiplier = DEFAULT_BUDGET_PRICES if quote.default_budget and not traits(quote.request.kind).is_interactive else 1
     budget = quote.job_budget or min(AMOUNT_MAX, multiplier * quote.price_limit)
     max_cost = quote.request.terms.max_cost
     price_limit = min(quote.price_limit, highest_price(max_cost, quote.fee)) if max_cost else quote.price_limit

@@ -22,6 +22,8 @@ class StageFacts:
     fix: str = ""
     cause_codes: tuple[str, ...] = ()  # see `CauseCode`
     checkpoint_uri: str = ""  # The last paid checkpoint before a failover.
+    blocker: str = ""  # The `BlockerCause` that begins with this stage.
+    ended_by: str = ""  # Who can end that blocker.
 
 
 def problem_facts(problem: Problem, done_units: int | None = None, total_units: int = 0) -> StageFacts:

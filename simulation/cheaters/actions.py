@@ -132,7 +132,7 @@ async def award_twice(world: World, peer: Peer) -> None:
     while True:
         await trio.sleep(0.05 if peer.service is not None and peer.service.runs else POLL_INTERVAL_S / 4)
         runs = peer.service.runs if peer.service is not None else []
-        sales = [run._seller._sale for run in runs]
+        sales = [run.seller.sale for run in runs]
         for sale in [candidate for candidate in sales if candidate is not None and len(candidate._awards) == 1]:
             [raw] = sale._awards.values()
             award = audit(raw, world.cluster.genesis_hash, LOCAL_PROGRAM_ID)

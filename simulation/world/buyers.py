@@ -15,7 +15,7 @@ from ...protocol.errors import CyxError
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from ...protocol.order import encode_order
 from ...scheduler.buyer.auction.sale import NUMBER_KEY
-from ...scheduler.buyer.pausing import JobPaused
+from ...scheduler.buyer.log.blocker import JobPaused
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, OrderSize, Stage
 from ..plan import A100, MFLOP_PER_STEP, Plan, job_steps

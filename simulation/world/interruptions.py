@@ -10,9 +10,9 @@ import trio
 
 from ...protocol.errors import CyxError
 from ...protocol.limits.shared import SLOT_MS
-from ...scheduler.buyer.job_run import JobPaused, JobRun
+from ...scheduler.buyer.job_run import JobRun
+from ...scheduler.buyer.log.blocker import BlockerCause, JobPaused
 from ...scheduler.buyer.log.job_log import read_job_log
-from ...scheduler.buyer.log.waits import STOPPED
 from ...scheduler.buyer.purchase.checkpoints import ResultUnavailable
 from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Stage
 from ...scheduler.buyer.service import BuyerService
@@ -108,7 +108,7 @@ class InterruptedJob:
             if isinstance(outcome, JobPaused | ResultUnavailable):
                 await trio.sleep(RESUME_AFTER_S)
                 outcome = await self._run_attempt(resume, None)
-            if self._last_stage == STOPPED or any(map(self.world.is_removed, self.world.peers)):
+            if self._last_stage == BlockerCause.STOPPED or any(map(self.world.is_removed, self.world.peers)):
                 break  # Time undoes neither failed claims nor a removal.
         if isinstance(outcome, CyxError):
             raise outcome

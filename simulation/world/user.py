@@ -10,9 +10,8 @@ import trio
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.limits.shared import SLOT_MS
 from ...scheduler.buyer.decisions import Decisions
+from ...scheduler.buyer.log.blocker import PAYMENT_CAUSES, BlockerCause, JobPaused
 from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
-from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED
-from ...scheduler.buyer.pausing import JobPaused
 from ...scheduler.buyer.request import JobResult
 from .interruptions import RESUME_AFTER_S, RESUMES_MAX, discard_result
 from .market_job import MarketJob
@@ -22,6 +21,7 @@ LOOK_INTERVAL_S = 10.0
 PATIENCE_JUDGING_PERIODS = 2
 """How long a user watches a job wait while every member is online. A claim can be repeated within that time."""
 WAITING_FOR_WORKER = "waiting for worker"
+_SILENCE_CAUSES = (BlockerCause.WORKER_SILENT, BlockerCause.WORKER_OFF)
 
 
 async def attend(world: World, buyer: Peer, job: MarketJob) -> None:
@@ -38,17 +38,18 @@ async def attend(world: World, buyer: Peer, job: MarketJob) -> None:
         if service is None or not service.runs or job.abandoned_wait:
             continue
         job_log = service.runs[0].recorder.job_log
-        wait = job_log.wait
-        is_waiting = wait is not None or job.last_stage == WAITING_FOR_WORKER
+        wait = job_log.blocker if job_log.decision else None
+        is_silent = job_log.blocker is not None and job_log.blocker.cause in _SILENCE_CAUSES
+        is_waiting = wait is not None or is_silent or job.last_stage == WAITING_FOR_WORKER
         waited_s = waited_s + LOOK_INTERVAL_S if is_waiting and not world.is_any_member_away() else 0.0
         with suppress(CyxError):  # The user tries again at the next look.
             if waited_s > patience_s:
-                job.abandoned_wait = WAITING_FOR_WORKER if wait is None else wait.cause
+                job.abandoned_wait = WAITING_FOR_WORKER if wait is None else str(wait)
                 await service.cancel()
-            elif wait is not None and accepts and wait.stage in (NO_JURORS, REFUSED):
+            elif wait is not None and accepts and wait.cause in PAYMENT_CAUSES:
                 await _accept(service.decisions, job_log, job)
-            elif wait is not None and wait.stage == REFUSED:
-                job.second_command = wait.cause
+            elif wait is not None and wait.cause is BlockerCause.REFUSED:
+                job.second_command = str(wait)
                 await service.decisions.drop_refused_claim(job_log)
 
 

@@ -11,8 +11,7 @@ from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.limits.shared import RESPONSE_MAX_BYTES
 from cyxnode.protocol.messages.queue import QueueEntry, QueueList, QueueState
-from cyxnode.scheduler.buyer.log.delays import read_delay, write_delay
-from cyxnode.scheduler.buyer.purchase.queue_watch import delay_of
+from cyxnode.scheduler.buyer.log.delays import delay_of, read_delay, write_delay
 from cyxnode.scheduler.buyer.queues import expected_wait_ms
 from fuzz.byte_targets import refused
 from support.network.sample_messages import JOB, KEY, NOW_MS

@@ -16,12 +16,13 @@ import trio
 
 from cyxnode.executor.inprocess import hash_chain, simulated
 from cyxnode.protocol.contract.accounts import Waits
-from cyxnode.scheduler.buyer import job_run
+from cyxnode.protocol.problems import Problem
+from cyxnode.scheduler.buyer import leaving
 from cyxnode.scheduler.buyer.auction import bids
 from cyxnode.scheduler.buyer.plan import JobPlan
 from cyxnode.scheduler.buyer.purchase import checkpoints
-from cyxnode.scheduler.buyer.purchase.monitor import WorkerMonitor
 from cyxnode.scheduler.buyer.quote import Quote
+from cyxnode.scheduler.buyer.replacement import Replacement
 from cyxnode.scheduler.juror import turns
 from cyxnode.scheduler.juror.verification import Verification
 from cyxnode.scheduler.worker.awards import trial
@@ -106,10 +107,10 @@ def test_a_worker_that_leaves_earns_nothing_and_the_job_is_sold_again(cheat, mon
     departed = run_without_violations(ONE, n0=cheat)
     assert departed.worker.pay_micro_cyx == 0 and departed.has_result and len(departed.run.contracts) == 2
 
-    async def end_the_job(self, closed, outcome):
-        return outcome.cause
+    async def end_the_job(failover, purchase):
+        return await failover.ending.end_early("failed", Problem("its worker has left"))
 
-    monkeypatch.setattr(job_run.JobRun, "_plan_failover", end_the_job)
+    monkeypatch.setattr(leaving.Failover, "plan_rest", end_the_job)
     assert not ONE.play(n0=cheat).has_result
 
 
@@ -118,7 +119,7 @@ def test_a_worker_that_never_claims_costs_its_buyer_only_time(monkeypatch):
     outcome = run_without_violations(ONE, n0="absentee")
     assert outcome.worker.profit_micro_cyx < 0 and outcome.run.contracts[0].spent == 0
     assert outcome.has_result and outcome.seconds > fair.seconds
-    monkeypatch.setattr(WorkerMonitor, "watch", lambda *_: trio.Event().wait())
+    monkeypatch.setattr(Replacement, "watch", lambda *_: trio.Event().wait())
     monkeypatch.setattr(run, "DRAIN_JUDGING_PERIODS", 1)
     assert ONE.play(n0="absentee").broken == {3, 5}
 

@@ -1,12 +1,14 @@
 """Whatever goes wrong, every view of a job says what is true, and the job goes on when the trouble is over."""
 
+from random import Random
+
 import pytest
 import trio
 
 from cyxnode.simulation.world.owners import pause_node
 from support.market.node_world import sample_request
 from support.market.session_world import open_session_world
-from support.market.troubles import STEPS, run_troubled_job
+from support.market.troubles import GROUP_TROUBLES, RIVAL, STEPS, TROUBLES, run_troubled_job
 from support.market.truth import HEARD_STALE_S, Witness
 
 pytestmark = pytest.mark.long
@@ -17,6 +19,11 @@ SCENARIOS = [
     ("group", "followed", "frozen process", 0, {"running"}),
     ("group", "followed", "sleeping buyer", 1, {"ended"}),
     ("group", "detached", "eviction", 0, {"stopped"}),
+    ("group", "followed", "power cut + chain off", 1, {"ended"}),
+    ("group", "detached", "worker cut off", 0, {"worker offline", "ready"}),
+    ("group", "detached", "worker removed", 0, set()),
+    ("market", "followed", "chain off", 1, {"ended"}),
+    ("market", "followed", "buyer cut off", 1, {"ended"}),
     ("market", "detached", "jurors off", 0, {"waiting for a juror", "ready"}),
 ]
 """Each has a network, a buyer, its troubles, a seed, and states that must be shown at some time."""
@@ -24,13 +31,23 @@ SCENARIOS = [
 
 async def check_views(home, network, buyer, troubles, seed):
     shown_states, faults = await run_troubled_job(home, network, troubles, is_followed=buyer == "followed", seed=seed)
-    assert not faults, "\n".join(faults)
+    assert not faults, "\n".join([f"{network}, {buyer}, {' + '.join(troubles)}, seed {seed}", *faults])
     return shown_states
 
 
 @pytest.mark.parametrize(("network", "buyer", "troubles", "seed", "states"), SCENARIOS)
 async def test_every_view_is_true(autojump_clock, tmp_path, network, buyer, troubles, seed, states):
     assert states <= await check_views(tmp_path, network, buyer, troubles.split(" + "), seed)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(100))
+async def test_every_view_is_true_in_random_troubles(autojump_clock, tmp_path, seed):
+    rng = Random(seed)
+    network = rng.choice(("group", "market"))
+    troubles = [trouble for trouble in (*TROUBLES, RIVAL) if network == "group" or trouble not in GROUP_TROUBLES]
+    buyer = rng.choice(("followed", "detached"))
+    await check_views(tmp_path, network, buyer, rng.sample(troubles, rng.choice((1, 2))), seed)
 
 
 async def test_the_witness_notices_a_pause_that_nobody_asked_for(autojump_clock, tmp_path):

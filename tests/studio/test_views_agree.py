@@ -43,13 +43,14 @@ class Case:
 
     @property
     def fields(self):
-        return ("ended", self.label) if self.label in list(Outcome) else (self.label, None)
+        state = self.label.replace("worker unreachable", "worker offline")  # Programs keep the released value.
+        return ("ended", state) if state in list(Outcome) else (state, None)
 
 
 CASES = [
     Case("submitted", QUEUED),
     *(Case(label) for label in ("downloading", "queued", "running", "paused", "cancelling")),
-    Case("worker offline", (*RUNNING, Reached("waiting for worker", "it is silent"))),
+    Case("worker unreachable", (*RUNNING, Reached("worker silent", "no answer from ada"))),
     Case("waiting for a juror", (*RUNNING, Reached("no jurors", "none is online"))),
     Case("stopped", (*RUNNING, Reached("refused", "step 3 is wrong"))),
     Case("ready", is_followed=False),

@@ -14,7 +14,6 @@ from msgspec.structs import asdict, replace
 from ....client.local.models import name_of
 from ....client.network.display import Display
 from ....client.record.entries import RunEvent
-from ....client.record.states import JobState
 from ....client.requester.progress import MONEY_STAGES, stage_text
 from ....client.requester.status_words import studio_state
 from ....client.requester.summary import JobSummary
@@ -23,8 +22,8 @@ from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ....protocol.evidence.verification import Verification, combined_verification
 from ....protocol.limits.shared import MICRO
+from ....scheduler.buyer.log.blocker import BlockerCause
 from ....scheduler.buyer.log.phases import Outcome
-from ....scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED
 from ....scheduler.contract.start_comparison import StartComparison
 from ....status.bought import bought_row, with_history
 from ...refusals import Refused
@@ -45,11 +44,11 @@ from .outputs import Output, outputs_of
 from .quality import quality_of
 
 EVENTS_SHOWN_MAX = 200
-_DECISIONS: dict[str, list[DecisionChoice]] = {
-    NO_JURORS: ["accept"],
-    REFUSED: ["accept", "retry"],
-    STOPPED: ["retry"],
-    NO_JURY_TO_SELL: [],
+_DECISIONS: dict[BlockerCause, list[DecisionChoice]] = {
+    BlockerCause.NO_JURORS: ["accept"],
+    BlockerCause.REFUSED: ["accept", "retry"],
+    BlockerCause.STOPPED: ["retry"],
+    BlockerCause.AWAITING_JURY: [],
 }
 
 
@@ -122,7 +121,7 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
         fixes={text: fix for text, fix in (errors | warnings).items() if fix} or UNSET,
         notes=[note for note in notes if note not in warnings],
         actions=list(_actions(training, summaries, outputs)),
-        decisions=list(_decisions(training, summaries)),
+        decisions=list(_decisions(summaries)),
         result=_run_output(training, None, outputs[None]) if None in outputs else None,
         checkpoints=[_run_output(training, step, outputs[step]) for step in sorted(filter(None, outputs))],
         claims=[row for job_log in training.job_logs for row in claim_rows(job_log, names)],
@@ -248,20 +247,13 @@ def _actions(training: Training, summaries: list[JobSummary], outputs: dict[int 
         yield "export"
 
 
-def _decisions(training: Training, summaries: list[JobSummary]) -> Iterator[Decision]:
+def _decisions(summaries: list[JobSummary]) -> Iterator[Decision]:
     """Yield each job that waits for its buyer. The terms of a retry can change only while no process follows it."""
-    job_logs = {job_log.number: job_log for job_log in training.job_logs}
-    choices: list[DecisionChoice]
     for summary in summaries:
-        if (wait := job_logs[summary.number].wait) is not None:
-            cause = wait.cause
-            choices = ["retry"] if wait.stage == NO_JURY_TO_SELL and summary.left else _DECISIONS[wait.stage]
-        elif summary.activity.state == JobState.WAITING_FOR_JUROR:  # Only its worker knows this of a detached job.
-            cause = summary.activity.detail
-            choices = _DECISIONS[NO_JURORS]
-        else:
-            continue
-        yield Decision(job_id=summary.job_id, cause=cause, choices=choices, can_change_terms=summary.left)
+        if (blocker := summary.activity.blocker) is not None and blocker.cause in _DECISIONS:
+            can_retry = blocker.cause is BlockerCause.AWAITING_JURY and summary.left
+            choices = _DECISIONS[BlockerCause.STOPPED if can_retry else blocker.cause]
+            yield Decision(job_id=summary.job_id, cause=str(blocker), choices=choices, can_change_terms=summary.left)
 
 
 def _run_output(training: Training, step: int | None, output: Output) -> RunOutput:

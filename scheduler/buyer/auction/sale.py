@@ -26,6 +26,7 @@ from ....protocol.envelope.envelope import Signed, open_as
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.errors import CyxError, LocalError, Refusal, RemoteError
 from ....protocol.evidence.ranking import slow_download_ms
+from ....protocol.job_kinds import traits
 from ....protocol.limits.data import DOWNLOAD_POLL_S
 from ....protocol.limits.deal import CHAIN_BACKOFF_S
 from ....protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, SLOT_MS
@@ -199,7 +200,7 @@ class Sale:
                 if slow_download_ms(self.announce):
                     nursery.start_soon(self._watch_downloads)
                 outcome = await self._drive(auction, nursery)
-                if isinstance(outcome, Contract) and self.announce.kind != "converse":
+                if isinstance(outcome, Contract) and not traits(self.announce.kind).is_interactive:
                     await self._wait_for_start_report(outcome.worker)
                 nursery.cancel_scope.cancel()
         finally:

@@ -1,6 +1,6 @@
-"""Stores why the worker of an open contract is not computing: the job is queued, downloading or paused.
+"""Stores the figures of a job that is queued, downloading or paused at its worker.
 
-Unlike a `Wait`, a delay ends without the buyer. Only the latest report is kept, since a download sends many.
+Only the latest report is kept, since a download sends many.
 """
 
 from __future__ import annotations
@@ -13,15 +13,13 @@ import msgspec
 from ....common.text import duration_text, size_text
 from ....protocol import stored
 from ....protocol.limits.job import START_SHIFT_MS
+from ....protocol.messages.queue import QueueEntry
 from ....protocol.ports.machine import Journal
+from .blocker import Actor, Blocker, BlockerCause, stage_of_cause
 
 PREFIX = b"job-delay/"
 TASK_PREFIX = b"job-task/"
-DELAY_STAGES = {"queued": "queued", "downloading": "downloading", "paused": "worker paused"}
-"""The name of the stage that reports each state."""
-RUNNING = "running"  # The stage that ends a delay.
 TASK = "worker"  # The stage that says what a running worker does between steps. Its detail is empty during steps.
-NO_PROVIDER = "awaiting provider"  # The stage of a job that no provider can take at the moment.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,7 +37,7 @@ class Delay:
 
     @property
     def stage(self) -> str:
-        return DELAY_STAGES[self.state]
+        return stage_of_cause(BlockerCause(self.state))
 
     @property
     def detail(self) -> str:
@@ -58,6 +56,32 @@ class Delay:
         names = ("state", "position", "done_bytes", "reason")
         shift_ms = abs((self.starts_at_ms or 0) - (other.starts_at_ms or 0))
         return shift_ms >= START_SHIFT_MS or any(getattr(self, name) != getattr(other, name) for name in names)
+
+
+def delay_of(entry: QueueEntry, sent_at_ms: int, now_ms: int) -> Delay | None:
+    """Return the delay that a worker reports, with its times moved to our clock."""
+    if entry.state not in ("uploading", "queued", "downloading", "paused"):
+        return None
+    return Delay(
+        state="downloading" if entry.state == "downloading" else "paused" if entry.state == "paused" else "queued",
+        heard_at_ms=now_ms,
+        position=entry.position,
+        starts_at_ms=None if entry.starts_at_ms is None else now_ms + max(0, entry.starts_at_ms - sent_at_ms),
+        done_bytes=entry.downloaded_bytes,
+        total_bytes=entry.download_bytes,
+        bytes_per_s=entry.bytes_per_s,
+        reason=entry.reason,
+    )
+
+
+def delay_blocker(delay: Delay, waits_for: str = "") -> Blocker:
+    """Return a delay as a blocker. `waits_for` is that field of the worker's entry.
+
+    Time ends it if the worker names a start or no obstacle, and otherwise the worker's owner does.
+    """
+    has_obstacle = waits_for == "disk" if delay.state == "downloading" else delay.state == "paused" or delay.reason
+    ended_by: Actor = "owner" if has_obstacle and delay.starts_at_ms is None else "time"
+    return Blocker.of(BlockerCause(delay.state), delay.detail, ended_by)
 
 
 def write_delay(journal: Journal, job: bytes, delay: Delay | None) -> None:

@@ -20,6 +20,7 @@ from msgspec import structs
 from ....protocol import stored
 from ....protocol.errors import DamagedRecord, LocalError
 from ....protocol.evidence.verification import Basis, PaidUnits, Verification, verification_of
+from ....protocol.job_kinds import traits
 from ....protocol.limits.job import JOB_LOG_NOTES_MAX, JOB_LOGS_MAX
 from ....protocol.ports.machine import Journal
 from ....protocol.units import JobId, base58, parse_id
@@ -48,12 +49,12 @@ from ...legacy.stage_flags import means_complete, with_stage_flags
 from .accepted import forget_accepted, read_accepted
 from .account import JobAccount, Limits
 from .archived import ARCHIVED, ArchivedJob
+from .blocker import Blocker, blocker_after
 from .checks import forget_checks
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
-from .delays import TASK_PREFIX, Delay, read_delay, write_delay
+from .delays import TASK_PREFIX, Delay, delay_blocker, read_delay, write_delay
 from .phases import EARLY_STOP, FINAL, PHASE_OUTCOMES, JobPhase, Outcome, phase_after
 from .verification import failed_claims, payments
-from .waits import WAIT_ENDING_STAGES, WAIT_OVER, WAIT_STAGES, Wait
 
 RECORDS = b"job/"
 OVERDUE = b"job-overdue/"  # marks the logs that are kept beyond JOB_LOGS_MAX, since their jobs are open
@@ -106,7 +107,7 @@ class JobLog:
     min_jury: int | None = None  # That of the first award, or until then that of the latest announcement.
     fetched: dict[bytes, tuple[PaidUnits, ...]] = field(default_factory=dict)  # The downloaded work, by contract.
     accepted: frozenset[int] = frozenset()  # See `accepted.py`. It is read with the costs, for the current contract.
-    wait: Wait | None = None
+    blocker: Blocker | None = None  # as the last process that followed the job has seen it
     delay: Delay | None = None  # Why the current worker was not computing when it was last asked.
     is_delay_damaged: bool = False  # Unlike `damaged`, this leaves the cost known.
     task: str = ""  # What that worker was doing between two steps, in its own words.
@@ -145,6 +146,11 @@ class JobLog:
         return self.placed is not None and self.placed.is_deleted
 
     @property
+    def decision(self) -> str:
+        """The logged blocker with its buyer's choices, or an empty string if there is nothing to decide."""
+        return "" if self.blocker is None else self.blocker.with_choices(self.name)
+
+    @property
     def shortcoming(self) -> str:
         """The reason why an ended job delivered less than was ordered, or an empty string if it is complete."""
         return "" if self.complete else self.cause
@@ -162,11 +168,17 @@ class JobLog:
     @property
     def is_conversation(self) -> bool:
         """Whether the job is a chat, or an inference job that was sold as a conversation."""
-        return self.kind == "converse" or any(record.conversation for record in self.costs.contracts.values())
+        return traits(self.kind).is_interactive or any(record.conversation for record in self.costs.contracts.values())
 
     @property
     def was_awarded(self) -> bool:
-        return "awarded" in self.stages or "started" in self.stages
+        return any(phase in (JobPhase.AWARDED, JobPhase.RUNNING) for _, _, phase, _ in self.moves)
+
+    @property
+    def has_run(self) -> bool:
+        """Whether a worker has reported a step or made a claim."""
+        has_progress = self.worked is not None and self.worked[1].progress_ppm > 0
+        return has_progress or any(phase in (JobPhase.CLAIMED, JobPhase.CARRIED) for _, _, phase, _ in self.moves)
 
     @property
     def verification(self) -> Verification:
@@ -180,7 +192,7 @@ class JobLog:
             paid += payments(contract, self.fetched.get(contract.job, ()), accepted, basis)
         if not paid and (self.phase is JobPhase.SETTLED or self.unverified):
             paid = [PaidUnits(basis)]
-        jury = False if self.kind == "converse" else self._has_jury()
+        jury = False if traits(self.kind).is_interactive else self._has_jury()
         return verification_of(
             kind=self.kind, jury=jury, ended=self.ended, paid=paid, failed_claims=failed_claims(contracts)
         )
@@ -342,18 +354,12 @@ class JobLog:
                 self._named_outcome = next((outcome for outcome in Outcome if outcome == event.outcome), None)
                 if event.unverified:
                     self.unverified_places.add(self.place)
-        if stage in WAIT_STAGES or stage in WAIT_ENDING_STAGES or self.ended:
-            self._set_wait(stage, detail)
+        self.blocker = None if self.ended else blocker_after(self.blocker, stage, detail, facts_of(event))
         if self.ended or isinstance(event, Named | Paid):
             self.delay = None
             self.task = ""
         if self.jobs:
             self._follow_contract(self.jobs[-1].job, event)
-
-    def _set_wait(self, stage: str, detail: str) -> None:
-        self.wait = Wait(stage, detail) if stage in WAIT_STAGES else None
-        for other_stage in {*WAIT_STAGES, WAIT_OVER} - {stage}:  # A wait that begins again is a new event.
-            self.details.pop(other_stage, None)
 
     def add_archived(self, archived: ArchivedJob) -> None:
         self.archived = archived
@@ -462,6 +468,8 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
             job_log.delay = read_delay(journal, job_log.job)
         except DamagedRecord:
             job_log.is_delay_damaged = True
+        if job_log.delay is not None and job_log.blocker is None:  # Release 0.6.0 logged its end apart from a wait's.
+            job_log.blocker = delay_blocker(job_log.delay)
         job_log.task = (journal.get(TASK_PREFIX + job_log.job) or b"").decode(errors="replace")
     if job_log.job is not None and not job_log.ended and EARLY_STOP not in job_log.stages:
         job_log.is_cancelling = is_cancelled(journal, job_log.job)

@@ -21,10 +21,10 @@ from ...contract.watcher import ContractWatcher
 from ...wire.protocols import PROGRESS, UPDATE
 from ...wire.supervision import supervised
 from .checkpoints import Save
-from .purchase import JobRules, Purchase
+from .purchase import Purchase, PurchaseOptions
 
 FOR_SALE = b"for-sale/"  # journal keys of orders that may be started at any moment, by job
-NO_RULES = JobRules()
+NO_OPTIONS = PurchaseOptions()
 
 
 @dataclass(slots=True)
@@ -54,12 +54,12 @@ class Purchases:
         self.records.open(job, contract.requester, contract.worker, contract=contract, closed=False, **fields)
         self.offer(job, b"")
 
-    def follow(self, contract: Contract, save: Save, rules: JobRules = NO_RULES) -> Purchase:
+    def follow(self, contract: Contract, save: Save, options: PurchaseOptions = NO_OPTIONS) -> Purchase:
         """Start supervising a contract, replacing any earlier Purchase of it."""
         if (earlier := self.running.get(contract.job)) is not None:
             earlier.scope.cancel()
         self.keep(contract)
-        purchase = self.running[contract.job] = Purchase(self.records, contract, save, rules)
+        purchase = self.running[contract.job] = Purchase(self.records, contract, save, options)
         self.chain.party.nursery.start_soon(self._run, purchase)
         return purchase
 
@@ -96,12 +96,6 @@ class Purchases:
                 return None
             await trio.sleep(CONTRACT_READ_S[0])
 
-    async def cancel(self, job: JobId) -> None:
-        """Make the worker claim what it has done, which is paid if jurors approve it."""
-        if (purchase := self.running.get(job)) is not None:  # Otherwise the contract has just ended.
-            self.records.update(job, cancelled=True)
-            await purchase.cancel()
-
     async def _run(self, purchase: Purchase) -> None:
         try:
             await supervised(purchase.job, purchase.run)
@@ -120,10 +114,9 @@ class Purchases:
 
     async def _on_progress(self, signed: Signed[Progress]) -> None:
         purchase = self._purchase_for(signed, signed.message.job)
-        purchase.monitor.record_message()
-        if self.chain.party.policy.queues_jobs:
-            purchase.queue.on_progress(signed.message.moments[-1].step)
+        purchase.status.on_progress(signed.message.moments[-1].step)
         self.chain.emit(purchase.job, signed.message)
 
     async def _on_update(self, signed: Signed[Update]) -> None:
-        await self._purchase_for(signed, signed.message.job).on_update(signed.message)
+        purchase = self._purchase_for(signed, signed.message.job)
+        await purchase.status.on_update(signed.message, is_notice_given=bool(purchase.notice_cause))

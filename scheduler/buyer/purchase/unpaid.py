@@ -9,8 +9,7 @@ from collections.abc import Container, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from ....protocol.contract.accounts import Contract, JurorRegistry
-from ....protocol.contract.draw import capable_jurors
+from ....protocol.contract.accounts import Contract
 from ....protocol.contract.money import claim_price
 from ....protocol.contract.statements import acceptance_message
 from ....protocol.envelope.envelope import open_as
@@ -20,8 +19,9 @@ from ....protocol.messages.deal import Acceptance, AcceptRequest, Opinion, Unpai
 from ....protocol.units import JobId, NodeId, base58
 from ...contract.watcher import ContractWatcher
 from ...wire.protocols import ACCEPT, UNPAID
+from ...wire.wire import Wire
 from ..log.accepted import write_accepted
-from ..log.waits import NO_JURORS, REFUSED, Wait
+from ..log.blocker import Blocker, BlockerCause
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,10 +37,10 @@ class AcceptedWork:
     """The units of the contract after them, which still need jurors or another signature."""
 
 
-async def ask_unpaid(chain: ContractWatcher, contract: Contract) -> Unpaid:
+async def ask_unpaid(wire: Wire, contract: Contract) -> Unpaid:
     """Ask a contract's worker for its unpaid instalments. Raises RemoteError or TransientError."""
     request = UnpaidRequest(job=contract.job)
-    return (await chain.party.wire.ask(contract.worker, UNPAID, request, Unpaid, within_s=UNPAID_ASKED_S)).message
+    return (await wire.ask(contract.worker, UNPAID, request, Unpaid, within_s=UNPAID_ASKED_S)).message
 
 
 def signed_opinions(
@@ -56,30 +56,23 @@ def signed_opinions(
     return opinions
 
 
-def reported_wait(unpaid: Unpaid, contract: Contract, genesis: bytes) -> Wait | None:
-    """Return the wait that a worker reports. A refusal is given in a juror's own words, if the worker shows them."""
+def payment_blocker(unpaid: Unpaid, contract: Contract, genesis: bytes) -> Blocker | None:
+    """Return what holds up computed work. A refusal is given in a juror's own words, if the worker shows them."""
     count = sum(not instalment.accepted for instalment in unpaid.instalments)
     if not count:
         return None
     if unpaid.state == "no jurors":
         instalments = "1 computed instalment waits" if count == 1 else f"{count} computed instalments wait"
-        return Wait(NO_JURORS, f"{instalments} (as reported: {unpaid.reason})")
+        return Blocker.of(BlockerCause.NO_JURORS, f"{instalments} (as reported: {unpaid.reason})")
     if unpaid.state != "refused" or (claim := contract.claim) is None:
         return None
     for juror, opinion in signed_opinions(unpaid.opinions, genesis, contract.job, claim.jury).items():
         if opinion.number == claim.number and opinion.status in ("invalid", "inconclusive"):
             verdict = f"juror {base58(juror)[:8]} found it {opinion.status}: {opinion.reason}"
-            return Wait(REFUSED, f"{verdict}; worker's device: {unpaid.device}" if unpaid.device else verdict)
-    return Wait(REFUSED, f"the worker reports: {unpaid.reason}")
-
-
-def registry_wait(contract: Contract, registry: JurorRegistry, slot: int) -> Wait | None:
-    """Return a wait if the chain itself shows that too few jurors are left for an open contract."""
-    terms = contract.terms
-    count = len(capable_jurors(registry, slot + 1, terms.memory_mb, contract.requester, contract.worker))
-    if contract.closed or not terms.instalment or count >= terms.min_jury:
-        return None
-    return Wait(NO_JURORS, f"the jury needs {terms.min_jury}, and the juror registry has {count} besides the worker")
+            return Blocker.of(
+                BlockerCause.REFUSED, f"{verdict}; worker's device: {unpaid.device}" if unpaid.device else verdict
+            )
+    return Blocker.of(BlockerCause.REFUSED, f"the worker reports: {unpaid.reason}")
 
 
 def totals_to_sign(unpaid: Unpaid, contract: Contract) -> list[int]:

@@ -28,14 +28,17 @@ from cyxnode.protocol.contract.instructions import Instruction, Start
 from cyxnode.protocol.contract.statements import award_message, job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainUnreachable, CyxError, PeerUnreachable
+from cyxnode.protocol.limits.deal import ALIVE_INTERVAL_S
 from cyxnode.protocol.members.member_list import Home, MemberList
 from cyxnode.protocol.members.roster import Roster
 from cyxnode.protocol.order import decode_order, encode_order, order_hash
 from cyxnode.protocol.ports.compute import Order
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
-from cyxnode.scheduler.buyer.purchase.checkpoints import holders
-from cyxnode.scheduler.buyer.purchase.purchase import Outcome
+from cyxnode.scheduler.buyer.leaving import Leaving
+from cyxnode.scheduler.buyer.purchase.checkpoints import PaidWork, holders
+from cyxnode.scheduler.buyer.purchase.purchase import Purchase
 from cyxnode.scheduler.buyer.purchase.purchases import Purchases
+from cyxnode.scheduler.buyer.replacement import WorkerDeadlines
 from cyxnode.scheduler.contract.events import Reached
 from cyxnode.scheduler.contract.ports import Ports
 from cyxnode.scheduler.node import Node, NodeSettings
@@ -99,6 +102,13 @@ class Machine:
         return [event.detail for event in self.events_of(Reached) if event.stage == stage]
 
 
+@dataclass(frozen=True)
+class Delivered:
+    """The outcome of a contract whose result the buyer has saved."""
+
+    work: PaidWork
+
+
 @dataclass
 class Deal:
     """One contract. `saved` are the results that its buyer has saved."""
@@ -108,7 +118,7 @@ class Deal:
     order: Order
     buyer: str
     saved: list[bytes] = field(default_factory=list)
-    _outcome: Outcome | CyxError | None = None
+    _outcome: Delivered | Leaving | CyxError | None = None
     _concluded: trio.Event = field(default_factory=trio.Event)
 
     @property
@@ -150,12 +160,24 @@ class Deal:
             contract = await buyer.purchases.find(self.job)
             assert contract is not None
             try:
-                self._outcome = await buyer.purchases.follow(contract, save).result_or_rest()
+                purchase = buyer.purchases.follow(contract, save)
+                buyer.node.party.nursery.start_soon(_replace_when_overdue, purchase)
+                work = await purchase.result()
+                self._outcome = await Leaving.of(purchase) if work is None else Delivered(work)
             except CyxError as error:
                 self._outcome = error
             self._concluded.set()
 
         buyer.node.party.nursery.start_soon(follow)
+
+
+async def _replace_when_overdue(purchase: Purchase) -> None:
+    """Give notice to a silent or late worker, as a buyer does who has other workers to choose from."""
+    deadlines = WorkerDeadlines(purchase)
+    while not (purchase.contract.closed or purchase.failure):
+        await trio.sleep(ALIVE_INTERVAL_S)
+        if (overdue := await deadlines.check()) is not None:
+            await purchase.give_notice(overdue.cause)
 
 
 @dataclass

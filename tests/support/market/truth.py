@@ -10,14 +10,16 @@ from __future__ import annotations
 
 import math
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 import trio
 
+from cyxnode.cli.job.queue import queue_lines
 from cyxnode.client.record.states import JobState
-from cyxnode.client.requester.explanation import OnChain, explain
+from cyxnode.client.requester.explanation import explain
 from cyxnode.protocol.units import base58
+from cyxnode.scheduler.buyer.log.blocker import BlockerCause
 from support.market.session_world import SessionWorld
 
 # These are promises to users, so they do not follow the product's limits.
@@ -46,6 +48,7 @@ class Fact(StrEnum):
     WORKER_OFF = "the worker is switched off"
     WORKER_UNREACHABLE = "the buyer cannot reach the worker"
     WORKER_MAY_RETURN = "the worker is still a member"
+    WORKER_REMOVED = "the worker is no longer a member"
     PROVIDER_MISSING = "a provider is unreachable, or none has taken the job"
     CHAIN_OFF = "the chain is down"
     CANCELLED = "the buyer has cancelled the job"
@@ -58,12 +61,28 @@ STATE_FACTS = {
     JobState.PAUSED: (Fact.OWNER_PAUSED, Fact.DISK_FULL, Fact.FROZEN, Fact.CHAIN_OFF),
     JobState.WORKER_OFFLINE: (Fact.WORKER_UNREACHABLE,),
     JobState.WAITING_FOR_JUROR: (Fact.JURORS_MISSING,),
-    JobState.STOPPED: (Fact.NO_CONTRACT,),
+    JobState.STOPPED: (Fact.NO_CONTRACT, Fact.WORKER_REMOVED),
     JobState.CANCELLING: (Fact.CANCELLED,),
     JobState.READY: (Fact.ALL_PAID,),
     JobState.UNKNOWN: (Fact.WORKER_UNREACHABLE, Fact.CHAIN_OFF),
 }
 """Each state implies one of its facts. Nothing in these worlds justifies a state that is missing here."""
+BLOCKER_FACTS = {
+    BlockerCause.CHAIN: (Fact.CHAIN_OFF,),
+    BlockerCause.NO_PROVIDER: (Fact.NO_CONTRACT,),
+    BlockerCause.BUSY: (Fact.SLOT_TAKEN, Fact.OWNER_PAUSED),
+    BlockerCause.ABSENT_JURORS: (Fact.PROVIDER_MISSING,),
+    BlockerCause.AWAITING_JURY: (Fact.JURORS_MISSING,),
+    BlockerCause.QUEUED: STATE_FACTS[JobState.QUEUED],
+    BlockerCause.PAUSED: (Fact.OWNER_PAUSED, Fact.DISK_FULL, Fact.FROZEN),
+    BlockerCause.WORKER_SILENT: (Fact.WORKER_UNREACHABLE,),
+    BlockerCause.WORKER_OFF: (Fact.WORKER_OFF,),
+    BlockerCause.NO_JURORS: (Fact.JURORS_MISSING,),
+    BlockerCause.UNSOLD: (Fact.NO_CONTRACT,),
+    BlockerCause.DETACHED: STATE_FACTS[JobState.STOPPED],
+}
+"""Each blocker implies one of its facts. Nothing in these worlds justifies one that is missing here."""
+BLOCKED_STATES = (JobState.QUEUED, JobState.PAUSED, JobState.WORKER_OFFLINE, JobState.WAITING_FOR_JUROR)
 BUSY_STATES = (JobState.SUBMITTED, JobState.RUNNING)
 """In these states a job must advance, unless the view's words name a blocker."""
 BLOCKER_WORDS = {
@@ -90,6 +109,7 @@ class Answer:
     state: JobState | None
     words: str
     progress: float | None = None
+    is_blocked: bool = False  # Its view names a `Blocker`.
 
 
 @dataclass(frozen=True)
@@ -160,7 +180,7 @@ class Witness:
                 Fact.JURORS_MISSING: self._juror_count(worker) < scene.contracts[-1].terms.min_jury,
                 Fact.WORKER_OFF: worker.node is None,
                 Fact.WORKER_UNREACHABLE: not self._can_reach(scene.buyer, worker),
-                Fact.WORKER_MAY_RETURN: not world.is_removed(worker),
+                Fact.WORKER_REMOVED if world.is_removed(worker) else Fact.WORKER_MAY_RETURN: True,
             }
         return [fact for fact, holds in facts.items() if holds]
 
@@ -198,6 +218,7 @@ class Witness:
             self._check(answer, SILENT_STALE_S if is_waiting_out else asked_stale_s)
         for answer in queue_answers:
             self._check(answer, asked_stale_s)
+        self._check_blocker(summary, answers[0], asked_stale_s)
         self._compare(summary, answers, queue_answers)
         return summary
 
@@ -211,10 +232,11 @@ class Witness:
         if summary.job_state is JobState.SUBMITTED:  # The nodes' declines say why nobody takes it.
             summary_words += f"; {summary.reason}"
             explained_words += "".join(f"; {cause}" for cause in explanation.causes)
+        is_blocked = summary.activity.blocker is not None
         answers = [
-            Answer("summary", summary.job_state, summary_words, summary.activity.progress),
-            Answer("view", view.state, summary_words if view == summary.view else str(view)),
-            Answer("explain", explanation.view.state, explained_words),
+            Answer("summary", summary.job_state, summary_words, summary.activity.progress, is_blocked),
+            Answer("view", view.state, summary_words if view == summary.view else str(view), None, is_blocked),
+            Answer("explain", explanation.view.state, explained_words, None, is_blocked),
         ]
         if not summary.left and process.progress.stage:
             line = process.progress.status(trio.current_time())
@@ -225,14 +247,11 @@ class Witness:
     def _explanation(self, job_log, summary):
         """Explain the job with what `job explain` would read."""
         scene = self.scene
-        chain = OnChain(scene.auditor.contracts.get(job_log.job))
-        if scene.is_chain_off:
-            chain = OnChain(fault="it does not answer")
         return explain(
             job_log,
             scene.buyer.clock.unix_ms(),
             running=not summary.left,
-            chain=chain if summary.left else None,
+            chain_problem="it does not answer" if scene.is_chain_off else "",
             report=summary.activity if summary.left else None,
             shows_prices=not scene.world.plan.private,
         )
@@ -244,7 +263,11 @@ class Witness:
         for fact in blockers:
             if not self._held(fact, stale_s):
                 self._record(f"it names a blocker that does not exist ({fact})", answer)
-        if answer.state in BUSY_STATES and not blockers and not self._held(Fact.ADVANCES, STANDSTILL_S):
+        if (
+            answer.state in BUSY_STATES
+            and not (blockers or answer.is_blocked)
+            and not self._held(Fact.ADVANCES, STANDSTILL_S)
+        ):
             self._record(f"a job that stands still is shown as {answer.state}, without a blocker", answer)
         is_justified = any(self._held(fact, stale_s) for fact in STATE_FACTS.get(answer.state, ()))
         if answer.state not in (None, JobState.RUNNING) and not is_justified:
@@ -255,6 +278,15 @@ class Witness:
         if re.search(AWAITS_WORKER, answer.words) and not can_return and not self._held(Fact.ALL_PAID, 0):
             self._record("it promises a worker that will never continue the job", answer)
         self._check_progress(answer, stale_s)
+
+    def _check_blocker(self, summary, answer, stale_s):
+        if (blocker := summary.activity.blocker) is None:
+            if summary.job_state in BLOCKED_STATES:
+                self._record("a job that waits has no blocker", answer)
+        elif not any(self._held(fact, stale_s) for fact in BLOCKER_FACTS.get(blocker.cause, ())):
+            self._record(f"its blocker '{blocker.cause}' does not exist", answer)
+        elif (blocker.ended_by == "buyer") != (summary.activity.state is JobState.STOPPED):
+            self._record("exactly the jobs that have stopped wait for their buyer", answer)
 
     def _check_progress(self, answer, stale_s):
         if (answer.progress or 0) > max(self._computed_steps.values()) / self.steps + PROGRESS_TOLERANCE:
@@ -301,7 +333,8 @@ def _queue_answers(queue, contracts):
     for contract in contracts[-1:]:
         for provider in queue.providers:
             if provider.node == base58(contract.worker):
-                answers.append(Answer("queue's provider", None, provider.state))
+                heading = queue_lines(replace(queue, providers=(provider,), problems=()))[0]
+                answers.append(Answer("queue's provider", None, "offline" * ("offline" in heading)))
                 activities = (job.activity for job in provider.jobs if job.job_id == base58(contract.job))
                 answers += [Answer("queue", one.state, f"{one}; {provider.detail}") for one in activities]
     return answers

@@ -8,11 +8,11 @@ import pytest
 from cyxnode.cli.submit.render import waterfall
 from cyxnode.client.record.activity import JobActivity, entry_activity
 from cyxnode.client.record.run_view import contract_activity, job_activity
-from cyxnode.client.requester.explanation import OnChain, explain
+from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.progress import JobProgress
 from cyxnode.protocol.messages.queue import QueueEntry
 from cyxnode.scheduler.buyer.log.costs import ContractRecord
-from cyxnode.scheduler.buyer.log.delays import Delay
+from cyxnode.scheduler.buyer.log.delays import Delay, delay_blocker
 from cyxnode.scheduler.buyer.request import Measured, Stage
 from support.market.chronicles import AT_MS, CONTRACT, JOB, RUNNING, WORKER, job_log_of
 
@@ -65,7 +65,7 @@ def test_the_contract_of_a_detached_job_counts_before_its_workers_report(changes
     job_log = job_log_of(RUNNING)
     contract = replace(CONTRACT, **changes)
     job_log.costs.contracts[JOB] = ContractRecord(job=JOB, status="open", contract=contract)
-    explanation = explain(job_log, AT_MS, running=False, chain=OnChain(contract), report=JobActivity(reported_state))
+    explanation = explain(job_log, AT_MS, running=False, report=JobActivity(reported_state))
     assert (explanation.state, explanation.view.activity.state) == ("running", state)
     assert explanation.view.activity.next_command.startswith(command)
     assert "is computing" not in explanation.why
@@ -74,6 +74,7 @@ def test_the_contract_of_a_detached_job_counts_before_its_workers_report(changes
 def test_an_old_report_is_not_shown_as_current():
     job_log = job_log_of(RUNNING)
     job_log.delay = Delay(state="queued", heard_at_ms=EVENING_MS, position=2, starts_at_ms=EVENING_MS)
+    job_log.blocker = delay_blocker(job_log.delay)
     activity = job_activity(job_log, EVENING_MS + DAY_MS, running=False)
     assert activity.state == "unknown" and activity.detail.endswith("it was queued at 21:00 yesterday")
     assert job_activity(job_log, EVENING_MS + DAY_MS, running=True).detail == "second, start time unknown"

@@ -9,8 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cyxnode.cli.job.text import explanation_lines
-from cyxnode.client.requester.explanation import Explanation, OnChain, explain
+from cyxnode.client.requester.explanation import Explanation, explain
 from cyxnode.protocol.limits.job import JOB_LOG_NOTES_MAX
+from cyxnode.scheduler.buyer.log.costs import ContractRecord
 from cyxnode.scheduler.buyer.log.phases import FINAL
 from cyxnode.scheduler.contract.events import Reached, Troubled
 from support.market.chronicles import (
@@ -29,13 +30,21 @@ from support.market.chronicles import (
 NOW_MS = AT_MS + 30_000
 LATE_MS = AT_MS + 3_600_000
 CHAINS = {
-    "not asked": None,
-    "away": OnChain(fault="the RPC server did not answer"),
-    "working": OnChain(CONTRACT),
-    "under notice": OnChain(replace(CONTRACT, paid_units=32, notice_slot=9_100)),
-    "closed": OnChain(replace(CONTRACT, paid_units=64, closed=True)),
-    "ended": OnChain(),
+    "not asked": (None, ""),
+    "away": (None, "the RPC server did not answer"),
+    "working": (CONTRACT, ""),
+    "under notice": (replace(CONTRACT, paid_units=32, notice_slot=9_100), ""),
+    "closed": (replace(CONTRACT, paid_units=32, closed=True), ""),
+    "finished": (replace(CONTRACT, paid_units=64, closed=True), ""),
 }
+"""The contract as it was last read, and the reason why the chain cannot be read now."""
+
+
+def explain_with_chain(job_log, chain: str, *, running: bool = False) -> Explanation:
+    contract, problem = CHAINS[chain]
+    if contract is not None and job_log.bound is not None and job_log.job is not None and not job_log.ended:
+        job_log.costs.contracts[job_log.job] = ContractRecord(job=job_log.job, status="open", contract=contract)
+    return explain(job_log, NOW_MS, running=running, chain_problem=problem)
 
 
 def assert_complete(one: Explanation) -> None:
@@ -62,14 +71,14 @@ def test_every_state_is_explained_while_submit_is_up(state: str, now_ms: int) ->
 @pytest.mark.parametrize("state", STATES)
 def test_every_state_is_explained_when_submit_is_gone(state: str, chain: str) -> None:
     read = job_log_of(STATES[state])
-    one = explain(read, NOW_MS, running=False, chain=CHAINS[chain])
+    one = explain_with_chain(read, chain)
     assert_complete(one)
     if state in ENDED:
         assert one == explain(read, NOW_MS, running=False)
-    elif state == "lost":
-        assert one.why.startswith("its worker is silent")
     else:
-        assert one.why.startswith("it is detached" if read.bound else "its `submit` process exited")
+        assert (CHAINS[chain][1] in one.why) and (one.view.state != "running")
+        assert one.why.startswith("its worker is silent") or state != "lost" or chain == "finished"
+        assert read.job is None or any("cyxnode job result" in advice for advice in one.advice)
 
 
 @given(st.sets(st.integers(0, 30)), st.sampled_from(sorted(STATES)), st.booleans(), st.sampled_from(sorted(CHAINS)))
@@ -79,7 +88,7 @@ def test_an_event_log_with_gaps_is_still_explained(lost: set[int], state: str, r
         return
     read = job_log_of(remaining_records)
     read.damaged = len(STATES[state]) - len(remaining_records)
-    one = explain(read, NOW_MS, running=running, chain=CHAINS[chain])
+    one = explain_with_chain(read, chain, running=running)
     assert_complete(one)
     if read.damaged:
         assert any("cannot be read" in note for note in one.notes)
@@ -109,7 +118,7 @@ def test_paid_instalments_and_a_notice_are_mentioned() -> None:
     one = explain(job_log_of((*paid, Reached("notice", "the worker is late"))), NOW_MS, running=True)
     assert_complete(one)
     assert "given notice: the worker is late" in one.why and "closed" in one.then
-    away = explain(job_log_of(STATES["running"]), NOW_MS, running=False, chain=CHAINS["under notice"])
+    away = explain_with_chain(job_log_of(STATES["running"]), "under notice")
     assert "given notice; 32 of 64 units are paid" in away.why
 
 

@@ -8,7 +8,7 @@ import trio
 
 from cyxnode.cli.job.queue import queue_lines
 from cyxnode.cli.job.text import list_lines
-from cyxnode.cli.job.watch import follow_delays
+from cyxnode.cli.job.watch import follow_blockers
 from cyxnode.cli.submit.render import last_lines
 from cyxnode.client.record.run_view import stored_contract
 from cyxnode.client.requester.result import read_result
@@ -58,7 +58,9 @@ async def test_every_view_follows_detached_jobs_through_the_queue(autojump_clock
         jobs = [(job.member, job.own, job.name, job.activity.position) for job in queue.providers[0].jobs]
         assert jobs == [("ada", True, "long", None), ("ben", False, "", 1), ("ada", True, "short", 2)]
         assert all(part in queue_lines(queue)[3] for part in ("ada (you)", "short", "queued", "second, starts"))
-        async with aclosing(follow_delays(ben.service.party.wire, stored_contract(last_job))) as stages:
+        async with aclosing(
+            follow_blockers(ben.service.party.wire, stored_contract(last_job), ben.service.party.ledger)
+        ) as stages:
             assert (await anext(stages)).delay.position == 2
         row = JobRow(job_id=last_job.name, role="bought", status="detached")
         assert with_activity(row, None, queue.providers, queue.at_ms).activity.position == 2

@@ -1,5 +1,6 @@
 """A worker's answers between two steps, from its queue entry to the buyer's log and `job status`."""
 
+import math
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -11,8 +12,9 @@ from cyxnode.client.requester.progress import JobProgress
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.messages.deal import Moment, Progress
 from cyxnode.protocol.messages.queue import QueueEntry
+from cyxnode.protocol.network_policy import NetworkPolicy
 from cyxnode.scheduler.buyer.log.job_log import read_job_log
-from cyxnode.scheduler.buyer.purchase import queue_watch
+from cyxnode.scheduler.buyer.purchase import status
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.recorder import JobRecorder
 from cyxnode.scheduler.buyer.request import Stage
@@ -35,12 +37,17 @@ class Buyer:
         self.recorder.emit(Named(genesis=JOB, program=JOB, job=JOB))
         self.recorder.stage("announced")
         self.recorder.emit(Bound(worker=JOB, price=1, deadline_ms=0))
-        self.monitor = Mock(job=JOB)
-        self.monitor.chain.party.wire.clock = self.clock
-        self.monitor.chain.party.policy.waits_for_peers = has_list
-        self.monitor.chain.reached = lambda job, *stage: self.recorder.stage(*stage)
-        self.watch = queue_watch.QueueWatch(self.monitor, self.recorder.set_delay)
-        monkeypatch.setattr(queue_watch, "ask_queue", self.ask_queue)
+        link = Mock()
+        link.chain.is_unreachable = True  # So nobody asks the chain whether the worker is off.
+        link.chain.party.wire.clock = self.clock
+        link.chain.party.policy = NetworkPolicy(Mock(has_list=has_list, home_of=lambda node: "ada"))
+        link.chain.reached = lambda job, *stage: self.recorder.stage(*stage)
+        contract = Mock(job=JOB, worker=JOB, claim=None, claims=0, closed=False, terms=Mock(min_jury=0))
+        self.watch = status.WorkerStatus(link, Mock(contract=contract), self.on_status)
+        monkeypatch.setattr(status, "ask_queue", self.ask_queue)
+
+    def on_status(self, worker_status):
+        self.recorder.set_blocker(worker_status.blocker, worker_status.delay)
 
     async def ask_queue(self, *_):
         return self.entry and SimpleNamespace(entries=[self.entry], sent_at_ms=0)
@@ -87,10 +94,13 @@ async def test_the_trial_and_an_evaluation_are_named_until_the_next_step(autojum
 async def test_a_worker_is_silent_only_when_it_stops_answering(autojump_clock, monkeypatch, reason):
     buyer = Buyer(monkeypatch)
     assert await buyer.status_after_minutes("running", reason) == (reason or "working")
-    assert "has been silent" in await buyer.status_after_minutes(None)
+    assert (await buyer.status_after_minutes(None)).startswith("no answer from ada")
+    assert str(buyer.stored_activity).startswith("worker unreachable, no answer from ada")
+    assert await buyer.status_after_minutes("running", reason) == (reason or "working")
 
 
 async def test_a_pause_on_a_public_network_is_shown_but_excuses_nothing(autojump_clock, monkeypatch):
     buyer = Buyer(monkeypatch, has_list=False)
-    assert await buyer.status_after_minutes("paused", "the disk is full") == "paused: the disk is full"
-    assert buyer.watch.delay is None and not buyer.monitor.excuse.called
+    assert await buyer.status_after_minutes("paused", "the disk is full") == str(buyer.stored_activity)
+    assert (buyer.stored_activity.state, buyer.stored_activity.reason) == ("paused", "the disk is full")
+    assert not buyer.watch.is_excused and buyer.watch.excused_s == buyer.watch.heard_s == -math.inf

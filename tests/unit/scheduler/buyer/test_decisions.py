@@ -15,12 +15,12 @@ from cyxnode.protocol.contract.instructions import Close
 from cyxnode.protocol.errors import LocalError, RemoteError
 from cyxnode.protocol.evidence.verdict import assess
 from cyxnode.protocol.evidence.verification import PaidUnits
+from cyxnode.protocol.limits import job as job_limits
 from cyxnode.protocol.limits import job as limits
 from cyxnode.protocol.messages.deal import Approval, UnpaidInstalment
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.buyer import pausing
-from cyxnode.scheduler.buyer.pausing import JobPaused
+from cyxnode.scheduler.buyer.log.blocker import JobPaused
 from cyxnode.scheduler.buyer.purchase import checkpoints
 from cyxnode.scheduler.buyer.purchase.unpaid import totals_to_sign
 from cyxnode.simulation.world.world import STAKE
@@ -75,7 +75,7 @@ async def test_a_worker_that_closes_while_the_juror_is_away_is_not_paid_unverifi
 
 
 async def test_the_buyer_can_waive_the_jury_of_a_job_whose_juror_never_returns(autojump_clock, monkeypatch):
-    monkeypatch.setattr(pausing, "RESALE_TIMEOUT_S", 30)
+    monkeypatch.setattr(job_limits, "RESALE_TIMEOUT_S", 30)
     async with open_laptop(2, private=True) as laptop:
         laptop.submit(sample_request(200), detach=True)
         await laptop.result()
@@ -112,7 +112,7 @@ async def test_only_the_accepted_instalment_is_unverified_even_if_its_history_is
         work = await laptop.service.decisions.accept(laptop.job_log)
         assert (work.instalments, work.units, work.remaining_units) == (1, 600, 600)
         await laptop.reaches("checkpoint")
-        assert laptop.job_log.wait is None
+        assert laptop.job_log.blocker is None
         await laptop.world.start(juror)
         result = await laptop.result()
         assert result.verification.unverified == (PaidUnits("buyer", 0, 600),)
@@ -142,7 +142,7 @@ async def test_a_refusal_is_shown_in_the_jurors_words_and_can_be_accepted(autoju
         await add_provider(laptop, 50_000, cheats=True)
         laptop.submit(sample_request())
         await laptop.reaches("refused")
-        (opinion,) = laptop.service.purchases.running[laptop.job_log.job].opinions.values()
+        (opinion,) = laptop.service.purchases.running[laptop.job_log.job].status.opinions.values()
         status, explanation, progress = reports(laptop)
         assert opinion.reason in status and opinion.reason in explanation
         assert all("job accept" in text for text in (status, explanation, progress))

@@ -12,9 +12,9 @@ from cyxnode.client.requester.explanation import explain
 from cyxnode.executor.inprocess.simulated import SimulatedCompute, fixed_verdict
 from cyxnode.protocol.ports.compute import ClaimStatus, Finding
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
+from cyxnode.scheduler.buyer.log.blocker import JobStopped
 from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
-from cyxnode.scheduler.buyer.pausing import JobStopped
 from cyxnode.simulation.world.world import BALANCE, open_world
 from support.market.fixed_slots import cpu_slot
 from support.market.node_world import PLAN, add_nodes, sample_request

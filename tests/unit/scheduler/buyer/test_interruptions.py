@@ -14,7 +14,7 @@ from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.bookkeeper import Bookkeeper
-from cyxnode.scheduler.buyer.job_run import JobPaused
+from cyxnode.scheduler.buyer.log.blocker import JobPaused
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.purchase.awake import AwakeClock
 from cyxnode.scheduler.buyer.purchase.checkpoints import ResultUnavailable

@@ -15,7 +15,8 @@ from cyxnode.protocol.network_policy import NetworkPolicy
 from cyxnode.protocol.ports.members import PUBLIC
 from cyxnode.protocol.units import MicroCyx, NodeId
 from cyxnode.scheduler.buyer.jury import JuryFinder
-from cyxnode.scheduler.buyer.service import BuyerService
+from cyxnode.scheduler.buyer.pricing import Pricing
+from cyxnode.scheduler.buyer.providers import Providers
 from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_request
 from support.market.node_world import sample_request
 
@@ -25,6 +26,10 @@ CPU = Capability(
 )  # fmt: skip
 
 PARTY = SimpleNamespace(wire=SimpleNamespace(members=PUBLIC, policy=NetworkPolicy()), policy=NetworkPolicy())
+
+
+def pricing_of(nodes) -> Pricing:
+    return Pricing(PARTY, nodes, JuryFinder(None, None), Providers(PARTY, nodes))
 
 
 class Nodes:
@@ -47,8 +52,8 @@ class Nodes:
     ids=["the highest", "not what one node alone would like", "of one node"],
 )
 def test_the_default_limit_follows_the_highest_live_price_except_outliers(rates: tuple[int, ...], offered: int) -> None:
-    service = BuyerService(PARTY, Nodes(*rates), None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
-    quote = trio.run(service.priced, sample_request(20))  # one second of work
+    pricing = pricing_of(Nodes(*rates))
+    quote = trio.run(pricing.priced, sample_request(20))  # one second of work
     assert quote.price_limit == MicroCyx(offered)
 
 
@@ -59,8 +64,8 @@ def test_cpus_that_would_take_days_do_not_set_the_default_of_a_gpu_job(gpus: int
     gpu = replace(cpu, device="cuda", rate_micro_per_s=400_000, bf16_mflop_per_s=2_325_000)
     nodes = Nodes()
     nodes.alive = lambda *_: dict(enumerate([gpu] * gpus + [cpu] * 3))  # type: ignore[assignment]
-    service = BuyerService(PARTY, nodes, None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
-    quote = trio.run(service.priced, workload_request(GPU_WORKLOADS["resnet50"], 41_860))
+    pricing = pricing_of(nodes)
+    quote = trio.run(pricing.priced, workload_request(GPU_WORKLOADS["resnet50"], 41_860))
     assert 760 * 10**6 < quote.cost_limit < 1_100 * 10**6
 
 
@@ -73,5 +78,5 @@ class NodesFoundBySurvey(Nodes):
 
 
 def test_a_buyer_that_knows_no_nodes_surveys_again_immediately() -> None:
-    service = BuyerService(PARTY, NodesFoundBySurvey(), None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
-    assert trio.run(service.priced, sample_request(20)).price_limit == MicroCyx(25_000)
+    pricing = pricing_of(NodesFoundBySurvey())
+    assert trio.run(pricing.priced, sample_request(20)).price_limit == MicroCyx(25_000)

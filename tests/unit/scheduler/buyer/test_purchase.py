@@ -10,10 +10,10 @@ from cyxnode.executor.inprocess.simulated import SimulatedCompute
 from cyxnode.protocol.contract.instructions import Notice
 from cyxnode.protocol.errors import ChainReset, CyxError, LocalError
 from cyxnode.protocol.messages.deal import Claimed, ClaimRequest
+from cyxnode.scheduler.buyer.leaving import Leaving
 from cyxnode.scheduler.buyer.purchase.checkpoints import ResultLost, ResultUnavailable
-from cyxnode.scheduler.buyer.purchase.purchase import Delivered, JobRules, Unfinished
 from cyxnode.scheduler.wire.protocols import CLAIM_FILE
-from support.market.deal_world import PAY, PRICE, is_seated, open_deals
+from support.market.deal_world import PAY, PRICE, Delivered, is_seated, open_deals
 
 
 async def done_while_away(world):
@@ -50,7 +50,7 @@ async def test_a_result_whose_holders_are_offline_can_be_fetched_later(autojump_
         deal = await done_while_away(world)
         world.kill(*world.holders(deal))
         await world.restart("buyer")
-        with pytest.raises(ResultUnavailable, match="who may hold it are offline"):
+        with pytest.raises(ResultUnavailable, match="who may hold it do not answer"):
             await deal.outcome(within_s=600)
         await world.restart(world.holders(deal)[-1])
         deal.follow()
@@ -65,7 +65,7 @@ async def test_a_dead_worker_costs_the_buyer_only_what_it_has_delivered(autojump
         await deal.until(lambda now: now.paid_units == paid)
         world.kill("worker")
         outcome = await deal.outcome(within_s=1_000)
-        assert isinstance(outcome, Unfinished) and "timed out" in outcome.cause
+        assert isinstance(outcome, Leaving) and "timed out" in outcome.cause
         assert world.gains("buyer") == (-PRICE * paid // 30,)
         if paid:
             assert (await world["buyer"].store.read(outcome.work.state)).startswith(deal.weights(paid))
@@ -83,28 +83,13 @@ async def test_a_buyer_gives_no_notice_for_its_own_outage(autojump_clock):
         assert deal.saved == [deal.weights()] and not world.sent(Notice)
 
 
-async def test_a_buyer_waits_for_a_silent_worker_that_nobody_could_replace(autojump_clock):
-    async def nobody():
-        await trio.lowlevel.checkpoint()
-        return False
-
-    async with open_deals() as world:
-        deal = await world.start(follow=False)
-        purchase = world["buyer"].purchases.follow(deal.contract, lambda result: nobody(), JobRules(nobody))
-        await trio.sleep(5)
-        world.kill("worker")
-        await world.restart("worker", after_s=300)
-        assert isinstance(await purchase.result_or_rest(), Delivered)
-        assert world["buyer"].reached("waiting for worker") and not world.sent(Notice)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(("after_s", "paid"), [(0.5, 1), (4.5, 5), (16, None), (40, 20)])
 async def test_after_notice_finished_work_is_paid_up_to_two_instalments(autojump_clock, after_s, paid):
     async with open_deals(juror=lambda: SimulatedCompute(judge_s=60)) as world:
         deal = await world.start(instalments=3)
         await trio.sleep(after_s)
-        await world["buyer"].purchases.cancel(deal.job)
+        await world["buyer"].purchases.running[deal.job].cancel()
         outcome = await deal.outcome()
         worked = int(world["worker"].reached("worked")[-1].split()[0])
         assert isinstance(outcome, Delivered) and deal.saved == [deal.weights(worked)]
@@ -163,7 +148,7 @@ async def test_a_result_that_cannot_be_saved_stays_fetchable(autojump_clock):
     async with open_deals() as world:
         deal = await world.start(follow=False)
         with pytest.raises(LocalError, match="disk is full"):
-            await world["buyer"].purchases.follow(deal.contract, refuse).result_or_rest()
+            await world["buyer"].purchases.follow(deal.contract, refuse).result()
         deal.follow()
         await deal.outcome()
         assert deal.saved == [deal.weights()]

@@ -17,13 +17,11 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.ranking import audit
 from cyxnode.protocol.messages.queue import QueueBid
 from cyxnode.protocol.messages.trade import Bid
-from cyxnode.scheduler.buyer import providers
+from cyxnode.scheduler.buyer import replacement
 from cyxnode.scheduler.buyer.capacity import NoNodeFits
-from cyxnode.scheduler.buyer.log.delays import NO_PROVIDER
 from cyxnode.scheduler.buyer.log.delays import PREFIX as DELAY_PREFIX
 from cyxnode.scheduler.buyer.log.job_log import read_job_log, read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
-from cyxnode.scheduler.buyer.purchase import purchase
 from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.scheduler.worker.bidding.throughput import Throughput
 from cyxnode.scheduler.worker.queue_bids import QueueBidder
@@ -144,8 +142,7 @@ async def test_a_queued_or_paused_job_is_never_called_silent_or_late(autojump_cl
 
 
 async def test_a_followed_job_moves_to_a_node_that_is_free(autojump_clock, monkeypatch):
-    for module in (providers, purchase):
-        monkeypatch.setattr(module, "MOVE_GAIN_MS", 30_000)
+    monkeypatch.setattr(replacement, "MOVE_GAIN_MS", 30_000)
     async with open_laptop(1, private=True) as laptop:
         await detach(laptop, job(600))
         laptop.submit(job())
@@ -185,7 +182,7 @@ async def test_cancelling_a_queued_job_is_immediate_and_free(autojump_clock, is_
         assert trio.current_time() - began_s < (8 if is_worker_online else 16)
         assert result.phase is JobPhase.CANCELLED
         if not is_worker_online:
-            assert "its worker is offline" in result.reason
+            assert "its worker does not answer" in result.reason
             await laptop.world.start(peer)
             await laptop.settled()
         assert await laptop.spent() == 0
@@ -223,8 +220,8 @@ async def test_wait_cancels_a_queued_job_and_spares_one_that_runs(autojump_clock
 
 
 async def test_a_provider_that_appears_during_the_last_wait_for_a_price_gets_the_job(autojump_clock, monkeypatch):
-    monkeypatch.setattr("cyxnode.scheduler.buyer.service.PRICE_POLLS", 1)
-    monkeypatch.setattr("cyxnode.scheduler.buyer.service.PRICE_POLL_S", 60)
+    monkeypatch.setattr("cyxnode.scheduler.buyer.pricing.PRICE_POLLS", 1)
+    monkeypatch.setattr("cyxnode.scheduler.buyer.pricing.PRICE_POLL_S", 60)
     async with open_laptop(0, private=True) as laptop:
         laptop.submit(job())
         await trio.sleep(30)
@@ -250,7 +247,7 @@ async def test_a_job_waits_for_a_provider_that_has_just_lost_power(autojump_cloc
         laptop.submit(job(waits_for_provider=True), detach=True)
         await laptop.reaches("submitted")
         laptop.world.kill(peer)
-        await laptop.reaches(NO_PROVIDER)
+        await laptop.reaches("awaiting provider")
         await trio.sleep(100)
         await laptop.world.start(peer)
         assert (await laptop.result()).phase is JobPhase.RUNNING
@@ -267,7 +264,7 @@ async def test_a_job_fails_at_once_only_if_it_fits_no_member(autojump_clock):
         too_large = job(waits_for_provider=True).with_size(memory_mb=100_000)
         assert isinstance(await detach(laptop, too_large), NoNodeFits)
         error = await detach(laptop, job().with_size(memory_mb=32_000))
-        assert error.message == "no provider that can take the job is online (offline: node1)"
+        assert error.message == "no provider that can take the job is online (no answer from node1)"
         assert error.cause_codes == ("NO_PROVIDER",)
         laptop.world.kill(small)
         await trio.sleep(400)
@@ -373,7 +370,7 @@ async def test_a_provider_that_registers_during_the_search_is_waited_for(autojum
             return [(await service.providers.absence(job())).text for _ in range(2)]
 
         laptop._start(search_twice)
-        assert await laptop.result() == ["no provider is online", "no provider is online (offline: buyer)"]
+        assert await laptop.result() == ["no provider is online", "no provider is online (no answer from buyer)"]
 
 
 async def test_a_bid_holds_if_its_node_measures_a_lower_speed_before_the_award(autojump_clock, monkeypatch):
@@ -393,7 +390,7 @@ async def test_a_bid_holds_if_its_node_measures_a_lower_speed_before_the_award(a
 
 async def test_a_job_whose_wait_expires_reports_why_nodes_declined_it(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
-        laptop.submit(job(wait_s=10, device="cuda", budget=5_000_000))
+        laptop.submit(job(wait_s=6, device="cuda", budget=5_000_000))
         assert "one said: this node computes on cpu" in (await laptop.result()).reason
         explanation = explain(laptop.job_log, 0, running=False, shows_prices=False)
         assert "leave out --required-device" in explanation.advice

@@ -66,7 +66,7 @@ async def test_one_provider_sells_unverified_and_the_buyer_is_told_first(autojum
         assert result.money.cost_micro_cyx == 1_200 * PRICE_PER_STEP and not result.money.juror_fees_micro_cyx
         assert any(line.startswith("not verified") for line in verify_receipt(result.receipt))
         assert laptop.run.recorder.job_log.unverified
-        estimate = estimate_of(laptop.service, Quote.of(JOB).with_jury(laptop.run._plan.quote.jury))
+        estimate = estimate_of(laptop.service, Quote.of(JOB).with_jury(laptop.run.job.plan.quote.jury))
         assert not estimate.fees_micro_cyx and "not verified: no capable juror is online" in str(estimate)
 
 
@@ -107,7 +107,7 @@ async def test_a_worker_that_hides_the_others_is_verified_all_the_same(autojump_
         )
         liar.node.presence.state.members.clear()
         await run_job(laptop)
-        assert laptop.run._plan.request.terms.min_jury == 1 and laptop.worker() is not liar
+        assert laptop.run.job.plan.request.terms.min_jury == 1 and laptop.worker() is not liar
 
 
 def _ignore_records_of(presence):

@@ -9,9 +9,9 @@ from cyxnode.executor.inprocess.simulated import SimulatedCompute, SimulatedWork
 from cyxnode.protocol.contract.instructions import Claim, Seat
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, TransactionUnknown
 from cyxnode.protocol.ports.compute import ClaimStatus
-from cyxnode.scheduler.buyer.purchase.purchase import Delivered, Unfinished
+from cyxnode.scheduler.buyer.leaving import Leaving, Why
 from cyxnode.scheduler.worker.training.drawn_states import PREFIX
-from support.market.deal_world import FEE, PAY, PRICE, deposit_of, is_seated, open_deals, sample_order
+from support.market.deal_world import FEE, PAY, PRICE, Delivered, deposit_of, is_seated, open_deals, sample_order
 
 
 @pytest.mark.slow
@@ -109,7 +109,7 @@ async def test_a_refused_claim_is_not_repeated_and_the_contract_closes(autojump_
     async with open_deals(worker=SimulatedCompute(lies=lies)) as world:
         deal = await world.start(instalments=3)
         outcome = await deal.outcome(within_s=120)
-        assert isinstance(outcome, Unfinished) and outcome.has_failed_claim
+        assert isinstance(outcome, Leaving) and outcome.why is Why.FAILED_CLAIM
         assert outcome.cause.endswith("; juror's device: CPU, 1 thread; worker's device: CPU, 1 thread")
         assert deal.contract.claims == world["worker"].node.party.counts["claims_failed"] == 1
         assert world.gains("buyer", "worker", *world.jurors) == (0, -deposit_of(PRICE // 3), 0, 0, 0)
@@ -195,7 +195,7 @@ async def test_a_worker_that_is_paused_is_paid_for_what_it_has(autojump_clock):
         await world["worker"].node.worker.wait_until_idle()
         assert deal.contract.closed and 15 < (units := deal.contract.paid_units) < 25
         outcome = await deal.outcome()
-        assert isinstance(outcome, Unfinished) and (outcome.work.units, outcome.cause) == (units, "its owner is back")
+        assert isinstance(outcome, Leaving) and (outcome.work.units, outcome.cause) == (units, "its owner is back")
         assert world.gains("worker") == (PAY * units // 30,)
 
 
@@ -242,7 +242,7 @@ async def test_an_audit_reports_every_juror_and_is_never_paid(autojump_clock):
         await deal.until(lambda now: now.claim)
         purchase = world["buyer"].purchases.running[deal.job]
         await deal.outcome()
-        statuses = [purchase.opinions[world[name].me].status for name in world.jurors]
+        statuses = [purchase.status.opinions[world[name].me].status for name in world.jurors]
         assert statuses == ["valid", *["invalid"] * 4] and (deal.contract.claims, deal.contract.spent) == (1, 0)
 
 

@@ -17,7 +17,7 @@ interface StateProps {
 export function State({ state, progress, detail }: StateProps) {
   return (
     <Badge dot tone={toneOf(state)} title={detail}>
-      <span className="runs-state">{state}</span>
+      <span className="runs-state">{state === "worker offline" ? "worker unreachable" : state}</span>
       {state === "running" && !!progress && ` ${formatPercent(progress)}`}
     </Badge>
   );

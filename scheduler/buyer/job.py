@@ -1,0 +1,127 @@
+"""`Job`, the one record from which a buyer decides what to do next: the remaining work, and whether to go on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import trio
+
+from ...protocol.errors import CyxError, LocalError
+from .log.job_log import JobLog
+from .log.phases import Outcome
+from .plan import CANCELLED, JobPlan, Stop, end_plan, read_stages, write_plan
+from .quote import Quote
+from .recorder import JobRecorder
+from .request import JobRequest
+
+
+class CannotResume(CyxError):
+    """The rest of a job can never be bought. The message gives the reason."""
+
+
+def timeout_error(message: str) -> LocalError:
+    return LocalError(
+        message, field="wait", fix="give a longer wait, or see who is online and busy with `cyxnode queue`"
+    )
+
+
+@dataclass(slots=True)
+class Job:
+    """A job that this process runs. Each change of its plan is stored first, so another process can resume it."""
+
+    recorder: JobRecorder
+    is_resumable: bool = False  # False for a conversation, and for a job whose plan is gone because it has ended.
+    stop: Stop | None = None
+    stopping: trio.Event = field(default_factory=trio.Event)  # Set together with `stop`.
+    _plan: JobPlan | None = None
+    _stop_callbacks: list[Callable[[], None]] = field(default_factory=list)
+
+    @property
+    def log(self) -> JobLog:
+        return self.recorder.job_log
+
+    @property
+    def plan(self) -> JobPlan:
+        if self._plan is None:
+            raise CannotResume("no worker had started it, or its records are gone")
+        return self._plan
+
+    @property
+    def quote(self) -> Quote:
+        return self.plan.quote
+
+    @property
+    def request(self) -> JobRequest:
+        return self.plan.request
+
+    @property
+    def has_paid_work(self) -> bool:
+        """Whether an earlier contract has delivered a part of the job."""
+        journal = self.recorder.journal
+        return self.is_resumable and bool(read_stages(journal, self.log.number, self.request.order.before))
+
+    @property
+    def is_stopped_early(self) -> bool:
+        return self.stop is not None and self.stop.outcome is Outcome.STOPPED_EARLY
+
+    @property
+    def timeout(self) -> LocalError | None:
+        """The error for a job that is stopped because it has not started within its `wait`."""
+        return (
+            timeout_error(self.stop.reason) if self.stop is not None and self.stop.outcome is Outcome.UNSOLD else None
+        )
+
+    def adopt(self, plan: JobPlan, *, is_resumable: bool = True) -> None:
+        """Take a new or stored plan. A cancellation that came before it still holds."""
+        self._plan = plan
+        self.is_resumable = is_resumable
+        if plan.stop is not None:
+            self.request_stop(plan.stop)
+        self.save()
+
+    def save(self, **changes: Any) -> None:
+        """Change the plan. Raises LocalError if it cannot be stored."""
+        self._plan = replace(self.plan, stop=self.stop, **changes)
+        if self.is_resumable:
+            write_plan(self.recorder.journal, self.log.number, self._plan)
+
+    def note(self, **changes: Any) -> None:
+        """Change the plan, and go on even if the disk is full."""
+        with suppress(LocalError):
+            self.save(**changes)
+
+    def end(self) -> None:
+        """Delete the plan of a job that has ended."""
+        self.is_resumable = False
+        end_plan(self.recorder.journal, self.log.number)
+
+    def request_stop(self, stop: Stop = CANCELLED) -> None:
+        """End every wait, and buy no further contract. Only the first reason counts."""
+        if self.stop is not None:
+            return
+        self.stop = stop
+        self.stopping.set()
+        for callback in self._stop_callbacks:
+            callback()
+        if self.is_resumable:
+            self.note()
+
+    @contextmanager
+    def calling_on_stop(self, callback: Callable[[], None]) -> Iterator[None]:
+        """Call `callback` if the job is to stop already, or as soon as it is while the context is open."""
+        if self.stop is not None:
+            callback()
+        self._stop_callbacks.append(callback)
+        try:
+            yield
+        finally:
+            self._stop_callbacks.remove(callback)
+
+    @contextmanager
+    def unless_stopped(self) -> Iterator[None]:
+        """Abandon the block as soon as the job is to stop."""
+        with trio.CancelScope() as scope, self.calling_on_stop(scope.cancel):
+            yield

@@ -1,0 +1,74 @@
+"""Keeps a connection to a contract's worker, and tells its silence from an outage of the buyer's own line."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+
+import trio
+
+from ....protocol.contract.accounts import NO_DIGEST
+from ....protocol.errors import CyxError, Refusal
+from ....protocol.limits import deal as limits
+from ....protocol.messages.deal import Cancel, ClaimRequest
+from ....protocol.units import JobId, NodeId
+from ...contract.watcher import ContractWatcher
+from ...wire.protocols import CANCEL, CLAIM_FILE
+from .awake import AwakeClock
+
+CONNECTIVITY_PEERS = 4  # How many other peers are tried to check whether the buyer itself is offline.
+
+
+@dataclass(slots=True)
+class WorkerLink:
+    """The buyer's direct requests to the worker of one contract."""
+
+    chain: ContractWatcher
+    job: JobId
+    worker: NodeId
+    awake: AwakeClock
+
+    async def ask_to_stop(self) -> bool:
+        """Ask the worker directly to stop, and return whether it has confirmed that."""
+        wire = self.chain.party.wire
+        with suppress(CyxError):
+            await wire.deliver(self.worker, CANCEL, wire.seal(Cancel(job=self.job)), within_s=limits.REPORT_S)
+            return True
+        return False
+
+    async def redial(self) -> bool:
+        """Reconnect to the worker, and return whether it responded.
+
+        Its reports then use this connection, so it does not need our address after either side has restarted.
+        """
+        return await self.reaches(self.worker)
+
+    async def reaches(self, node: NodeId) -> bool:
+        """Return whether a node responds, looking up its current address if necessary."""
+        if await self._ping(node):
+            return True
+        await self.chain.party.wire.find(node)
+        return await self._ping(node)
+
+    async def is_online(self) -> bool:
+        """Return whether the chain and another peer respond. If they do not, restart the awake clock."""
+        peers = sorted(self.chain.party.wire.transport.connected() - {self.worker})
+        offset = self.chain.party.randomness.bytes(1)[0] % max(1, len(peers))
+        for node in (peers[offset:] + peers[:offset])[:CONNECTIVITY_PEERS]:
+            if await self._ping(node):
+                with trio.move_on_after(limits.REDIAL_S), suppress(CyxError):
+                    await self.chain.party.ledger.slot()
+                    return True
+                break
+        self.awake.interrupt()
+        return False
+
+    async def _ping(self, node: NodeId) -> bool:
+        """Return whether a node responds to a dummy request. A refusal counts as a response."""
+        wire = self.chain.party.wire
+        try:
+            request = wire.seal(ClaimRequest(job=self.job, digest=NO_DIGEST))
+            await wire.transport.request(node, CLAIM_FILE, request, timeout_s=limits.REPORT_S)
+        except CyxError as error:
+            return isinstance(error, Refusal)
+        return True
