@@ -45,6 +45,8 @@ _RETURNED = {
     "Balance": "client.requester.session",
     "ChatResponse": "client.chat.chat",
     "Delay": "scheduler.buyer.log.delays",
+    "Blocker": "scheduler.buyer.log.blocker",
+    "BlockerCause": "scheduler.buyer.log.blocker",
     "ContractMoney": "scheduler.buyer.log.account",
     "Curve": "client.record.entries",
     "DataSource": "client.record.entries",

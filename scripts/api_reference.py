@@ -20,6 +20,8 @@ RECORDS = (
     "Estimate",
     "JobSummary",
     "JobActivity",
+    "Blocker",
+    "BlockerCause",
     "JobState",
     "Outcome",
     "NetworkQueue",

@@ -293,7 +293,8 @@ def _explain_ended(job_log: JobLog, shows_prices: bool) -> Explanation:
             why = f"the job failed: {cause}{cost}"
             return Explanation(why, advice=retry_advice)
         case _:
-            return Explanation(f"it was cancelled: {cause}{cost}", advice=retry_advice)
+            why = "it was cancelled" if cause == "cancelled" else f"it was cancelled: {cause}"
+            return Explanation(why + cost, advice=retry_advice)
 
 
 def _explain_detached(job_log: JobLog, activity: JobActivity, shows_prices: bool) -> Explanation:

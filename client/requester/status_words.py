@@ -15,7 +15,7 @@ _JOBS_API_WORDS = {"settled": "completed", "unsold": "failed", "failed": "failed
 def status_text(view: RunView, reason: str) -> str:
     """Return the line `status` of a job's summary, in which scripts look for "settled"."""
     text = "settled" if view.outcome is Outcome.COMPLETED else str(view)
-    return f"{text}: {reason}" if reason else text
+    return f"{text}: {reason}" if reason and reason != text else text
 
 
 def phase_word(phase: str, *, is_verified: bool) -> str:
