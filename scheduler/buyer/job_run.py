@@ -75,7 +75,6 @@ class JobRun:
     _ending: JobEnding = field(init=False)
     _failover: Failover = field(init=False)
     _purchase: Purchase | None = None  # that of the latest contract
-    _is_following: bool = False
     _is_at_terminal: bool = False  # This process has submitted the job, and its user lets it wait without a limit.
     _early_stopping: EarlyStopping = field(default_factory=lambda: EarlyStopping(math.inf))
     _metrics_reader: MetricsReader | None = None
@@ -98,7 +97,10 @@ class JobRun:
             self._place(quote, results, is_resumable=quote.request.task is None)
             if quote.request.task is not None:
                 return await self._as_conversation().run()
-            return await self._live(None, detach=detach)
+            result = await self._live(None, detach=detach)
+        if self.job.stop is not None and not self.job.log.ended and self._purchase is not None:
+            return await self._live(self._purchase.contract)  # It was cancelled while it was being detached.
+        return result
 
     async def resume(self, job_log: JobLog) -> JobResult:
         """Resume a detached or interrupted job, and run it to its end."""
@@ -136,7 +138,7 @@ class JobRun:
     async def cancel(self) -> None:
         """Cancel the job, and wait until its worker knows, if it has one. Work that is done is still paid."""
         self.job.request_stop()
-        if self._is_following:
+        if self._purchase is not None and not self._purchase.concluded.is_set():
             await self.stop_delivered.wait()
 
     async def sell(self, quote: Quote) -> Contract | Unsold:
@@ -194,7 +196,6 @@ class JobRun:
         if self.recorder.sink is not None and isinstance(order, TrainOrder):
             transport = self.sales.party.wire.transport
             reader = self._metrics_reader = MetricsReader(transport, contract, order, self.recorder)
-        self._is_following = True
         try:
             async with plain_nursery() as nursery:
                 nursery.start_soon(Replacement(purchase, self.job, self.successors).watch)
@@ -208,12 +209,11 @@ class JobRun:
         except BaseException:
             purchase.scope.cancel()
             raise
-        finally:
-            self._is_following = False
+        if purchase.concluded.is_set():
             if self.job.stop is not None:
                 self.stop_delivered.set()
-        if reader is not None and purchase.concluded.is_set() and not purchase.status.awaits_first_turn:
-            await reader.catch_up()
+            if reader is not None and not purchase.status.awaits_first_turn:
+                await reader.catch_up()
         return purchase
 
     def _begin_purchase(self, contract: Contract) -> Purchase:

@@ -93,6 +93,7 @@ class JobSeller:
         try:
             quote = job.quote
             with job.unless_stopped():
+                await trio.lowlevel.checkpoint_if_cancelled()
                 if self._unsold_count and self._is_patient and (blocker := await self._missing_provider()):
                     return _Retry(blocker, limits.PROVIDER_POLL_S)
                 quote = await self._requote() if job.log.jobs else quote

@@ -61,3 +61,13 @@ async def test_a_cancellation_that_reaches_nobody_warns_and_is_delivered_later(a
         with trio.fail_after(HANG_S):
             await session.jobs[0].run.stop_delivered.wait()
         assert (await session.service.party.ledger.contract(session.job_index.find(name).job)).notice_slot
+
+
+async def test_a_job_that_is_cancelled_while_it_is_being_detached_stops(autojump_clock, tmp_path):
+    async with open_group() as (group, _):
+        async with short_session(group, tmp_path) as session:
+            name = await session.submit(sample_request(4_000), detach=True)
+            await session.wait_until_handed_over(name)
+            await session.cancel_and_confirm(name)
+        await until(lambda: all(contract.closed for contract in group.auditor.contracts.values()))
+        assert [contract.paid_units < 2_000 for contract in group.auditor.contracts.values()] == [True]

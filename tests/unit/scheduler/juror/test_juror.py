@@ -14,6 +14,7 @@ from cyxnode.protocol.messages.deal import ByStep, ClaimFile, Summons
 from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
+from cyxnode.scheduler.buyer.leaving import Why
 from cyxnode.scheduler.contract import instalments
 from cyxnode.scheduler.contract.records import StoredContract
 from cyxnode.scheduler.juror import verification
@@ -111,7 +112,7 @@ async def test_a_juror_computes_for_no_longer_than_its_fee_pays(autojump_clock, 
     async with open_deals(juror=lambda: SimulatedCompute(judge_s=10**6)) as world:
         deal = await world.start()
         outcome = await deal.outcome(within_s=200)
-        assert outcome.is_unverifiable and "longer than the fee pays for" in outcome.cause
+        assert outcome.why is Why.UNVERIFIABLE and "longer than the fee pays for" in outcome.cause
 
 
 @pytest.mark.parametrize("wrong", ["", "sender", "file", "number", "juror"])
