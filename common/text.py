@@ -19,6 +19,9 @@ _STACKED_MARKS_MAX = 3
 _ALLOWED_CONTROLS = (
     "\n\t\u200c\u200d"  # allowed in multi-line text; the zero-width joiners are part of some scripts and emoji
 )
+SILENCE_CAUSES = "it may be off, or lack a connection or a relay"
+"""What people are told about a node that does not answer. Nothing shows that it is off: a paused node, too, leaves the
+juror registry, and one that is cut off lets its registration lapse."""
 
 
 def plain(text: str) -> str:

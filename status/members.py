@@ -12,10 +12,10 @@ from ..client.record.activity import JobActivity
 from ..client.record.run_view import contract_activity, with_next_command
 from ..client.record.states import DELAYS, JobState
 from ..client.requester.queue import ProviderQueue
+from ..common.text import SILENCE_CAUSES
 from ..protocol.contract.accounts import Contract
 from ..protocol.job_kinds import traits
 from ..protocol.units import base58
-from ..scheduler.peers.absence import SILENCE_CAUSES
 from .status import JobRow, MemberRow, MemberState, WaitingJob
 
 ID_CHARS = 8
@@ -85,10 +85,8 @@ def with_activity(job: JobRow, contract: Contract | None, queues: Sequence[Provi
         return job
     activity = None if contract is None else contract_activity(contract, job.kind, job.started_at_ms, now_ms)
     activity = activity or next(activities, job.activity)
-    silent_worker = next((queue for queue in queues if queue.node == job.peer and queue.state == "offline"), None)
-    if activity is None and silent_worker is not None:
-        detail = "" if silent_worker.is_known_off else f"its worker does not answer: {SILENCE_CAUSES}"
-        activity = JobActivity(JobState.WORKER_OFFLINE, detail)
+    if activity is None and any(queue.node == job.peer and queue.state == "offline" for queue in queues):
+        activity = JobActivity(JobState.WORKER_OFFLINE, f"its worker does not answer: {SILENCE_CAUSES}")
     if activity is None:
         return job
     state = job.job_state if job.job_state == JobState.CANCELLING else activity.state

@@ -202,7 +202,7 @@ class NetworkWatcher:
             members = tuple(await trio.to_thread.run_sync(peers_met, self.home))
         peers = await survey_peers(presence, bootstrap or self.own_addresses, members, self._jurors)
         versions = {base58(node): version for node, version in presence.exchange.other_versions().items()}
-        rows = with_releases(await self._rows(presence, peers, has_chain=not cause), versions)
+        rows = with_releases(await self._rows(presence, peers), versions)
         if not cause and presence.wire.read_chain_time is None and presence.wire.time.problems():
             await self._compare_clocks(presence.wire, rpc or DEFAULT_RPC, program)
         clock_warnings = [
@@ -285,7 +285,7 @@ class NetworkWatcher:
         self._observer.state.pass_time(self._observer.wire.clock.monotonic_ms())
         return self._observer
 
-    async def _rows(self, presence: PresenceService, peers: PeerSurvey, *, has_chain: bool) -> tuple[MemberRow, ...]:
+    async def _rows(self, presence: PresenceService, peers: PeerSurvey) -> tuple[MemberRow, ...]:
         seen_members = list(heard_members(presence, self._jurors))
         now_ms = self._clock.unix_ms()
         online = {member.node for member in seen_members if now_ms - member.last_seen_ms < DEAD_AFTER_MS}
@@ -296,7 +296,7 @@ class NetworkWatcher:
         # If the chain has not been read, fall back on the members last known to have stake.
         jurors = self._jurors.keys() if self._genesis else {member.node for member in members if member.staked}
         if presence.wire.policy.queues_jobs:
-            self._queues = await ask_providers(presence, members, self._jurors if has_chain else None, self.own_queue)
+            self._queues = await ask_providers(presence, members, self.own_queue)
         return member_rows(members, online, jurors, is_connected=peers.answered)
 
 

@@ -59,7 +59,7 @@ async def _ask_without_chain(account: Account, job_logs: Sequence[JobLog], repor
     from ...client.requester.worker_reports import ask_workers
 
     async with open_without_chain(account.profile.home) as presence:
-        reports.update(await ask_workers(presence, job_logs, None))
+        reports.update(await ask_workers(presence, job_logs, is_chain_off=True))
 
 
 async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: dict[int, JobActivity]) -> None:
@@ -68,7 +68,7 @@ async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: di
 
     with trio.fail_after(WORKER_ASKED_S):
         async with open_session(account) as session:
-            reports.update(await ask_workers(session.service.presence, job_logs, session.service.party.ledger))
+            reports.update(await ask_workers(session.service.presence, job_logs))
             for job_log in job_logs:
                 report = reports[job_log.number]
                 if report.state in (JobState.UNKNOWN, JobState.STOPPED):  # It may have ended since the chain was read.

@@ -12,7 +12,7 @@ import click
 import trio
 
 from ...client.limits import CHAIN_SURVEY_TIMEOUT_S, ID_SHOWN
-from ...common.text import aligned, plain
+from ...common.text import SILENCE_CAUSES, aligned, plain
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.units import parse_id
 from .look import job_options
@@ -82,7 +82,7 @@ def queue_lines(network_queue: NetworkQueue) -> list[str]:
 def _heading(provider: ProviderQueue) -> str:
     title = "/".join(dict.fromkeys(filter(None, [provider.member, provider.name]))) or "node"
     facts = ", ".join(filter(None, [provider.node[:8], provider.hardware]))
-    state = "does not answer" if provider.state == "offline" and not provider.is_known_off else provider.state
+    state = "does not answer" if provider.state == "offline" else provider.state
     return f"{title} ({facts}): {state}" + (f", {provider.detail}" if provider.detail else "")
 
 
@@ -98,17 +98,13 @@ def _job_row(job: QueuedJob) -> tuple[str, ...]:
 
 
 def _advice(network_queue: NetworkQueue) -> str:
-    from ...scheduler.peers.absence import SILENCE_CAUSES
-
     states = {provider.state for provider in network_queue.providers}
     if network_queue.problems:
         return "Queued jobs are kept meanwhile. `cyxnode network status` says what is down."
     if not states:
         return "No provider has joined yet. Start one with `cyxnode up`."
-    if any(provider.state == "offline" and not provider.is_known_off for provider in network_queue.providers):
-        return f"A provider that does not answer keeps its queue: {SILENCE_CAUSES}. `cyxnode job list` has your jobs."
     if "offline" in states:
-        return "An offline provider keeps its queue, and continues when it is back. `cyxnode job list` has your jobs."
+        return f"A provider that does not answer keeps its queue: {SILENCE_CAUSES}. `cyxnode job list` has your jobs."
     if "unknown" in states or any(provider.jobs for provider in network_queue.providers):
         return ""
     return "No job is running or queued. Add one with `cyxnode finetune … --detach` or `cyxnode submit … --detach`."

@@ -96,7 +96,7 @@ def watch(
 
     async def print_blockers(wire: Wire, ledger: Ledger) -> None:
         if wire.policy.queues_jobs and (contract := await ledger.contract(job)) is not None:
-            async for stage in follow_blockers(wire, contract, ledger):
+            async for stage in follow_blockers(wire, contract):
                 view.observe(stage)
 
     async def main() -> None:
@@ -171,7 +171,7 @@ async def follow_progress(presence: PresenceService, job: JobId) -> AsyncIterato
             yield digest
 
 
-async def follow_blockers(wire: Wire, contract: Contract, ledger: Ledger) -> AsyncIterator[Stage]:
+async def follow_blockers(wire: Wire, contract: Contract) -> AsyncIterator[Stage]:
     """Yield the blockers of a member's job and its worker's tasks between steps, until cancelled."""
     from ...scheduler.buyer.log.blocker import blocker_event
     from ...scheduler.buyer.log.delays import TASK, delay_of
@@ -186,7 +186,7 @@ async def follow_blockers(wire: Wire, contract: Contract, ledger: Ledger) -> Asy
         listing = await ask_queue(wire, contract.worker)
         now_ms = wire.clock.unix_ms()
         if listing is None:
-            blocker = previous and await silence_blocker(contract.worker, wire.policy, ledger)  # Steps may still come.
+            blocker = previous and silence_blocker(contract.worker, wire.policy)  # Steps may still come.
         elif entry := next((entry for entry in listing.entries if entry.job == contract.job), None):
             delay = delay_of(entry, listing.sent_at_ms, now_ms)
             blocker = worker_blocker(entry, delay, None, wire.policy)

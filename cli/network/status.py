@@ -16,7 +16,7 @@ from ...client.config import load_config
 from ...client.network.locating import follow_moves
 from ...client.seeds import SeedSources, current_sources
 from ...common.options import option
-from ...common.text import aligned, plain
+from ...common.text import SILENCE_CAUSES, aligned, plain
 from ...protocol.errors import TransientError
 from ...protocol.units import NodeId
 from ..options.seeding import IN_HOME, seed_options
@@ -97,8 +97,6 @@ def network_lines(network: NetworkStatus) -> list[str]:
 
 
 def _member_lines(network: NetworkStatus) -> Iterator[str]:
-    from ...scheduler.peers.absence import SILENCE_CAUSES
-
     states = [member.state for member in network.members]
     counts = ", ".join(f"{states.count(state)} {state}" for state in sorted(set(states)))
     yield f"Members{f' of {network.name}' if network.name else ''}: {counts}"

@@ -46,7 +46,7 @@ COLOURS = {
     "notice": "yellow",
     "left": "yellow",
     "not verified": "yellow",
-    **dict.fromkeys(("no jurors", "refused", "stopped", "awaiting jury", "worker silent", "worker off"), "yellow"),
+    **dict.fromkeys(("no jurors", "refused", "stopped", "awaiting jury", "worker silent"), "yellow"),
     "waiting": "dim",
 }
 

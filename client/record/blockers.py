@@ -39,7 +39,6 @@ WORDINGS = {
     },
     BlockerCause.WORKER_FUNDS: Wording(JobState.PAUSED, "the worker's owner to mend that", _CONTINUES, QUEUE),
     BlockerCause.WORKER_SILENT: Wording(JobState.WORKER_OFFLINE, "the worker to answer", _CONTINUES, QUEUE),
-    BlockerCause.WORKER_OFF: Wording(JobState.WORKER_OFFLINE, "the worker to come back", _CONTINUES, QUEUE),
     BlockerCause.NO_JURORS: Wording(JobState.WAITING_FOR_JUROR, _JURORS, "the computed work is claimed and paid"),
     BlockerCause.REFUSED: Wording(
         JobState.STOPPED,

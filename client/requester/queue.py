@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -57,12 +57,11 @@ class ProviderQueue:
     """The name that the node gives itself."""
     hardware: str
     state: Literal["idle", "busy", "paused", "offline", "unknown"]
+    """A provider is "offline" if it does not answer, although it could have been reached."""
     detail: str = ""
     """Why it is paused, or why its jobs are not listed."""
     last_seen_ms: int = 0
     jobs: tuple[QueuedJob, ...] = ()
-    is_known_off: bool = False
-    """Whether the chain confirms the state "offline", which otherwise means only that the provider does not answer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,15 +97,14 @@ async def read_queue(
             problems.clear()
     roster = load_roster(home)
     members = list(roster.members if roster.genesis == wire.genesis else ())
-    has_chain = not problems
-    if not has_chain:  # The bootstrap node usually runs beside the chain.
+    if problems:  # The bootstrap node usually runs beside the chain.
         members += await trio.to_thread.run_sync(peers_met, home)
     peers = await survey_peers(presence, bootstrap, members, jurors, slowness)
     if not peers.answered:
         problems.append("no member answers, so either their machines are off or this one has no connection")
     registered = [KnownMember(node=node, last_seen_ms=at_ms, staked=True) for node, at_ms in jurors.items()]
     roster = remember(home, wire.genesis, [*heard_members(presence, jurors), *registered], wire.clock.unix_ms())
-    providers = await ask_providers(presence, roster.members, jurors if has_chain else None, slowness=slowness)
+    providers = await ask_providers(presence, roster.members, slowness=slowness)
     if bootstrap and len(peers.bootstrap_errors) == len(set(bootstrap)):
         providers = tuple(map(_without_relay, providers))
     return NetworkQueue(wire.clock.unix_ms(), True, providers, tuple(problems))
@@ -121,7 +119,7 @@ async def _measure_slowness(ledger: Ledger) -> float:
 
 def _without_relay(provider: ProviderQueue) -> ProviderQueue:
     """Describe a provider while no bootstrap node answers. Only those relay to a machine behind a router."""
-    if provider.state != "offline" or provider.is_known_off:
+    if provider.state != "offline":
         return provider
     detail = f"it is off, or behind a router and without the bootstrap node's relay; {provider.detail}"
     return replace(provider, state="unknown", detail=detail)
@@ -130,15 +128,11 @@ def _without_relay(provider: ProviderQueue) -> ProviderQueue:
 async def ask_providers(
     presence: PresenceService,
     members: Sequence[KnownMember],
-    jurors: Container[NodeId] | None = None,
     own_queue: Callable[[], QueueList] | None = None,
     *,
     slowness: float = 1.0,
 ) -> tuple[ProviderQueue, ...]:
-    """Ask the workers among `members` for their queues, right after a survey. A node passes its `own_queue`.
-
-    `jurors` are the nodes that are registered now, or None if the chain does not answer.
-    """
+    """Ask the workers among `members` for their queues, right after a survey. A node passes its `own_queue`."""
     wire = presence.wire
     providers = []
 
@@ -160,8 +154,7 @@ async def ask_providers(
                     )
             except RemoteError as error:
                 provider = replace(provider, state="unknown", detail=plain(f"it does not list its jobs: {error}"))
-        has_left = jurors is not None and member.staked and node not in jurors  # A running node renews that.
-        providers.append(replace(provider, is_known_off=has_left and provider.state == "offline"))
+        providers.append(provider)
 
     async with plain_nursery() as nursery:
         for member in members:

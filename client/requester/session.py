@@ -235,8 +235,10 @@ class JobSession:
             for summary in summaries.values()
             if summary is not None and summary.left and self._reports.get(summary.number) is None
         ]
-        ledger = None if self.service.purchases.chain.is_unreachable else self.service.party.ledger
-        reports = await ask_workers(self.service.presence, filter(needs_report, detached_logs), ledger)
+        is_chain_off = self.service.purchases.chain.is_unreachable
+        reports = await ask_workers(
+            self.service.presence, filter(needs_report, detached_logs), is_chain_off=is_chain_off
+        )
         with trio.move_on_after(QUEUE_TIMEOUT_S):
             for number, report in reports.items():
                 if report.state not in DELAYS:  # It may have been paid or closed since the last read.

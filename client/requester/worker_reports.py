@@ -9,7 +9,6 @@ from contextlib import suppress
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import RemoteError, TransientError
 from ...protocol.messages.queue import QueueList
-from ...protocol.ports.ledger import Ledger
 from ...protocol.units import NodeId, base58
 from ...scheduler.buyer.log.delays import delay_of
 from ...scheduler.buyer.log.job_log import JobLog
@@ -27,12 +26,9 @@ from .queue import ask_queue
 
 
 async def ask_workers(
-    presence: PresenceService, job_logs: Iterable[JobLog], ledger: Ledger | None
+    presence: PresenceService, job_logs: Iterable[JobLog], *, is_chain_off: bool = False
 ) -> dict[int, JobActivity]:
-    """Return a report for each job with a contract, by job number. `ledger` is None if the chain does not answer.
-
-    Silent workers cost one timeout in all.
-    """
+    """Return a report for each job with a contract, by job number. Silent workers cost one timeout in all."""
     contracts_by_worker = defaultdict[NodeId, dict[int, Contract]](dict)
     for job_log in job_logs:
         if (contract := stored_contract(job_log)) is not None:
@@ -46,7 +42,7 @@ async def ask_workers(
             for number, contract in contracts.items():
                 reports[number] = await _ask_about(wire, contract, listing)
         except (RemoteError, TransientError) as error:
-            report = await _unanswered_report(wire, worker, error, ledger)
+            report = _unanswered_report(wire, worker, error, is_chain_off=is_chain_off)
             reports.update(dict.fromkeys(contracts.keys() - reports.keys(), report))
 
     async with plain_nursery() as search:
@@ -74,9 +70,9 @@ async def _ask_about(wire: Wire, contract: Contract, listing: QueueList | None) 
     return activity if blocker is None else with_blocker(activity, blocker)
 
 
-async def _unanswered_report(wire: Wire, worker: NodeId, error: Exception, ledger: Ledger | None) -> JobActivity:
+def _unanswered_report(wire: Wire, worker: NodeId, error: Exception, *, is_chain_off: bool) -> JobActivity:
     if not wire.members.admits(worker):
         return detached_activity("its worker is no longer a member of the network")
     if isinstance(error, TransientError):
-        return with_blocker(JobActivity(), await silence_blocker(worker, wire.policy, ledger))
+        return with_blocker(JobActivity(), silence_blocker(worker, wire.policy, is_chain_off=is_chain_off))
     return JobActivity(JobState.UNKNOWN, f"{wire.members.home_of(worker) or base58(worker)[:8]} did not report on it")

@@ -32,7 +32,6 @@ assert OBSERVER_FORGETS_MS > 1_100 * EXCHANGE_INTERVAL_S, "live nodes would be f
 CLOCK_TRUST_MS = HEARTBEAT_INTERVAL_MS  # assumed maximum lag of an author's clock, until a faster record shows less
 CLOCK_DRIFT_MS = 1_000  # allowed additional lag per record, so that a clock that was set back recovers
 CLOCK_READ_TIMEOUT_S = 5.0  # A slower answer of the chain says too little about the present time.
-ABSENCE_READ_TIMEOUT_S = 5.0  # How long a view waits for the chain to show whether a silent node is off.
 CLOCK_REVIEW_MIN_S = 1.0  # the pause after a reading of the chain's clock, which doubles while peers dispute ours
 CLOCK_REVIEW_MAX_S = 60.0
 CLOCK_WARNING_INTERVAL_S = 3_600.0

@@ -318,7 +318,7 @@ class JobSeller:
 
     async def _wait_for_expiry(self, ready_slot: int) -> None:
         """Wait for absent jurors to leave the draw. A jury without an online majority would take far longer."""
-        detail = "for the registrations of offline jurors to expire, since a majority decides"
+        detail = "for the registrations of absent jurors to expire, since a majority decides"
         with self.job.unless_stopped():
             while await self.purchases.chain.slot() < ready_slot:
                 self.job.recorder.set_blocker(Blocker.of(BlockerCause.ABSENT_JURORS, detail))

@@ -42,7 +42,7 @@ def absence_text(nodes: Collection[NodeId]) -> str:
     ids = ", ".join(sorted(map(base58, nodes))[:IDS_SHOWN_MAX])
     if len(nodes) > IDS_SHOWN_MAX:
         ids += f" and {len(nodes) - IDS_SHOWN_MAX} more"
-    return f"{ids} {'is' if len(nodes) == 1 else 'are'} offline, or unknown on this network"
+    return f"{ids} {'is' if len(nodes) == 1 else 'are'} unreachable, or unknown on this network"
 
 
 def absence_error(nodes: frozenset[NodeId], alive: Mapping[NodeId, Capability]) -> LocalError | None:

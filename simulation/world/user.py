@@ -21,7 +21,6 @@ LOOK_INTERVAL_S = 10.0
 PATIENCE_JUDGING_PERIODS = 2
 """How long a user watches a job wait while every member is online. A claim can be repeated within that time."""
 WAITING_FOR_WORKER = "waiting for worker"
-_SILENCE_CAUSES = (BlockerCause.WORKER_SILENT, BlockerCause.WORKER_OFF)
 
 
 async def attend(world: World, buyer: Peer, job: MarketJob) -> None:
@@ -39,7 +38,7 @@ async def attend(world: World, buyer: Peer, job: MarketJob) -> None:
             continue
         job_log = service.runs[0].recorder.job_log
         wait = job_log.blocker if job_log.decision else None
-        is_silent = job_log.blocker is not None and job_log.blocker.cause in _SILENCE_CAUSES
+        is_silent = job_log.blocker is not None and job_log.blocker.cause is BlockerCause.WORKER_SILENT
         is_waiting = wait is not None or is_silent or job.last_stage == WAITING_FOR_WORKER
         waited_s = waited_s + LOOK_INTERVAL_S if is_waiting and not world.is_any_member_away() else 0.0
         with suppress(CyxError):  # The user tries again at the next look.

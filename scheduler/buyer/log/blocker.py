@@ -47,8 +47,7 @@ class BlockerCause(StrEnum):
     DOWNLOADING = "downloading"
     PAUSED = "paused"
     WORKER_FUNDS = "worker funds"  # It lacks the money or the disk space for a claim.
-    WORKER_SILENT = "worker silent"  # It does not answer, and may still be computing.
-    WORKER_OFF = "worker off"
+    WORKER_SILENT = "worker silent"  # It does not answer, and may be off or still computing.
     NO_JURORS = "no jurors"  # Computed work cannot be verified.
     REFUSED = "refused"
     STOPPED = "stopped"  # Claims have failed, and no further contract is bought until the buyer says so.
@@ -82,7 +81,6 @@ _DECLARATIONS = {
     BlockerCause.PAUSED: _Declaration("worker paused", "owner"),
     BlockerCause.WORKER_FUNDS: _Declaration("waiting", "owner", "its worker cannot make a claim"),
     BlockerCause.WORKER_SILENT: _Declaration("worker silent", "owner"),
-    BlockerCause.WORKER_OFF: _Declaration("worker off", "owner"),
     BlockerCause.NO_JURORS: _Declaration(
         "no jurors", "owner", "jurors are missing", ("pay for the computed work unverified: cyxnode job accept {job}",)
     ),

@@ -13,6 +13,7 @@ from contextlib import suppress
 
 import trio
 
+from ....common.text import SILENCE_CAUSES
 from ....protocol.contract.accounts import Contract
 from ....protocol.errors import RemoteError, TransientError
 from ....protocol.limits.deal import ALIVE_INTERVAL_S
@@ -20,10 +21,8 @@ from ....protocol.limits.job import QUEUE_POLL_S, SILENCE_SHOWN_S, UNPAID_POLL_S
 from ....protocol.messages.deal import Opinion, Update
 from ....protocol.messages.queue import QueueEnding, QueueEntry
 from ....protocol.network_policy import NetworkPolicy
-from ....protocol.ports.ledger import Ledger
 from ....protocol.units import NodeId, base58
 from ...contract.watcher import FollowedContract, backoff
-from ...peers.absence import SILENCE_CAUSES, is_known_off
 from ..log.blocker import Blocker, BlockerCause, chain_blocker
 from ..log.delays import TASK, Delay, delay_blocker, delay_of
 from ..queues import ask_queue
@@ -47,12 +46,10 @@ def worker_blocker(
     return payment
 
 
-async def silence_blocker(worker: NodeId, policy: NetworkPolicy, ledger: Ledger | None) -> Blocker:
-    """Return the blocker of a job whose worker does not answer. `ledger` is None if the chain does not either."""
+def silence_blocker(worker: NodeId, policy: NetworkPolicy, *, is_chain_off: bool = False) -> Blocker:
+    """Return the blocker of a job whose worker does not answer."""
     name = policy.members.home_of(worker) or base58(worker)[:8]
-    if ledger is not None and await is_known_off(ledger, worker):
-        return Blocker.of(BlockerCause.WORKER_OFF, f"{name} is off; the job continues when it is back")
-    outage = f"; {policy.chain_outage}" if ledger is None else ""
+    outage = f"; {policy.chain_outage}" if is_chain_off else ""
     return Blocker.of(BlockerCause.WORKER_SILENT, f"no answer from {name}: {SILENCE_CAUSES}{outage}")
 
 
@@ -92,7 +89,7 @@ class WorkerStatus:
         self._shown_s = trio.current_time()  # When the user last got a sign of life.
         self._promised_ms = 0  # The start that the worker stated first.
         self._unanswered_s: float | None = None  # Since when the worker has not answered.
-        self._silence: Blocker | None = None
+        self._is_silent = False
         self._details_due_s = -math.inf
         self._hinted = trio.Event()
 
@@ -107,7 +104,9 @@ class WorkerStatus:
     @property
     def blocker(self) -> Blocker | None:
         policy = self._chain.party.policy
-        if blocker := self._silence or worker_blocker(self.entry, self.delay, self.payment_blocker, policy):
+        if self._is_silent:
+            return silence_blocker(self._contract.worker, policy, is_chain_off=self._chain.is_unreachable)
+        if blocker := worker_blocker(self.entry, self.delay, self.payment_blocker, policy):
             return blocker
         is_resting = not self.is_computing and trio.current_time() - self._step_s > SILENCE_SHOWN_S
         return chain_blocker(policy) if is_resting and self._chain.is_unreachable else None
@@ -151,8 +150,9 @@ class WorkerStatus:
     def on_progress(self, step: int) -> None:
         """Record a progress report. A member that makes new steps is not late, however slow they are."""
         self._shown_s = self.heard_s = trio.current_time()
-        is_news = self._silence is not None or step > self._step
-        self._unanswered_s = self._silence = None
+        is_news = self._is_silent or step > self._step
+        self._unanswered_s = None
+        self._is_silent = False
         if step > self._step:
             self._set_task("")
             if self._step or self.awaits_first_turn:  # The first report after a restart may repeat an old step.
@@ -206,7 +206,7 @@ class WorkerStatus:
             self._hinted = trio.Event()
             if trio.current_time() >= self._details_due_s:  # The worker's updates may have been missed.
                 self._details_due_s = trio.current_time() + UNPAID_POLL_S[1]
-                await (self.refresh_payment() if self._silence is None else self._note_silence())
+                await self.refresh_payment()
             await trio.sleep(min(delay_s, UNPAID_POLL_S[0]))
             with trio.move_on_after(max(0.0, delay_s - UNPAID_POLL_S[0])):
                 await self._hinted.wait()
@@ -220,12 +220,14 @@ class WorkerStatus:
         if (queue := await ask_queue(wire, self._contract.worker, self.job)) is None:
             self._unanswered_s = self._unanswered_s or trio.current_time()
             quiet_s = trio.current_time() - max(self._unanswered_s, self.heard_s)
-            if self._silence is None and quiet_s >= SILENCE_SHOWN_S:
-                await self._note_silence()
+            if quiet_s >= SILENCE_SHOWN_S:
+                self._is_silent = True
+                self.publish()
             return False
-        if self._silence is not None:
+        if self._is_silent:
             self._hint()
-        self._unanswered_s = self._silence = None
+        self._unanswered_s = None
+        self._is_silent = False
         entry = next((entry for entry in queue.entries if entry.job == self.job), None)
         if entry is None or entry.state == "closed":
             self.entry = entry
@@ -247,14 +249,6 @@ class WorkerStatus:
             self._promised_ms = self._promised_ms or delay.starts_at_ms or delay.heard_at_ms
         self.publish()
         self._set_task(entry.reason if entry.state == "running" else "")
-
-    async def _note_silence(self) -> None:
-        party = self._chain.party
-        ledger = None if self._chain.is_unreachable else party.ledger
-        blocker = await silence_blocker(self._contract.worker, party.policy, ledger)
-        if self._unanswered_s is not None:
-            self._silence = blocker
-            self.publish()
 
     async def refresh_payment(self) -> None:
         """Ask the worker of a contract with a jury which instalments are unpaid, and why."""

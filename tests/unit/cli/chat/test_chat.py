@@ -132,5 +132,5 @@ async def test_a_chat_uses_the_named_node(autojump_clock: MockClock) -> None:
         served = await find_model(here.service, "sim", only=only)
         async with here.service.converse(conversation_request(served, MicroCyx(0))) as conversation:
             assert {conversation.contract.worker} == only == served.nodes.keys()
-        with pytest.raises(LocalError, match=r"node: .* is offline, or unknown"):
+        with pytest.raises(LocalError, match=r"node: .* is unreachable, or unknown"):
             await find_model(here.service, "sim", only=frozenset({here.buyer.node_id}))

@@ -58,9 +58,7 @@ async def test_every_view_follows_detached_jobs_through_the_queue(autojump_clock
         jobs = [(job.member, job.own, job.name, job.activity.position) for job in queue.providers[0].jobs]
         assert jobs == [("ada", True, "long", None), ("ben", False, "", 1), ("ada", True, "short", 2)]
         assert all(part in queue_lines(queue)[3] for part in ("ada (you)", "short", "queued", "second, starts"))
-        async with aclosing(
-            follow_blockers(ben.service.party.wire, stored_contract(last_job), ben.service.party.ledger)
-        ) as stages:
+        async with aclosing(follow_blockers(ben.service.party.wire, stored_contract(last_job))) as stages:
             assert (await anext(stages)).delay.position == 2
         row = JobRow(job_id=last_job.name, role="bought", status="detached")
         assert with_activity(row, None, queue.providers, queue.at_ms).activity.position == 2
@@ -79,7 +77,7 @@ async def test_every_view_follows_detached_jobs_through_the_queue(autojump_clock
         assert await states(ada) == ["worker offline"] * 2
         assert trio.current_time() - began_s < 10
         queue = await ben.queue()
-        assert (queue.providers[0].state, queue.providers[0].is_known_off) == ("offline", False)
+        assert queue.providers[0].state == "offline"
         assert "does not answer, last seen at" in queue_lines(queue)[0]
         assert "offline" not in "\n".join(queue_lines(queue))
 
@@ -93,17 +91,6 @@ async def test_a_public_network_has_no_queue(autojump_clock, tmp_path):
     async with open_laptop(0) as laptop, plain_nursery() as nursery:
         session = await open_buyer(laptop.world, nursery, tmp_path / "ada")
         assert "no member list" in queue_lines(await session.queue())[0]
-
-
-async def test_a_provider_that_has_left_the_juror_registry_is_called_offline(autojump_clock, tmp_path):
-    async with open_laptop(1, private=True) as laptop, plain_nursery() as nursery:
-        session = await open_buyer(laptop.world, nursery, tmp_path / "ada")
-        await session.queue()
-        await laptop.world.peers[0].node.leave()
-        laptop.world.kill(laptop.world.peers[0])
-        await trio.sleep(5)
-        queue = await session.queue()
-        assert queue.providers[0].is_known_off and "offline, last seen at" in queue_lines(queue)[0]
 
 
 async def test_a_silent_provider_is_not_called_offline_while_nobody_relays(autojump_clock, tmp_path):

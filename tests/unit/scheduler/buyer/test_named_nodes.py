@@ -73,7 +73,7 @@ async def test_an_unknown_node_is_refused_before_anything_is_announced(autojump_
     async with open_laptop(1, min_jurors=0) as laptop:
         laptop.submit(job_for(UNKNOWN, budget=budget))
         error = await laptop.result()
-        assert (error.field, error.message) == ("node", f"{base58(UNKNOWN)} is offline, or unknown on this network")
+        assert (error.field, error.message) == ("node", f"{base58(UNKNOWN)} is unreachable, or unknown on this network")
         assert laptop.stages == []
 
 

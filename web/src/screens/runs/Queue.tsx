@@ -55,9 +55,7 @@ export function Queue() {
             <div key={provider.node} className="runs-provider">
               <Row justify="between">
                 <strong title={provider.node}>{nodeLabel({ ...provider, id: provider.node })}</strong>
-                <State
-                  state={provider.state === "offline" && !provider.is_known_off ? "unreachable" : provider.state}
-                />
+                <State state={provider.state === "offline" ? "unreachable" : provider.state} />
               </Row>
               <div className="muted small">{dotted(provider.hardware, provider.detail)}</div>
               <ol>
