@@ -10,7 +10,7 @@ from msgspec import structs
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import job_id
-from ...protocol.errors import ChainUnreachable, CyxError, LocalError, RpcRefused
+from ...protocol.errors import ChainUnreachable, CyxError, LocalError, RpcRefused, TransientError
 from ...protocol.job_kinds import traits
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR
@@ -146,6 +146,8 @@ class JobSeller:
     async def _missing_provider(self) -> Blocker | None:
         try:
             return await self.pricing.missing_provider(self.job.quote, has_waited=True)
+        except TransientError:
+            return chain_blocker(self.sales.party.policy)
         except LocalError as error:  # The job fits no member.
             raise Problem.of(error).as_error(CannotResume) from None
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import trio
@@ -22,18 +22,19 @@ from ..wire.supervision import plain_nursery
 class SaleTurns:
     """A lock that expires after SALE_TURN_S, so that a long upload or an unwanted job does not block the others."""
 
-    _last_turn_over: trio.Event | None = None
+    _turns_over: list[trio.Event] = field(default_factory=list)  # One for each job that has or awaits its turn.
 
     @asynccontextmanager
     async def turn(self, programs: Programs, wait_scope: AbstractContextManager[None]) -> AsyncIterator[None]:
         """Enter the context when the earlier jobs have had their turns, or when `wait_scope` is cancelled."""
-        previous_over = self._last_turn_over
-        turn_over = self._last_turn_over = trio.Event()
+        earlier_turns = [event for event in self._turns_over if not event.is_set()]
+        turn_over = trio.Event()
+        self._turns_over = [*earlier_turns, turn_over]
         try:
             async with plain_nursery() as nursery:
                 with wait_scope:
-                    if previous_over is not None:
-                        await previous_over.wait()
+                    for earlier_turn_over in earlier_turns:
+                        await earlier_turn_over.wait()
                     await nursery.start(_hold, programs, turn_over)
                 yield
                 nursery.cancel_scope.cancel()

@@ -82,7 +82,7 @@ async def test_an_absent_node_beside_a_live_one_is_reported(autojump_clock):
         node = laptop.world.peers[0].node_id
         laptop.submit(job_for(UNKNOWN, node))
         assert (await laptop.result()).phase is JobPhase.SETTLED
-        assert f"{base58(UNKNOWN)} is offline" in laptop.stage_details("trouble")[0]
+        assert f"{base58(UNKNOWN)} is unreachable" in laptop.stage_details("trouble")[0]
         juror = structs.replace(laptop.service.presence.alive()[node], judge_only=True)
         assert "only verifies jobs" in str(absence_error(frozenset({node}), {node: juror}))
 
