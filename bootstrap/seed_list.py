@@ -19,7 +19,7 @@ from ..p2p.limits.discovery import SEED_FILE_MAX_BYTES, SEEDS_MAX, UNIX_S_MAX
 from ..protocol.causes import shortened
 from ..protocol.envelope import codec
 from ..protocol.envelope.identity import KeyPair, verify
-from ..protocol.errors import LocalError
+from ..protocol.errors import LocalError, file_errors
 from ..protocol.limits.shared import ADDRESS_MAX_CHARS
 from ..protocol.units import base58, parse_id
 
@@ -76,20 +76,15 @@ def open_seed_list(raw: bytes, publisher: bytes, now_s: int) -> SeedList:
 def read_seed_list(path: Path, publisher: str, now_s: int) -> SeedList:
     """Read a list from a file, and verify it against the base58 key `publisher`."""
     key = parse_id(publisher, field="seeds_key")
-    try:
-        with path.open("rb") as file:
-            raw = file.read(SEED_FILE_MAX_BYTES + 1)
-    except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}", field="seeds", fix="give the path of a bootstrap list") from None
+    with file_errors(path, field="seeds", fix="give the path of a bootstrap list"), path.open("rb") as file:
+        raw = file.read(SEED_FILE_MAX_BYTES + 1)
     return open_seed_list(raw, key, now_s)
 
 
 def write_seed_list(path: Path, raw: bytes) -> None:
     """Write a list atomically, so that a reader sees either the old file or the new one."""
-    try:
+    with file_errors(path, field="out", fix="choose a writable path"):
         write_atomically(path, raw)
-    except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}", field="out", fix="choose a writable path") from None
 
 
 def _signed_bytes(seeds: SeedList) -> bytes:

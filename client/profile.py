@@ -16,7 +16,7 @@ from pathlib import Path
 
 from ..common.files import write_atomically
 from ..protocol.envelope.identity import KeyPair
-from ..protocol.errors import LocalError
+from ..protocol.errors import LocalError, file_errors
 from ..protocol.units import parse_id
 
 DEFAULT_RPC = "http://127.0.0.1:8899"
@@ -58,10 +58,8 @@ def identity_folder(home: Path, name: str) -> Path:
 def identity(home: Path, name: str, key: Path | None) -> tuple[KeyPair, Path]:
     """Return an identity's key and folder. A missing default key is created, but an explicit `key` file never is."""
     folder = identity_folder(home, name)
-    try:
+    with file_errors(folder, field="home", fix="choose a writable --home"):
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    except OSError as error:
-        raise LocalError(f"{folder}: {error.strerror}", field="home", fix="choose a writable --home") from None
     path = key or folder / "key.json"
     if key is None and not path.exists():
         try:
@@ -75,10 +73,8 @@ def identity(home: Path, name: str, key: Path | None) -> tuple[KeyPair, Path]:
 def make_key(path: Path) -> KeyPair:
     """Generate a key and write it to `path`. Raises LocalError if the file exists or cannot be written."""
     pair = KeyPair.generate()
-    try:
+    with file_errors(path, field="key", fix="choose a writable path"):
         save_key(path, pair)
-    except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}", field="key", fix="choose a writable path") from None
     return pair
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from ..common.files import replace_file
 from ..ledger.locks import FileLock
-from ..protocol.errors import LocalError
+from ..protocol.errors import LocalError, file_errors
 from ..protocol.ports.programs import FundsReservation
 
 RUN_FOLDER = "run"
@@ -126,12 +126,10 @@ class ProgramFiles:
         Each process writes before it reads, so if two reserve concurrently, at least one sees the sum of both.
         """
         path = self._reservation(self.slot)
-        try:
+        with file_errors(path, field="data dir", fix="free some disk space"):
             draft = path.with_suffix(".new")
             draft.write_text(" ".join(map(str, needed)))
             replace_file(draft, path)
-        except OSError as error:
-            raise LocalError(f"{path}: {error.strerror}", field="data dir", fix="free some disk space") from error
         reservations = [needed]
         for slot in self._other_slots():
             if self._slot_lock(slot).held_by_another():

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from ..protocol.errors import LocalError
+from ..protocol.errors import LocalError, file_errors
 from .journal import JOURNAL_FORMAT, LevelJournal, MemoryJournal, has_plyvel, read_without_plyvel
 from .limits import JOURNAL_COPY_RETRY_S, JOURNAL_COPY_TRIES_MAX
 
@@ -27,11 +27,9 @@ def open_copy(path: Path) -> Iterator[LevelJournal | MemoryJournal]:
     """Open a temporary copy of the journal at `path`. Raises LocalError if it is damaged or unreadable."""
     with tempfile.TemporaryDirectory(prefix="cyxnode-journal-", ignore_cleanup_errors=True) as folder:
         copy = Path(folder) / "copy"
-        try:
+        fix = "check its owner, its permissions and the free disk space"
+        with file_errors(f"{path} cannot be read", field=_FIELD, fix=fix):
             copy_leveldb(path, copy)
-        except OSError as error:
-            fix = "check its owner, its permissions and the free disk space"
-            raise LocalError(f"{path} cannot be read: {error.strerror}", field=_FIELD, fix=fix) from error
         with closing(LevelJournal(path, copy) if has_plyvel() else _load(path, copy)) as journal:
             yield journal
 

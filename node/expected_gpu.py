@@ -12,7 +12,7 @@ import structlog
 import trio
 
 from ..common.files import write_atomically
-from ..protocol.errors import ExecutionFailed, LocalError, causes
+from ..protocol.errors import ExecutionFailed, LocalError, causes, file_errors
 from ..protocol.slots import DeviceSlot
 from .process import NodeProcess
 
@@ -64,11 +64,8 @@ class DeviceRecord:
         kind = "cuda" if has_gpu(slots) else "cpu"
         if kind == self.kind:
             return
-        try:
+        with file_errors(self.folder / DEVICE_FILE, field="home", fix="free some disk space"):
             write_atomically(self.folder / DEVICE_FILE, kind.encode())
-        except OSError as error:
-            message = f"{self.folder / DEVICE_FILE}: {error.strerror}"
-            raise LocalError(message, field="home", fix="free some disk space") from None
 
 
 def has_gpu(slots: Sequence[DeviceSlot]) -> bool:

@@ -21,7 +21,7 @@ from ..client.programs import LOCK_RETRY_S, LOCK_TRIES, RUN_FOLDER
 from ..common.files import write_atomically
 from ..common.records import CACHE_FIX, read_json, reporting_damage
 from ..ledger.locks import FileLock
-from ..protocol.errors import LocalError
+from ..protocol.errors import LocalError, file_errors
 
 DRAIN_MAX_S = 5 * 86_400  # longer than any claim stays open
 Phase = Literal["starting", "ready", "stopping"]
@@ -102,12 +102,8 @@ class NodeProcess:
                 return
             fix = "stop it where it was started: it runs as another user, or in another container"
             raise LocalError(f"the node of {self._folder.parent} cannot be signalled from here", field="home", fix=fix)
-        try:
+        with file_errors(self._drain_path, field="home", fix="free some disk space"):
             write_atomically(self._drain_path, str(drain_s).encode())
-        except OSError as error:
-            raise LocalError(
-                f"{self._drain_path}: {error.strerror}", field="home", fix="free some disk space"
-            ) from None
         with suppress(ProcessLookupError):
             os.kill(record.pid, signal.SIGTERM)
 
@@ -126,9 +122,5 @@ class NodeProcess:
         return ProcessRecord()
 
     def _write(self, record: ProcessRecord) -> None:
-        try:
+        with file_errors(self._record_path, field="home", fix="free some disk space"):
             write_atomically(self._record_path, msgspec.json.encode(record), mode=0o600)
-        except OSError as error:
-            raise LocalError(
-                f"{self._record_path}: {error.strerror}", field="home", fix="free some disk space"
-            ) from None

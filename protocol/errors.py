@@ -7,6 +7,8 @@ one, the fix.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import StrEnum
 from typing import Self
 
@@ -245,6 +247,15 @@ class SlotLost(DeviceFailed):
 
 class OrderAtFault(ExecutionFailed):
     """A step of an order would fail on any machine, for example on an invalid label or a non-finite value."""
+
+
+@contextmanager
+def file_errors(subject: object, *, field: str, fix: str) -> Iterator[None]:
+    """Raise a LocalError in place of an OSError. Its message is `subject`, usually a path, and the system's reason."""
+    try:
+        yield
+    except OSError as error:
+        raise LocalError(f"{subject}: {error.strerror}", field=field, fix=fix) from None
 
 
 def causes(error: BaseException) -> list[BaseException]:

@@ -14,7 +14,7 @@ from ...common.files import write_output
 from ...executor.device.availability import find_gpu
 from ...executor.device.determinism import DeviceChoice, configure_environment, pin_torch
 from ...node.checks.checkup import Level
-from ...protocol.errors import LocalError
+from ...protocol.errors import file_errors
 
 if TYPE_CHECKING:
     from ...node.hardware.examination import GpuExamination, GpuResult
@@ -85,8 +85,6 @@ def _markdown(examination: GpuExamination) -> str:
 def _write(path: Path | None, text: str) -> None:
     if path is None:
         return
-    try:
+    with file_errors(f"cannot write {path}", field="report", fix="choose another file"):
         path.parent.mkdir(parents=True, exist_ok=True)
         write_output(path, text)
-    except OSError as error:
-        raise LocalError(f"cannot write {path}: {error.strerror}", field="report", fix="choose another file") from None

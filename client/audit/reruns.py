@@ -17,7 +17,7 @@ from ...executor.data.tensors import read_tensors, write_tensors
 from ...executor.program.document import decode_document
 from ...executor.steps.delivery import first_weights
 from ...ledger.locks import FileLock
-from ...protocol.errors import DamagedRecord, LocalError
+from ...protocol.errors import DamagedRecord, LocalError, file_errors
 from ...protocol.order import TrainOrder
 from ...scheduler.buyer.log.job_log import JobLog, numbers_of_run, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
@@ -95,10 +95,8 @@ def save_start(identity: Path, order: TrainOrder, blobs: Mapping[str, bytes | me
     """Store the initial weights, against which the distances are measured."""
     path = start_file(identity, order)
     weights = first_weights(decode_document(blobs[order.program]), blobs[order.first_state])
-    try:
+    with file_errors(path, field="data dir", fix="free some disk space"):
         write_atomically(path, write_tensors(weights))
-    except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}", field="data dir", fix="free some disk space") from None
 
 
 def compare_with(identity: Path, original: PaidRun, rerun: PaidRun) -> Comparison:

@@ -11,7 +11,7 @@ import msgspec
 import trio
 
 from ...common.files import read_or_map
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, file_errors
 from ...protocol.units import NodeId
 from ...scheduler.buyer.log.job_log import JobLog, read_job_log, read_submissions
 from ..asking import HostedModel
@@ -131,11 +131,10 @@ async def _checkpoint(session: JobSession, job: str, step: int) -> Path:
 
 def _read_result(plan: str, weights: Path, name: str) -> HostedModel:
     """Export a job's weights anew, since the user may have moved or changed the job's output folder."""
-    try:
-        with TemporaryDirectory(dir=weights.parent, ignore_cleanup_errors=True) as folder:
-            write_adapter_config(msgspec.json.decode(plan, type=AdapterPlan).config, Path(folder))
-            write_adapter_weights(read_or_map(weights), Path(folder))
-            return read_adapter(Path(folder), name)
-    except OSError as error:
-        fix = "make it writable, or free some disk space"
-        raise LocalError(f"{weights.parent}: {error.strerror}", field="model", fix=fix) from None
+    with (
+        file_errors(weights.parent, field="model", fix="make it writable, or free some disk space"),
+        TemporaryDirectory(dir=weights.parent, ignore_cleanup_errors=True) as folder,
+    ):
+        write_adapter_config(msgspec.json.decode(plan, type=AdapterPlan).config, Path(folder))
+        write_adapter_weights(read_or_map(weights), Path(folder))
+        return read_adapter(Path(folder), name)

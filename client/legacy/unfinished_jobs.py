@@ -22,7 +22,7 @@ from ...ledger.legacy import first_program
 from ...ledger.legacy.journal_migration import archived_record
 from ...protocol import stored
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import CyxError, LocalError
+from ...protocol.errors import CyxError, LocalError, file_errors
 from ...protocol.evidence.frozen import receipt1
 from ...protocol.evidence.frozen.committee1 import OK, seal_outcome, token_units
 from ...protocol.stored import FIRST_RELEASE
@@ -137,13 +137,11 @@ def recover_files(job_log: JobLog, key: KeyPair, home: Path, results: Path) -> s
     files = {"receipt.json": _json(receipt)}
     if data is not None:
         files |= {"safetensors": data} if is_training else {"answers.json": _json(_answers(receipt, data))}
-    try:
+    with file_errors(results, field="output", fix="check owner, mode and space"):
         results.mkdir(parents=True, exist_ok=True)
         for suffix, content in files.items():
             if not (path := results / f"{job_log.name}.{suffix}").exists():
                 write_atomically(path, content)
-    except OSError as error:
-        raise LocalError(f"{results}: {error.strerror}", field="output", fix="check owner, mode and space") from None
     if data is None:
         blob_path = f"data/blobs/{Path(result['uri']).name}"
         return f"it was paid, but the result is not in this home: copy {blob_path} from its worker, and run this again"

@@ -21,7 +21,7 @@ from typing import Any
 import trio
 
 from ...common.command_failure import logged_failure
-from ...protocol.errors import CyxError, LocalError
+from ...protocol.errors import CyxError, file_errors
 from ...protocol.problems import Problem
 
 READY_TIMEOUT_S = 240.0
@@ -61,10 +61,8 @@ async def open_child(
     environment variables that set options, because those are meant for the user's own node and network.
     """
     log = home / f"{name}.log"
-    try:
+    with file_errors(log, field="home", fix="choose a writable --home"):
         sink = log.open("wb")
-    except OSError as error:
-        raise LocalError(f"{log}: {error.strerror}", field="home", fix="choose a writable --home") from None
     command = [sys.executable, "-m", "cyxnode.cli.main", "--log-level", log_level, "--log-format", "json"]
     environment = isolated_environment(home) if isolated else os.environ | {"CYXNODE_HOME": str(home)}
     with sink:

@@ -27,7 +27,7 @@ from ...p2p.addresses import parse_address
 from ...protocol.causes import shortened
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import KeyPair, verify
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, file_errors
 from ...protocol.units import parse_id
 
 INVITE_KIND = "cyxnode invite"
@@ -110,12 +110,9 @@ def toml_lines(values: Mapping[str, object]) -> str:
 
 def read_invite_bytes(path: Path) -> bytes:
     """Read an invite file, up to one byte past the size limit so that `parse_invite` can detect oversize."""
-    try:
-        with path.expanduser().open("rb") as file:
-            return file.read(INVITE_MAX_BYTES + 1)
-    except OSError as error:
-        fix = "give the path of the file that `cyxnode network create` wrote, or an address such as /ip4/.../p2p/..."
-        raise LocalError(f"{path}: {error.strerror}", field="invite", fix=fix) from None
+    fix = "give the path of the file that `cyxnode network create` wrote, or an address such as /ip4/.../p2p/..."
+    with file_errors(path, field="invite", fix=fix), path.expanduser().open("rb") as file:
+        return file.read(INVITE_MAX_BYTES + 1)
 
 
 def read_invite(path: Path) -> Invite:

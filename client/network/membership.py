@@ -17,7 +17,7 @@ from ...common.files import write_atomically
 from ...common.records import read_stored, reporting_damage
 from ...ledger.client.routes import token_of, with_token
 from ...protocol.contract.draw import JURORS_MIN
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, file_errors
 from ...protocol.units import NodeId, base58
 from .address_record import AddressRecord, read_record, signer_of, with_addresses
 from .invite import Invite, read_invite, toml_lines
@@ -149,21 +149,17 @@ def _sequence(record: AddressRecord | None) -> int:
 
 
 def _write(home: Path, name: str, content: bytes) -> None:
-    try:
+    with file_errors(home, field="home", fix="choose a writable --home"):
         home.mkdir(parents=True, exist_ok=True, mode=0o700)
         path = home / name
         if not path.exists() or path.read_bytes() != content:
             write_atomically(path, content, mode=0o600)
-    except OSError as error:
-        raise LocalError(f"{home}: {error.strerror}", field="home", fix="choose a writable --home") from None
 
 
 def forget_membership(home: Path) -> bool:
     """Remove the membership files, and return whether any existed. Keys and journals are kept."""
     paths = [path for name in MEMBERSHIP_FILES if (path := home / name).exists()]
-    try:
+    with file_errors(home, field="home", fix="check its owner and mode"):
         for path in paths:
             path.unlink()
-    except OSError as error:
-        raise LocalError(f"{home}: {error.strerror}", field="home", fix="check its owner and mode") from None
     return bool(paths)

@@ -22,7 +22,7 @@ from ...common.hints import pip_command
 from ...common.phases import begin_phase
 from ...common.screen import print_notes
 from ...protocol.causes import shortened
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, file_errors
 from ...scheduler.buyer.terms import REPORTERS
 from .chart import DERIVED, VALIDATION_PREFIX
 
@@ -125,10 +125,8 @@ def _summary_writer() -> Any:
 
 
 def _open_tensorboard(stack: ExitStack, folder: str | PathLike[str]) -> Reporter:
-    try:
+    with file_errors(folder, field="tensorboard", fix="choose another folder"):
         writer = _summary_writer()(os.fspath(folder), flush_secs=10)
-    except OSError as error:
-        raise LocalError(f"{folder}: {error.strerror}", field="tensorboard", fix="choose another folder") from None
     stack.callback(_attempt, "TensorBoard", writer.close)
 
     def report(metrics: Mapping[str, float], step: int) -> None:

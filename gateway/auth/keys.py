@@ -20,7 +20,7 @@ from ...common.files import write_atomically
 from ...common.frequent_writes import write_counters
 from ...common.records import read_json, read_stored, reporting_damage
 from ...ledger.store_format import StoreFormat
-from ...protocol.errors import DamagedRecord, LocalError
+from ...protocol.errors import DamagedRecord, LocalError, file_errors
 from ...protocol.units import MicroCyx
 from ..limits import KEY_JOBS_MAX, KEYS_MAX
 
@@ -141,11 +141,9 @@ class Keys:
     def write(self, name: str, data: bytes, *, is_counter: bool = False) -> None:
         """Write a file in the keys' folder, readable only by its owner. For `is_counter`, see `write_counters`."""
         write = write_counters if is_counter else write_atomically
-        try:
+        with file_errors(self.folder, field="home", fix="choose a writable --home"):
             self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             write(self.folder / name, data, mode=0o600)
-        except OSError as error:
-            raise LocalError(f"{self.folder}: {error.strerror}", field="home", fix="choose a writable --home") from None
 
 
 def digest_of(secret: str) -> str:

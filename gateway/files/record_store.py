@@ -12,7 +12,7 @@ import msgspec
 
 from ...common.files import write_atomically
 from ...common.records import read_json, reporting_damage
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, file_errors
 from ..limits import RECORDS_MAX
 from ..refusals import Refused
 
@@ -59,11 +59,9 @@ class RecordStore(Generic[T]):
 
     def put(self, record: T, write: Callable[[Path, bytes], None] = write_atomically) -> None:
         """Store a record, replacing its previous version."""
-        try:
+        with file_errors(self.folder, field="home", fix="free some disk space"):
             self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             write(self.folder / f"{record.id}.json", msgspec.json.encode(record))
-        except OSError as error:
-            raise LocalError(f"{self.folder}: {error.strerror}", field="home", fix="free some disk space") from None
 
     def get(self, record_id: str) -> T:
         """Return the record with this id. Raises Refused with status 404 if there is none, or DamagedRecord."""

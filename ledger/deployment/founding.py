@@ -14,7 +14,7 @@ from solders.keypair import Keypair
 from solders.pubkey import Pubkey
 
 from ...protocol.contract.accounts import Config, Waits
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, file_errors
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import MicroCyx, NodeId, base58
 from ..client.rpc import Rpc, TransactionFault
@@ -143,8 +143,6 @@ async def _upgrade_local(cluster: LocalChain) -> None:
 
 def program_elf() -> bytes:
     """Return the program's binary. Raises LocalError if it cannot be read."""
-    try:
+    fix = "reinstall cyxnode, or build it with make program"
+    with file_errors(f"{PROGRAM_PATH} cannot be read", field="program", fix=fix):
         return PROGRAM_PATH.read_bytes()
-    except OSError as error:
-        text = f"{PROGRAM_PATH} cannot be read: {error.strerror}"
-        raise LocalError(text, field="program", fix="reinstall cyxnode, or build it with make program") from error

@@ -8,7 +8,7 @@ from pathlib import Path
 from zipfile import BadZipFile, ZipFile
 
 from ...common.files import atomic_file
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, file_errors
 
 ORDER_FILE = "job.order"
 RECORDED_STEPS = 3  # Half of an adapter has no gradient in the first step.
@@ -21,12 +21,13 @@ def step_files(step: int) -> tuple[str, str, str]:
 
 def write_archive(folder: Path, path: Path) -> None:
     """Replace `path` with a ZIP file of the folder's files. Nothing is compressed, since most of it is floats."""
-    try:
-        with atomic_file(path) as output, ZipFile(output, "w") as archive:
-            for file in sorted(folder.iterdir()):
-                archive.write(file, file.name)
-    except OSError as error:
-        raise LocalError(f"cannot write {path}: {error.strerror}", field="archive", fix="choose another file") from None
+    with (
+        file_errors(f"cannot write {path}", field="archive", fix="choose another file"),
+        atomic_file(path) as output,
+        ZipFile(output, "w") as archive,
+    ):
+        for file in sorted(folder.iterdir()):
+            archive.write(file, file.name)
 
 
 def unpack_steps(path: Path, folder: Path) -> None:

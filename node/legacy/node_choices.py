@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 
 from ...common.files import write_atomically
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, file_errors
 from ...protocol.units import base58
 
 FOLDER = ".nodes"  # in the home; no identity can have this name
@@ -40,11 +40,9 @@ def read_choices(home: Path, node: bytes) -> NodeChoices:
 def change_choices(home: Path, node: bytes, **changes: str | int) -> None:
     path = _path(home, node)
     choices = msgspec.structs.replace(read_choices(home, node), **changes)
-    try:
+    with file_errors(path, field="home", fix="check owner, mode and space"):
         path.parent.mkdir(parents=True, exist_ok=True)
         write_atomically(path, msgspec.json.encode(choices))
-    except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}", field="home", fix="check owner, mode and space") from None
 
 
 def _path(home: Path, node: bytes) -> Path:

@@ -19,7 +19,7 @@ from ...ledger.client.routes import private_chain_url, with_token
 from ...ledger.locks import FileLock
 from ...ledger.private.quotas import MemberLimits
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import DamagedRecord, LocalError
+from ...protocol.errors import DamagedRecord, LocalError, file_errors
 from ...protocol.stored import refuse_newer
 
 FORMAT_VERSION = 4  # Version 2 added TLS and allows an empty `host`, 3 the member list, and 4 open networks.
@@ -145,10 +145,8 @@ class NetworkFolder:
     @contextmanager
     def locked(self) -> Iterator[None]:
         """Create the folder, and keep a second process from running the same network."""
-        try:
+        with file_errors(self.path, field="home", fix="choose a writable --home"):
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
-        except OSError as error:
-            raise LocalError(f"{self.path}: {error.strerror}", field="home", fix="choose a writable --home") from None
         lock = FileLock(self.path / _LOCK_FILE)
         for _ in range(LOCK_TRIES):
             if lock.acquire():
@@ -170,7 +168,5 @@ def local_host(listen: str) -> str:
 
 def write_private(path: Path, content: bytes, field: str) -> None:
     """Replace a file atomically, with mode 0600. Raises LocalError, which names `field`."""
-    try:
+    with file_errors(path, field=field, fix="choose a writable path"):
         write_atomically(path, content, mode=0o600)
-    except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}", field=field, fix="choose a writable path") from None

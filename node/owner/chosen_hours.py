@@ -6,11 +6,12 @@ import os
 from pathlib import Path
 
 from ...common.files import write_atomically
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, file_errors
 from .hours import Hours, parse_hours
 
 HOURS_FILE = "hours"  # in the identity's folder
 _ALL_DAY = parse_hours("0-24")
+_WRITE_FIX = "check its permissions and the free disk space"
 
 
 def hours_in_force(folder: Path, configured: Hours | None) -> Hours | None:
@@ -44,20 +45,12 @@ def describe_override(folder: Path, configured: Hours | None) -> str:
 def choose_hours(folder: Path, hours: Hours | None) -> None:
     """Store new hours, which a running node reads at its next poll. None means all day."""
     path = folder / HOURS_FILE
-    try:
+    with file_errors(path, field="home", fix=_WRITE_FIX):
         write_atomically(path, f"{hours or _ALL_DAY}\n".encode())
-    except OSError as error:
-        raise _write_error(path, error) from None
 
 
 def forget_chosen_hours(folder: Path) -> None:
     """Let the node's own options decide its hours again."""
     path = folder / HOURS_FILE
-    try:
+    with file_errors(path, field="home", fix=_WRITE_FIX):
         path.unlink(missing_ok=True)
-    except OSError as error:
-        raise _write_error(path, error) from None
-
-
-def _write_error(path: Path, error: OSError) -> LocalError:
-    return LocalError(f"{path}: {error.strerror}", field="home", fix="check its permissions and the free disk space")

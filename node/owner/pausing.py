@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Literal
 
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, file_errors
 
 PAUSE_FILE = "paused"  # in the identity's folder
 AFTER_JOB_FILE = "paused-after-job"
@@ -55,11 +55,9 @@ def _set_marker(folder: Path, name: str, paused: bool) -> bool:
         raise LocalError(f"there is no node named {folder.name} in {folder.parent}", field="name", fix=fix)
     path = folder / name
     was_paused = path.exists()
-    try:
+    with file_errors(path, field="home", fix="run this as the node's user"):
         if paused:
             path.touch()
         else:
             path.unlink(missing_ok=True)
-    except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}", field="home", fix="run this as the node's user") from None
     return was_paused != paused

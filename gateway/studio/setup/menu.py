@@ -8,7 +8,7 @@ from pathlib import Path
 
 from ....common.desktop_entry import entry_path, quote_argument
 from ....common.files import write_atomically
-from ....protocol.errors import LocalError
+from ....protocol.errors import file_errors
 
 
 def set_menu_entry(folder: Path, *, enabled: bool) -> None:
@@ -20,11 +20,9 @@ def set_menu_entry(folder: Path, *, enabled: bool) -> None:
         f"Exec={command}\nIcon=applications-science\nTerminal=false\nCategories=Science;\n"
     )
     path = entry_path()
-    try:
+    with file_errors(path, field="menu", fix="check the folder's owner and mode"):
         if enabled:
             path.parent.mkdir(parents=True, exist_ok=True)
             write_atomically(path, os.fsencode(entry))
         else:
             path.unlink(missing_ok=True)
-    except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}", field="menu", fix="check the folder's owner and mode") from None
