@@ -6,7 +6,7 @@ import json
 import sys
 from collections.abc import Mapping
 from dataclasses import asdict, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -18,10 +18,11 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from ..submit.options import pin_option
 from .accounts import account_for, given_rpc, show_session, updated_job_index, wait_for_chain
-from .look import now_unix_ms
 
 if TYPE_CHECKING:
+    from ...client.requester.job_index import JobIndex
     from ...client.requester.result import Result
+    from ...scheduler.buyer.log.job_log import JobLog
 
 WITHOUT_RESULT = 7
 """The exit code for a job that has no result."""
@@ -42,17 +43,11 @@ NAME.previous, or to NAME.damaged if they no longer match the receipt.
 def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool, pin: bool = False) -> int:
     """Print the paths of the result and receipt of JOB_ID, and download them if needed. If the job is
     detached or its `submit` has exited, wait for it to end first; Ctrl-C leaves it running."""
-    from ...client.record.comparison import comparison_of
-    from ...client.record.run_view import RunView, step_counts
-    from ...client.record.states import JobState
-    from ...client.requester.adapter import plan_of_job
-    from ...client.requester.finishing import finish
     from ...client.requester.integrity import set_aside_damaged
     from ...client.requester.pinning import check_pin
     from ...client.requester.progress import comparison_lines, loss_lines
-    from ...client.requester.result import Result, read_result
     from ...client.requester.saved_checkpoints import read_index
-    from ...scheduler.buyer.log.phases import JobPhase, Outcome
+    from ...scheduler.buyer.log.phases import JobPhase
 
     check_pin(pin)
     home = profile.home
@@ -69,66 +64,17 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
         files = job_index.results(job_log)
     for note in damage:
         click.echo(f"warning: {plain(note)}, and is fetched again", err=True)
-    reason = job_log.cause
-    state = job_log.phase.value
-    view = RunView.of(job_log, now_unix_ms(), running=running)
-    job_result = None
-    if job_log.is_deleted:
-        reason = "its run was deleted"
-    elif job_log.archived is not None:
-        from ...client.legacy.jobs import old_job
-        from ...client.legacy.unfinished_jobs import recover_files
-
-        if job_log.phase is JobPhase.SETTLED and len(files) < 2:
-            reason = recover_files(job_log, profile.identity()[0], home, folder) or reason
-        state = old_job(job_log).state
-        files = job_index.results(job_log)
-    elif "receipt" in files and len(files) > 1 and (running or not read_index(folder, job_log.name).missing):
-        if job_log.ended:
-            reason = job_log.shortcoming
-        else:
-            state = JobPhase.SETTLED.value
-            view = RunView(JobState.ENDED, Outcome.COMPLETED)
-            reason = ""
-    elif running and job_log.decision:
-        reason = job_log.decision
-    elif running:
-        reason = f"its `submit` is still running and will write it: see cyxnode job explain {job_log.name}"
-    elif job_log.job is None:
-        reason = reason if job_log.ended else "its `submit` ended before it was announced: submit it again"
-    elif not job_log.ended or job_log.phase is JobPhase.SETTLED or damage or "receipt" in files:
+    has_result = "receipt" in files and len(files) > 1 and (running or not read_index(folder, job_log.name).missing)
+    can_fetch = not (running or has_result or job_log.is_deleted or job_log.archived or job_log.job is None)
+    if can_fetch and (not job_log.ended or job_log.phase is JobPhase.SETTLED or damage or "receipt" in files):
         account = account_for(profile, bootstrap, job_log)
         if sys.stderr.isatty():
             wait_for_chain(account)
         job_result = show_session(
             account, lambda session: session.result(job_log.name, pin=pin, fetch_again=True), job_log
         )
-    if job_result is None:  # No session was opened, so build the result from the local files.
-        adapter = plan_of_job(job_log, job_index.folder)
-        job_result = Result(
-            job_log.name,
-            state,
-            reason,
-            None,
-            None,
-            (),
-            None,
-            money=job_log.account.money,
-            files=files,
-            verification=job_log.verification,
-            unsold_reasons=job_log.unsold_reasons,
-            fix=plain(job_log.cause_facts.fix) if job_log.ended and not job_log.is_deleted else "",
-        )
-        if "weights" in files:
-            job_result = replace(job_result, start_comparison=comparison_of(job_log))
-        if adapter or pin:
-            saved = replace(read_result(job_log, files, exact=False), status=state, reason=reason)
-            job_result = finish(saved, adapter=adapter, folder=folder, pin=pin)
-        job_result = replace(job_result, job_state=view.state, outcome=view.outcome, activity=None)
-        steps_done, steps_ordered = step_counts(job_log)
-        job_result = replace(job_result, steps_done=steps_done, steps_ordered=steps_ordered)
-        if (writer := job_index.record_writer(job_log)) is not None:
-            writer.finish(job_result.files)
+    else:
+        job_result = _stored_result(job_index, job_log, profile, running=running, pin=pin)
     code = print_result(job_result, as_json=as_json)
     if not as_json and "adapter" in job_result.files:
         for label, text in loss_lines(job_result.training_loss):
@@ -137,6 +83,39 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
         for line in comparison_lines(job_result.start_comparison):
             click.echo(line)
     return code
+
+
+def _stored_result(job_index: JobIndex, job_log: JobLog, profile: Profile, *, running: bool, pin: bool) -> Result:
+    """Return what this machine has of a job's result, without joining the network."""
+    from ...client.record.states import JobState
+    from ...client.requester.adapter import plan_of_job
+    from ...client.requester.finishing import finish
+    from ...client.requester.result import logged_result, read_result
+    from ...scheduler.buyer.log.phases import JobPhase, Outcome
+
+    folder = job_index.results_folder(job_log)
+    changes: dict[str, Any] = {"activity": None}
+    if job_log.archived is not None and not job_log.is_deleted:
+        from ...client.legacy.jobs import old_job
+        from ...client.legacy.unfinished_jobs import recover_files
+
+        changes |= {"status": old_job(job_log).state, "reason": job_log.cause}
+        if job_log.phase is JobPhase.SETTLED and len(job_index.results(job_log)) < 2:
+            changes["reason"] = recover_files(job_log, profile.identity()[0], profile.home, folder) or job_log.cause
+    elif not job_log.ended and len(job_index.results(job_log)) > 1:  # The files are newer than our copy of the log.
+        changes |= {"status": "settled", "reason": "", "job_state": JobState.ENDED, "outcome": Outcome.COMPLETED}
+    elif running and not job_log.ended:
+        advice = f"its `submit` is still running and will write it: see cyxnode job explain {job_log.name}"
+        changes["reason"] = job_log.decision or advice
+    elif not job_log.ended and job_log.job is None:
+        changes["reason"] = "its `submit` ended before it was announced: submit it again"
+    files = job_index.results(job_log)
+    job_result = logged_result(job_log, files, running=running)
+    if (adapter := plan_of_job(job_log, job_index.folder)) or pin:
+        job_result = finish(read_result(job_log, files, exact=False), adapter=adapter, folder=folder, pin=pin)
+    if (writer := job_index.record_writer(job_log)) is not None:
+        writer.finish(job_result.files)
+    return replace(job_result, **changes)
 
 
 def print_result(job_result: Result, *, as_json: bool, more_json: Mapping[str, object] | None = None) -> int:

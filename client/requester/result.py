@@ -116,6 +116,33 @@ class Result:
         return pin_result(self.job, data)
 
 
+def logged_result(job_log: JobLog, files: Mapping[str, str], *, running: bool = True) -> Result:
+    """Return a job's result without the content of its `files`. `running` is whether a process follows the job."""
+    view = RunView.of(job_log, SystemClock().unix_ms(), running=running)
+    steps_done, steps_ordered = step_counts(job_log)
+    return Result(
+        job_log.name,
+        job_log.phase.value,
+        "its run was deleted" if job_log.is_deleted else plain(job_log.shortcoming),  # A worker may have written it.
+        job_log.cost,
+        weights=None,
+        answers=(),
+        receipt=None,
+        money=job_log.account.money,
+        files=files,
+        training_metrics={} if job_log.worked is None else job_log.worked[1].metrics.named(ended=True),
+        unsold_reasons=job_log.unsold_reasons,
+        start_comparison=comparison_of(job_log) if "weights" in files else None,
+        verification=job_log.verification,
+        activity=None if job_log.ended else view.activity,
+        job_state=view.state,
+        outcome=view.outcome,
+        steps_done=steps_done,
+        steps_ordered=steps_ordered,
+        fix="" if job_log.is_deleted else plain(job_log.cause_facts.fix),
+    )
+
+
 def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True) -> Result:
     """Build a job's result from its log and its `files`, which are keyed by kind.
 
@@ -130,33 +157,8 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         receipt = json.loads(Path(files["receipt"]).read_bytes()) if "receipt" in files else None
     except (OSError, ValueError, KeyError) as error:
         raise LocalError(f"its files cannot be read: {error}", field="job", fix="restore them") from None
-    reason = plain(job_log.shortcoming)  # a worker may have written this text, and callers print it
-    if job_log.is_deleted:
-        reason = "its run was deleted"
-    metrics = {} if job_log.worked is None else job_log.worked[1].metrics.named(ended=True)
-    view = RunView.of(job_log, SystemClock().unix_ms(), running=True)
-    steps_done, steps_ordered = step_counts(job_log)
-    result = Result(
-        job_log.name,
-        job_log.phase.value,
-        reason,
-        job_log.cost,
-        blobs.get("weights"),
-        tuple(answers),
-        receipt,
-        blobs.get("outputs"),
-        job_log.account.money,
-        files,
-        metrics,
-        unsold_reasons=job_log.unsold_reasons,
-        verification=job_log.verification,
-        activity=None if job_log.ended else view.activity,
-        job_state=view.state,
-        outcome=view.outcome,
-        steps_done=steps_done,
-        steps_ordered=steps_ordered,
-        fix="" if job_log.is_deleted else plain(job_log.cause_facts.fix),
-    )
+    result = replace(logged_result(job_log, files), answers=tuple(answers), receipt=receipt)
+    result = replace(result, weights=blobs.get("weights"), outputs=blobs.get("outputs"))
     if "weights" not in files:
         return result
     folder = Path(files["weights"]).parent
@@ -169,5 +171,4 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         best_step=index.best_step,
         validation_metrics={name: micro / MICRO for name, micro in best_metrics.items()},
         training_loss={} if job_log.worked is None else job_log.worked[1].metrics.training_loss(),
-        start_comparison=comparison_of(job_log),
     )

@@ -103,7 +103,7 @@ class JobRecorder:
     _unwritten: Worked | None = None  # the newest progress, if it came too soon after the one before
     _collected_metrics: TrainingMetrics | None = None
     _evaluated: dict[int, str] = field(default_factory=dict)  # The evaluation lines already shown, by step.
-    _shown: tuple[Blocker | None, Delay | None] = (None, None)  # What this process's user was last told.
+    _last_report: tuple[Blocker | None, Delay | None] = (None, None)  # What this process's user was last told.
 
     def __post_init__(self) -> None:
         self.job_log = JobLog(self.journal, 0)
@@ -155,7 +155,7 @@ class JobRecorder:
         must_persist = self.job_log.needs(event)
         stage, detail = stage_of(event)
         if isinstance(event, Named):
-            self._shown = None, None
+            self._last_report = None, None
         # Successive claims may have the same jury.
         if stage not in ("", "seated", "fetched") and not must_persist and self.job_log.details.get(stage) == detail:
             return  # nothing new
@@ -204,10 +204,10 @@ class JobRecorder:
         if identity != _identity(previous):
             job_log.add(now_ms, event)
             log.info("stage", job=job_log.name, stage=event.stage, detail=event.detail)
-        shown_identity, shown_delay = self._shown
+        shown_identity, shown_delay = self._last_report
         has_new_figures = is_delay and delay is not None and (shown_delay is None or delay.differs_from(shown_delay))
         if blocker is None or identity != shown_identity or has_new_figures:
-            self._shown = identity, delay
+            self._last_report = identity, delay
             self.observe(
                 Stage(event.stage, now_ms, event.detail, delay=delay if is_delay else None, facts=facts_of(event))
             )

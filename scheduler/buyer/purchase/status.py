@@ -150,7 +150,7 @@ class WorkerStatus:
     def on_progress(self, step: int) -> None:
         """Record a progress report. A member that makes new steps is not late, however slow they are."""
         self._shown_s = self.heard_s = trio.current_time()
-        is_news = self._is_silent or step > self._step
+        has_changed = self._is_silent or step > self._step
         self._unanswered_s = None
         self._is_silent = False
         if step > self._step:
@@ -162,7 +162,7 @@ class WorkerStatus:
             self._has_computed = True
             if self._is_trusted:
                 self.excused_s = trio.current_time()
-        if is_news:
+        if has_changed:
             self.publish()
 
     async def on_update(self, update: Update, *, is_notice_given: bool) -> None:
