@@ -24,9 +24,10 @@ from hypercorn.protocol.ws_stream import WSStream
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 
-from ..protocol.callers import address_group
+from ..protocol.bounded_dict import count_down
 from ..protocol.causes import shortened
 from ..protocol.errors import LocalError
+from ..protocol.hosts import address_group
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -97,9 +98,7 @@ async def serve_asgi(
             log.info("HTTP connection failed", cause=shortened(repr(error), 200))  # such as a request for a tunnel
         finally:
             connections -= 1
-            by_address[address] -= 1
-            if not by_address[address]:
-                del by_address[address]
+            count_down(by_address, address)
 
     await trio.serve_listeners(handle, list(listeners))
 

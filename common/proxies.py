@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from ipaddress import ip_address
 from typing import Any
 from urllib.parse import urlsplit
 from urllib.request import getproxies, proxy_bypass
@@ -16,14 +15,13 @@ from urllib.request import getproxies, proxy_bypass
 import httpx2
 
 from ..protocol.errors import LocalError
+from ..protocol.hosts import parse_ip
 from .hints import pip_command
 
 
 def is_loopback(host: str) -> bool:
     """Return whether a host name or address means this machine."""
-    try:
-        address = ip_address(host)
-    except ValueError:
+    if (address := parse_ip(host)) is None:
         return f".{host.lower().rstrip('.')}".endswith(".localhost")
     address = getattr(address, "ipv4_mapped", None) or address
     return address.is_loopback or address.is_unspecified

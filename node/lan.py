@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 import socket
 
 import psutil
+
+from ..protocol.hosts import parse_ip
 
 
 def wants_lan(host: str, choice: bool | None) -> bool:
@@ -23,13 +24,6 @@ def wants_lan(host: str, choice: bool | None) -> bool:
         if family
         else [host]
     )
-    addresses = [_parse_ip(text) for text in hosts]
+    addresses = [parse_ip(text.partition("%")[0]) for text in hosts]
     external = [ip for ip in addresses if ip is not None and not (ip.is_loopback or ip.is_link_local)]
     return bool(external) and None not in addresses and all(ip.is_private for ip in external)
-
-
-def _parse_ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    try:
-        return ipaddress.ip_address(text.partition("%")[0])
-    except ValueError:
-        return None

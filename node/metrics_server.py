@@ -14,8 +14,8 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
 from ..common.http_server import open_listeners, serve_asgi, url_of
-from ..protocol.callers import is_loopback
 from ..protocol.errors import LocalError
+from ..protocol.hosts import is_loopback
 from ..scheduler.wire.supervision import plain_nursery
 from ..status.page.web import LIMITS, loopback_app
 from .metrics import Gauges

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 import math
 from collections.abc import Sequence
 
 from ..protocol.errors import LocalError
+from ..protocol.hosts import is_loopback
 
 UPLINK_MBIT_MIN = 0.1
 UPLINK_MBIT_MAX = 1_000_000.0
@@ -26,18 +26,11 @@ def uplink_bytes_per_s(mbit: float | None, listen_host: str, bootstrap: Sequence
     """Return the configured speed, or that of loopback if the network is local, or else 0 for unknown."""
     if mbit is not None:
         return round(mbit * BYTES_PER_MBIT)
-    return LOOPBACK_BYTES_PER_S if _is_loopback(listen_host) and is_on_loopback(bootstrap) else 0
+    return LOOPBACK_BYTES_PER_S if is_loopback(listen_host) and is_on_loopback(bootstrap) else 0
 
 
 def is_on_loopback(bootstrap: Sequence[str]) -> bool:
     """Return whether there are bootstrap addresses and all of them are loopback addresses."""
     return bool(bootstrap) and all(
-        address.count("/") > 2 and _is_loopback(address.split("/")[2]) for address in bootstrap
+        address.count("/") > 2 and is_loopback(address.split("/")[2]) for address in bootstrap
     )
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 
+from ..protocol.bounded_dict import BoundedDict
 from ..protocol.errors import LocalError
 from ..protocol.limits.shared import ADDRESS_MAX_CHARS, ADDRESSES_MAX, PEERS_KNOWN_MAX
 from ..protocol.units import NodeId
@@ -108,7 +108,7 @@ class AddressBook:
     """An LRU cache of the addresses of up to PEERS_KNOWN_MAX nodes, with up to ADDRESSES_MAX for each."""
 
     def __init__(self) -> None:
-        self._addresses: OrderedDict[NodeId, tuple[PeerAddress, ...]] = OrderedDict()
+        self._addresses = BoundedDict[NodeId, tuple[PeerAddress, ...]](PEERS_KNOWN_MAX)
 
     def __len__(self) -> int:
         return len(self._addresses)
@@ -126,9 +126,6 @@ class AddressBook:
         if valid:
             earlier = [address for address in self._addresses.get(node, ()) if address not in valid]
             self._addresses[node] = (*valid, *earlier)[:ADDRESSES_MAX]
-            self._addresses.move_to_end(node)
-            while len(self._addresses) > PEERS_KNOWN_MAX:
-                self._addresses.popitem(last=False)
         return dropped
 
     def of(self, node: NodeId) -> tuple[PeerAddress, ...]:

@@ -21,6 +21,7 @@ import trio
 from ..common import links
 from ..common.hints import pinned_command
 from ..protocol.errors import LocalError, TransientError
+from ..protocol.hosts import parse_ip
 from .limits import reach as limits
 
 SWITCH = "CYXNODE_UPNP"
@@ -113,9 +114,7 @@ def _enabled_by_environment() -> bool:
 
 
 def _may_be_behind_router(listen_host: str) -> bool:
-    try:
-        address = ipaddress.ip_address(listen_host)
-    except ValueError:
+    if (address := parse_ip(listen_host)) is None:
         return False
     return address.is_unspecified or (address.version == 4 and address.is_private and not address.is_loopback)
 

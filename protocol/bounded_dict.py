@@ -1,4 +1,4 @@
-"""A mapping of bounded size, for state that untrusted peers can make a node store."""
+"""Keeps mappings small, for state that untrusted peers can make a node store."""
 
 from __future__ import annotations
 
@@ -21,3 +21,10 @@ class BoundedDict(OrderedDict[K, V]):
         self.move_to_end(key)
         if len(self) > self.max_size:
             self.popitem(last=False)
+
+
+def count_down(counts: dict[K, int], key: K) -> None:
+    """Subtract one from a key's count, and remove the key at zero."""
+    counts[key] -= 1
+    if counts[key] <= 0:
+        del counts[key]

@@ -6,24 +6,9 @@ or by DNS rebinding, which the Host header reveals. Both headers are therefore c
 
 from __future__ import annotations
 
-import ipaddress
 from urllib.parse import urlsplit
 
-
-def is_loopback(host: str) -> bool:
-    """Return whether a name or an address can only mean this machine."""
-    try:
-        return host == "localhost" or ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
-
-
-def address_group(host: str) -> str:
-    """Return the key by which limits count a client: its IPv4 address, or the /64 of its IPv6 address."""
-    address = ipaddress.ip_address(host.partition("%")[0])
-    if isinstance(address, ipaddress.IPv6Address):
-        return str(address.ipv4_mapped or ipaddress.ip_network((address, 64), strict=False))
-    return str(address)
+from .hosts import is_loopback
 
 
 def refusal_reason(host: str, origin: str) -> str:

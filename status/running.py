@@ -14,8 +14,8 @@ import trio
 
 from ..client.programs import LOCK_RETRY_S, LOCK_TRIES, RUN_FOLDER
 from ..ledger.locks import FileLock
-from ..protocol.callers import is_loopback
 from ..protocol.errors import TransientError
+from ..protocol.hosts import is_loopback
 from .limits import NODE_REPORT_MAX_BYTES, NODE_TIMEOUT_S
 from .status import NodeReport
 

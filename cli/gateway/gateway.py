@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
-from ...protocol.callers import is_loopback
 from ...protocol.errors import LocalError
+from ...protocol.hosts import is_loopback
 from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.units import MicroCyx
 from ..options.seeding import IN_HOME, seed_options

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 import click
 
 from ...common.options import Heading, option, stacked
-from ...protocol.callers import is_loopback
 from ...protocol.errors import LocalError
+from ...protocol.hosts import is_loopback
 from ...protocol.units import MicroCyx
 from ...scheduler.buyer.auction.sellers import Sellers
 from ..submit.options import BuyerOptions, node_option

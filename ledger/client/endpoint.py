@@ -6,11 +6,11 @@ Providers put keys into the user part, the path or the query, so all three count
 from __future__ import annotations
 
 import re
-from ipaddress import ip_address
 from urllib.parse import unquote, urlsplit
 
 from ...common.proxies import is_loopback
 from ...protocol.errors import LocalError
+from ...protocol.hosts import parse_ip
 
 REDACTED = "[redacted]"
 PRIVATE_CHAIN_PATH = "/invite/"  # followed by the access token
@@ -62,10 +62,9 @@ def is_own_validator(url: str) -> bool:
         return True
     if user or rest not in ("", "/"):
         return False
-    try:
-        return ip_address(host).is_private
-    except ValueError:
-        return is_loopback(host) or "." not in host or host.endswith((".local", ".internal"))
+    if (address := parse_ip(host)) is not None:
+        return address.is_private
+    return is_loopback(host) or "." not in host or host.endswith((".local", ".internal"))
 
 
 def _split(url: str) -> tuple[str, str, str, str]:

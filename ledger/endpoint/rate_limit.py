@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Sequence
 
+from ...protocol.bounded_dict import count_down
+
 WINDOW_S = 10
 METHOD_SHARE_PERCENT = 40
 
@@ -25,9 +27,7 @@ class CallWindow:
         """Count the calls of one request and return None, or return the message of its refusal."""
         while self._calls and self._calls[0][0] <= now_s - WINDOW_S:
             method = self._calls.popleft()[1]
-            self._by_method[method] -= 1
-            if not self._by_method[method]:
-                del self._by_method[method]
+            count_down(self._by_method, method)
         if any(self._by_method[method] + methods.count(method) > self._method_limit for method in methods):
             return "Too many requests for a specific RPC call"
         if len(self._calls) + len(methods) > self._limit:

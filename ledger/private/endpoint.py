@@ -17,7 +17,7 @@ import trio
 
 from ...common.http_server import HttpLimits
 from ...protocol.bounded_dict import BoundedDict
-from ...protocol.callers import address_group
+from ...protocol.hosts import address_group
 from ..client.rate_limit import CALLS_HEADER, METHOD_CALLS_HEADER
 from ..json_encoding.params import RpcFault
 from ..limits import RATE_WINDOW_S, RPC_KEEPALIVE_S

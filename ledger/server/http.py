@@ -21,9 +21,10 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...common.http_server import HttpLimits, serve_asgi
-from ...protocol.callers import is_loopback, refusal_reason
+from ...protocol.callers import refusal_reason
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
+from ...protocol.hosts import is_loopback
 from ..client.transport import HttpResponse
 from ..json_encoding.params import INTERNAL_ERROR, INVALID_REQUEST, PARSE_ERROR, RpcFault
 from ..limits import (

@@ -6,7 +6,6 @@ tests can replace.
 
 from __future__ import annotations
 
-import ipaddress
 import re
 import shutil
 import socket
@@ -32,6 +31,7 @@ from ...install import DEVELOPER_EXTRAS, HERE, PYTHON_MIN, package_name, pinned_
 from ...ledger.identity_journal import open_node_journal
 from ...ledger.journal import JournalInUse
 from ...protocol.errors import DamagedRecord, LocalError
+from ...protocol.hosts import parse_ip
 from ...protocol.units import base58
 from .checkup import CheckResult, failure, success, warning
 from .limits import CHECK_TIMEOUT_S, DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
@@ -214,12 +214,7 @@ def _check_bind(host: str, port: int) -> CheckResult:
 
 def _check_address_scope(host: str, own: list[str]) -> CheckResult:
     hosts = [text.partition("%")[0] for text in (own if host in ("0.0.0.0", "::") else [host])]
-    addresses = []
-    for text in hosts:
-        try:
-            addresses.append(ipaddress.ip_address(text))
-        except ValueError:
-            continue
+    addresses = [address for address in map(parse_ip, hosts) if address is not None]
     public = [address for address in addresses if address.is_global]
     if public:
         return success(f"{public[0]} is a public address; a firewall cannot be detected from here")

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from ...common import wsl
 from ...p2p.addresses import parse_address
 from ...p2p.peer_id import peer_id_text
-from ...protocol.callers import is_loopback
 from ...protocol.errors import LocalError
+from ...protocol.hosts import is_loopback, parse_ip
 from ...protocol.units import NodeId
 from .state import NetworkState
 
@@ -57,7 +57,7 @@ def advertised_addresses(
 
 def with_host_noted(state: NetworkState, local_addresses: Mapping[str, str]) -> NetworkState:
     """Return `state`, noting whether --host has been a local address as opposed to a forwarding router's."""
-    return replace(state, host_was_own=state.host_was_own or str(_parse_ip(state.host)) in local_addresses)
+    return replace(state, host_was_own=state.host_was_own or str(parse_ip(state.host)) in local_addresses)
 
 
 def _kind_of_host(host: str, local_addresses: Mapping[str, str]) -> str:
@@ -68,7 +68,7 @@ def _kind_of_host(host: str, local_addresses: Mapping[str, str]) -> str:
     """
     if is_loopback(host):
         return "this machine"
-    if (ip := _parse_ip(host)) is None:
+    if (ip := parse_ip(host)) is None:
         return "DNS name"
     if str(ip) in local_addresses:
         return local_addresses[str(ip)]
@@ -84,7 +84,7 @@ def parse_host(text: str) -> str:
         return ""
     host = text.strip("[]")
     try:
-        if _parse_ip(host) is None and host.rpartition(".")[2].isdigit():
+        if parse_ip(host) is None and host.rpartition(".")[2].isdigit():
             raise LocalError("a mistyped IPv4 address")
         parse_address(peer_address(host, 1, NodeId(bytes(32))))
     except LocalError:
@@ -95,7 +95,7 @@ def parse_host(text: str) -> str:
 
 def parse_bind_address(text: str) -> str:
     """Validate --listen, and return the IP address to bind."""
-    if (ip := _parse_ip(text.strip("[]"))) is None:
+    if (ip := parse_ip(text.strip("[]"))) is None:
         fix = "give an address of this machine or 0.0.0.0; the ports are set by --rpc-port and --peer-port"
         raise LocalError(f"{text[:80]!r} is not an IP address", field="listen", fix=fix)
     return str(ip)
@@ -104,12 +104,12 @@ def parse_bind_address(text: str) -> str:
 def default_listen(host: str) -> str:
     """Return the address to bind by default: loopback if `host` is loopback, and otherwise all interfaces."""
     if is_loopback(host):
-        return host if _parse_ip(host) else LOOPBACK
+        return host if parse_ip(host) else LOOPBACK
     return "::" if ":" in host else "0.0.0.0"
 
 
 def peer_address(host: str, port: int, node: NodeId) -> str:
-    ip = _parse_ip(host)
+    ip = parse_ip(host)
     return f"/{f'ip{ip.version}' if ip else 'dns4'}/{host}/tcp/{port}/p2p/{peer_id_text(node)}"
 
 
@@ -144,10 +144,3 @@ def reach_warnings(state: NetworkState, addresses: list[Address]) -> list[str]:
             "on your router and run again with --host PUBLIC_ADDRESS"
         )
     return warnings
-
-
-def _parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    try:
-        return ipaddress.ip_address(host)
-    except ValueError:
-        return None

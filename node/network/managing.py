@@ -18,9 +18,9 @@ from ...client.network.roster import load_roster
 from ...client.profile import load_key
 from ...p2p.addresses import parse_address
 from ...p2p.transport import Libp2pTransport
-from ...protocol.callers import is_loopback
 from ...protocol.envelope import codec
 from ...protocol.errors import LocalError, PeerUnreachable
+from ...protocol.hosts import is_loopback
 from ...protocol.members.enrolment import MANAGE_PROTOCOL, ListChange
 from ...protocol.members.member_list import Home, MemberList
 from ...protocol.problems import Problem

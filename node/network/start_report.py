@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from ...client.network.invite import Invite
 from ...ledger.client.endpoint import origin, secrets_in
 from ...p2p.upnp import PortForwarding
-from ...protocol.callers import is_loopback
+from ...protocol.hosts import is_loopback
 from .addresses import Address, reach_warnings
 from .state import NetworkFolder, NetworkState
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 import ipaddress
 from collections import Counter
 
+from ...protocol.bounded_dict import count_down
+from ...protocol.hosts import parse_ip
 from ..limits.transport import CONNECTIONS_PER_HOST, CONNECTIONS_SHARE, INBOUND_CONNECTIONS_MAX
 from .buckets import Buckets
 
@@ -38,9 +40,7 @@ class ConnectionLimits:
 
     def leave(self, host: str) -> None:
         """Record that a connection from `host` has ended."""
-        self._open[host] -= 1
-        if self._open[host] <= 0:
-            del self._open[host]
+        count_down(self._open, host)
 
     def _refusal(self, host: str, now_s: float) -> str:
         if self.draining:
@@ -57,9 +57,7 @@ class ConnectionLimits:
 
 def host_of(remote: tuple[str, int] | None) -> str:
     """Return the host against whose limits a remote socket address counts."""
-    try:
-        address = ipaddress.ip_address((remote or ("", 0))[0].partition("%")[0])
-    except ValueError:
+    if (address := parse_ip((remote or ("", 0))[0].partition("%")[0])) is None:
         return "unknown"
     if isinstance(address, ipaddress.IPv6Address):
         if address.ipv4_mapped is not None:
@@ -71,7 +69,5 @@ def host_of(remote: tuple[str, int] | None) -> str:
 
 def is_own_machine(host: str) -> bool:
     """Return whether a host is loopback."""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
+    address = parse_ip(host)
+    return address is not None and address.is_loopback

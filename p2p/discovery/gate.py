@@ -25,6 +25,7 @@ from libp2p.io.exceptions import MessageTooLarge
 from libp2p.network.stream.net_stream import NetStream
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
+from ...protocol.bounded_dict import BoundedDict, count_down
 from ...protocol.causes import shortened
 from ...protocol.limits.shared import PEERS_KNOWN_MAX, SHUTDOWN_TIMEOUT_S
 from ...protocol.units import NodeId, base58
@@ -81,7 +82,7 @@ class Gate:
         self._ban = ban
         self._open: Counter[NodeId] = Counter()
         self._rates: Buckets[NodeId] = Buckets(DISCOVERY_REQUESTS_PER_PEER)
-        self._malformed: Counter[NodeId] = Counter()
+        self._malformed = BoundedDict[NodeId, int](PEERS_KNOWN_MAX)
         self.served: Counter[str] = Counter()  # the number of served requests, by kind
         self.refused: Counter[str] = Counter()  # the number of refused requests, by cause
 
@@ -104,9 +105,7 @@ class Gate:
             self.refused["broken"] += 1
             _log.info("discovery_request_broke", peer=base58(peer), cause=shortened(repr(error), 200))
         finally:
-            self._open[peer] -= 1
-            if not self._open[peer]:
-                del self._open[peer]
+            count_down(self._open, peer)
             if not was_answered:
                 await _reset(stream)
 
@@ -145,13 +144,11 @@ class Gate:
 
     def _record_malformed(self, peer: NodeId, cause: str) -> None:
         self.refused[cause] += 1
-        self._malformed[peer] += 1
+        self._malformed[peer] = self._malformed.get(peer, 0) + 1
         _log.info("discovery_request_refused", peer=base58(peer), cause=cause)
         if self._malformed[peer] >= DISCOVERY_REJECTS_MAX:
             del self._malformed[peer]
             self._ban(peer)
-        if len(self._malformed) > PEERS_KNOWN_MAX:
-            del self._malformed[next(iter(self._malformed))]
 
 
 class Exchange:

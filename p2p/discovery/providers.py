@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field
 from hashlib import sha256
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_network
 from random import Random
 
+from ...protocol.bounded_dict import count_down
+from ...protocol.hosts import parse_ip
 from ...protocol.units import NodeId
 from ..limits.discovery import (
     DHT_KEYS_PER_PROVIDER_MAX,
@@ -98,15 +100,11 @@ class Providers:
         del self._keys[key][node]
         if not self._keys[key]:
             del self._keys[key]
-        self._key_counts[node] -= 1
-        if not self._key_counts[node]:
-            del self._key_counts[node]
+        count_down(self._key_counts, node)
 
 
 def subnet_of(host: str) -> str:
     """Return the /24 (IPv6: /64) of a public IP address, or "" for other hosts, which have no subnet limit."""
-    try:
-        address = ip_address(host.partition("/")[0])
-    except ValueError:
+    if (address := parse_ip(host.partition("/")[0])) is None:
         return ""
     return str(ip_network(f"{address}/{24 if address.version == 4 else 64}", strict=False)) if address.is_global else ""

@@ -9,7 +9,6 @@ from ..patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of 
 
 # isort: split
 
-import ipaddress
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -19,6 +18,7 @@ from libp2p.custom_types import TProtocol
 from libp2p.network.stream.net_stream import NetStream
 from multiaddr import Multiaddr
 
+from ...protocol.hosts import parse_ip
 from ...protocol.limits.shared import ADDRESS_MAX_CHARS, ADDRESSES_MAX
 from ...protocol.units import NodeId
 from ..addresses import PeerAddress, parse_address
@@ -142,10 +142,8 @@ def dialable_addresses(addresses: Sequence[str], node: NodeId, sender_host: str)
 
 def is_private(host: str) -> bool:
     """Return whether an IP address or /64 is private. A host name is never private."""
-    try:
-        return ipaddress.ip_address(host.partition("/")[0]).is_private
-    except ValueError:
-        return False
+    address = parse_ip(host.partition("/")[0])
+    return address is not None and address.is_private
 
 
 def is_loopback(address: str) -> bool:

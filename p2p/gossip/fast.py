@@ -21,6 +21,7 @@ from libp2p.pubsub.rpc_queue import RpcQueue
 from libp2p.pubsub.validators import PUBSUB_SIGNING_PREFIX
 from libp2p.utils import encode_varint_prefixed
 
+from ...protocol.bounded_dict import count_down
 from ...protocol.causes import shortened
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import LocalError, RemoteError
@@ -101,9 +102,7 @@ class FastPubsub(QuietPubsub):
             with connection.reader.sink(inbound.muxed, inbound.feed):
                 await inbound.serve()
         finally:
-            self._inbound_counts[peer] -= 1
-            if not self._inbound_counts[peer]:
-                del self._inbound_counts[peer]
+            count_down(self._inbound_counts, peer)
 
     def take_rpc(self, peer: ID, rpc: Any) -> None:
         """Handle the messages and subscriptions of an RPC. The caller handles its control message."""

@@ -7,7 +7,6 @@ GOSSIP_REJECTS_MAX rejections.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -15,6 +14,7 @@ from dataclasses import dataclass, field
 import structlog
 import trio
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, PEERS_KNOWN_MAX
 from ...protocol.ports.transport import GossipMessage, GossipValidator, GossipVerdict
@@ -29,14 +29,11 @@ _log = structlog.get_logger()
 class Misbehaviour:
     """Counts rejected messages per forwarder, evicting the least recently updated counts."""
 
-    rejects: OrderedDict[NodeId, int] = field(default_factory=OrderedDict)
+    rejects: BoundedDict[NodeId, int] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX))
 
     def count(self, peer: NodeId) -> bool:
         """Count one rejected message. If the peer must now be banned, reset its count and return True."""
         self.rejects[peer] = self.rejects.get(peer, 0) + 1
-        self.rejects.move_to_end(peer)
-        while len(self.rejects) > PEERS_KNOWN_MAX:
-            self.rejects.popitem(last=False)
         if self.rejects[peer] < GOSSIP_REJECTS_MAX:
             return False
         _log.warning("peer_banned", peer=base58(peer), rejected=self.rejects.pop(peer))

@@ -8,6 +8,7 @@ from typing import Any
 from libp2p.connection_types import ConnectionType
 from libp2p.network.swarm import Swarm
 
+from ...protocol.hosts import parse_ip
 from ...protocol.units import NodeId
 from .host import libp2p_id
 
@@ -37,9 +38,7 @@ def remote_of(link: Any) -> tuple[str, int] | None:
 
 def plain_host(host: str) -> str:
     """Return an IP address in canonical form, unwrapping IPv4-mapped ones. Other hosts are returned unchanged."""
-    try:
-        address = ipaddress.ip_address(host.partition("%")[0])
-    except ValueError:
+    if (address := parse_ip(host.partition("%")[0])) is None:
         return host
     mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
     return str(mapped or address)

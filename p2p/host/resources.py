@@ -9,6 +9,7 @@ from collections import Counter
 
 from libp2p.rcmgr import Direction, ResourceLimits, ResourceManager
 
+from ...protocol.bounded_dict import count_down
 from ..limits.transport import STREAMS_OF_ANY_KIND_MAX, STREAMS_SHARE
 
 
@@ -42,6 +43,4 @@ class HostResources(ResourceManager):
         """Release the reservation of a stream that has ended."""
         super().release_stream(peer_id, direction)
         if direction is Direction.INBOUND:
-            self._inbound[peer_id] -= 1
-            if not self._inbound[peer_id]:
-                del self._inbound[peer_id]
+            count_down(self._inbound, peer_id)

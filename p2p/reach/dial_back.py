@@ -23,6 +23,7 @@ from msgspec import Meta
 
 from ...protocol.envelope import codec
 from ...protocol.errors import PeerUnreachable, Refusal, RemoteError
+from ...protocol.hosts import parse_ip
 from ...protocol.limits.shared import SHUTDOWN_TIMEOUT_S
 from ...protocol.units import NodeId
 from ..admission.buckets import Buckets
@@ -153,8 +154,6 @@ async def request_dial_back(request: SendRequest, peer: NodeId, ports: tuple[int
     payload = codec.encode(CallMe(ports=ports[:DIAL_BACK_PORTS_MAX]))
     raw = await request(peer, DIAL_BACK, payload, 2 * DIAL_BACK_TIMEOUT_S)
     result = codec.decode(raw, DialBackResult, max_bytes=DIAL_BACK_MAX_BYTES)
-    try:
-        ipaddress.ip_address(result.host)
-    except ValueError:
-        raise PeerUnreachable("the peer observed no address for this node") from None
+    if parse_ip(result.host) is None:
+        raise PeerUnreachable("the peer observed no address for this node")
     return result

@@ -13,7 +13,7 @@ from enum import IntEnum
 
 import psutil
 
-from ...protocol.callers import is_loopback
+from ...protocol.hosts import is_loopback, parse_ip
 from ..addresses import PeerAddress
 from ..limits.reach import DIAL_FAR_TIMEOUT_S, DIAL_TIMEOUT_S
 
@@ -32,9 +32,7 @@ def address_rank(address: PeerAddress, networks: Sequence[Network]) -> AddressRa
     """Return the rank of `address` for a machine in these networks."""
     if address.relay is not None:
         return AddressRank.RELAYED
-    try:
-        host = ipaddress.ip_address(address.host)
-    except ValueError:
+    if (host := parse_ip(address.host)) is None:
         return AddressRank.OPEN
     if host.is_loopback:
         return AddressRank.FAR

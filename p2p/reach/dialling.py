@@ -6,7 +6,6 @@ apart, and the first to answer wins.
 
 from __future__ import annotations
 
-import ipaddress
 import math
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -20,9 +19,9 @@ from libp2p.rcmgr import Direction
 from multiaddr import Multiaddr
 
 from ...protocol.bounded_dict import BoundedDict
-from ...protocol.callers import is_loopback
 from ...protocol.causes import ID_SHOWN_CHARS, cause_of, shortened
 from ...protocol.errors import PeerUnreachable, first_error
+from ...protocol.hosts import is_loopback, parse_ip
 from ...protocol.units import NodeId, base58
 from ..addresses import AddressBook, PeerAddress
 from ..host.host import libp2p_id
@@ -175,7 +174,7 @@ class Dialler:
 
         Only host names go through the library's dialler, which leaks a socket if it is cancelled during the handshake.
         """
-        if _is_ip(address.host):
+        if parse_ip(address.host) is not None:
             try:
                 with trio.fail_after(connect_s):
                     connection = await dial_from(source_port, address.host, address.port)
@@ -207,7 +206,7 @@ class Dialler:
     async def _try_dial_from_source(self, address: PeerAddress) -> bool:
         """Try to dial from `source_port`. Returns False if that port is unavailable, or for a host name."""
         self.from_source.discard(address.node)
-        if not self.source_port or not _is_ip(address.host):
+        if not self.source_port or parse_ip(address.host) is None:
             return False
         try:
             await bounded(lambda: self._dial_socket(address, self.source_port), "dial", address.node)
@@ -254,11 +253,3 @@ class _ActionFailed(PeerUnreachable):
         headline = f"could not {action} {base58(node)}: "
         self.cause = shortened(cause, 300 - len(headline))
         super().__init__(headline + self.cause)
-
-
-def _is_ip(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True

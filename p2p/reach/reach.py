@@ -14,6 +14,7 @@ import trio
 from libp2p.network.swarm import Swarm
 
 from ...common.ticks import next_tick
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import CyxError
 from ...protocol.limits.shared import ADDRESS_MAX_CHARS, PEERS_KNOWN_MAX
 from ...protocol.units import NodeId, base58
@@ -75,9 +76,9 @@ class Reach:
         self._is_relay = is_relay
         self._jitter = jitter
         self._state = Reachability()
-        self._refused_until_s: dict[NodeId, float] = {}
+        self._refused_until_s = BoundedDict[NodeId, float](PEERS_KNOWN_MAX)
         self._relays: dict[NodeId, PeerAddress] = {}
-        self._tried_at_s: dict[NodeId, float] = {}
+        self._tried_at_s = BoundedDict[NodeId, float](PEERS_KNOWN_MAX)
         self._last_report = ReachReport()
         self.changed = trio.Event()
         """Set, and replaced by a new one, when `report` has changed."""
@@ -198,15 +199,10 @@ class Reach:
             result = await request_dial_back(self._request, node, ports)
         except CyxError as error:
             _log.debug("not_called_back", peer=base58(node), cause=str(error))
-            self._back_off(node)
+            self._refused_until_s[node] = trio.current_time() + REACH_REFUSED_S
             return None
         same_source = node in self._dialler.from_source
         return ReachAnswer(node, result.host, result.port, bool(result.reached), trio.current_time(), same_source)
-
-    def _back_off(self, node: NodeId) -> None:
-        self._refused_until_s[node] = trio.current_time() + REACH_REFUSED_S
-        if len(self._refused_until_s) > PEERS_KNOWN_MAX:
-            del self._refused_until_s[next(iter(self._refused_until_s))]
 
     def _publish_report(self) -> None:
         report = self.report
@@ -309,8 +305,6 @@ class Reach:
 
     async def _try_reserve(self, node: NodeId, address: PeerAddress) -> bool:
         self._tried_at_s[node] = trio.current_time()
-        while len(self._tried_at_s) > PEERS_KNOWN_MAX:
-            del self._tried_at_s[next(iter(self._tried_at_s))]
         try:
             if not has_direct(self._network, node):
                 self._circuits.drop(node)

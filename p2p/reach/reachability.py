@@ -9,11 +9,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 
+from ...protocol.hosts import parse_ip
 from ...protocol.units import NodeId
 from ..limits.reach import REACH_ANSWER_AGE_S, REACH_ANSWERS_MAX, REACH_ANSWERS_WANTED, REACH_DOUBTS_MAX
 
@@ -125,7 +125,5 @@ def is_public_ipv4(host: str) -> bool:
 
 def is_public(host: str) -> bool:
     """Return whether a host is an address of the public internet."""
-    try:
-        return ipaddress.ip_address(host).is_global
-    except ValueError:
-        return False
+    address = parse_ip(host)
+    return address is not None and address.is_global

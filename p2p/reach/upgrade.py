@@ -11,7 +11,6 @@ rate-limited (STREAMS_PER_PEER).
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any
@@ -26,6 +25,7 @@ from multiaddr import Multiaddr
 from ...protocol.causes import shortened
 from ...protocol.envelope import codec
 from ...protocol.errors import CyxError, PeerUnreachable, Refusal, RemoteError
+from ...protocol.hosts import parse_ip
 from ...protocol.units import NodeId, base58
 from ..addresses import PeerAddress
 from ..host.host import libp2p_id
@@ -233,9 +233,7 @@ def _parse_endpoints(texts: Sequence[str]) -> list[tuple[str, int]]:
     endpoints = []
     for text in texts:
         host, _, port = text.rpartition(":")
-        try:
-            address = ipaddress.ip_address(host.strip("[]"))
-        except ValueError:
+        if (address := parse_ip(host.strip("[]"))) is None:
             continue
         if (
             port.isascii()

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field
 
+from ...protocol.bounded_dict import count_down
 from ...protocol.units import NodeId
 from ..limits.reach import (
     RELAY_BYTES_PER_S,
@@ -70,10 +71,8 @@ class RelayQuota:
 
     def close_circuit(self, source: NodeId, target: NodeId) -> None:
         """Stop counting a circuit that has ended."""
-        for counts, node in ((self._targets, target), (self._sources, source)):
-            counts[node] -= 1
-            if counts[node] <= 0:
-                del counts[node]
+        count_down(self._targets, target)
+        count_down(self._sources, source)
 
     @property
     def circuits(self) -> int:

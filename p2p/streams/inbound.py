@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 import structlog
 import trio
 
+from ...protocol.bounded_dict import count_down
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.limits.shared import INBOUND_STREAMS_MAX
 from ...protocol.ports.transport import RequestHandler, Stream, StreamHandler
@@ -87,7 +88,7 @@ class Inbound:
             # A bug in a handler must end only this stream.
             _log.exception("stream_handler_raised", peer=base58(stream.peer), protocol=protocol)
         finally:
-            self._leave(stream.peer)
+            count_down(self._open, stream.peer)
             if not (served and stream_over(stream)):
                 await stream.reset()
 
@@ -101,11 +102,6 @@ class Inbound:
         if STREAMS_SHARE * self._open[peer] >= free:
             return "peer"
         return "" if self._rates[protocol].take(peer, trio.current_time()) else "rate"
-
-    def _leave(self, peer: NodeId) -> None:
-        self._open[peer] -= 1
-        if not self._open[peer]:
-            del self._open[peer]
 
 
 def stream_over(stream: Stream) -> bool:

@@ -5,8 +5,8 @@ import pytest
 
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.ledger.private.quotas import FaucetQuota, MemberLimits
-from cyxnode.protocol.callers import address_group
 from cyxnode.protocol.errors import Refusal
+from cyxnode.protocol.hosts import address_group
 from support.chain.ledger_world import CYX, SOL
 
 DAY_S = 86_400
