@@ -16,7 +16,7 @@ pytestmark = pytest.mark.long
 SCENARIOS = [
     ("group", "followed", "rival + power cut", 0, {"queued", "worker offline"}),
     ("group", "followed", "owner pauses", 0, {"paused"}),
-    ("group", "followed", "frozen process", 0, {"running"}),
+    ("group", "detached", "frozen process", 0, {"running"}),
     ("group", "followed", "sleeping buyer", 1, {"ended"}),
     ("group", "detached", "eviction", 0, {"stopped"}),
     ("group", "followed", "power cut + chain off", 1, {"ended"}),

@@ -87,7 +87,7 @@ async def switched_off(world, peers, *, is_clean=False):
         world.kill(peer)
     yield
     for peer in peers:
-        await world.start(peer)
+        world.nursery.start_soon(world.start, peer)  # It retries while the chain is still off.
 
 
 @asynccontextmanager

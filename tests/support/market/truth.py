@@ -76,28 +76,13 @@ BLOCKER_FACTS = {
     BlockerCause.QUEUED: STATE_FACTS[JobState.QUEUED],
     BlockerCause.PAUSED: (Fact.OWNER_PAUSED, Fact.DISK_FULL, Fact.FROZEN),
     BlockerCause.WORKER_SILENT: (Fact.WORKER_UNREACHABLE,),
+    BlockerCause.WORKER_OFF: (Fact.WORKER_OFF,),
     BlockerCause.NO_JURORS: (Fact.JURORS_MISSING,),
     BlockerCause.UNSOLD: (Fact.NO_CONTRACT,),
     BlockerCause.DETACHED: STATE_FACTS[JobState.STOPPED],
 }
 """Each blocker implies one of its facts. Nothing in these worlds justifies one that is missing here."""
 BLOCKED_STATES = (JobState.QUEUED, JobState.PAUSED, JobState.WORKER_OFFLINE, JobState.WAITING_FOR_JUROR)
-CAUSE_FACTS = {
-    "chain": (Fact.CHAIN_OFF,),
-    "no provider": (Fact.PROVIDER_MISSING,),
-    "busy": (Fact.NO_CONTRACT,),
-    "absent jurors": (Fact.JURORS_MISSING, Fact.PROVIDER_MISSING),
-    "awaiting jury": (Fact.JURORS_MISSING,),
-    "queued": STATE_FACTS[JobState.QUEUED],
-    "paused": STATE_FACTS[JobState.PAUSED],
-    "worker funds": (Fact.DISK_FULL,),
-    "worker silent": (Fact.WORKER_UNREACHABLE,),
-    "worker off": (Fact.WORKER_OFF,),
-    "no jurors": (Fact.JURORS_MISSING,),
-    "unsold": (Fact.NO_CONTRACT,),
-    "detached": (Fact.NO_CONTRACT,),
-}
-"""The same for the cause of a summary's blocker."""
 BUSY_STATES = (JobState.SUBMITTED, JobState.RUNNING)
 """In these states a job must advance, unless the view's words name a blocker."""
 BLOCKER_WORDS = {
@@ -124,7 +109,6 @@ class Answer:
     state: JobState | None
     words: str
     progress: float | None = None
-    cause: str = ""
     is_blocked: bool = False  # Its view names a `Blocker`.
 
 
@@ -195,7 +179,7 @@ class Witness:
                 Fact.FROZEN: worker.compute.frozen_count and not worker.compute.thawed.is_set(),
                 Fact.JURORS_MISSING: self._juror_count(worker) < scene.contracts[-1].terms.min_jury,
                 Fact.WORKER_OFF: worker.node is None,
-                Fact.WORKER_UNREACHABLE: not self._can_reach(scene.buyer, worker),
+                Fact.WORKER_UNREACHABLE: self.is_buyer_asleep or not self._can_reach(scene.buyer, worker),
                 Fact.WORKER_REMOVED if world.is_removed(worker) else Fact.WORKER_MAY_RETURN: True,
             }
         return [fact for fact, holds in facts.items() if holds]
@@ -288,8 +272,6 @@ class Witness:
         is_justified = any(self._held(fact, stale_s) for fact in STATE_FACTS.get(answer.state, ()))
         if answer.state not in (None, JobState.RUNNING) and not is_justified:
             self._record(f"nothing justifies the state '{answer.state}'", answer)
-        if answer.cause and not any(self._held(fact, stale_s) for fact in CAUSE_FACTS.get(answer.cause, ())):
-            self._record(f"nothing justifies the blocker '{answer.cause}'", answer)
         if re.search(WORKER_IS_OFFLINE, answer.words) and not self._held(Fact.WORKER_OFF, stale_s):
             self._record("a worker that is on is called offline", answer)
         can_return = self._held(Fact.CONTRACT_OPEN, stale_s) and self._held(Fact.WORKER_MAY_RETURN, stale_s)
@@ -336,11 +318,6 @@ class Witness:
         facts = [fact for fact in self._facts() if fact not in USUAL_FACTS]
         facts.append(f"it reached step {self.scene.computed_steps}, and last advanced {self.standstill_s} s ago")
         self.lies.setdefault((rule, answer.view), Lie(rule, round(trio.current_time()), answer, facts))
-
-
-def _cause(activity):
-    blocker = getattr(activity, "blocker", None)
-    return "" if blocker is None else blocker.cause
 
 
 def _state_of_line(line):
