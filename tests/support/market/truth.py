@@ -76,7 +76,6 @@ BLOCKER_FACTS = {
     BlockerCause.QUEUED: STATE_FACTS[JobState.QUEUED],
     BlockerCause.PAUSED: (Fact.OWNER_PAUSED, Fact.DISK_FULL, Fact.FROZEN),
     BlockerCause.WORKER_SILENT: (Fact.WORKER_UNREACHABLE,),
-    BlockerCause.WORKER_OFF: (Fact.WORKER_OFF,),
     BlockerCause.NO_JURORS: (Fact.JURORS_MISSING,),
     BlockerCause.UNSOLD: (Fact.NO_CONTRACT,),
     BlockerCause.DETACHED: STATE_FACTS[JobState.STOPPED],
