@@ -99,6 +99,15 @@ def pytest_runtest_setup() -> None:
         torch.default_generator.manual_seed(0)
 
 
+@pytest.hookimpl(specname="pytest_runtest_setup", tryfirst=True)
+def pytest_stop_trace_log() -> None:
+    """PyTorch describes every tensor that it traces, with a stack trace, if this logger has a handler. pytest adds its
+    handlers to each logger that does not propagate, some of them for the whole session."""
+    trace_logger = logging.getLogger("torch.__trace")
+    trace_logger.propagate = True
+    trace_logger.handlers.clear()
+
+
 @pytest.fixture
 def all_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the nodes that a test starts use a thread for each core, as they do for users."""
@@ -111,13 +120,6 @@ def clean_floating_point() -> None:
     it used. This one is sacrificed. Only tests run a chain and PyTorch in one process."""
     if torch := sys.modules.get("torch"):
         torch.ones(1, device="cpu").remainder(2)
-
-
-@pytest.fixture(autouse=True)
-def untraced() -> None:
-    """PyTorch writes down all that it traces for whoever listens to this logger, and pytest listens to each one that
-    keeps its records to itself."""
-    logging.getLogger("torch.__trace").propagate = True
 
 
 @pytest.fixture(autouse=True)
