@@ -10,10 +10,8 @@ import pytest
 import mock_cuda
 from cyxnode.executor.device.determinism import configure_environment
 
-
-def pytest_configure() -> None:
-    if mock_cuda.is_active():
-        configure_environment()  # as in a worker, and before torch is imported
+if mock_cuda.is_active():
+    configure_environment()  # as in a worker, and before a folder's conftest.py imports torch
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
