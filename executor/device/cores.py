@@ -10,6 +10,7 @@ from pathlib import Path, PurePosixPath
 
 from ...protocol.errors import LocalError
 from ..limits import SLOT_THREADS_MAX
+from .system_files import read_value
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,14 +64,14 @@ def _physical_cores(allowed: Collection[int], root: Path) -> list[tuple[int, ...
     cores = dict[tuple[str, str], tuple[int, ...]]()
     for cpu in sorted(allowed):
         topology = root / f"sys/devices/system/cpu/cpu{cpu}/topology"
-        key = _read(topology / "physical_package_id"), _read(topology / "thread_siblings_list") or str(cpu)
+        key = read_value(topology / "physical_package_id"), read_value(topology / "thread_siblings_list") or str(cpu)
         cores[key] = (*cores.get(key, ()), cpu)
     return [cores[key] for key in sorted(cores, key=lambda key: key[0])]
 
 
 def _quotas(root: Path) -> Iterator[float]:
     """Yield the CPU quota, in cores, of our cgroup and each of its ancestors, for cgroup v1 and v2."""
-    for line in _read(root / "proc/self/cgroup").splitlines():
+    for line in read_value(root / "proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers and "cpu" not in controllers.split(","):
             continue
@@ -79,13 +80,6 @@ def _quotas(root: Path) -> Iterator[float]:
             folder = root / "sys/fs/cgroup" / controllers / level
             names = ("cpu.cfs_quota_us", "cpu.cfs_period_us") if controllers else ("cpu.max",)
             with suppress(ValueError):  # "max", or no such file
-                quota, period = map(int, " ".join(_read(folder / name) for name in names).split())
+                quota, period = map(int, " ".join(read_value(folder / name) for name in names).split())
                 if quota > 0:
                     yield quota / period
-
-
-def _read(path: Path) -> str:
-    try:
-        return path.read_text().strip()
-    except OSError:
-        return ""

@@ -8,6 +8,8 @@ from pathlib import Path, PurePosixPath
 
 import psutil
 
+from .system_files import read_value
+
 _FILES = {
     "": (("memory.max", "memory.high"), "memory.current", "inactive_file", "active_file"),
     "memory": (("memory.limit_in_bytes",), "memory.usage_in_bytes", "total_inactive_file", "total_active_file"),
@@ -41,7 +43,7 @@ def host_memory(root: Path = Path("/")) -> Memory:
 
 def _cgroup_limits(root: Path) -> Iterator[Memory]:
     """Yield the limits of our cgroup and its ancestors. A container often sees its own cgroup at the root."""
-    for line in _read(root / "proc/self/cgroup").splitlines():
+    for line in read_value(root / "proc/self/cgroup").splitlines():
         _, controller, path = line.split(":", 2)
         if controller not in _FILES:
             continue
@@ -49,15 +51,9 @@ def _cgroup_limits(root: Path) -> Iterator[Memory]:
         group = PurePosixPath(path.lstrip("/"))
         for level in (group, *group.parents):
             folder = root / "sys/fs/cgroup" / controller / level
-            limits = [int(text) for name in limit_files if (text := _read(folder / name)).isdigit()]
+            limits = [int(text) for name in limit_files if (text := read_value(folder / name)).isdigit()]
             if limits:
-                stat = dict(entry.split()[:2] for entry in _read(folder / "memory.stat").splitlines())
-                used_bytes = int(_read(folder / usage_file) or 0) - sum(int(stat.get(key, 0)) for key in cache_keys)
+                stat = dict(entry.split()[:2] for entry in read_value(folder / "memory.stat").splitlines())
+                cache_bytes = sum(int(stat.get(key, 0)) for key in cache_keys)
+                used_bytes = int(read_value(folder / usage_file) or 0) - cache_bytes
                 yield Memory(min(limits), max(0, min(limits) - max(0, used_bytes)))
-
-
-def _read(path: Path) -> str:
-    try:
-        return path.read_text().strip()
-    except OSError:
-        return ""
