@@ -29,6 +29,8 @@ SILENT_STALE_S = 240
 """The age of a followed job's state once its worker is silent. A buyer allows three minutes for a restart."""
 STANDSTILL_S = 330
 """How long a job that stands still may be shown as running. A node allows 20 times its 10 s between two reports."""
+DISK_STALE_S = 120
+"""The further age of a wait for disk space. A worker tries again at most this long after its last attempt."""
 STEP_OVERDUE_S = 20
 PROGRESS_TOLERANCE = 0.001
 
@@ -200,6 +202,8 @@ class Witness:
         return self._now_s - self._held_at_s[Fact.ADVANCES]
 
     def _held(self, fact, within_s):
+        if fact is Fact.DISK_FULL:
+            within_s += DISK_STALE_S
         return self._now_s - self._held_at_s.get(fact, -math.inf) <= within_s
 
     async def inspect(self, process, name):
