@@ -204,7 +204,9 @@ def contract_text(contract: Contract | None, display: Display = MARKET) -> str:
         return "ended: all payments are settled" if display.shows_prices else "ended"
     terms = contract.terms
     claim = contract.claim
-    paid = f"paid, {format_cyx(contract.spent)} of {format_cyx(terms.price)} CYX" if display.shows_prices else "done"
+    paid = (
+        f"paid, {format_cyx(contract.spent)} of {format_cyx(terms.price)} CYX" if display.shows_prices else "delivered"
+    )
     parts = [_state(contract), f"{contract.paid_units} of {terms.units} units {paid}"]
     if claim is not None:
         jurors = "1 juror" if len(claim.jury) == 1 else f"{len(claim.jury)} jurors"

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field, replace
 
+from ...common.text import plain
 from ...protocol.evidence.verification import Verification
 from ...protocol.job_kinds import traits
 from ...protocol.limits.trade import SILENT_WINNER_S, UNSOLD_AFTER_S
@@ -209,13 +210,16 @@ def _explain_blocker(
     why = activity.detail if blocker.cause is BlockerCause.DETACHED else str(blocker)
     if activity.state in DELAYS and blocker.cause in DELAY_CAUSES:
         why = ": ".join(filter(None, [DELAYS[activity.state][0], activity.reason]))
+    if job_log.is_cancelling and activity.next_command.startswith("cyxnode job result"):
+        fetch_advice = f"save the work that was done, if any: cyxnode job result {name}"
+        return Explanation(f"it is cancelled; {why}", "you to fetch it", then="it ends", advice=(fetch_advice,))
     has_queue = wording.next_command == QUEUE
     choices = blocker.choices(name)
     advice = [*choices, *[f"see all providers and their jobs: {QUEUE}"] * has_queue]
     if is_detached and blocker.cause is not BlockerCause.STOPPED:
         action = "wait for it" if has_queue else "resume it"
         advice.append(f"{action} and download its result: cyxnode job result {name}")
-    if not choices:
+    if not (choices or job_log.is_cancelling):
         effect = "pay only for" if shows_prices else "keep the"
         advice.append(f"end it, and {effect} work that is done: cyxnode job cancel {name}")
     then = wording.then + "; waiting costs nothing, and the price stays as agreed" * (shows_prices and has_queue)
@@ -223,10 +227,11 @@ def _explain_blocker(
 
 
 def _progress_text(job_log: JobLog, now_ms: int) -> str:
+    task = f" ({plain(job_log.task)})" if job_log.task else ""
     if job_log.worked is None:
-        return ""
+        return task
     at_ms, report = job_log.worked
-    return f"; it reported {report.progress_ppm / 10_000:.1f} %, {max(0, now_ms - at_ms) / 1000:.0f} s ago"
+    return f"{task}; it reported {report.progress_ppm / 10_000:.1f} %, {max(0, now_ms - at_ms) / 1000:.0f} s ago"
 
 
 def _add_contract_details(job_log: JobLog, explanation: Explanation) -> Explanation:
@@ -314,6 +319,7 @@ def _explain_detached(job_log: JobLog, activity: JobActivity, shows_prices: bool
     payment_word = "paid" if shows_prices else "delivered"
     payment_text = f"{contract.paid_units} of {contract.terms.units} units are {payment_word}"
     work_text = "the worker is computing" if is_running else "its contract is open"
+    work_text += f" ({activity.reason})" if is_running and activity.reason else ""
     waits_for = "the worker's next claim"
     if contract.claim is not None:
         work_text = "jurors are verifying an instalment"

@@ -34,4 +34,5 @@ OVERRUN_MIN_S = 60.0  # minimum delay that counts as an overrun; load, checkpoin
 OVERRUN_CHECK_S = 5.0
 STALL_MIN_S = 120.0  # In a group, a job's process is restarted after at least this long without a new step,
 STALL_TIMES = 20  # and this many times its longest step so far.
+STALL_SHOWN_SHARE = 0.25  # Buyer and owner are told once this share of that time has passed.
 STALL_BACKOFF = 10  # Each such restart multiplies both by this.

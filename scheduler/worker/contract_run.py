@@ -42,6 +42,7 @@ from .training.runner import InstalmentRunner, NotReproduced, WorkPaused
 from .training.session import SessionHandle
 
 Step: TypeAlias = Instalment | DeviceRequest
+OVERDUE = "no new step for a while; its process is restarted if that lasts"
 NOTICE = "the buyer gave notice"
 REMOVED = "the buyer is no longer a member of the network"
 
@@ -124,6 +125,7 @@ class ContractRun:
             if self.turn.is_frozen:
                 return ContractStatus("paused", self._queue.why_paused(self.runner.slots()))
             activity = self._computation.activity if self.is_computing else "preparing a claim"
+            activity = OVERDUE if self._computation.is_overdue else activity
             return ContractStatus("running", "; ".join(filter(None, (activity, fault or self.unpaid.reason))))
         if fault and not self.turn.is_waiting:
             return ContractStatus("paused", fault)

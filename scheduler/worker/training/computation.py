@@ -49,6 +49,7 @@ class Computation:
     on_computed: Callable[[int], None]
     activity: str = LOADING  # What the job does instead of steps.
     completed_units: int = 0  # The most units of the unfinished instalment that a session has reported.
+    is_overdue: bool = False  # Whether the next step takes so long that the process may have frozen.
     _furthest_step: int = 0
     _stall_patience: int = 1
     _meter: WorkMeter = field(init=False)
@@ -108,6 +109,7 @@ class Computation:
             await self.runner.close()
             raise
         finally:
+            self.is_overdue = False
             self.metrics_log.flush()
         return done
 
@@ -143,7 +145,10 @@ class Computation:
             is_ending = self.progress.reached() >= instalment.done + instalment.units
             return 0 if self._is_held_up or self.activity or is_ending else self.progress.reached()
 
-        waited_s = await wait_for_stall(reached, self._stall_patience)
+        def set_overdue(is_overdue: bool) -> None:
+            self.is_overdue = is_overdue
+
+        waited_s = await wait_for_stall(reached, self._stall_patience, set_overdue)
         self._stall_patience *= STALL_BACKOFF  # A step that really takes this long must be able to end.
         raise Stalled(f"the job's process has made no new step for {waited_s:.0f} s")
 

@@ -12,24 +12,28 @@ from collections.abc import Callable
 import trio
 
 from ....protocol.errors import ExecutionFailed
-from ....protocol.limits.verification import OVERRUN_CHECK_S, STALL_MIN_S, STALL_TIMES
+from ....protocol.limits.verification import OVERRUN_CHECK_S, STALL_MIN_S, STALL_SHOWN_SHARE, STALL_TIMES
 
 
 class Stalled(ExecutionFailed):
     """A job's process has stopped making progress. Like any fault, this restarts it from its checkpoint."""
 
 
-async def wait_for_stall(reached: Callable[[], int], patience: int) -> float:
+async def wait_for_stall(
+    reached: Callable[[], int], patience: int, on_overdue: Callable[[bool], None] = lambda is_overdue: None
+) -> float:
     """Wait until the steps have stalled, and return the seconds since the last one.
 
     `reached` returns the number of completed steps, or 0 while none is expected. `patience` multiplies the limit. Only
-    checks are counted as time, so a machine that was suspended has not stalled.
+    checks are counted as time, so a machine that was suspended has not stalled. `on_overdue` is told at each check
+    whether STALL_SHOWN_SHARE of the limit has passed.
     """
     done = 0
     waited_s = 0.0
     startup_s = 0.0  # The time until the first report, which stands in for `longest_s` until there is a second.
     longest_s = 0.0
-    while waited_s < patience * max(STALL_MIN_S, STALL_TIMES * (longest_s or startup_s)):
+    while waited_s < (limit_s := patience * max(STALL_MIN_S, STALL_TIMES * (longest_s or startup_s))):
+        on_overdue(waited_s >= STALL_SHOWN_SHARE * limit_s)
         await trio.sleep(OVERRUN_CHECK_S)
         previously_done = done
         done = reached()

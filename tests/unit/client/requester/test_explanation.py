@@ -137,3 +137,15 @@ def test_the_lack_of_jurors_is_stated_once(running):
         job_log = job_log_of((*STATES["running"], Troubled(f"worker 9tVM8UkE: {problem}"), wait))
         text = "\n".join(explanation_lines("job", explain(job_log, NOW_MS, running=running), NOW_MS))
         assert text.count(report) == text.count(problem) == 1
+
+
+def test_a_cancelled_job_whose_contract_has_closed_is_not_offered_again():
+    job_log = replace(job_log_of(STATES["running"]), is_cancelling=True)
+    explanation = explain_with_chain(job_log, "closed")
+    assert (explanation.view.state, explanation.then) == ("cancelling", "it ends")
+    assert ["cyxnode job result" in advice for advice in explanation.advice] == [True]
+
+
+def test_what_a_worker_says_between_two_steps_is_explained():
+    job_log = replace(job_log_of(STATES["running"]), task="no new step for a while")
+    assert "no new step for a while" in explain(job_log, NOW_MS, running=True).why

@@ -33,6 +33,8 @@ async def test_a_frozen_job_is_reported_and_goes_on_within_minutes(autojump_cloc
         assert result.result == job.weights_at(2_000)
         # The simulated process reports every 15 s.
         assert any("has made no new step for 300 s" in getattr(event, "detail", "") for event in group.events)
+        tasks = [event.detail for event in group.events if getattr(event, "name", "") == "worker"]
+        assert any(task.startswith("no new step for a while") for task in tasks)
 
 
 async def test_a_step_that_always_takes_long_ends_after_one_restart(autojump_clock, monkeypatch):
