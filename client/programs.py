@@ -10,20 +10,17 @@ job-N.cancel        asks that process to cancel the job
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from ..common.files import replace_file
-from ..ledger.locks import FileLock
+from ..ledger.locks import FileLock, acquire_past_probes
 from ..protocol.errors import LocalError, file_errors
 from ..protocol.ports.programs import FundsReservation
 
 RUN_FOLDER = "run"
 PROGRAMS_MAX = 64
-LOCK_TRIES = 5  # another process may hold a lock for an instant, just to probe it
-LOCK_RETRY_S = 0.002
 
 
 class ProgramFiles:
@@ -93,12 +90,9 @@ class ProgramFiles:
         if number in self._followed:
             return True
         lock = self._job_lock(number)
-        for _ in range(LOCK_TRIES):
-            if lock.acquire():
-                self._followed[number] = lock
-                return True
-            time.sleep(LOCK_RETRY_S)
-        return False
+        if acquire_past_probes(lock):
+            self._followed[number] = lock
+        return lock.held
 
     def unfollow(self, number: int) -> None:
         if (lock := self._followed.pop(number, None)) is not None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import time
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,6 +21,9 @@ except ImportError:
     _HAS_FLOCK = False
 else:
     _HAS_FLOCK = True
+
+LOCK_TRIES = 5
+LOCK_RETRY_S = 0.002
 
 
 def _unusable(path: Path, cause: object) -> LocalError:
@@ -134,3 +138,12 @@ if TYPE_CHECKING or _HAS_FLOCK:  # noqa: SIM108 - a type checker needs the state
     FileLock = PosixFileLock
 else:
     FileLock = SqliteFileLock
+
+
+def acquire_past_probes(lock: FileLock, tries: int = LOCK_TRIES) -> bool:
+    """Take the lock if it is free. This retries, since `held_by_another` in another process holds it for an instant."""
+    for _ in range(tries):
+        if lock.acquire():
+            return True
+        time.sleep(LOCK_RETRY_S)
+    return False

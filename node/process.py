@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import signal
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -17,10 +16,10 @@ from typing import Any, Literal
 import msgspec
 import psutil
 
-from ..client.programs import LOCK_RETRY_S, LOCK_TRIES, RUN_FOLDER
+from ..client.programs import RUN_FOLDER
 from ..common.files import write_atomically
 from ..common.records import CACHE_FIX, read_json, reporting_damage
-from ..ledger.locks import FileLock
+from ..ledger.locks import FileLock, acquire_past_probes
 from ..protocol.errors import LocalError, file_errors
 
 DRAIN_MAX_S = 5 * 86_400  # longer than any claim stays open
@@ -54,11 +53,7 @@ class NodeProcess:
     def claimed(self) -> Iterator[None]:
         """Hold the node's lock while the context is open. Raises NodeIsRunning if another process holds it."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        for _ in range(LOCK_TRIES):
-            if self._lock.acquire():
-                break
-            time.sleep(LOCK_RETRY_S)
-        else:
+        if not acquire_past_probes(self._lock):
             fix = "stop the other node with `cyxnode down`, or choose another --name"
             raise NodeIsRunning(f"{self._folder.parent} is in use by another process", field="data dir", fix=fix)
         try:

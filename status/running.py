@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -12,8 +11,8 @@ import httpx2
 import msgspec
 import trio
 
-from ..client.programs import LOCK_RETRY_S, LOCK_TRIES, RUN_FOLDER
-from ..ledger.locks import FileLock
+from ..client.programs import RUN_FOLDER
+from ..ledger.locks import LOCK_TRIES, FileLock, acquire_past_probes
 from ..protocol.errors import TransientError
 from ..protocol.hosts import is_loopback
 from .limits import NODE_REPORT_MAX_BYTES, NODE_TIMEOUT_S
@@ -34,10 +33,7 @@ def publish_url(folder: Path, url: str) -> Iterator[None]:
     """
     lock = _lock(folder)
     lock.path.parent.mkdir(mode=0o700, exist_ok=True)
-    for _ in range(10 * LOCK_TRIES):
-        if lock.acquire():
-            break
-        time.sleep(LOCK_RETRY_S)  # a reader's probe holds it for an instant
+    acquire_past_probes(lock, 10 * LOCK_TRIES)
     try:
         with suppress(OSError):  # a full disk must not stop the node
             lock.path.write_text(url)

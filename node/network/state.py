@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -12,11 +11,10 @@ from pathlib import Path
 import msgspec
 
 from ...client.profile import load_key, make_key
-from ...client.programs import LOCK_RETRY_S, LOCK_TRIES
 from ...common.files import write_atomically
 from ...ledger.client.endpoint import PRIVATE_CHAIN_PATH
 from ...ledger.client.routes import private_chain_url, with_token
-from ...ledger.locks import FileLock
+from ...ledger.locks import FileLock, acquire_past_probes
 from ...ledger.private.quotas import MemberLimits
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import DamagedRecord, LocalError, file_errors
@@ -148,11 +146,7 @@ class NetworkFolder:
         with file_errors(self.path, field="home", fix="choose a writable --home"):
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
         lock = FileLock(self.path / _LOCK_FILE)
-        for _ in range(LOCK_TRIES):
-            if lock.acquire():
-                break
-            time.sleep(LOCK_RETRY_S)  # `is_running` holds the lock for an instant.
-        else:
+        if not acquire_past_probes(lock):
             fix = "stop it first (a service: `cyxnode network stop`), or give another --home for a second network"
             raise NetworkIsRunning(f"the network in {self.path} is already running", field="home", fix=fix)
         try:
