@@ -64,6 +64,16 @@ async def open_listeners(host: str, port: int, *, field: str) -> list[trio.Socke
         raise LocalError(cause, field=field, fix="choose another port; 0 takes any free one") from None
 
 
+async def listen_or_fall_back(host: str, port: int | None, usual_port: int) -> list[trio.SocketListener]:
+    """Listen on the `port` that the user chose. Without one, take `usual_port`, or a free one if that is in use."""
+    try:
+        return await open_listeners(host, usual_port if port is None else port, field="port")
+    except LocalError:
+        if port is not None:
+            raise
+        return await open_listeners(host, 0, field="port")
+
+
 def url_of(listeners: Sequence[trio.SocketListener]) -> str:
     host, port = listeners[0].socket.getsockname()[:2]
     return f"http://{f'[{host}]' if ':' in host else host}:{port}"

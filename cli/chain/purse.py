@@ -37,13 +37,8 @@ def deposit(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) -
     """Move AMOUNT CYX from the wallet to the escrow balance, which pays for jobs and stake."""
     micro_cyx = parse_cyx(amount, field="amount")
     lamports = parse_sol(sol, field="sol")
-    _send(
-        profile,
-        [Deposit(micro_cyx, lamports)],
-        f"deposit {format_cyx(micro_cyx)} CYX into escrow",
-        yes=yes,
-        as_json=as_json,
-    )
+    text = f"deposit {format_cyx(micro_cyx)} CYX into escrow"
+    _send(profile, [Deposit(micro_cyx, lamports)], text, yes=yes, as_json=as_json)
 
 
 @click.command()
@@ -56,13 +51,8 @@ def withdraw(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) 
     """Move AMOUNT CYX from the escrow balance back to the wallet."""
     micro_cyx = parse_cyx(amount, field="amount")
     lamports = parse_sol(sol, field="sol")
-    _send(
-        profile,
-        [Withdraw(micro_cyx, lamports)],
-        f"withdraw {format_cyx(micro_cyx)} CYX from escrow",
-        yes=yes,
-        as_json=as_json,
-    )
+    text = f"withdraw {format_cyx(micro_cyx)} CYX from escrow"
+    _send(profile, [Withdraw(micro_cyx, lamports)], text, yes=yes, as_json=as_json)
 
 
 @click.command()

@@ -66,41 +66,26 @@ def dashboard(
     _check_endpoint(rpc, program)
     _prepare_page()
     open_browser = browser and not no_open and not as_json
-    serve = partial(_serve, home, rpc, program, bootstrap, port, open_browser, as_json)
+
+    async def serve(stop: trio.Event) -> None:
+        from ...common.http_server import listen_or_fall_back, serve_asgi, url_of
+        from ...status.home import HomeReader
+        from ...status.network import NetworkWatcher
+        from ...status.page.web import LIMITS, dashboard_routes, loopback_app
+
+        listeners = await listen_or_fall_back("127.0.0.1", port, PORT)
+        url = url_of(listeners)
+        async with trio.open_nursery() as nursery:
+            watcher = NetworkWatcher(home, rpc, program, bootstrap)
+            app = loopback_app(dashboard_routes(HomeReader(home, nursery, rpc, program, network=watcher)))
+            nursery.start_soon(serve_asgi, app, listeners, LIMITS)
+            print_ready(as_json, f"dashboard {url} (Ctrl-C stops it)", url=url)
+            if open_browser and has_browser():
+                open_in_browser(url)
+            await stop.wait()
+            nursery.cancel_scope.cancel()
+
     run_with_graceful_stop(serve, until_stdin_closes=until_stdin_closes)
-
-
-async def _serve(
-    home: Path,
-    rpc: str | None,
-    program: str | None,
-    bootstrap: SeedSources,
-    port: int | None,
-    open_browser: bool,
-    as_json: bool,
-    stop: trio.Event,
-) -> None:
-    from ...common.http_server import open_listeners, serve_asgi, url_of
-    from ...status.home import HomeReader
-    from ...status.network import NetworkWatcher
-    from ...status.page.web import LIMITS, dashboard_routes, loopback_app
-
-    try:
-        listeners = await open_listeners("127.0.0.1", PORT if port is None else port, field="port")
-    except LocalError:
-        if port is not None:
-            raise
-        listeners = await open_listeners("127.0.0.1", 0, field="port")
-    url = url_of(listeners)
-    async with trio.open_nursery() as nursery:
-        watcher = NetworkWatcher(home, rpc, program, bootstrap)
-        app = loopback_app(dashboard_routes(HomeReader(home, nursery, rpc, program, network=watcher)))
-        nursery.start_soon(serve_asgi, app, listeners, LIMITS)
-        print_ready(as_json, f"dashboard {url} (Ctrl-C stops it)", url=url)
-        if open_browser and has_browser():
-            open_in_browser(url)
-        await stop.wait()
-        nursery.cancel_scope.cancel()
 
 
 def _prepare_page() -> None:

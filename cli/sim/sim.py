@@ -19,7 +19,7 @@ from typing import Any
 import click
 
 from ...common.files import write_output
-from ...common.options import Heading, option
+from ...common.options import Command, Decorator, Heading, option, stacked
 from ...ledger.endpoint.behavior import parse_behavior
 from ...protocol.errors import LocalError
 from ...simulation.plan import IDEAL_ENDPOINT, PEERS_MIN, PROFILES, Plan
@@ -28,7 +28,6 @@ INVARIANT_VIOLATED = 8
 PEERS_MAX = 5_000
 SEEDS_MAX = 1_000_000
 SEED_MAX = 2**53
-Command = Callable[..., Any]
 
 
 class Share(click.ParamType):  # type: ignore[type-arg]
@@ -56,8 +55,12 @@ def _check_endpoint(context: click.Context, parameter: click.Parameter, text: st
     return text and "".join(text.split())
 
 
+def _share_option(flag: str, group: Heading, help: str) -> Decorator:
+    return option(flag, default="0%", show_default=True, type=Share(), help=help, group=group)
+
+
 PRIVATE_FIELDS = ("removals", "accepts", "unattended", "machine_faults", "founder_sleeps")
-PLAN_OPTIONS = (
+PLAN_OPTIONS = stacked(
     option(
         "--peers",
         default=12,
@@ -118,14 +121,7 @@ PLAN_OPTIONS = (
         help="Multiplier for the rate of injected faults.",
         group=Heading.FAULTS,
     ),
-    option(
-        "--cheaters",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of participants that cheat.",
-        group=Heading.FAULTS,
-    ),
+    _share_option("--cheaters", Heading.FAULTS, "Fraction of participants that cheat."),
     option(
         "--decoys",
         default=8,
@@ -134,61 +130,18 @@ PLAN_OPTIONS = (
         help="Jobs per decoy job of the treasury; 0 disables decoys.",
         group=Heading.FAULTS,
     ),
-    option(
-        "--real-jobs",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of jobs with the sizes of real models.",
-        group=Heading.WORKLOAD,
-    ),
-    option(
-        "--gpus",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of nodes with a GPU.",
-        group=Heading.WORKLOAD,
-    ),
-    option(
-        "--prompt-jobs",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of jobs that are LLM inference.",
-        group=Heading.WORKLOAD,
-    ),
-    option(
-        "--absent",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of nodes that go offline while registered as jurors.",
-        group=Heading.FAULTS,
-    ),
-    option(
+    _share_option("--real-jobs", Heading.WORKLOAD, "Fraction of jobs with the sizes of real models."),
+    _share_option("--gpus", Heading.WORKLOAD, "Fraction of nodes with a GPU."),
+    _share_option("--prompt-jobs", Heading.WORKLOAD, "Fraction of jobs that are LLM inference."),
+    _share_option("--absent", Heading.FAULTS, "Fraction of nodes that go offline while registered as jurors."),
+    _share_option(
         "--interruptions",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of jobs whose buyer sleeps, detaches or restarts, or whose worker sleeps or restarts.",
-        group=Heading.FAULTS,
+        Heading.FAULTS,
+        "Fraction of jobs whose buyer sleeps, detaches or restarts, or whose worker sleeps or restarts.",
     ),
-    option(
-        "--long-jobs",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of jobs that are paid in several instalments.",
-        group=Heading.WORKLOAD,
-    ),
-    option(
-        "--nights",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of nodes that are switched off once, for longer than any timeout.",
-        group=Heading.FAULTS,
+    _share_option("--long-jobs", Heading.WORKLOAD, "Fraction of jobs that are paid in several instalments."),
+    _share_option(
+        "--nights", Heading.FAULTS, "Fraction of nodes that are switched off once, for longer than any timeout."
     ),
     option(
         "--steps",
@@ -203,29 +156,20 @@ PLAN_OPTIONS = (
         help="Simulate a private network, with a member list, free money and no minimum jury.",
         group=Heading.WORKLOAD,
     ),
-    option(
+    _share_option(
         "--removals",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of nodes that are removed from the private network, and try to stay connected.",
-        group=Heading.FAULTS,
+        Heading.FAULTS,
+        "Fraction of nodes that are removed from the private network, and try to stay connected.",
     ),
-    option(
+    _share_option(
         "--unattended",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of the private network's jobs whose buyer stays away, while owners pause, kill and evict.",
-        group=Heading.FAULTS,
+        Heading.FAULTS,
+        "Fraction of the private network's jobs whose buyer stays away, while owners pause, kill and evict.",
     ),
-    option(
+    _share_option(
         "--machine-faults",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of the private network's nodes whose device slows down, crashes, and lacks memory and disk.",
-        group=Heading.FAULTS,
+        Heading.FAULTS,
+        "Fraction of the private network's nodes whose device slows down, crashes, and lacks memory and disk.",
     ),
     option(
         "--founder-sleeps",
@@ -233,13 +177,10 @@ PLAN_OPTIONS = (
         help="Switch the private network's chain and bootstrap node off once, for longer than any timeout.",
         group=Heading.FAULTS,
     ),
-    option(
+    _share_option(
         "--accepts",
-        default="0%",
-        show_default=True,
-        type=Share(),
-        help="Fraction of the private network's jobs whose buyer uses `job accept` if jurors are missing or refuse.",
-        group=Heading.WORKLOAD,
+        Heading.WORKLOAD,
+        "Fraction of the private network's jobs whose buyer uses `job accept` if jurors are missing or refuse.",
     ),
     option(
         "--cheat", "cheats", multiple=True, help="Use only this kind of cheating; repeatable.", group=Heading.FAULTS
@@ -262,10 +203,7 @@ def plan_options(command: Command) -> Command:
 
         return command(*args, plan_of=plan_of, **options)
 
-    decorated: Command = with_plan
-    for add_option in reversed(PLAN_OPTIONS):
-        decorated = add_option(decorated)
-    return decorated
+    return PLAN_OPTIONS(with_plan)
 
 
 def _check_network(plan: Plan) -> None:

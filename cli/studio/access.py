@@ -9,7 +9,6 @@ import trio
 
 from ...common.files import write_atomically
 from ...gateway.auth.keys import Keys
-from ...protocol.errors import LocalError
 from ..gateway.keys import FOLDER
 
 HOST = "127.0.0.1"
@@ -38,14 +37,9 @@ def owner_key(folder: Path) -> str:
 
 async def listen(folder: Path, port: int | None) -> list[trio.SocketListener]:
     """Listen on `port`. Without one, take the identity's last port, or a free one if that is in use."""
-    from ...common.http_server import open_listeners
+    from ...common.http_server import listen_or_fall_back
 
-    try:
-        listeners = await open_listeners(HOST, _last_port(folder) if port is None else port, field="port")
-    except LocalError:
-        if port is not None:
-            raise
-        listeners = await open_listeners(HOST, 0, field="port")
+    listeners = await listen_or_fall_back(HOST, port, _last_port(folder))
     write_atomically(folder / _PORT_FILE, str(listeners[0].socket.getsockname()[1]).encode())
     return listeners
 

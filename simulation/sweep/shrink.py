@@ -51,29 +51,20 @@ def _by_faults(plan: Plan) -> Iterator[Plan]:
         yield smaller(plan, faults=faults)
     if plan.endpoint_behavior != IDEAL_ENDPOINT:
         yield smaller(plan, endpoint=IDEAL_ENDPOINT)
-    if plan.interruptions:
-        yield smaller(plan, interruptions=0.0)
-    if plan.long_jobs:
-        yield smaller(plan, long_jobs=0.0)
-    if plan.absent:
-        yield smaller(plan, absent=0.0)
-    if plan.unattended:
-        yield smaller(plan, unattended=0.0)
-    if plan.machine_faults:
-        yield smaller(plan, machine_faults=0.0)
-    if plan.founder_sleeps:
-        yield smaller(plan, founder_sleeps=False)
-    if plan.accepts:
-        yield smaller(plan, accepts=0.0)
-    if plan.prompt_jobs:
-        yield smaller(plan, prompt_jobs=0.0)
+    yield from _without_each(plan, "interruptions", "long_jobs", "absent", "unattended", "machine_faults")
+    yield from _without_each(plan, "founder_sleeps", "accepts", "prompt_jobs")
 
 
 def _by_sizes(plan: Plan) -> Iterator[Plan]:
-    if plan.real_jobs:
-        yield smaller(plan, real_jobs=0.0)
-    if plan.gpus:
-        yield smaller(plan, gpus=0.0)
+    return _without_each(plan, "real_jobs", "gpus")
+
+
+def _without_each(plan: Plan, *names: str) -> Iterator[Plan]:
+    """Yield the plan with one of the named fields switched off, as it is by default."""
+    default_plan = Plan(plan.seed)
+    for name in names:
+        if getattr(plan, name):
+            yield smaller(plan, **{name: getattr(default_plan, name)})
 
 
 def _by_cheats(plan: Plan) -> Iterator[Plan]:
