@@ -37,7 +37,6 @@ from ..protocol.ports.ledger import Faucet
 from ..protocol.ports.machine import Journal
 from ..protocol.ports.members import PUBLIC
 from ..protocol.ports.transport import GossipMessage, GossipValidator, GossipVerdict, Transport
-from ..protocol.units import base58
 from ..scheduler.buyer.log.costs import note_endpoint
 from ..scheduler.node import Ports
 from ..scheduler.peers.known import KnownPeers
@@ -282,8 +281,3 @@ def as_measured_transport(transport: Transport) -> Libp2pTransport:
     """Narrow a transport to `Libp2pTransport`, which exposes metrics."""
     assert isinstance(transport, Libp2pTransport)
     return transport
-
-
-def name_of(key: KeyPair) -> str:
-    """Return a key's public id in base58."""
-    return base58(key.node_id)

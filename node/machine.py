@@ -8,10 +8,10 @@ from typing import Any
 import psutil
 
 from ..executor.device.gpus import GpuReading, read_gpus
+from ..executor.device.sensors import CPU_SENSORS
 
 Samples = dict[str, dict[tuple[str, ...], float]]
 """Maps a metric's name, and then its label values, to a sample."""
-CORE_SENSORS = ("coretemp", "k10temp", "zenpower", "cpu_thermal")  # Linux's names for CPU temperature sensors.
 
 
 def read_machine(get_gpus: Callable[[], tuple[GpuReading, ...]] = read_gpus) -> Samples:
@@ -45,7 +45,7 @@ def _cpu_frequencies() -> list[Any]:
 
 def _cpu_temperatures() -> dict[tuple[str, ...], float]:
     sensors: Mapping[str, list[Any]] = getattr(psutil, "sensors_temperatures", dict)()
-    readings = [reading for name in CORE_SENSORS for reading in sensors.get(name, ())]
+    readings = [reading for name in CPU_SENSORS for reading in sensors.get(name, ())]
     return {(reading.label or str(number),): reading.current for number, reading in enumerate(readings)}
 
 

@@ -218,19 +218,16 @@ _REACHABLE = {ReachVerdict.REACHABLE: 1, ReachVerdict.UNREACHABLE: 0, ReachVerdi
 def reachability_samples(figures: ReachFigures) -> Samples:
     """Return the samples for this process's reachability, and for the dial-backs and relaying that it provides."""
 
-    def by_label(counts: Mapping[str, int]) -> dict[tuple[str, ...], float]:
-        return {(label,): count for label, count in counts.items()}
-
     return {
         "cyxnode_reachable": {(): _REACHABLE[figures.report.leaning]},
         "cyxnode_relay_reservations_held": {(): len(figures.report.relays)},
-        "cyxnode_dial_backs_total": by_label(figures.called_back),
-        "cyxnode_hole_punches_total": by_label(figures.upgraded),
+        "cyxnode_dial_backs_total": _labelled(figures.called_back),
+        "cyxnode_hole_punches_total": _labelled(figures.upgraded),
         "cyxnode_relay_reservations": {(): figures.reservations},
         "cyxnode_relay_circuits": {(): figures.circuits},
         "cyxnode_relay_bytes_total": {(): figures.relayed_bytes},
-        "cyxnode_relay_granted_total": by_label(figures.relay_granted),
-        "cyxnode_relay_refused_total": by_label(figures.relay_refused),
+        "cyxnode_relay_granted_total": _labelled(figures.relay_granted),
+        "cyxnode_relay_refused_total": _labelled(figures.relay_refused),
     }
 
 
@@ -242,17 +239,17 @@ def discovery_samples(discovery: Discovery) -> Samples:
         "cyxnode_dht_peers": {(): dht.table.size()},
         "cyxnode_dht_providers": {(): len(dht.providers)},
         "cyxnode_dht_records": {(): 0},
-        "cyxnode_dht_requests_served_total": _labelled(dht.gate.served, ""),
-        "cyxnode_dht_requests_refused_total": _labelled(dht.gate.refused, ""),
+        "cyxnode_dht_requests_served_total": _labelled(dht.gate.served),
+        "cyxnode_dht_requests_refused_total": _labelled(dht.gate.refused),
         "cyxnode_rendezvous_registrations": {(): 0},
         "cyxnode_rendezvous_requests_served_total": {},
         "cyxnode_rendezvous_requests_refused_total": {},
-        "cyxnode_lan_announcements_total": _labelled(lan.counts if lan is not None else {}, ""),
-        "cyxnode_peers_found_total": _labelled(discovery.suggested, ""),
+        "cyxnode_lan_announcements_total": _labelled(lan.counts if lan is not None else {}),
+        "cyxnode_peers_found_total": _labelled(discovery.suggested),
     }
 
 
-def _labelled(counts: Mapping[str, int], prefix: str) -> dict[tuple[str, ...], float]:
+def _labelled(counts: Mapping[str, int], prefix: str = "") -> dict[tuple[str, ...], float]:
     return {(name.removeprefix(prefix),): count for name, count in counts.items() if name.startswith(prefix)}
 
 

@@ -8,11 +8,10 @@ from typing import Any
 import psutil
 
 from ..executor.device.gpus import GpuReading, gpu_minors, read_gpus
+from ..executor.device.sensors import CPU_SENSORS
 from ..protocol.limits.shared import MICRO
 from ..protocol.slots import SlotStatus
 from .status import SlotRow
-
-CPU_SENSORS = ("coretemp", "k10temp", "zenpower", "cpu_thermal")  # as Linux names them
 
 
 def slot_rows(slots: Sequence[SlotStatus]) -> list[SlotRow]:

@@ -53,7 +53,7 @@ class ChildFailed(CyxError):
 
 @asynccontextmanager
 async def open_child(
-    name: str, arguments: list[str], home: Path, log_level: str = "info", *, isolated: bool = False
+    name: str, arguments: list[str], home: Path, *, isolated: bool = False
 ) -> AsyncIterator[ChildProcess]:
     """Start `cyxnode ARGUMENTS --json --until-stdin-closes`, yield when it is ready, and stop it on exit.
 
@@ -63,7 +63,7 @@ async def open_child(
     log = home / f"{name}.log"
     with file_errors(log, field="home", fix="choose a writable --home"):
         sink = log.open("wb")
-    command = [sys.executable, "-m", "cyxnode.cli.main", "--log-level", log_level, "--log-format", "json"]
+    command = [sys.executable, "-m", "cyxnode.cli.main", "--log-level", "info", "--log-format", "json"]
     environment = isolated_environment(home) if isolated else os.environ | {"CYXNODE_HOME": str(home)}
     with sink:
         process = subprocess.Popen(  # noqa: ASYNC220 - must be the main thread: a parent-death signal follows the thread

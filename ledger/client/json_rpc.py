@@ -220,11 +220,9 @@ class JsonRpc:
     async def fund_purse(self, owner: bytes, micro_cyx: int, lamports: int) -> str:
         return await self._call("cyx_fundPurse", [base58(owner), micro_cyx, lamports], str)
 
-    async def signatures(
-        self, address: bytes, *, limit: int, before: str | None = None, until: str | None = None
-    ) -> list[dict[str, Any]]:
-        """List an address's transactions, newest first. `before` and `until` are exclusive bounds."""
-        bounds = {name: value for name, value in (("before", before), ("until", until)) if value}
+    async def signatures(self, address: bytes, *, limit: int, before: str | None = None) -> list[dict[str, Any]]:
+        """List an address's transactions, newest first. `before` is an exclusive bound."""
+        bounds = {"before": before} if before else {}
         build = _call_builder("getSignaturesForAddress", base58(address), limit=limit, **bounds)
         return await self._read(build, list[dict[str, Any]])
 

@@ -29,7 +29,6 @@ NodeAccount = namedtuple(
 )
 JobAccount = namedtuple("JobAccount", "job requester slashed seats shares")
 # The first two bytes of each kind of account: its tag and its layout version.
-CONFIG = b"\xc1\x02"
 NODE = b"\xc2\x02"
 JOB = b"\xc3\x02"
 NODE_MONEY = slice(144, 160)  # stake and earned

@@ -39,11 +39,6 @@ class ChainFindings:
     failures: list[FailedClaim] = field(default_factory=list)
 
 
-async def check_on_chain(receipt: dict[str, Any], ledger: LedgerClient, rpc: HistoryRpc) -> list[str]:
-    """Return the lines of `chain_findings`."""
-    return (await chain_findings(receipt, ledger, rpc)).lines
-
-
 async def chain_findings(receipt: dict[str, Any], ledger: LedgerClient, rpc: HistoryRpc) -> ChainFindings:
     """Check every contract and failed claim of a receipt that has passed `verify_receipt` against the chain.
 

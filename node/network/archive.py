@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import lzma
-import os
 import shutil
 import zlib
 from pathlib import Path, PureWindowsPath
@@ -12,6 +11,7 @@ from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
 
 import msgspec
 
+from ...common.files import sync_file
 from ...ledger.identity_journal import copy_database
 from ...ledger.journal import has_leveldb
 from ...ledger.sqlite_journal import has_sqlite
@@ -56,8 +56,7 @@ def copy_folder(source: Path, target: Path) -> None:
 
 def make_private_and_durable(path: Path) -> None:
     path.chmod(0o600)
-    with path.open("r+b") as file:
-        os.fsync(file.fileno())
+    sync_file(path)
 
 
 def write_archive(folder: Path, file: Path) -> None:

@@ -1,6 +1,6 @@
-"""Draws a claim's jurors and the units that they check, by the hash of a slot that nobody knew at the claim.
+"""The size of a claim's jury, and the units that it checks.
 
-The program draws the jurors. Everybody else computes them here, to check the program.
+The program draws the jurors, by the hash of a slot that nobody knew at the claim.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from hashlib import sha256
 from ..limits.shared import SLOT_HASHES_MAX
 from ..limits.trade import STEPS_CHECKED
 from ..units import JobId, NodeId
-from .accounts import Contract, JurorRegistry, OpenClaim
+from .accounts import JurorRegistry, OpenClaim
 
 JURORS_MAX = 7
 JURORS_MIN = 3  # minimum jury size, unless the buyer signs a different one
@@ -39,32 +39,6 @@ def capable_jurors(registry: JurorRegistry, slot: int, memory_mb: int, *parties:
         entry.key for entry in registry.places if entry.since < slot <= entry.until and entry.memory_mb >= memory_mb
     }
     return eligible_keys.difference(parties)
-
-
-def jury(slot_hash: bytes, contract: Contract, registry: JurorRegistry) -> tuple[NodeId, ...]:
-    """Return the jury of the open claim: the eligible keys with the lowest random scores, in that order.
-
-    The result is empty if there are fewer than the contract's minimum.
-    """
-    claim = contract.claim
-    terms = contract.terms
-    scores = dict[NodeId, int]()
-    assert claim is not None
-    number = int.from_bytes(sha256(slot_hash + contract.job).digest()[:8], "little")
-    for index, entry in enumerate(registry.places[: claim.roll_length]):
-        is_eligible = entry.since < claim.slot <= entry.until and entry.memory_mb >= terms.memory_mb
-        if (is_eligible or index in claim.reserved) and entry.key not in (contract.requester, contract.worker):
-            score = _mix(number ^ index)
-            scores[entry.key] = min(score, scores.get(entry.key, score))
-    jurors = sorted(scores, key=scores.__getitem__)[:JURORS_MAX]
-    return tuple(jurors) if len(jurors) >= terms.min_jury else ()
-
-
-def _mix(number: int) -> int:
-    """Mix the bits of a number with the finaliser of MurmurHash3."""
-    for factor in (0xFF51AFD7ED558CCD, 0xC4CEB9FE1A85EC53):
-        number = (number ^ number >> 33) * factor % 2**64
-    return number ^ number >> 33
 
 
 def drawn_units(seed: bytes, job: JobId, units: int, count: int = STEPS_CHECKED) -> tuple[int, ...]:

@@ -10,11 +10,11 @@ from cyxnode.ledger.client.compute_budget import set_budget
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Contract
-from cyxnode.protocol.contract.draw import jury
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx
 from support.chain.contract_world import CLAIM_DEPOSIT, CYX, MEMORY_MB, POOL, PROGRAM, World, refused, signs
+from support.chain.jury_draw import jury
 
 DEFAULT_COMPUTE_UNITS = 200_000  # of an instruction, without a compute budget
 TRANSACTION_MAX_BYTES = 1_232

@@ -10,7 +10,6 @@ from solders.rent import Rent
 from cyxnode.ledger.client.compute_budget import set_budget
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.draw import jury
 from support.chain.contract_world import (
     CLAIM_DEPOSIT,
     CYX,
@@ -22,6 +21,7 @@ from support.chain.contract_world import (
     refused,
     signs,
 )
+from support.chain.jury_draw import jury
 
 either_release = pytest.mark.parametrize("program", [None, PROGRAM_0_4_0], ids=["current", "0.4.0"])
 

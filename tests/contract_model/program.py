@@ -14,10 +14,10 @@ from hashlib import sha256
 
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Config, Contract, JurorRegistry, OpenClaim, Purse, Registration, Terms
-from cyxnode.protocol.contract.draw import jury
 from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, job_id
 from cyxnode.protocol.envelope.identity import verify
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
+from support.chain.jury_draw import jury
 
 SLOT_HASHES = 512
 SEED_BYTES = 16

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cyxnode.cli.job.receipt_result import check_result
 from cyxnode.ledger.server.direct import DirectRpc
-from cyxnode.ledger.wallet.receipts import check_on_chain
+from cyxnode.ledger.wallet.receipts import chain_findings
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from support.gateway.gateway_world import opened
@@ -69,10 +69,10 @@ async def test_a_job_has_responses_cost_and_a_receipt_that_the_chain_confirms(tm
 
         chain = session.service.party.ledger, DirectRpc(gateway.world.world.cluster)
         transactions = receipt["transactions"]
-        assert f"at {transactions['payment_time']}" in (await check_on_chain(receipt, *chain))[0]
+        assert f"at {transactions['payment_time']}" in (await chain_findings(receipt, *chain)).lines[0]
         for name in ("payment", "payment_slot", "payment_time"):
             with pytest.raises(LocalError) as error:
-                await check_on_chain(receipt | {"transactions": transactions | {name: 1}}, *chain)
+                await chain_findings(receipt | {"transactions": transactions | {name: 1}}, *chain)
             assert error.value.field == f"receipt.transactions.{name}"
 
         files = {kind: Path(name) for kind, name in (await session.result(job)).files.items()}

@@ -12,12 +12,12 @@ from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.draw import jury
 from cyxnode.protocol.contract.statements import FLOAT32 as POOL
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainRejected, LocalError
 from cyxnode.protocol.units import Lamports, MicroCyx
+from support.chain.jury_draw import jury
 from support.chain.ledger_town import BUYER, KEYS, WORKER, Town
 from support.chain.ledger_world import CYX, SOL, founded, make_cluster, open_ledger
 

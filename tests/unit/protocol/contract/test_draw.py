@@ -9,8 +9,9 @@ from hashlib import sha256
 import pytest
 
 from cyxnode.protocol.contract.accounts import JurorRegistry, OpenClaim, Registration
-from cyxnode.protocol.contract.draw import can_seat, capable_jurors, drawn_units, jury
+from cyxnode.protocol.contract.draw import can_seat, capable_jurors, drawn_units
 from fuzz.sample_receipt import awarded
+from support.chain.jury_draw import jury
 
 CLAIM = OpenClaim(number=1, units=2, digest=bytes(32), slot=900, roll_length=100)
 CONTRACT = replace(awarded().contract, claim=CLAIM)

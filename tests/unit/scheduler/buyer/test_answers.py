@@ -9,7 +9,7 @@ from trio.testing import MockClock
 
 from cyxnode.client.asking import find_model, inference_request
 from cyxnode.ledger.server.direct import DirectRpc
-from cyxnode.ledger.wallet.receipts import check_on_chain
+from cyxnode.ledger.wallet.receipts import chain_findings
 from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
 from cyxnode.protocol.evidence.replies import open_replies
 from cyxnode.protocol.inference import InferTask, max_billable_tokens
@@ -51,8 +51,8 @@ async def test_a_small_network_runs_inference_jobs(autojump_clock: MockClock, no
     async with talkers(nodes=nodes, min_jurors=0) as network:
         result = await run_job(network)
         assert result.receipt is not None
-        findings = await check_on_chain(result.receipt, network.service.party.ledger, DirectRpc(network.world.cluster))
-    assert findings[0].startswith(f"chain: paid in slot {result.receipt['transactions']['payment_slot']}, at 20")
+        findings = await chain_findings(result.receipt, network.service.party.ledger, DirectRpc(network.world.cluster))
+    assert findings.lines[0].startswith(f"chain: paid in slot {result.receipt['transactions']['payment_slot']}, at 20")
     assert result.result and len(open_replies(result.result)) == 3 and result.receipt and verify_receipt(result.receipt)
     assert result.receipt["verification"] == verification and bool(result.money.juror_fees_micro_cyx) == (nodes > 1)
 

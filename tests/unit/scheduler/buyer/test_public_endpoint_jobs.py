@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from cyxnode.ledger.client.policy import SendPolicy
-from cyxnode.ledger.wallet.receipts import check_on_chain
+from cyxnode.ledger.wallet.receipts import chain_findings
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.contract.watcher import NO_JOB
@@ -76,7 +76,7 @@ async def test_resuming_and_checking_a_receipt_tolerate_version_1_transactions(a
         result = await laptop.result()
         rpc = laptop.world.rpc
         ledger = rpc.ledger("auditor", laptop.peer.key)
-        assert "jurors were selected and paid" in (await check_on_chain(result.receipt, ledger, ledger._rpc))[-1]
+        assert "jurors were selected and paid" in (await chain_findings(result.receipt, ledger, ledger._rpc)).lines[-1]
         assert rpc.endpoint.stats.version_1_transactions > 3
 
 
