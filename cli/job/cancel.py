@@ -66,7 +66,7 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
             if isinstance(error, RpcRefused) or not policy.is_group or job_log.job is None:
                 raise
             trio.run(cancel_job, job_index.folder, job_log.job)
-            advice = f"`cyxnode job result {job_log.name}` fetches the computed work when it is back"
+            advice = f"`cyxnode job result {job_log.name}` fetches any computed work when it is back"
             return click.echo(f"{job_log.name} is cancelled; {plain(policy.chain_outage)}, and {advice}")
         files = "".join(f"\n{label:13} {path}" for label, path in result.files.items())
         cost = f"; it cost {result.money}" if current_display().shows_prices else ""

@@ -10,6 +10,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.errors import RemoteError, TransientError
 from ...protocol.messages.queue import QueueList
 from ...protocol.units import NodeId, base58
+from ...scheduler.buyer.log.blocker import Blocker, BlockerCause, chain_blocker
 from ...scheduler.buyer.log.delays import delay_of
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.named_nodes import find_named_nodes
@@ -40,7 +41,7 @@ async def ask_workers(
         try:
             listing = await ask_queue(wire, worker) if wire.policy.queues_jobs and len(contracts) > 1 else None
             for number, contract in contracts.items():
-                reports[number] = await _ask_about(wire, contract, listing)
+                reports[number] = await _ask_about(wire, contract, listing, is_chain_off=is_chain_off)
         except (RemoteError, TransientError) as error:
             report = _unanswered_report(wire, worker, error, is_chain_off=is_chain_off)
             reports.update(dict.fromkeys(contracts.keys() - reports.keys(), report))
@@ -54,16 +55,19 @@ async def ask_workers(
     return reports
 
 
-async def _ask_about(wire: Wire, contract: Contract, listing: QueueList | None) -> JobActivity:
+async def _ask_about(wire: Wire, contract: Contract, listing: QueueList | None, *, is_chain_off: bool) -> JobActivity:
     if listing is None or all(entry.job != contract.job for entry in listing.entries):
         listing = await ask_queue(wire, contract.worker, contract.job)  # Only this request lists a closed contract.
     if (entry := next((entry for entry in listing.entries if entry.job == contract.job), None)) is None:
         return JobActivity(JobState.UNKNOWN, "its worker does not list it")
     now_ms = wire.clock.unix_ms()
     activity = entry_activity(entry, listing.sent_at_ms, now_ms)
+    if entry.state == "closed":
+        detached = Blocker.of(BlockerCause.DETACHED, activity.detail)
+        return with_blocker(activity, chain_blocker(wire.policy) if is_chain_off else detached)
     delay = delay_of(entry, listing.sent_at_ms, now_ms)
     payment = None
-    if contract.terms.min_jury and delay is None and entry.progress_ppm and entry.state != "closed":
+    if contract.terms.min_jury and delay is None and entry.progress_ppm:
         with suppress(RemoteError, TransientError):  # The entry alone gives the state.
             payment = payment_blocker(await ask_unpaid(wire, contract), contract, wire.genesis)
     blocker = worker_blocker(entry, delay, payment, wire.policy)

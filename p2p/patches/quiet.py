@@ -51,6 +51,7 @@ with warnings.catch_warnings(), postponed(MODULES):
 
 if _log_level:  # The import resets the level that the program has chosen.
     logging.getLogger("libp2p").setLevel(_log_level)
+logging.getLogger("libp2p").addHandler(logging.NullHandler())  # Without any handler, Python prints its errors.
 
 # Each swarm creates a resolver, which imports all of dnspython and is never used here.
 libp2p.network.swarm.DNSResolver = object  # type: ignore[attr-defined]

@@ -101,8 +101,7 @@ class Computation:
                 nursery.start_soon(self._meter.run)
                 if not isinstance(instalment.order, AnswerOrder):  # Responses differ in length.
                     nursery.start_soon(self._stop_at_overrun, instalment)
-                    if not self.records.chain.party.policy.limits_speed:  # Otherwise its session has a timeout.
-                        nursery.start_soon(self._fail_at_stall, instalment)
+                    nursery.start_soon(self._fail_at_stall, instalment)
                 done = await self.runner.work(instalment, partial(self._report, instalment))
                 nursery.cancel_scope.cancel()
         except Stalled:

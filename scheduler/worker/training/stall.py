@@ -1,6 +1,6 @@
 """Notices a job whose process has frozen, as in a deadlock or a driver call that never returns.
 
-A group allows a step any time, since a game or a weak machine may slow it down. So a job is compared with itself: it
+No fixed limit suits all steps, since a game or a weak machine may slow one down. So a job is compared with itself: it
 has stalled if it takes many times longer for a step than it has ever taken in this process. Loading, evaluating
 and saving have no such measure, so the executor watches the process's CPU time instead (`sandbox/pipes.py`).
 """

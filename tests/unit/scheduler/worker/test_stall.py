@@ -1,4 +1,4 @@
-"""In a group, a job whose process freezes is restarted from its checkpoint, and a slow one is not lost."""
+"""A job whose process freezes is restarted from its checkpoint, and a slow one is not lost."""
 
 import trio
 
