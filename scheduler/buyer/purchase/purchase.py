@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+import structlog
 import trio
 
 from ....protocol.contract.accounts import NO_DIGEST, Contract
@@ -36,6 +37,8 @@ from .claim_checks import name_jury, record_draw, record_payments
 from .link import WorkerLink
 from .saved_states import KeepCheckpoint, prefetch_saved
 from .status import WorkerStatus
+
+log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,8 +165,8 @@ class Purchase:
                         await self.ended.wait()
                     nursery.cancel_scope.cancel()
         except CyxError as error:
-            self.failure = error
-            raise
+            self.failure = error  # Whoever waits for the purchase raises it.
+            log.info("purchase failed", job=base58(self.job), cause=str(error))
         finally:
             self.concluded.set()
 
@@ -288,12 +291,11 @@ class Purchase:
 
     async def _missing_result_error(self, cause: str) -> CyxError:
         contract = self.contract
-        silent_holders = [base58(node)[:8] for node in holders(contract) if not await self.link.reaches(node)]
+        silent_holders = [node for node in holders(contract) if not await self.link.reaches(node)]
         if not silent_holders:
             return ResultLost(f"the paid result is lost: its worker and its jurors no longer hold it ({cause})")
-        return ResultUnavailable(
-            f"the result is paid, but {', '.join(silent_holders)} who may hold it do not answer", self.job
-        )
+        names = ", ".join(self.chain.party.wire.members.home_of(node) or base58(node)[:8] for node in silent_holders)
+        return ResultUnavailable(f"the result is paid, but there is no answer from {names}, who may hold it", self.job)
 
     async def _fetch_result(self) -> None:
         work = await self._fetch_checkpoints()
