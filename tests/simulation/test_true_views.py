@@ -23,6 +23,7 @@ SCENARIOS = [
     ("group", "detached", "worker cut off", 0, {"worker offline", "ready"}),
     ("group", "detached", "worker removed", 0, set()),
     ("market", "followed", "chain off", 1, {"ended"}),
+    ("market", "detached", "chain off", 13, {"ready"}),
     ("market", "followed", "buyer cut off", 1, {"ended"}),
     ("market", "detached", "jurors off", 0, {"waiting for a juror", "ready"}),
 ]

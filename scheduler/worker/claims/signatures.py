@@ -158,7 +158,8 @@ class SignatureCollector:
             self.undecided.add(juror)
         else:
             self.undecided.discard(juror)
-        self._on_change(self)
+        if answer is not None or not self._chain.is_unreachable:  # Without the chain, no juror can give a verdict.
+            self._on_change(self)
         self._changed.set()
 
     async def _has_right_probe(self, juror: NodeId, opinion: Opinion) -> bool:

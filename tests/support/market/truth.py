@@ -29,6 +29,8 @@ SILENT_STALE_S = 240
 """The age of a followed job's state once its worker is silent. A buyer allows three minutes for a restart."""
 STANDSTILL_S = 330
 """How long a job that stands still may be shown as running. A node allows 20 times its 10 s between two reports."""
+CHAIN_RETRY_S = 60
+"""How long a job may stand still after the chain is back. Its worker and then its jurors try again within 30 s."""
 DISK_STALE_S = 120
 """The further age of a wait for disk space. A worker tries again at most this long after its last attempt."""
 STEP_OVERDUE_S = 20
@@ -266,9 +268,10 @@ class Witness:
         for fact in blockers:
             if not self._held(fact, stale_s):
                 self._record(f"it names a blocker that does not exist ({fact})", answer)
+        is_chain_just_back = self._held(Fact.CHAIN_OFF, CHAIN_RETRY_S) and not self.scene.is_chain_off
         if (
             answer.state in BUSY_STATES
-            and not (blockers or answer.is_blocked)
+            and not (blockers or answer.is_blocked or is_chain_just_back)
             and not self._held(Fact.ADVANCES, STANDSTILL_S)
         ):
             self._record(f"a job that stands still is shown as {answer.state}, without a blocker", answer)
