@@ -20,6 +20,7 @@ QUEUE = "/cyx/1/queue"
 HOSTING = "/cyx/1/hosting"
 OFFERS = "/cyx/1/offers"
 CONVERSATION = "/cyx/1/chat"
+OUTDATED_CONVERSATION = "/cyx/1/conversation"  # Release 0.4.0 dials it, and is told to update.
 # Buyer and worker serve the order to jurors. Nodes that store a paid claim serve it to the buyer.
 JUDGED_ORDER = "/cyx/1/judged-order"
 CLAIM_FILE = "/cyx/1/claim-file"

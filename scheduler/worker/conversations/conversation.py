@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from hashlib import sha256
 
 import msgspec
@@ -29,7 +30,7 @@ from ....protocol.errors import Refusal
 from ....protocol.limits import conversation as limits
 from ....protocol.limits.deal import LEAVING_S
 from ....protocol.limits.shared import FRAME_MAX_BYTES
-from ....protocol.messages.conversation import Answered, Prompt, PromptPart, Replay, Stop
+from ....protocol.messages.conversation import Answered, Outcome, Prompt, PromptPart, Replay, Stop
 from ....protocol.messages.deal import AcceptAnswer
 from ....protocol.order import ConversationOrder, decode_order, encode_order
 from ....protocol.pool_ids import model_pool
@@ -40,8 +41,10 @@ from ....protocol.units import JobId, base58
 from ...contract.prompt_parts import PromptAssembler
 from ...contract.usage import ResponseOutput, UsageMeter
 from ...contract.watcher import ContractWatcher, FollowedContract
-from ...wire.protocols import CONVERSATION
+from ...peers.versions import too_old_text
+from ...wire.protocols import CONVERSATION, OUTDATED_CONVERSATION
 from ...wire.supervision import plain_nursery, supervised
+from ...wire.wire import Wire
 from ..bidding.bidding import Bidder
 from .response import PendingResponse
 
@@ -175,17 +178,7 @@ class ServedConversation:
         return self._start_response(prompt)
 
     def _failure(self, request: Prompt | PromptPart | Replay, reason: str) -> Answered:
-        return Answered(
-            job=request.job,
-            number=request.number,
-            outcome="failed",
-            prompt_tokens=0,
-            generated_tokens=0,
-            units=self.usage.units,
-            digest=ResponseOutput("").digest,
-            excess_ppm=0,
-            reason=reason,
-        )
+        return _unanswered(request, "failed", self.usage.units, reason)
 
     async def _deliver(
         self, response: PendingResponse | Answered, stream: Stream, delivery_slot: trio.Semaphore
@@ -393,9 +386,33 @@ class ConversationWorker:
         await conversation.serve_stream(stream)
 
 
+async def _refuse_outdated_buyer(wire: Wire, stream: Stream) -> None:
+    """Refuse the first prompt free of charge, which is the only way to show such a buyer a text."""
+    opening = await wire.receive(stream, AcceptAnswer, within_s=limits.STREAM_ATTACH_TIMEOUT_S)
+    prompt = await wire.receive(stream, Prompt, within_s=limits.STREAM_ATTACH_TIMEOUT_S)
+    reason = f"{too_old_text('this machine', '0.4.0')} (fix: update cyxnode)"
+    await stream.send(wire.seal(_unanswered(prompt.message, "refused", opening.message.units, reason)))
+
+
+def _unanswered(request: Prompt | PromptPart | Replay, outcome: Outcome, units: int, reason: str) -> Answered:
+    return Answered(
+        job=request.job,
+        number=request.number,
+        outcome=outcome,
+        prompt_tokens=0,
+        generated_tokens=0,
+        units=units,
+        digest=ResponseOutput("").digest,
+        excess_ppm=0,
+        reason=reason,
+    )
+
+
 async def open_worker(chain: ContractWatcher, models: Models) -> ConversationWorker:
     """Start serving conversations, and resume those that a crash interrupted."""
     worker = ConversationWorker(chain, models)
-    chain.party.wire.transport.serve_stream(CONVERSATION, worker.answer)
+    wire = chain.party.wire
+    wire.transport.serve_stream(CONVERSATION, worker.answer)
+    wire.transport.serve_stream(OUTDATED_CONVERSATION, partial(_refuse_outdated_buyer, wire))
     await worker.resume()
     return worker

@@ -11,13 +11,17 @@ from cyxnode.client.network.survey import heard_members
 from cyxnode.client.requester.queue import ask_providers
 from cyxnode.gateway.refusals import Refused
 from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.messages.conversation import Answered, Prompt
+from cyxnode.protocol.messages.deal import AcceptAnswer
 from cyxnode.scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from cyxnode.scheduler.peers.versions import is_outdated, too_old_text
 from cyxnode.scheduler.worker.bidding import offers
 from cyxnode.scheduler.worker.bidding.offers import OfferSource
 from support.gateway.gateway_lines import open_router, say
+from support.market.conversation_world import conversations, serving
 from support.market.group_world import WEAK_MACHINE, open_group, until
 from support.market.node_world import MACHINE, sample_request
+from support.models.inference_models import ask
 from support.network.sample_messages import OFFERED
 
 NEEDS_UPDATE = r"pc\d runs cyxnode 0\.5\.0 and needs an update to 0\.6\.0 or later"
@@ -98,3 +102,16 @@ async def test_a_gateway_names_the_outdated_node_that_serves_a_model(autojump_cl
     async with open_router() as (router, _):
         with pytest.raises(Refused, match=r"runs cyxnode 0\.5\.0"):
             await say(router, "a")
+
+
+async def test_a_buyer_of_release_0_4_that_opens_a_conversation_is_told_to_update(autojump_clock):
+    async with conversations() as world:
+        await world.add("provider", serving())
+        wire = (await world.add("old buyer")).party.wire
+        job = world.start("old buyer", "provider").job
+        stream = await wire.transport.open_stream(world.id("provider"), "/cyx/1/conversation")
+        await stream.send(wire.seal(AcceptAnswer(job=job, units=0, signature=bytes(64))))
+        await stream.send(wire.seal(Prompt(job=job, number=1, task=ask("Hello"), reply=b"")))
+        answer = (await wire.receive(stream, Answered, within_s=10)).message
+        assert (answer.number, answer.outcome, answer.units) == (1, "refused", 0)
+        assert "runs cyxnode 0.4.0 and needs an update to 0.6.0" in answer.reason
