@@ -1,4 +1,4 @@
-"""Declares what sets the kinds of job apart, so that buyers, workers and views ask for a property and not for a name."""
+"""Declares the properties of each kind of job, so that buyers, workers and views need not compare its name."""
 
 from __future__ import annotations
 

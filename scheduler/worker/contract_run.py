@@ -129,8 +129,8 @@ class ContractRun:
             return ContractStatus("running", "; ".join(filter(None, (activity, fault or self.unpaid.reason))))
         if fault and not self.turn.is_waiting:
             return ContractStatus("paused", fault)
-        if self.unpaid.reported_state != "working":
-            return ContractStatus(self.unpaid.state, self.unpaid.reason)
+        if (payment_state := self.unpaid.reported_state) != "working":
+            return ContractStatus(payment_state, self.unpaid.reason)
         if self.turn.is_waiting:
             obstacle = self._queue.obstacle(self._queue.tickets[self.job])
             return ContractStatus("paused" if obstacle else "queued", obstacle)
