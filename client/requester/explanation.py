@@ -14,7 +14,7 @@ from ...protocol.job_kinds import traits
 from ...protocol.limits.trade import SILENT_WINNER_S, UNSOLD_AFTER_S
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.account import Money
-from ...scheduler.buyer.log.blocker import DELAY_CAUSES, Blocker, BlockerCause
+from ...scheduler.buyer.log.blocker import DELAY_CAUSES, PAYMENT_CAUSES, Blocker, BlockerCause
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase, Outcome
 from ...scheduler.contract.decline_text import counted, decline_text
@@ -94,6 +94,8 @@ def explain(
         explanation = _explain_detached(job_log, activity, shows_prices)
     else:
         explanation = _explain_running(job_log, now_ms, shows_prices)
+    if view.state == JobState.CANCELLING and activity.state != JobState.READY:
+        explanation = _as_cancelled(explanation, job_log, activity, is_detached=is_detached)
     if is_detached and chain_problem:
         explanation = replace(explanation, why=f"{explanation.why}; the chain could not be reached: {chain_problem}")
     advice = explanation.advice
@@ -210,20 +212,33 @@ def _explain_blocker(
     why = activity.detail if blocker.cause is BlockerCause.DETACHED else str(blocker)
     if activity.state in DELAYS and blocker.cause in DELAY_CAUSES:
         why = ": ".join(filter(None, [DELAYS[activity.state][0], activity.reason]))
-    if job_log.is_cancelling and activity.next_command.startswith("cyxnode job result"):
-        fetch_advice = f"save the work that was done, if any: cyxnode job result {name}"
-        return Explanation(f"it is cancelled; {why}", "you to fetch it", then="it ends", advice=(fetch_advice,))
     has_queue = wording.next_command == QUEUE
     choices = blocker.choices(name)
     advice = [*choices, *[f"see all providers and their jobs: {QUEUE}"] * has_queue]
     if is_detached and blocker.cause is not BlockerCause.STOPPED:
         action = "wait for it" if has_queue else "resume it"
         advice.append(f"{action} and download its result: cyxnode job result {name}")
-    if not (choices or job_log.is_cancelling):
+    if not choices:
         effect = "pay only for" if shows_prices else "keep the"
         advice.append(f"end it, and {effect} work that is done: cyxnode job cancel {name}")
     then = wording.then + "; waiting costs nothing, and the price stays as agreed" * (shows_prices and has_queue)
     return Explanation(why, wording.waits_for, then=then, advice=tuple(advice))
+
+
+def _as_cancelled(
+    explanation: Explanation, job_log: JobLog, activity: JobActivity, *, is_detached: bool
+) -> Explanation:
+    """Rewrite the explanation of an open job for one that is cancelled, and so only waits for its end."""
+    cause = None if activity.blocker is None else activity.blocker.cause
+    if cause is not None and activity.next_command.startswith("cyxnode job result"):
+        waits_for = "you to fetch it"
+    elif job_log.bound is None or cause in (BlockerCause.CHAIN, *PAYMENT_CAUSES):
+        waits_for = explanation.waits_for
+    else:
+        waits_for = "the worker to close its contract, or the end of the notice period"
+    advice = [advice for advice in explanation.advice if "cyxnode job accept" in advice]
+    advice += [f"save the work that was done, if any: cyxnode job result {job_log.name}"] * is_detached
+    return Explanation(f"it is cancelled; {explanation.why}", waits_for, then="it ends", advice=tuple(advice))
 
 
 def _progress_text(job_log: JobLog, now_ms: int) -> str:
@@ -243,7 +258,7 @@ def _add_contract_details(job_log: JobLog, explanation: Explanation) -> Explanat
     if "notice" not in job_log.details:
         return replace(explanation, advice=tuple(advice))
     why = f"{explanation.why}; you have given notice: {job_log.details['notice'] or 'no reason was recorded'}"
-    then = "the contract is closed and the unspent price refunded; unless you cancelled, the rest is sold again"
+    then = "the contract is closed and the unspent price refunded; the rest is sold again"
     return Explanation(why, "the worker's last claim, or the end of the notice period", None, then, tuple(advice[1:]))
 
 

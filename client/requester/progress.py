@@ -49,7 +49,7 @@ ACTIVITIES = {
     "carried": "downloading the result",
     "fetched": "the worker is closing the contract",
     "checkpoint": WORKING,
-    "notice": "the worker has notice, and may make its last claim",
+    "notice": "waiting for the worker's last claim, or the end of the notice period",
     "left": "finding another worker",
     "completed": "done",
     "cancelled": "done",

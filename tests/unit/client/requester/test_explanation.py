@@ -146,6 +146,16 @@ def test_a_cancelled_job_whose_contract_has_closed_is_not_offered_again():
     assert ["cyxnode job result" in advice for advice in explanation.advice] == [True]
 
 
+@pytest.mark.parametrize("running", [True, False])
+@pytest.mark.parametrize("stages", [(), (Reached("queued", "position 1"),), (Reached("worker silent", "no answer"),)])
+def test_a_cancelled_job_with_an_open_contract_only_waits_for_its_end(stages, running):
+    job_log = replace(job_log_of((*STATES["running"], *stages)), is_cancelling=True)
+    explanation = explain(job_log, NOW_MS, running=running)
+    assert explanation.why.startswith("it is cancelled") and explanation.then == "it ends"
+    assert "the end of the notice period" in explanation.waits_for
+    assert ["cyxnode job result" in advice for advice in explanation.advice] == [True] * (not running)
+
+
 def test_what_a_worker_says_between_two_steps_is_explained():
     job_log = replace(job_log_of(STATES["running"]), task="no new step for a while")
     assert "no new step for a while" in explain(job_log, NOW_MS, running=True).why
