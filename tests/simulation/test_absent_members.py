@@ -143,6 +143,17 @@ async def test_a_job_is_cancelled_while_the_chain_is_off(autojump_clock):
         await assert_ends_near(job, 600)
 
 
+async def test_a_cancellation_of_a_dead_workers_job_ends_with_the_notice_period(autojump_clock):
+    async with open_group() as (group, pc):
+        job = await group.detach(sample_request(20_000))
+        await job.reach(600)
+        group.world.kill(pc)
+        cancelled_s = trio.current_time()
+        await job.result(cancel=True)
+        assert job.contract.closed and job.log.phase is JobPhase.CANCELLED
+        assert 60 <= trio.current_time() - cancelled_s < 120  # The simulated notice period lasts 60 s.
+
+
 async def test_the_running_job_of_a_removed_buyer_is_cancelled(autojump_clock):
     async with open_group() as (group, pc):
         job = await group.detach(sample_request(20_000))
