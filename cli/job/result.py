@@ -112,6 +112,7 @@ def _stored_result(job_index: JobIndex, job_log: JobLog, profile: Profile, *, ru
     files = job_index.results(job_log)
     job_result = logged_result(job_log, files, running=running)
     if (adapter := plan_of_job(job_log, job_index.folder)) or pin:
+        changes.setdefault("job_state", job_result.job_state)  # `read_result` takes an open job to be followed.
         job_result = finish(read_result(job_log, files, exact=False), adapter=adapter, folder=folder, pin=pin)
     if (writer := job_index.record_writer(job_log)) is not None:
         writer.finish(job_result.files)

@@ -16,7 +16,7 @@ from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.blocker import DELAY_CAUSES, PAYMENT_CAUSES, Blocker, BlockerCause
 from ...scheduler.buyer.log.job_log import JobLog
-from ...scheduler.buyer.log.phases import JobPhase, Outcome
+from ...scheduler.buyer.log.phases import EARLY_STOP, JobPhase, Outcome
 from ...scheduler.contract.decline_text import counted, decline_text
 from ..record.activity import JobActivity
 from ..record.blockers import QUEUE, WORDINGS
@@ -258,7 +258,8 @@ def _add_contract_details(job_log: JobLog, explanation: Explanation) -> Explanat
     if "notice" not in job_log.details:
         return replace(explanation, advice=tuple(advice))
     why = f"{explanation.why}; you have given notice: {job_log.details['notice'] or 'no reason was recorded'}"
-    then = "the contract is closed and the unspent price refunded; the rest is sold again"
+    then = "the contract is closed and the unspent price refunded"
+    then += "" if EARLY_STOP in job_log.stages else "; the rest is sold again"
     return Explanation(why, "the worker's last claim, or the end of the notice period", None, then, tuple(advice[1:]))
 
 

@@ -63,8 +63,9 @@ async def _ask_about(wire: Wire, contract: Contract, listing: QueueList | None, 
     now_ms = wire.clock.unix_ms()
     activity = entry_activity(entry, listing.sent_at_ms, now_ms)
     if entry.state == "closed":
-        detached = Blocker.of(BlockerCause.DETACHED, activity.detail)
-        return with_blocker(activity, chain_blocker(wire.policy) if is_chain_off else detached)
+        if is_chain_off and entry.ending == "cancelled":  # The contract's end is all that the job still needs.
+            return with_blocker(activity, chain_blocker(wire.policy))
+        return with_blocker(activity, Blocker.of(BlockerCause.DETACHED, activity.detail))
     delay = delay_of(entry, listing.sent_at_ms, now_ms)
     payment = None
     if contract.terms.min_jury and delay is None and entry.progress_ppm:

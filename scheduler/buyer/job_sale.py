@@ -146,6 +146,8 @@ class JobSeller:
     async def _missing_provider(self) -> Blocker | None:
         try:
             return await self.pricing.missing_provider(self.job.quote, has_waited=True)
+        except RpcRefused:
+            raise
         except TransientError:
             return chain_blocker(self.sales.party.policy)
         except LocalError as error:  # The job fits no member.

@@ -9,7 +9,7 @@ from dataclasses import replace
 import trio
 
 from ...common.text import duration_text
-from ...protocol.errors import TransientError
+from ...protocol.errors import RpcRefused, TransientError
 from ...protocol.limits.job import PROVIDER_POLL_S
 from ...protocol.network_policy import NetworkPolicy
 from ...protocol.ports.machine import Clock
@@ -63,6 +63,8 @@ async def wait_while(
     while True:
         try:
             blocker = await find_blocker(reported_blocker is not None)
+        except RpcRefused:
+            raise
         except TransientError:  # The founder's machine may be switched off as well.
             blocker = chain_blocker(policy)
         if blocker is None:

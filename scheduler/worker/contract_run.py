@@ -126,7 +126,7 @@ class ContractRun:
                 return ContractStatus("paused", self._queue.why_paused(self.runner.slots()))
             activity = self._computation.activity if self.is_computing else "preparing a claim"
             activity = OVERDUE if self._computation.is_overdue else activity
-            return ContractStatus("running", "; ".join(filter(None, (activity, fault or self.unpaid.reason))))
+            return ContractStatus("running", "; ".join(filter(None, (activity, fault or self.unpaid.reported_reason))))
         if fault and not self.turn.is_waiting:
             return ContractStatus("paused", fault)
         if (payment_state := self.unpaid.reported_state) != "working":

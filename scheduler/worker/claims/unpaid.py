@@ -90,6 +90,10 @@ class UnpaidWork:
         """The state that others are told. Jurors give no verdict while the chain is off, and are then not missing."""
         return "working" if self.state == "no jurors" and self._records.chain.is_unreachable else self.state
 
+    @property
+    def reported_reason(self) -> str:
+        return self.reason if self.reported_state == self.state else ""
+
     def report(self) -> Unpaid:
         """Return the answer to the buyer's question about its unpaid instalments."""
         signatures = dict(self._record.acceptances)
@@ -99,7 +103,7 @@ class UnpaidWork:
         )
         if (refusal := self.refusal) is not None and refusal.closes_at_ms:
             return refusal.report(self._job, instalments)
-        return Unpaid(self._job, self.reported_state, shortened(self.reason), instalments)
+        return Unpaid(self._job, self.reported_state, shortened(self.reported_reason), instalments)
 
     def set_state(self, state: PaymentState, reason: str = "", opinions: tuple[bytes, ...] = ()) -> bool:
         """Tell the buyer why the payment waits, and return whether that has changed."""

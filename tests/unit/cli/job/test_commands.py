@@ -13,6 +13,7 @@ import pytest
 
 from cyxnode.cli.main import main
 from cyxnode.client.programs import ProgramFiles
+from cyxnode.client.requester.adapter import AdapterPlan
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.ledger.sqlite_journal import DATABASE_FILE, SqliteJournal
 from cyxnode.protocol.problems import Problem
@@ -297,6 +298,11 @@ def test_job_result_explains_why_there_is_no_result(
     command_result = job("result", "draft-1")
     assert command_result.code == 7 and text in command_result.out and "not available" in command_result.out
     assert job("result", "draft-1", "--json").json["weights"] == ""
+
+
+def test_a_fine_tuning_whose_submit_died_is_stopped_in_job_result_too(job: Command, journal: SqliteJournal) -> None:
+    write(journal, (msgspec.structs.replace(PLACED, adapter=AdapterPlan({"r": 8}).encode()),))
+    assert job("result", "draft-1", "--json").json["job_state"] == "stopped"
 
 
 def test_job_result_has_the_fix_that_job_status_has(job: Command, journal: SqliteJournal) -> None:

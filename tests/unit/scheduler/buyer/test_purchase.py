@@ -50,7 +50,7 @@ async def test_a_result_whose_holders_are_offline_can_be_fetched_later(autojump_
         deal = await done_while_away(world)
         world.kill(*world.holders(deal))
         await world.restart("buyer")
-        with pytest.raises(ResultUnavailable, match="there is no answer from .*, who may hold it"):
+        with pytest.raises(ResultUnavailable, match=r"there is no answer from .*, who may hold it"):
             await deal.outcome(within_s=600)
         await world.restart(world.holders(deal)[-1])
         deal.follow()

@@ -13,7 +13,7 @@ from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
 from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.protocol.contract.accounts import JurorRegistry, Registration
-from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.errors import LocalError, RpcRefused
 from cyxnode.protocol.evidence.ranking import audit
 from cyxnode.protocol.messages.queue import QueueBid
 from cyxnode.protocol.messages.trade import Bid
@@ -239,6 +239,25 @@ async def test_a_job_waits_for_a_provider_only_on_request(autojump_clock):
         await trio.sleep(100)
         await add_nodes(laptop.world, 1, MACHINE)
         assert (await laptop.result()).phase is JobPhase.SETTLED
+
+
+@pytest.mark.parametrize("is_placed", [False, True])
+async def test_a_wait_for_a_provider_ends_when_the_chain_refuses_the_buyer(autojump_clock, is_placed):
+    async def refuse(*arguments, **options):
+        raise RpcRefused("the token is no longer valid", code=401)
+
+    async with open_laptop(int(is_placed), private=True) as laptop:
+        ledgers = []
+        laptop.ledger = ledgers.append
+        laptop.submit(job(waits_for_provider=True))
+        if is_placed:
+            await laptop.reaches("submitted")
+            laptop.world.kill(*laptop.world.peers)
+            await laptop.reaches("awaiting provider")
+        await trio.sleep(100)
+        ledgers[-1].slot = refuse
+        with trio.fail_after(600):
+            assert isinstance(await laptop.result(), RpcRefused)
 
 
 async def test_a_job_waits_for_a_provider_that_has_just_lost_power(autojump_clock):
