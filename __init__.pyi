@@ -50,7 +50,8 @@ from .protocol.evidence.verification import PaidUnits as PaidUnits
 from .protocol.evidence.verification import Verification as Verification
 from .scheduler.buyer.log.account import ContractMoney as ContractMoney
 from .scheduler.buyer.log.account import Money as Money
-from .scheduler.buyer.log.blocker import Blocker, BlockerCause
+from .scheduler.buyer.log.blocker import Blocker as Blocker
+from .scheduler.buyer.log.blocker import BlockerCause as BlockerCause
 from .scheduler.buyer.log.delays import Delay as Delay
 from .scheduler.buyer.log.phases import Outcome as Outcome
 from .scheduler.buyer.purchase.unpaid import AcceptedWork as AcceptedWork
