@@ -77,7 +77,6 @@ EXEMPT = {
     "node/hosting/preparation:_make_plan": "only the running node reads the header",
     "node/hosting/preparation:_write_metadata": "only the running conversion reads these files",
     "node/network/archive:copy_folder": "it fills a staging folder",
-    "node/network/archive:make_private_and_durable": "it only flushes",
     "node/network/recovery:back_up": "make_private_and_durable flushes the archive first",
     "node/network/recovery:restore_into": "make_private_and_durable flushes the folder first",
     "p2p/store/backends:rename": "the store calls sync first",

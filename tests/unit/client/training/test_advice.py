@@ -50,7 +50,7 @@ def refusal_of(model, tokens, node, **training):
     ("tokens", "node", "training", "advice"),
     [
         (100, {"memory_mb": 14_000}, {}, "it fits with --quantize nf4"),
-        (16_000, {}, {}, "it fits with --quantize nf4 --max-length"),
+        (16_000, {"memory_mb": 14_000}, {}, "it fits with --quantize nf4 --max-length"),
         (100, {"bf16_mflop_per_s": 0}, {"memory_mb": 90_000}, "with --precision float32 and without --memory-mb"),
         (100, {"memory_mb": 2_000}, {}, "a provider that can take this one; even with --quantize nf4, the job needs"),
     ],
