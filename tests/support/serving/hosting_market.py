@@ -75,7 +75,7 @@ class Market:
 
     async def chat(self, buyer, offer, question, tokens=8):
         node = self.node.party.me
-        buyer.private_offers[node, offer.model] = offer
+        buyer.providers.private_offers[node, offer.model] = offer
         providers = ModelProviders(offer.name, offer.model, {node: offer}, Sellers(only=frozenset({node})))
         async with buyer.converse(conversation_request(providers, 0)) as conversation:
             return await conversation.ask(InferTask(prompts=(question,), num_predict=tokens))

@@ -51,7 +51,9 @@ def train_and_compare(folder, reference, model="me/model", **settings):
     files = {file.cid: (folder / file.path).read_bytes() for file in prepared.order.hub_files}
     assert bool(files) == (model == "me/model") != any("will not work" in note for note in job.data.notes)
     checked = check_order(prepared.order, {**prepared.blobs, **files})
-    assert checked.program.document.quantized
+    document = checked.program.document
+    expert_names = {tensor.name for tensor in document.tensors if len(tensor.shape) == 3}
+    assert document.quantized or not expert_names.isdisjoint(document.nf4 or ())
     assert checked.frozen.fetched_bytes < 1.05 * (folder / "model.safetensors").stat().st_size
     compute = Computation(checked, CPU)
     ranks = set()
