@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -20,6 +19,7 @@ import httpx2
 import pytest
 
 from cyxnode.executor.data.tensors import write_tensors
+from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.status.running import node_url
 from support.gateway.browsers import CONTRAST, FITS_WIDTH, open_browser
 from support.harness.patience import HANG_S
@@ -367,7 +367,7 @@ def test_an_identity_cannot_run_in_two_processes(network: Network) -> None:
 
 def test_a_damaged_journal_is_never_repaired_in_silence(network: Network) -> None:
     journal = network.home / "damaged" / "journal"
-    shutil.copytree(network.home / "alice" / "journal", journal, ignore=shutil.ignore_patterns("*-wal", "*-shm"))
+    open_buyer_journal(journal).close()
     (journal / "records.sqlite3").write_text("nonsense\n")
     assert_one_line(network.run("run", "--name", "damaged", "--listen", "127.0.0.1:0"), "data dir", 2)
 
