@@ -203,7 +203,7 @@ class Witness:
     def standstill_s(self):
         return self._now_s - self._held_at_s[Fact.ADVANCES]
 
-    def _held(self, fact, within_s):
+    def _was_true_within(self, fact, within_s):
         if fact is Fact.DISK_FULL:
             within_s += DISK_STALE_S
         return self._now_s - self._held_at_s.get(fact, -math.inf) <= within_s
@@ -218,7 +218,7 @@ class Witness:
         self._note_facts()
         self.shown_states.add(summary.job_state)
         asked_stale_s = HEARD_STALE_S + self._now_s - began_s
-        is_waiting_out = not summary.left and self._held(Fact.WORKER_UNREACHABLE, SILENT_STALE_S)
+        is_waiting_out = not summary.left and self._was_true_within(Fact.WORKER_UNREACHABLE, SILENT_STALE_S)
         for answer in answers:
             self._check(answer, SILENT_STALE_S if is_waiting_out else asked_stale_s)
         for answer in queue_answers:
@@ -266,22 +266,24 @@ class Witness:
             return
         blockers = [fact for words, fact in BLOCKER_WORDS.items() if re.search(words, answer.words)]
         for fact in blockers:
-            if not self._held(fact, stale_s):
+            if not self._was_true_within(fact, stale_s):
                 self._record(f"it names a blocker that does not exist ({fact})", answer)
-        is_chain_just_back = self._held(Fact.CHAIN_OFF, CHAIN_RETRY_S) and not self.scene.is_chain_off
+        is_chain_just_back = self._was_true_within(Fact.CHAIN_OFF, CHAIN_RETRY_S) and not self.scene.is_chain_off
         if (
             answer.state in BUSY_STATES
             and not (blockers or answer.is_blocked or is_chain_just_back)
-            and not self._held(Fact.ADVANCES, STANDSTILL_S)
+            and not self._was_true_within(Fact.ADVANCES, STANDSTILL_S)
         ):
             self._record(f"a job that stands still is shown as {answer.state}, without a blocker", answer)
-        is_justified = any(self._held(fact, stale_s) for fact in STATE_FACTS.get(answer.state, ()))
+        is_justified = any(self._was_true_within(fact, stale_s) for fact in STATE_FACTS.get(answer.state, ()))
         if answer.state not in (None, JobState.RUNNING) and not is_justified:
             self._record(f"nothing justifies the state '{answer.state}'", answer)
-        if re.search(WORKER_IS_OFFLINE, answer.words) and not self._held(Fact.WORKER_OFF, stale_s):
+        if re.search(WORKER_IS_OFFLINE, answer.words) and not self._was_true_within(Fact.WORKER_OFF, stale_s):
             self._record("a worker that is on is called offline", answer)
-        can_return = self._held(Fact.CONTRACT_OPEN, stale_s) and self._held(Fact.WORKER_MAY_RETURN, stale_s)
-        if re.search(AWAITS_WORKER, answer.words) and not can_return and not self._held(Fact.ALL_PAID, 0):
+        can_return = self._was_true_within(Fact.CONTRACT_OPEN, stale_s) and self._was_true_within(
+            Fact.WORKER_MAY_RETURN, stale_s
+        )
+        if re.search(AWAITS_WORKER, answer.words) and not can_return and not self._was_true_within(Fact.ALL_PAID, 0):
             self._record("it promises a worker that will never continue the job", answer)
         self._check_progress(answer, stale_s)
 
@@ -289,7 +291,7 @@ class Witness:
         if (blocker := summary.activity.blocker) is None:
             if summary.job_state in BLOCKED_STATES:
                 self._record("a job that waits has no blocker", answer)
-        elif not any(self._held(fact, stale_s) for fact in BLOCKER_FACTS.get(blocker.cause, ())):
+        elif not any(self._was_true_within(fact, stale_s) for fact in BLOCKER_FACTS.get(blocker.cause, ())):
             self._record(f"its blocker '{blocker.cause}' does not exist", answer)
         elif (blocker.ended_by == "buyer") != (summary.activity.state is JobState.STOPPED):
             self._record("exactly the jobs that have stopped wait for their buyer", answer)
@@ -307,7 +309,7 @@ class Witness:
         self._has_shown_end |= has_ended
         if has_ended != (summary.outcome is not None):
             self._record("exactly the jobs that have ended have an outcome", answers[0])
-        if summary.outcome == "completed" and not self._held(Fact.ALL_PAID, 0):
+        if summary.outcome == "completed" and not self._was_true_within(Fact.ALL_PAID, 0):
             self._record("a job is shown as completed before it is", answers[0])
         for answer in answers:
             if self._has_shown_end and answer.state is not JobState.ENDED:

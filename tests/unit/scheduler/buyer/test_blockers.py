@@ -17,7 +17,8 @@ from support.market.node_world import sample_request
 @pytest.mark.parametrize("cause", BlockerCause)
 def test_a_logged_blocker_is_read_back_until_it_ends(cause):
     blocker = Blocker.of(cause, "the detail", "founder")
-    begin, end = blocker_event(blocker), blocker_event(None, blocker)
+    begin = blocker_event(blocker)
+    end = blocker_event(None, blocker)
     assert blocker_after(None, begin.stage, begin.detail, facts_of(begin)) == blocker
     assert blocker_after(blocker, "seated", "", StageFacts()) == blocker
     assert blocker_after(blocker, end.stage, end.detail, facts_of(end)) is None
