@@ -16,7 +16,19 @@ class KindTraits:
     is_interactive: bool = False
     """Its buyer stays, and signs for each response. So it has no jury, no plan, and no other process can resume it."""
     has_instalments: bool = False
-    """It is claimed and paid in parts. So it can wait in a queue, and another worker can resume it."""
+    """It is claimed and paid in parts. So another worker can resume it."""
+    is_queued: bool = False
+    """It can wait in a member's queue."""
+    is_movable: bool = True
+    """Its buyer gives notice to a silent or late worker, and sells what that has left to another."""
+    is_tried_first: bool = True
+    """Its worker computes one unit as a trial, before it commits to the job."""
+    is_verifiable: bool = True
+    """Jurors can repeat its work."""
+    has_steady_steps: bool = False
+    """Its units take about equally long, so a worker can tell when it has stalled or overruns its bid."""
+    counts_seconds: bool = False
+    """Its units are seconds of running time, up to a limit. So it may end early, and has no known share of progress."""
     has_weights: bool = False
     """Its checkpoints and its result are trained weights."""
     counts_tokens: bool = False
@@ -28,10 +40,20 @@ class KindTraits:
 
 
 KINDS: dict[JobKind, KindTraits] = {
-    "train": KindTraits(unit=("step", "steps"), has_instalments=True, has_weights=True),
-    "predict": KindTraits(unit=("batch", "batches"), has_instalments=True),
+    "train": KindTraits(
+        unit=("step", "steps"), has_instalments=True, is_queued=True, has_steady_steps=True, has_weights=True
+    ),
+    "predict": KindTraits(unit=("batch", "batches"), has_instalments=True, is_queued=True, has_steady_steps=True),
     "infer": KindTraits(counts_tokens=True),
-    "converse": KindTraits(is_interactive=True, counts_tokens=True),
+    "converse": KindTraits(is_interactive=True, is_tried_first=False, is_verifiable=False, counts_tokens=True),
+    "script": KindTraits(
+        unit=("second", "seconds"),
+        is_queued=True,
+        is_movable=False,
+        is_tried_first=False,
+        is_verifiable=False,
+        counts_seconds=True,
+    ),
 }
 _UNKNOWN = KindTraits()
 

@@ -18,6 +18,7 @@ from .causes import cause_of
 from .errors import RemoteError
 from .hub import HubFile, HubFiles
 from .inference import EngineName, InferTask, max_prompt_tokens
+from .limits import scripts as script_limits
 from .limits.compute import (
     ACCUMULATION_MAX,
     EVALUATIONS_MAX,
@@ -34,6 +35,9 @@ from .units import Bytes32, CidText, JobKind, Precision
 
 OptimizerName = Literal["adamw", "adam", "sgd"]  # see `executor/optimizers/`
 TokenUnits = Annotated[int, Meta(ge=1, le=TOKEN_UNITS_MAX)]
+ScriptText = Annotated[str, Meta(max_length=script_limits.VALUE_MAX_CHARS, pattern=r"^[^\x00]*\Z")]
+VariableName = Annotated[str, Meta(max_length=128, pattern=r"^[A-Za-z_][A-Za-z0-9_]*\Z")]
+Variables = Annotated[tuple[tuple[VariableName, ScriptText], ...], Meta(max_length=script_limits.VARIABLES_MAX)]
 
 
 class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="kind"):
@@ -235,8 +239,37 @@ class ConversationOrder(_Order, frozen=True, kw_only=True, tag="conversation"):
         return self.units_of(max_prompt_tokens(task), 0 if task.dimensions else task.num_predict)
 
 
+class ScriptOrder(_Order, frozen=True, kw_only=True, tag="script"):
+    """A member's own program, which runs in its uploaded folder. No juror can verify it (`scripts.py`)."""
+
+    kind = "script"
+    runs: Literal["script", "notebook", "command"]
+    command: Annotated[tuple[ScriptText, ...], Meta(min_length=1, max_length=script_limits.ARGUMENTS_MAX)]
+    """The path of the script or notebook in the folder, or a program's name, followed by the arguments."""
+    manifest: CidText  # the `Manifest` of the folder
+    contents: Annotated[tuple[CidText, ...], Meta(max_length=script_limits.INPUT_BLOBS_MAX)]  # the blobs that it names
+    packages: Annotated[tuple[ScriptText, ...], Meta(max_length=script_limits.VARIABLES_MAX)] = ()  # from `--with`
+    variables: Variables = ()
+    secret_names: Annotated[tuple[VariableName, ...], Meta(max_length=script_limits.VARIABLES_MAX)] = ()
+    """The variables whose values travel outside the order, in `ScriptCredentials`."""
+    time_limit_s: Annotated[int, Meta(ge=1, le=script_limits.TIME_LIMIT_MAX_S)] = script_limits.TIME_LIMIT_DEFAULT_S
+    restart: bool = False  # whether it is started again after a pause or a crash of the node
+    secret: Bytes32  # salts the order's hash
+    gpus: Annotated[int, Meta(ge=2, le=GPUS_MAX)] | UnsetType = UNSET  # absent for one device; read it as `ranks`
+
+    @property
+    def blobs(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys((self.manifest, *self.contents)))
+
+    @property
+    def units(self) -> int:
+        """The most seconds of running time that the buyer pays for."""
+        return self.time_limit_s
+
+
 ProgramOrder = TrainOrder | PredictOrder  # the orders that run a captured graph
-AnyOrder = ProgramOrder | AnswerOrder | ConversationOrder
+SlotOrder = ProgramOrder | ScriptOrder  # the orders that any node's slots can run, as opposed to a model's servers
+AnyOrder = SlotOrder | AnswerOrder | ConversationOrder
 _DECODER = msgspec.msgpack.Decoder(AnyOrder)
 
 

@@ -15,6 +15,10 @@ def pool_id(name: str) -> bytes:
     return sha256(b"cyx/pool" + name.encode()).digest()
 
 
+SCRIPT_POOL = pool_id("script")
+"""Script jobs have a pool of their own, because a node of release 0.6.0 bans whoever forwards one to it."""
+
+
 def model_pool(model: bytes) -> bytes:
     """Return the pool of a language model's conversations, given its `model_id` (`executor/text/model.py`)."""
     return pool_id(model.hex())

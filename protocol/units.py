@@ -20,7 +20,7 @@ Bytes32 = Annotated[bytes, Meta(min_length=32, max_length=32)]  # an id or a has
 CidText = Annotated[str, Meta(max_length=128, pattern=r"^b[a-z2-7]{20,120}\Z")]
 MicroCyx = NewType("MicroCyx", int)
 Lamports = NewType("Lamports", int)
-JobKind = Literal["train", "predict", "infer", "converse"]
+JobKind = Literal["train", "predict", "infer", "converse", "script"]
 Precision = Literal["float32", "bf16"]  # see `protocol/precision.py`
 if TYPE_CHECKING:
     Buffer = bytes | memoryview  # large data is a view of a memory-mapped file

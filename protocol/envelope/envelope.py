@@ -15,7 +15,7 @@ from msgspec import Meta
 
 from ..errors import RemoteError, VersionMismatch
 from ..limits.shared import RESPONSE_MAX_BYTES
-from ..messages import conversation, deal, hosting, presence, queue, trade
+from ..messages import conversation, deal, hosting, presence, queue, scripts, trade
 from ..messages.fields import Message, Sig
 from ..units import Bytes32, NodeId
 from . import codec
@@ -36,6 +36,8 @@ KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in (
     queue.QueueBid, queue.QueueRequest, queue.QueueList, hosting.HostRequest, hosting.HostStatus,
     conversation.Prompt, conversation.Stop, conversation.Piece, conversation.Answered,
     conversation.PromptPart, conversation.Replay,
+    scripts.CredentialsRequest, scripts.ScriptCredentials, scripts.OutputRequest, scripts.ScriptOutput,
+    scripts.SnapshotRequest, scripts.Snapshot,
 )}  # fmt: skip
 """The message types that an envelope can carry, by their name on the wire."""
 

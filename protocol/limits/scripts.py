@@ -1,0 +1,20 @@
+"""Limits on script jobs that buyers and workers share."""
+
+from .compute import STEPS_MAX
+
+TIME_LIMIT_DEFAULT_S = 12 * 3_600  # of a job, and also an owner's cap
+TIME_LIMIT_MAX_S = 7 * 86_400
+assert TIME_LIMIT_MAX_S <= STEPS_MAX, "a claim could not state the running time"
+RESTARTS_MAX = 10  # how often a job with `restart` is started again
+ARGUMENTS_MAX = 1_024
+VARIABLES_MAX = 128  # variables, and likewise secrets and packages
+VALUE_MAX_CHARS = 32_768  # of an argument, a variable or a secret
+INPUT_FILES_MAX = 100_000
+INPUT_BLOBS_MAX = 4_096  # small files share a blob, so that the order can list all blobs
+RESULT_FILES_MAX = 2_000
+PATH_MAX_BYTES = 1_024
+MANIFEST_MAX_BYTES = 32 * 1024**2
+LOG_MAX_BYTES = 256 * 1024**2  # more output ends the job
+LOG_PIECE_BYTES = 128 * 1024  # of the log, per response
+LOG_WAIT_S = 5.0  # how long a worker holds a request while there is no new output
+STOP_GRACE_S = 20.0  # between SIGTERM and SIGKILL

@@ -1,0 +1,115 @@
+"""The files and the outcome of a script job, which runs a member's own program (docs/guides/scripts.md).
+
+The order (`ScriptOrder`) names a `Manifest` of the uploaded folder. The claim's result is a `ScriptResult`, which names
+the files that the script has written. Each side treats the other's paths as untrusted.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from .envelope import codec
+from .limits import scripts as limits
+from .messages.fields import Count, Message, Text, UInt53
+from .units import Buffer, CidText
+
+EndCause = Literal[
+    "exited",  # The script has ended by itself, with any exit code.
+    "setup",  # Its environment could not be installed, or the sandbox could not start.
+    "stopped",  # The buyer, the owner or a rule of the owner has stopped it.
+    "interrupted",  # The node has crashed or was switched off.
+    "timeout",
+    "memory",
+    "processes",
+    "disk",
+    "output",
+]
+
+
+def path_problem(path: str) -> str:
+    """Return why a path cannot name a file below a job's folder, or an empty string."""
+    if any(part in ("", ".", "..") for part in path.split("/")):
+        return "is not a plain relative path"
+    if not path.isprintable() or "\\" in path:
+        return "has a control character or a backslash"
+    return f"is longer than {limits.PATH_MAX_BYTES} bytes" if len(path.encode()) > limits.PATH_MAX_BYTES else ""
+
+
+class FileEntry(Message, frozen=True, kw_only=True):
+    """A regular file. Its content is `size` bytes of the blob `cid`, from `offset` on."""
+
+    path: str  # relative to the job's folder, with "/" as the separator
+    size: UInt53
+    cid: CidText
+    offset: UInt53 = 0  # Only uploaded files share a blob.
+    is_executable: bool = False
+
+    def __post_init__(self) -> None:
+        if problem := path_problem(self.path):
+            raise ValueError(f"the path {self.path!r:.80} {problem}")
+
+
+def _check_distinct(files: tuple[FileEntry, ...]) -> None:
+    paths = {entry.path for entry in files}
+    if len(paths) < len(files):
+        raise ValueError("a path is listed twice")
+    for path in paths:
+        while path := path.rpartition("/")[0]:
+            if path in paths:
+                raise ValueError(f"{path!r:.80} is both a file and a folder")
+
+
+class Manifest(Message, frozen=True, kw_only=True):
+    """The uploaded folder."""
+
+    files: Annotated[tuple[FileEntry, ...], Meta(max_length=limits.INPUT_FILES_MAX)]
+
+    def __post_init__(self) -> None:
+        _check_distinct(self.files)
+
+
+class ScriptExit(Message, frozen=True, kw_only=True):
+    """How a script has ended. `code` is as a shell reports it, so 128 plus the number of a fatal signal."""
+
+    cause: EndCause
+    code: Annotated[int, Meta(ge=0, le=255)]
+    detail: Text = ""  # a sentence with the figures and the fix, unless the script has ended by itself
+
+    @property
+    def has_succeeded(self) -> bool:
+        return self.cause == "exited" and not self.code
+
+    @property
+    def failure(self) -> str:
+        """Why the job has not succeeded, or an empty string."""
+        return "" if self.has_succeeded else self.detail or f"the script exited with code {self.code}"
+
+
+class ScriptResult(Message, frozen=True, kw_only=True):
+    """All that a script job delivers. Each file is a blob of its own, and so is the log."""
+
+    exit: ScriptExit
+    files: Annotated[tuple[FileEntry, ...], Meta(max_length=limits.RESULT_FILES_MAX)]
+    log: CidText
+    log_bytes: Annotated[int, Meta(ge=0, le=2 * limits.LOG_MAX_BYTES)]
+    seconds: Count  # the running time, over all starts
+    restarts: Count = 0
+
+    def __post_init__(self) -> None:
+        _check_distinct(self.files)
+
+    @property
+    def blobs(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys((self.log, *(entry.cid for entry in self.files))))
+
+
+def read_manifest(data: Buffer) -> Manifest:
+    """Decode an untrusted manifest. Raises RemoteError."""
+    return codec.decode(bytes(data), Manifest, max_bytes=limits.MANIFEST_MAX_BYTES)
+
+
+def read_script_result(data: Buffer) -> ScriptResult:
+    """Decode an untrusted result. Raises RemoteError."""
+    return codec.decode(bytes(data), ScriptResult, max_bytes=limits.MANIFEST_MAX_BYTES)
