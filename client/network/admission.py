@@ -111,7 +111,7 @@ class _HomeAdmission:
         self._invite = self._joined_invite() or self._invite
         if signer_of(self._invite) != self._roster.signer:
             self._roster.start_over(signer_of(self._invite))
-            self.gate.exchange.voucher = self._voucher()
+            self._roster.own_voucher = self._voucher()
         self._roster.keep(stored_list(self._home, self._invite))
         return current_view(self._home, self._invite).bootstrap
 

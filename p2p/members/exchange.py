@@ -12,7 +12,7 @@ from contextlib import suppress
 from ...protocol.envelope import codec
 from ...protocol.errors import Refusal, RemoteError
 from ...protocol.limits.members import GREETING_TIMEOUT_S
-from ...protocol.members.greeting import GREETING_MAX_BYTES, MEMBERS_PROTOCOL, Greeting, Voucher, decode_greeting
+from ...protocol.members.greeting import GREETING_MAX_BYTES, MEMBERS_PROTOCOL, Greeting, decode_greeting
 from ...protocol.members.member_list import open_list
 from ...protocol.members.roster import Roster
 from ...protocol.ports.transport import Transport
@@ -25,10 +25,9 @@ assert GREETING_MAX_BYTES <= REQUEST_MAX_BYTES, "a full member list could not be
 class GreetingExchange:
     """Sends and answers one key's greetings. `on_greeting` is called after each that it has received."""
 
-    def __init__(self, roster: Roster, voucher: Voucher | None, on_greeting: Callable[[], None]) -> None:
+    def __init__(self, roster: Roster, on_greeting: Callable[[], None]) -> None:
         self._roster = roster
         self._on_greeting = on_greeting
-        self.voucher = voucher
 
     async def answer(self, peer: NodeId, payload: bytes) -> bytes:
         """Handle a request on MEMBERS_PROTOCOL."""
@@ -50,12 +49,13 @@ class GreetingExchange:
 
     def _greeting_for(self, peer: NodeId, received: Greeting | None) -> Greeting:
         signed = self._roster.signed
+        voucher = self._roster.own_voucher
         if signed is None:
-            return Greeting(voucher=self.voucher)
+            return Greeting(voucher=voucher)
         standing = self._roster.standing(peer, None if received is None else received.voucher)
         is_behind = received is not None and (received.version is None or received.version < signed.version)
         member_list = signed.raw if is_behind and standing == "admitted" else b""
-        return Greeting(version=signed.version, voucher=self.voucher, standing=standing, member_list=member_list)
+        return Greeting(version=signed.version, voucher=voucher, standing=standing, member_list=member_list)
 
     def _receive(self, peer: NodeId, raw: bytes) -> Greeting:
         roster = self._roster

@@ -61,7 +61,8 @@ class MemberGate:
         on_founder_answer: Callable[[GatedTransport, Greeting], Awaitable[None]] | None = None,
     ) -> None:
         self.roster = roster
-        self.exchange = GreetingExchange(roster, voucher, self._notify)
+        self.roster.own_voucher = voucher
+        self.exchange = GreetingExchange(roster, self._notify)
         self._clock = clock
         self._founder_addresses = founder_addresses
         self._on_founder_answer = on_founder_answer

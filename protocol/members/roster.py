@@ -33,6 +33,7 @@ class Roster:
         self.genesis = genesis
         self.signer = signer
         self.has_faucet = has_faucet
+        self.own_voucher: Voucher | None = None  # The gate of the process's transport sets it.
         self.signed: SignedList | None = None
         self.listeners: list[Callable[[SignedList], None]] = []
         self._signing_key = signing_key

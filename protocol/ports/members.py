@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from ..members.greeting import Voucher
 from ..units import NodeId
 
 
@@ -26,6 +27,10 @@ class Members(Protocol):
     def founder(self) -> str | None:
         """The name of the home that runs the network, or None if it is unknown."""
 
+    @property
+    def own_voucher(self) -> Voucher | None:
+        """The voucher that this process's key presents in its greeting, or None if it has none."""
+
     def admits(self, node: NodeId) -> bool:
         """Return whether `node` may take part. Only a closed list refuses any key."""
 
@@ -46,6 +51,7 @@ class PublicNetwork:
     is_closed = False
     has_faucet = False
     founder = None
+    own_voucher = None
 
     def admits(self, node: NodeId) -> bool:
         return True

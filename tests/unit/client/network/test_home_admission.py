@@ -67,6 +67,12 @@ async def test_an_upgraded_home_enrols_by_itself_and_its_other_processes_follow(
     assert guest_roster.home_of(NODE) == "ada"
 
 
+async def test_the_members_port_has_the_voucher_of_its_process_before_any_greeting(network):
+    voucher = gate_of(network.home, NODE, PROGRAM, is_buyer=True).roster.own_voucher
+    assert voucher.home == home_key(network.home).node_id
+    assert voucher.is_valid(NODE, network.registry.roster.signer)
+
+
 async def test_a_latecomer_with_a_revoked_invite_is_told_at_startup(network, autojump_clock):
     network.registry.apply(ListChange(new_invite=True))
     with pytest.RaisesGroup(pytest.RaisesExc(NotAMember, match="not a member.*network join"), flatten_subgroups=True):
