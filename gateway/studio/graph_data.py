@@ -9,8 +9,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import msgspec
 import trio
-from msgspec import UNSET, Struct, UnsetType, convert, to_builtins
+from msgspec import UNSET, Struct, UnsetType, to_builtins
 from starlette.requests import Request
 
 from ...common.files import read_or_map
@@ -155,5 +156,5 @@ async def _trained_graph(training: Training) -> tuple[str, Path, TrainedPreproce
         except (OSError, BadTensors):
             raise LocalError("its result cannot be read", field="run_id", fix="restore the run's files") from None
         if preprocessing := recorded_preprocessing(weights):
-            return definition, path, convert(to_builtins(preprocessing), TrainedPreprocessing)
+            return definition, path, msgspec.convert(to_builtins(preprocessing), TrainedPreprocessing)
     raise LocalError("has not trained a graph with auto_preprocess", field="run_id", fix="train one in the editor")

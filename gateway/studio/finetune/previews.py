@@ -7,8 +7,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import trio
-from msgspec import convert
 
 from ....prepare.spec import FinetuneSpec
 from ...capture.messages import CaptureTask
@@ -60,7 +60,7 @@ class Previews:
         report = state.get("report", {})
         for problem in (*report.get("problems", ()), *report.get("problem_groups", ())):
             problem.update(runs.public_settings(problem))
-        return convert(state, WorkingTask) if task.result is None else convert(state, ReadyPreview)
+        return msgspec.convert(state, WorkingTask) if task.result is None else msgspec.convert(state, ReadyPreview)
 
     async def _preview(self, runs: KeyRuns, spec: FinetuneSpec, task: Task[Report]) -> Report:
         local_spec = await trio.to_thread.run_sync(with_local_paths, spec, runs)

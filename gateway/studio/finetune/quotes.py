@@ -11,7 +11,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
-from msgspec import convert, structs
+import msgspec
+from msgspec import structs
 
 from ....client.requester.estimate import Estimate, scale_estimate
 from ....prepare.spec import JobSpec
@@ -112,7 +113,7 @@ class Quotes:
         if task.error is not None:
             return FailedTask(error=setting_error(runs.public_error(task.error, spec.given())))
         if (capture := task.result) is None:
-            return convert(task.progress(), WorkingTask)
+            return msgspec.convert(task.progress(), WorkingTask)
         request, estimate = await self._estimate(capture, spec)
         quote = ReadyQuote(
             steps=request.units * (capture.run.rounds or 1),
