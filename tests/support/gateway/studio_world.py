@@ -54,7 +54,8 @@ class Studio:
     def stop(self) -> None:
         with self._stack:
             self.process.terminate()
-            assert self.process.wait(HANG_S) == 0, self.log.read_text()
+            exit_code = self.process.wait(HANG_S)
+            assert exit_code == 0, f"the studio ended with exit code {exit_code}; its log:\n{self.log.read_text()}"
 
     def restart(self) -> None:
         self.stop()

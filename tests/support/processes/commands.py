@@ -32,6 +32,7 @@ def environment(home: Path) -> dict[str, str]:
     variables = {name: value for name, value in os.environ.items() if not name.startswith("CYXNODE_")}
     variables["CYXNODE_ALLOW_BATTERY"] = "1"  # the tests may run on a laptop
     variables["CYXNODE_UPNP"] = "0"  # and must leave its router alone
+    variables["PYTHONFAULTHANDLER"] = "1"  # a crash in native code leaves the stack of each thread in the log
     return {**variables, "CYXNODE_HOME": str(home), "TMPDIR": str(home), "COLUMNS": "200"}
 
 
