@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Sequence
 
 
 def parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
@@ -17,6 +18,13 @@ def is_loopback(host: str) -> bool:
     """Return whether a name or an address can only mean this machine."""
     address = parse_ip(host)
     return host == "localhost" if address is None else address.is_loopback
+
+
+def is_on_loopback(bootstrap: Sequence[str]) -> bool:
+    """Return whether there are bootstrap addresses and all of them are loopback addresses."""
+    return bool(bootstrap) and all(
+        address.count("/") > 2 and is_loopback(address.split("/")[2]) for address in bootstrap
+    )
 
 
 def address_group(host: str) -> str:

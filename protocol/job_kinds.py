@@ -28,15 +28,20 @@ class KindTraits:
     has_steady_steps: bool = False
     """Its units take about equally long, so a worker can tell when it has stalled or overruns its bid."""
     counts_seconds: bool = False
-    """Its units are seconds of running time, up to a limit. So it may end early, and has no known share of progress."""
+    """Its units are seconds of running time, up to a limit. So its progress and its end are unknown."""
     has_weights: bool = False
     """Its checkpoints and its result are trained weights."""
     counts_tokens: bool = False
-    """Its contract's units are the most that it may use, so it can be complete with fewer."""
+    """Its units are billable tokens, up to a limit."""
 
     @property
     def has_single_claim(self) -> bool:
         return not (self.is_interactive or self.has_instalments)
+
+    @property
+    def may_end_early(self) -> bool:
+        """Whether its contract's units are a limit, so that it can be complete with fewer."""
+        return self.counts_tokens or self.counts_seconds
 
 
 KINDS: dict[JobKind, KindTraits] = {

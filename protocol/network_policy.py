@@ -98,6 +98,11 @@ class NetworkPolicy:
         return self.members.is_closed or not self.members.has_list
 
     @property
+    def runs_scripts(self) -> bool:
+        """Whether an owner may allow a member's script jobs."""
+        return self.members.is_closed
+
+    @property
     def refused_open_s(self) -> int:
         """How long a refused claim stays open, so that its buyer can accept it."""
         return limits.REFUSED_OPEN_S if self.members.has_list else 0

@@ -80,6 +80,11 @@ class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field=
         return getattr(self, "first_step", 0) + getattr(self, "first_batch", 0)
 
     @property
+    def survives_pause(self) -> bool:
+        """Whether a worker can interrupt the order, and continue it later."""
+        return True
+
+    @property
     def precision(self) -> Precision:
         """The precision of a training or prediction job, float32 by default."""
         return "bf16" if getattr(self, "mixed_precision", UNSET) == "bf16" else "float32"
@@ -213,6 +218,10 @@ class AnswerOrder(_Order, frozen=True, kw_only=True, tag="answers"):
             raise ValueError("embeddings and logprobs are available only in conversations")
 
     @property
+    def survives_pause(self) -> bool:
+        return False  # It has no checkpoints.
+
+    @property
     def units(self) -> int:
         """The number of prompts. As units of verification, they are numbered from 1."""
         return len(self.task.prompts)
@@ -260,6 +269,10 @@ class ScriptOrder(_Order, frozen=True, kw_only=True, tag="script"):
     @property
     def blobs(self) -> tuple[str, ...]:
         return tuple(dict.fromkeys((self.manifest, *self.contents)))
+
+    @property
+    def survives_pause(self) -> bool:
+        return self.restart
 
     @property
     def units(self) -> int:

@@ -20,7 +20,7 @@ from ..protocol.limits.compute import IDLE_SLOTS_POLL_S, OFFERS_POLL_S
 from ..protocol.limits.deal import RESTORE_CHECK_S, STAKE_RETRY_S
 from ..protocol.messages.queue import QueueRequest
 from ..protocol.order import ConversationOrder, decode_order
-from ..protocol.pool_ids import model_pool
+from ..protocol.pool_ids import SCRIPT_POOL, model_pool
 from ..protocol.ports.compute import Compute, Models, Order
 from ..protocol.ports.ledger import Faucet
 from ..protocol.ports.machine import Randomness
@@ -40,7 +40,7 @@ from .juror.juror import Juror
 from .juror.registration import JurorRegistrar
 from .peers.known import KnownPeers
 from .peers.service import PresenceService
-from .wire.protocols import QUEUE
+from .wire.protocols import QUEUE, QUEUE_WITH_SCRIPTS
 from .wire.supervision import plain_nursery, supervised
 from .wire.wire import Wire
 from .worker.awards.awards import AwardHandler
@@ -55,6 +55,8 @@ from .worker.conversations.conversation import ConversationWorker, open_worker, 
 from .worker.queue.queue import JobQueue
 from .worker.queue_bids import QueueBidder, suitable_slots
 from .worker.queue_listing import QueueListing
+from .worker.scripts.host import ScriptHost
+from .worker.scripts.service import ScriptService
 from .worker.slot_sharing import SlotSharing
 from .worker.training.session import SessionHandle
 from .worker.worker import Worker
@@ -87,6 +89,7 @@ class Node:
         settings: NodeSettings,
         conversations: ConversationWorker | None,
         faucet: Faucet | None = None,
+        script_host: ScriptHost | None = None,
     ) -> None:
         chain = records.chain
         data = records.data
@@ -142,7 +145,8 @@ class Node:
         queue_bidder = QueueBidder(self.bidder, self.offers, self.queue, self.queued, self.listing)
         self.bidder.respond_with_queue = queue_bidder.respond
         self.offers.queue_ends_at_ms = self.listing.ends_at_ms
-        party.wire.serve(QUEUE, QueueRequest, self.listing.serve)
+        party.wire.serve(QUEUE, QueueRequest, self.listing.serve_without_scripts)
+        party.wire.serve(QUEUE_WITH_SCRIPTS, QueueRequest, self.listing.serve)
         open_jobs = ChainMap[JobId, Any](self.queued.jobs, self.worker.runs)
         self.market_jobs = MarketJobs(self.bidder, data)
         self.awards = AwardHandler(
@@ -158,6 +162,18 @@ class Node:
         self._selling = dict[bytes, trio.CancelScope]()
         for service in (data, records, self.worker, self.juror):
             service.start()
+        self.scripts = None if script_host is None else self._start_scripts(script_host)
+
+    def _start_scripts(self, host: ScriptHost) -> ScriptService:
+        worker = self.worker
+        scripts = ScriptService(
+            host, self.records, lambda: self.compute.slots, worker.end_for_owner, worker.stop_request
+        )
+        worker.scripts = scripts
+        self.queued.scripts = scripts
+        self.bidder.script_obstacle = scripts.why_declined
+        scripts.start()
+        return scripts
 
     def update_pools(self) -> None:
         """Join the pools that this node's slots and models currently qualify for, and leave all others.
@@ -174,6 +190,7 @@ class Node:
                 self.party.nursery.start_soon(self._sell, pool, self._selling[pool])
         offers = self.compute.offers()
         unverified_pools = {pool for offer in offers for pool in offer.pools if pool != offer.job_pool}
+        unverified_pools.add(SCRIPT_POOL)
         # Release 0.4.0 may have left a registration there, and a juror who cannot verify holds up honest claims.
         self.registrar.leave({model_pool(offer.model) for offer in offers if offer.engine})
         slots = [slot for slot in self.compute.slots if not slot.failure]
@@ -200,7 +217,6 @@ class Node:
         ignore_list = self.bidder.ignored["converse"]
         began_ms = self.bidder.now_ms()
         if not isinstance(decoded, ConversationOrder):
-            assert session is not None
             return await self.worker.fulfil(contract, order, session)
         assert self.conversations is not None, "a conversation was sold without models"
         if await self.conversations.serve(contract, decoded, self.bidder):
@@ -340,17 +356,18 @@ async def open_node(
     settings: NodeSettings,
     models: Models | None = None,
     is_audit: Callable[[bytes], bool] = lambda order: False,
+    scripts: ScriptHost | None = None,
 ) -> AsyncIterator[Node]:
     """Run a node while the context is open.
 
-    The context is entered once the node is listening for jobs. With `models`, the node also serves conversations.
-    `is_audit` is passed to the Worker.
+    The context is entered once the node is listening for jobs. With `models`, the node also serves conversations,
+    and with `scripts` it runs those that its owner allows. `is_audit` is passed to the Worker.
     """
     await fill_purse(ports.ledger, "stake", "the stake is short by", stake=settings.stake, faucet=ports.faucet)
     async with plain_nursery() as nursery:
         records = await ports.open_contracts(nursery)
         conversations = None if models is None else await open_worker(records.chain, models)
-        node = Node(records, compute, settings, conversations, ports.faucet)
+        node = Node(records, compute, settings, conversations, ports.faucet, scripts)
         node.worker.policy.is_audit = is_audit
         node.update_pools()
         await nursery.start(node.presence.run)

@@ -17,8 +17,7 @@ from ...protocol.ports.ledger import Ledger
 from ...protocol.units import JobId, NodeId, base58, parse_id
 from ...scheduler.buyer.log.job_log import number_of
 from ...scheduler.peers.service import PresenceService
-from ...scheduler.peers.versions import UPDATE_FIX, too_old_text
-from ...scheduler.wire.protocols import QUEUE
+from ...scheduler.peers.versions import UPDATE_FIX, queue_protocol, too_old_text
 from ...scheduler.wire.supervision import plain_nursery
 from ...scheduler.wire.wire import Wire
 from ..limits import CHAIN_SURVEY_TIMEOUT_S, QUEUE_TIMEOUT_S, SLOWNESS_MAX, USUAL_ROUND_TRIP_S
@@ -166,8 +165,9 @@ async def ask_providers(
 async def ask_queue(wire: Wire, node: NodeId, job: JobId | None = None, *, slowness: float = 1.0) -> QueueList:
     """Ask a node for its queue, or for one job. Raises RemoteError or TransientError."""
     timeout_s = slowness * QUEUE_TIMEOUT_S
+    protocol = queue_protocol(wire, node)
     with trio.move_on_after(timeout_s):
-        return (await wire.ask(node, QUEUE, QueueRequest(job=job), QueueList, within_s=timeout_s)).message
+        return (await wire.ask(node, protocol, QueueRequest(job=job), QueueList, within_s=timeout_s)).message
     raise PeerUnreachable(f"no answer within {timeout_s:.0f} s")
 
 

@@ -7,6 +7,7 @@ MB of 10^6 bytes, rounded up as an announce states them.
 from __future__ import annotations
 
 from ..job_kinds import traits
+from ..limits.scripts import SPEED_RANKING_MS
 from ..limits.shared import MICRO
 from ..limits.trade import (
     FETCH_MB_PER_S,
@@ -18,6 +19,7 @@ from ..limits.trade import (
     GPU_SMALL_MFLOP_PER_S,
     GPU_STEP_LAUNCHES_MAX,
     JUROR_COST_MICRO_PER_MB,
+    REFERENCE_GPU_MFLOP_PER_S,
     SLOWDOWN_MAX,
     STATES_JUDGED,
 )
@@ -51,6 +53,17 @@ def computing_ms(work_mflop: int, units: int, mflop_per_s: int, device: str, ran
     """Return the time for all units of a job on `ranks` slots of this throughput, at least one second."""
     work_mflop = work_mflop * 100 // (100 + FURTHER_RANK_PERCENT * (ranks - 1))
     return max(1_000, 1_000 * work_mflop // max(1, mflop_per_s), launches_ms(work_mflop, units, device))
+
+
+def working_ms(kind: str, work_mflop: int, units: int, mflop_per_s: int, device: str, ranks: int = 1) -> int:
+    """Return the time that a node bids for a job's units.
+
+    Nobody knows how long a script takes, so all nodes bid its time limit, and a slower one a few seconds more. The bid
+    that ends first is then the one that starts first, and among free nodes that of the fastest.
+    """
+    if not traits(kind).counts_seconds:
+        return computing_ms(work_mflop, units, mflop_per_s, device, ranks)
+    return 1_000 * units + SPEED_RANKING_MS * REFERENCE_GPU_MFLOP_PER_S // (REFERENCE_GPU_MFLOP_PER_S + mflop_per_s)
 
 
 def is_sliced(kind: str, state_mb: int) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from ..limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, LARGE_UNIT_MFLOP
-from ..pool_ids import pool_id
+from ..pool_ids import SCRIPT_POOL, pool_id
 from ..units import Precision
 
 
@@ -56,6 +56,11 @@ def precision_of(pool: bytes) -> Precision | None:
     """Return the precision of a pool's jobs; None for the pool of a language model."""
     program_pool = PROGRAM_POOLS.get(pool)
     return None if program_pool is None else program_pool.precision
+
+
+def runs_on_slots(pool: bytes) -> bool:
+    """Return whether a pool's jobs can take any slot. Those of a language model run where that is loaded."""
+    return pool in PROGRAM_POOLS or pool == SCRIPT_POOL
 
 
 def is_large(pool: bytes) -> bool:

@@ -25,16 +25,17 @@ from ..envelope.identity import KeyPair
 from ..errors import CyxError, LocalError
 from ..job_kinds import traits
 from ..units import format_cyx
-from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5, receipt6
+from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5, receipt6, receipt7
 from .frozen.receipt2 import Evidence, ReceiptFormat, Settled
 from .frozen.receipt4 import ProvenStage
 from .verification import FailedClaim
 
 RECEIPT_MAX_BYTES = 64 * 1024 * 1024  # a training of a million steps in 1,024 instalments takes about 12 MB
 _UNIX_S_MAX = 2**34  # An RPC server may report any time, and this bound is within the range of `datetime`.
-NEWEST = receipt6.ReceiptFormat()
+NEWEST = receipt7.ReceiptFormat()
+VERSION_6 = receipt6.ReceiptFormat()
 VERSION_5 = receipt5.ReceiptFormat()
-_RELEASED = receipt2.ReceiptFormat(), receipt3.ReceiptFormat(), receipt4.ReceiptFormat(), VERSION_5
+_RELEASED = receipt2.ReceiptFormat(), receipt3.ReceiptFormat(), receipt4.ReceiptFormat(), VERSION_5, VERSION_6
 FORMATS: dict[int, ReceiptFormat] = {receipt_format.version: receipt_format for receipt_format in (*_RELEASED, NEWEST)}
 
 
@@ -52,9 +53,11 @@ def format_for(evidence: Evidence) -> ReceiptFormat:
 def job_fields(stages: Sequence[ProvenStage], failed_claims: Sequence[FailedClaim] = ()) -> dict[str, Any]:
     """Return the fields that follow from a job's contracts. Raises RemoteError if they do not continue each other.
 
-    Version 5 is used where it says the same as version 6, so that release 0.4.0 can verify the receipt.
+    The oldest version that says the same as the newest is used, so that earlier releases can verify the receipt.
     """
-    fields = NEWEST.derive_job(stages)
+    if receipt7.is_script(stages[-1].found.award):
+        return NEWEST.derive_job(stages)
+    fields = VERSION_6.derive_job(stages)
     has_acceptance = any(receipt6.accepted_instalments(stage.found) for stage in stages)
     has_replay_fee = any(receipt6.has_replay_fee(stage.found) for stage in stages)
     if failed_claims or has_acceptance or has_replay_fee or fields["stages"][0]["first_unit"]:
@@ -176,7 +179,7 @@ def _findings(receipt: dict[str, Any], settlement: Settled) -> list[str]:
         lines.append(
             f"the worker signed response {receipt['result']['answer']}, its hash and its tokens; no juror verified it"
         )
-    at_most = "at most " if traits(award.announce.kind).counts_tokens else ""
+    at_most = "at most " if traits(award.announce.kind).may_end_early else ""
     units = f"{contract.units} of {at_most}{contract.terms.units} units"
     if instalments:
         signatures = [f"{len(jurors)} juror{'s' * (len(jurors) > 1)} signed their approval"] if jurors else []

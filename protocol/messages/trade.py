@@ -94,6 +94,7 @@ class Reason(IntEnum):
     DEVICE = 15
     GPUS = 16  # it cannot lease as many equal slots as the job has ranks
     GATED = 17  # it cannot download the order's gated weights, and could take the job if they were uploaded
+    CONSENT = 18  # its owner does not allow this script job, or the machine lacks the sandbox for it
 
 
 class DeclineCause(Enum):

@@ -19,6 +19,7 @@ import trio
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import ContractUndone
+from ...protocol.job_kinds import traits
 from ...protocol.limits.job import UNPAID_POLL_S
 from ...protocol.messages.deal import Progress
 from ...protocol.order import TrainOrder, decode_order
@@ -198,7 +199,8 @@ class JobRun:
             reader = self._metrics_reader = MetricsReader(transport, contract, order, self.recorder)
         try:
             async with plain_nursery() as nursery:
-                nursery.start_soon(Replacement(purchase, self.job, self.successors).watch)
+                if traits(order.kind).is_movable:
+                    nursery.start_soon(Replacement(purchase, self.job, self.successors).watch)
                 nursery.start_soon(self._stop_worker_when_due, purchase)
                 await self._hand_over(purchase)
                 if not (detach and self.handed_over.is_set()):

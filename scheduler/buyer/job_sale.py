@@ -16,8 +16,9 @@ from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.queue import QueueEntry
+from ...protocol.messages.scripts import ScriptCredentials
 from ...protocol.messages.trade import Reason
-from ...protocol.order import encode_order
+from ...protocol.order import ScriptOrder, encode_order
 from ...protocol.problems import Problem
 from ...protocol.units import format_cyx
 from ..contract.events import Bound, Kept, Named, Reached, Sent, clipped
@@ -141,7 +142,7 @@ class JobSeller:
     def _can_queue(self) -> bool:
         request = self.job.request
         policy = self.sales.party.policy
-        return policy.queues_jobs and traits(request.kind).has_instalments and not ends_as_in_0_4(request.terms, policy)
+        return policy.queues_jobs and traits(request.kind).is_queued and not ends_as_in_0_4(request.terms, policy)
 
     async def _missing_provider(self) -> Blocker | None:
         try:
@@ -208,6 +209,8 @@ class JobSeller:
         if plan.needs_consent:
             detail = f"{len(plan.failed_contracts)} claims failed; the last: {plan.cause}"
             raise ask_buyer(job, Blocker.of(BlockerCause.STOPPED, detail))
+        if isinstance(order := plan.request.order, ScriptOrder) and order.secret_names and not plan.request.secrets:
+            raise CannotResume("no worker had received its secrets, which are never stored", fix="submit it again")
         blobs = dict(plan.request.blobs)
         for cid in plan.request.order.blobs:
             if cid not in blobs:
@@ -305,6 +308,9 @@ class JobSeller:
             self.sales, announce, encoded, recorder.emit, sellers, upload.add, may_queue, self._is_patient, backlogs_ms
         )
         sale.model_nodes = quote.model_nodes
+        if isinstance(request.order, ScriptOrder):
+            sale.credentials = ScriptCredentials(job, party.wire.members.own_voucher, tuple(request.secrets.items()))
+            sale.known_sellers = frozenset(providers.online(request))
         sale.judge_only_nodes = providers.judge_only_nodes()
         sale.on_download = self._show_download
         until_ms = recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)

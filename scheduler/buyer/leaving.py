@@ -13,6 +13,7 @@ from enum import Enum, auto
 from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import CauseCode, with_fix
+from ...protocol.job_kinds import traits
 from ...protocol.messages.queue import QueueEnding
 from ...protocol.messages.trade import Reason
 from ...protocol.network_policy import NetworkPolicy
@@ -127,7 +128,7 @@ class Failover:
         leaving = await Leaving.of(purchase)
         job.recorder.stage("left", leaving.cause)
         await self._update_plan(leaving)
-        if job.stop is not None or not job.is_resumable:
+        if job.stop is not None or not (job.is_resumable and traits(job.log.kind).is_movable):
             return await self.ending.end_early("failed", Problem(leaving.cause))
         plan = job.plan
         is_declined = leaving.why is Why.DECLINED
@@ -154,6 +155,8 @@ class Failover:
         self.ending.funds.bookkeeper.see(contract)
         if not job.is_resumable:
             return
+        if not traits(job.log.kind).is_movable:
+            return await self.ending.release(contract)
         consequences = _CONSEQUENCES[leaving.why]
         plan = consequences.standing(job.plan, leaving)
         if (work := leaving.work) is not None and leaving.has_delivered:

@@ -31,10 +31,10 @@ from ...protocol.limits.trade import (
 )
 from ...protocol.messages.presence import Capability
 from ...protocol.messages.trade import Reason
-from ...protocol.order import ProgramOrder
+from ...protocol.order import ScriptOrder, SlotOrder
 from ...protocol.units import JobId, MicroCyx, NodeId, Precision, parse_id
 from ..peers.service import PresenceService
-from ..peers.versions import refuse_outdated
+from ..peers.versions import SCRIPTS_RELEASE, UPDATE_FIX, knows_scripts, refuse_outdated
 from ..wire.party import Party
 from .auction.auction import Unsold
 from .auction.declines import QUEUEING_REASONS, TEMPORARY_REASONS
@@ -121,7 +121,7 @@ class Pricing:
         if not offers:
             return quote
         priced_offers = offers
-        if isinstance(request.order, ProgramOrder) and any(offer.device == "cuda" for offer in offers):
+        if isinstance(request.order, SlotOrder) and any(offer.device == "cuda" for offer in offers):
             priced_offers = [
                 offer
                 for offer in offers
@@ -129,7 +129,7 @@ class Pricing:
             ]
         prices = [request.price_at(offer) for offer in priced_offers]
         highest = max(price for price in prices if price <= PRICE_SPREAD * median_low(prices))
-        if isinstance(request.order, ProgramOrder) and not self.party.policy.ranks_by_price:
+        if isinstance(request.order, SlotOrder) and not self.party.policy.ranks_by_price:
             highest = max(map(request.price_at, filter(_has_plausible_rate, priced_offers)), default=highest)
         limit = quote.price_limit or MicroCyx(highest + highest // PRICE_MARGIN_DIVISOR)
         # the escrow has to cover the fees of the slowest worker's instalments, but only of one that could win
@@ -156,7 +156,7 @@ class Pricing:
         if not quote.default_budget or len(cheap_nodes) > 1 or Reason.PRICE not in unsold.reasons.values():
             return None
         new_quote = self.quoted(Quote(request, MicroCyx(0), jury=quote.jury), but=cheap_nodes)
-        if isinstance(request.order, ProgramOrder):
+        if isinstance(request.order, SlotOrder):
             held_ms = request.held_ms(REFERENCE_MFLOP_PER_S, "cpu")
             rate = REFERENCE_MICRO_PER_S
             is_unable = any(unsold.reasons.get(node) in QUEUEING_REASONS | TEMPORARY_REASONS for node in cheap_nodes)
@@ -240,9 +240,9 @@ class Pricing:
         return request.with_terms(sellers=quote.request.terms.sellers)
 
     async def missing_provider(self, quote: Quote, has_waited: bool) -> Blocker | None:
-        """Return who must come online before a training or prediction job can be sold, if anybody must."""
+        """Return who must come online before a job can be sold, if anybody must."""
         request = self._without_optional_jury(quote).request
-        if not isinstance(request.order, ProgramOrder):
+        if not isinstance(request.order, SlotOrder):
             return None
         await self.party.ledger.slot()
         if has_waited or not self.providers.online(request) or not self.presence.exchange.is_fresh(FLOAT32):
@@ -290,13 +290,25 @@ class Pricing:
         return await resolve_names(self.party, self.presence, sellers)
 
     async def resolved(self, request: JobRequest) -> JobRequest:
+        """Return a request with the keys of its named nodes. Raises LocalError if this network cannot run its kind."""
+        if isinstance(request.order, ScriptOrder):
+            self._check_runs_scripts()
         return request.with_terms(
             sellers=await self.resolve(request.terms.sellers), allows_slow_worker=not self.party.policy.limits_speed
         )
 
+    def _check_runs_scripts(self) -> None:
+        if not self.party.policy.runs_scripts:
+            fix = "use a group with a closed member list, or a job that is captured and verified"
+            raise LocalError("anybody can join this network, so no node of it runs scripts", field="network", fix=fix)
+        if min_jury := self.juries.network_min:
+            message = f"its minimum jury is {min_jury}, and no juror can verify a script"
+            fix = "its founder allows work without a jury with `cyxnode network run --min-jurors 0`"
+            raise LocalError(message, field="network", fix=fix)
+
     async def find_named(self, request: JobRequest) -> LocalError | None:
         """Look for the nodes to which a job is limited, and return an error if none of them is online."""
-        if not isinstance(request.order, ProgramOrder):  # The search for the model has found its nodes.
+        if not isinstance(request.order, SlotOrder):  # The search for the model has found its nodes.
             return None
         await find_named_nodes(self.presence, request.terms.sellers.only)
         if (absence := absence_error(request.terms.sellers.only, self.presence.alive())) is not None:
@@ -310,7 +322,7 @@ class Pricing:
 
     async def _survey_and_quote(self, quote: Quote) -> Quote:
         request = quote.request
-        is_program = isinstance(request.order, ProgramOrder)
+        is_program = isinstance(request.order, SlotOrder)
         if quote.price_limit and (quote.going_price or not is_program):
             return quote
         exchange = self.presence.exchange
@@ -331,6 +343,10 @@ class Pricing:
         if mismatch := exchange.release_mismatch():
             cause, fix = mismatch
             raise LocalError(cause, field="release", fix=fix)
+        releases = [offer.version for offer in self.presence.alive().values() if not offer.judge_only]
+        if isinstance(request.order, ScriptOrder) and releases and not any(map(knows_scripts, releases)):
+            message = f"no provider that is online has cyxnode {SCRIPTS_RELEASE} or later, which scripts need"
+            raise LocalError(message, field="release", fix=UPDATE_FIX)
         if not self.presence.alive():
             fix = "start one with `cyxnode up`, give a wait such as 1h, or give a budget to announce the job anyway"
             message = "no provider is online, so the price cannot be estimated"

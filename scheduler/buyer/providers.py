@@ -16,7 +16,7 @@ from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import CauseCode, LocalError
 from ...protocol.limits.job import QUEUE_ASKED_S
 from ...protocol.messages.presence import Capability, ModelOffer
-from ...protocol.order import ConversationOrder, ProgramOrder
+from ...protocol.order import ConversationOrder, SlotOrder
 from ...protocol.units import NodeId, base58
 from ..peers.service import PresenceService
 from ..wire.party import Party
@@ -93,7 +93,7 @@ class Providers:
         Raises LocalError if nobody is online, and the job is too large for all known members.
         """
         members = self.party.wire.members
-        if not isinstance(request.order, ProgramOrder) or self.online(request):
+        if not isinstance(request.order, SlotOrder) or self.online(request):
             return None
         # A node may appear during this read, so nothing is awaited after it.
         registrations, pool_registrations = await self._registrations(request.pool)

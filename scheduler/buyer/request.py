@@ -8,8 +8,9 @@ from typing import Any, cast
 
 from msgspec import UNSET, UnsetType, structs
 
-from ...protocol.contract.footprint import computing_ms, fetch_s, saving_price, upload_s
-from ...protocol.contract.pools import PROGRAM_POOLS
+from ...protocol.causes import shortened
+from ...protocol.contract.footprint import fetch_s, saving_price, upload_s, working_ms
+from ...protocol.contract.pools import PROGRAM_POOLS, ProgramPool
 from ...protocol.contract.pricing import JobSize, price_with_fees
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.evidence.responses import SignedResponse
@@ -25,18 +26,23 @@ from ...protocol.order import (
     ConversationOrder,
     PredictOrder,
     ProgramOrder,
+    ScriptOrder,
+    SlotOrder,
     TrainOrder,
     continued,
 )
 from ...protocol.units import JobKind, MicroCyx, NodeId
 from ..contract.instalments import pool_of_order
 from ..contract.stage_facts import StageFacts
+from ..peers.versions import knows_scripts
 from .capacity import Requirement, requirements
 from .log.account import Money
 from .log.delays import Delay
 from .log.phases import JobPhase
 from .purchase.saved_states import SavedStates
 from .terms import JobTerms
+
+COMMAND_SHOWN_CHARS = 80
 
 
 def in_mb(size: int) -> int:
@@ -78,6 +84,7 @@ class JobRequest:
     access_key: bytes = b""  # Proves access to gated weights (`protocol/hub.py`). Never sent to a node.
     task: InferTask | None = None  # The prompts of an inference job that is sold as a conversation.
     stops_on_dead_step: bool = False  # The user has asked for that, so it also holds in a group and without a jury.
+    secrets: Mapping[str, str] = field(default_factory=dict, repr=False)  # A script's. They are never stored.
 
     def with_terms(self, **changes: Any) -> JobRequest:
         return replace(self, terms=replace(self.terms, **changes))
@@ -92,12 +99,14 @@ class JobRequest:
         return replace(self, order=structs.replace(self.order, reference_entries=0))
 
     def flat(self) -> dict[str, Any]:
-        """Return all fields except order, blobs and task as one dict, as the journal and packed files store them."""
+        """Return all fields except order, blobs, task and secrets as one dict, as journal and packed files store it."""
         values = {
             spec.name: getattr(part, spec.name) for part in (self, self.size, self.terms) for spec in fields(part)
         }
         return {
-            name: value for name, value in values.items() if name not in ("order", "size", "terms", "blobs", "task")
+            name: value
+            for name, value in values.items()
+            if name not in ("order", "size", "terms", "blobs", "task", "secrets")
         }
 
     @staticmethod
@@ -154,6 +163,8 @@ class JobRequest:
             return f"training of {steps} step{'s' * (steps != 1)}"
         if isinstance(self.order, PredictOrder):
             return f"predictions for {self.order.units} batch{'es' * (self.order.units != 1)}"
+        if isinstance(self.order, ScriptOrder):
+            return f"{self.order.runs} {shortened(self.order.command[0], COMMAND_SHOWN_CHARS)}"
         task = self.task if isinstance(self.order, ConversationOrder) else self.order.task
         if task is None:
             return f"conversation with {self.model}"
@@ -212,17 +223,17 @@ class JobRequest:
 
     def held_ms(self, mflop_per_s: int, device: str) -> int:
         """Return how long the job would occupy a worker's slots."""
-        computing = computing_ms(self.size.work_mflop, self.units, mflop_per_s, device, self.order.ranks)
+        computing = working_ms(self.kind, self.size.work_mflop, self.units, mflop_per_s, device, self.order.ranks)
         return computing + 1_000 * fetch_s(in_mb(self.data_bytes) + in_mb(self.saved_bytes))
 
     @property
     def requirements(self) -> tuple[Requirement, ...]:
-        """The resources that a node needs for a training or prediction job. Other jobs have none."""
-        if not isinstance(self.order, ProgramOrder):
+        """The resources that a node needs for the job. One for a language model has none."""
+        if not isinstance(self.order, SlotOrder):
             return ()
         needs = requirements(
             self.kind,
-            PROGRAM_POOLS[self.pool],
+            PROGRAM_POOLS.get(self.pool, ProgramPool("float32")),
             units=self.units,
             work_mflop=self.size.work_mflop,
             memory_mb=self.memory_mb,
@@ -231,7 +242,7 @@ class JobRequest:
             saved_mb=in_mb(self.saved_bytes),
             judged=bool(self.terms.min_jury),
             offloaded_mb=self.offloaded_mb,
-            frozen_mb=in_mb(self.hub_bytes + len(self.blobs.get(self.order.fixed or "", b""))),
+            frozen_mb=in_mb(self.hub_bytes + len(self.blobs.get(getattr(self.order, "fixed", None) or "", b""))),
             trained_mb=self.trained_memory_mb,
             requested_mb=self.terms.min_memory_mb,
             slowdown=SLOWEST if self.terms.allows_slow_worker else 1,
@@ -245,7 +256,9 @@ class JobRequest:
     def fits(self, offer: Capability) -> bool:
         """Return whether a node could run the job, according to its published capability."""
         order = self.order
-        if isinstance(order, ProgramOrder):
+        if isinstance(order, ScriptOrder) and not knows_scripts(offer.version):
+            return False
+        if isinstance(order, SlotOrder):
             is_capable = offer.execution_class == FLOAT32 and all(need.is_met(offer) for need in self.requirements)
         else:
             is_capable = offer.memory_mb >= self.size.memory_mb and any(
@@ -265,7 +278,7 @@ class JobRequest:
 
     def price_at(self, offer: Capability) -> int:
         """Return the price that a suitable node would bid, in micro-CYX."""
-        if isinstance(self.order, ProgramOrder):
+        if isinstance(self.order, SlotOrder):
             held_s = -(-self.held_ms(offer.throughput(self.order.precision), offer.device) // 1_000)
             return max(1, held_s * self.order.ranks * offer.rate_micro_per_s) + saving_price(in_mb(self.saved_bytes))
         return next(model.cost(self.tokens) for model in offer.models if model.model == self.order.model)

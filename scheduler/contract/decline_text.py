@@ -103,6 +103,11 @@ DECLINES: Mapping[Reason, DeclineText] = {
         "ask an owner with access to the model to run the node with --gated-models",
         "Get access to the model on the hub, log in, and run the node with --gated-models.",
     ),
+    Reason.CONSENT: DeclineText(
+        "not running this script",
+        "ask the node's owner, or use a job that is captured and verified",
+        "If you trust this member with your machine, run `cyxnode up --scripts-from HOME`.",
+    ),
 }
 CAUSE_TEXTS: Mapping[DeclineCause, Mapping[str, str]] = {
     DeclineCause.NO_DATA: {

@@ -25,19 +25,22 @@ from ...protocol.order import (
     ConversationOrder,
     PredictOrder,
     ProgramOrder,
+    ScriptOrder,
     TrainOrder,
     continued,
 )
-from ...protocol.pool_ids import inference_pool, model_pool
+from ...protocol.pool_ids import SCRIPT_POOL, inference_pool, model_pool
 from ...protocol.units import Buffer
 
-ClaimedOrder = ProgramOrder | AnswerOrder
+ClaimedOrder = ProgramOrder | AnswerOrder | ScriptOrder
 
 
 def pool_of_order(order: AnyOrder, work_mflop: int) -> bytes:
     """Return the only pool in which an order may be sold, given its total work."""
     if isinstance(order, ProgramOrder):
         return pool_for(order.precision, work_mflop, order.units).id
+    if isinstance(order, ScriptOrder):
+        return SCRIPT_POOL
     return inference_pool(order.model, order.engine) if isinstance(order, AnswerOrder) else model_pool(order.model)
 
 
@@ -79,7 +82,7 @@ def instalment_order(order: ClaimedOrder, done: int, previous: ClaimFile | None)
     if previous is None:
         return order
     state = checkpoint_of(order, previous)
-    if isinstance(order, AnswerOrder) or not state or is_last(order, done - previous.units, previous):
+    if not isinstance(order, ProgramOrder) or not state or is_last(order, done - previous.units, previous):
         raise RemoteError("the paid claim leaves nothing to continue")
     return continued(order, done, state, previous.reference_entries)
 

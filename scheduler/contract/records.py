@@ -25,6 +25,7 @@ from ...protocol.errors import DamagedRecord, LocalError, NotReady, Refusal, Rem
 from ...protocol.hub import GATED, HubFile
 from ...protocol.limits.data import FETCHED_KEPT_S, INDEFINITELY_MS
 from ...protocol.limits.deal import CONTRACTS_KNOWN_MAX, RESULTS_KEPT_S
+from ...protocol.limits.scripts import SNAPSHOTS_MAX
 from ...protocol.messages.deal import (
     Approval,
     ApprovedClaim,
@@ -45,6 +46,7 @@ from ..data.service import DataService
 from ..wire.protocols import CLAIM_FILE, COMPUTED, JUDGED_ORDER
 from .cancellation import CONTRACTS_PREFIX
 from .instalments import digest_of, read_claim
+from .stored_script import StoredScript
 from .watcher import ContractWatcher, log
 
 PREFIX = CONTRACTS_PREFIX
@@ -102,7 +104,9 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     order: bytes = b""
     blobs: tuple[str, ...] = ()  # Additional blobs that the parties and jurors may fetch.
     claims: tuple[StoredClaim, ...] = ()  # The last paid claim and any later ones.
-    saved: tuple[str, ...] = ()  # The checkpoints of all claims so far. Later claims do not supersede them.
+    saved: tuple[str, ...] = ()
+    """The checkpoints of all claims so far, or a script's result with its files. No later claim supersedes them."""
+    script: StoredScript | None = None  # Worker only.
     # Worker only: the latest instalment's validation results (see `ClaimFile`).
     evaluations: tuple[tuple[int, ...], ...] = ()
     fingerprint: bytes = b""  # Worker only: the hardware fingerprint of the job's device slot.
@@ -128,6 +132,11 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     def all_claims(self) -> tuple[StoredClaim, ...]:
         """All stored claims, including one in the format from before release 0.4.0."""
         return self.claims or ((StoredClaim(file=self.file),) if self.file else ())
+
+    @property
+    def script_result(self) -> str:
+        """The CID of a script's result, or an empty string until its files are collected."""
+        return "" if self.script is None else self.script.result
 
     @property
     def newest_claim(self) -> StoredClaim | None:
@@ -192,6 +201,8 @@ class ContractStore:
     start_pruning: Callable[[ContractStore], None] = lambda records: None  # see `retention.py`
     expected_jurors: dict[JobId, set[NodeId]] = field(default_factory=dict)
     """The jurors that may fetch a job's order and frozen weights before its claim (`worker/prefetch.py`)."""
+    snapshots: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(SNAPSHOTS_MAX))
+    """The blobs of the files that each running script had written when its buyer last asked."""
     _last_used_s: BoundedDict[JobId, float] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     _needed_blobs: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     _delivered: BoundedDict[tuple[JobId, str], None] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
@@ -469,6 +480,9 @@ class ContractStore:
         record = self.get(job)
         if record is not None and node in self.expected_jurors.get(job, ()) and cid in record.frozen_weights:
             return not cid.startswith(GATED) or any(cid == file.cid for file in record.hub_files)
+        if record is not None and record.script is not None:  # No claim of a script can fail, so nothing is withheld.
+            is_output = cid in record.saved or cid in self.snapshots.get(job, ())
+            return is_output and self.chain.party.policy.is_same_party(node, NodeId(record.requester))
         if (newest_claim := self._claim_to_preview(record, node)) is not None and cid == newest_claim.claim.result:
             return True
         if record is None or not await self._is_participant(job, record, node):

@@ -27,7 +27,7 @@ from ...protocol.limits import data as limits
 from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S
 from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
 from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given, OrderAnswer, OrderRequest
-from ...protocol.order import as_judged, decode_order, order_hash
+from ...protocol.order import ScriptOrder, as_judged, decode_order, order_hash
 from ...protocol.ports.compute import Order
 from ...protocol.ports.machine import Blob, Blobs, Store
 from ...protocol.ports.transport import Stream
@@ -336,6 +336,30 @@ async def keep_fetched(data: DataService, cids: Collection[str]) -> None:
             data.keep(cid, data._retention_deadline_ms())
 
 
+async def _bring_folder(
+    data: DataService, job: JobId, order: ScriptOrder, nodes: Sequence[NodeId], max_total_bytes: int
+) -> None:
+    """Download the blobs of a script's folder, and cache them for the buyer's later jobs. None is read into memory."""
+    remaining_bytes = max_total_bytes
+    cids = iter(order.blobs)
+
+    async def bring_next_blobs() -> None:
+        nonlocal remaining_bytes
+        for cid in cids:
+            size = await data.bring(cid, nodes, job=job, max_bytes=remaining_bytes)
+            remaining_bytes -= size
+            if remaining_bytes < 0:
+                raise RemoteError(f"the folder is larger than the {max_total_bytes} bytes that were announced")
+            data.blobs.spare(cid, data.wire.clock.unix_ms() + round(1000 * limits.FROZEN_KEPT_S))
+
+    async with plain_nursery() as nursery:
+        nursery.start_soon(keep_fetched, data, order.blobs)
+        async with plain_nursery() as downloads:
+            for _ in range(limits.SERVED_PER_PEER_MAX):
+                downloads.start_soon(bring_next_blobs)
+        nursery.cancel_scope.cancel()
+
+
 async def gather_order(
     data: DataService,
     job: JobId,
@@ -356,6 +380,9 @@ async def gather_order(
     `holders` are the fallback for files that no hub delivers. The caller should reserve their space in `data.weights`.
     """
     order = decode_order(encoded)
+    if isinstance(order, ScriptOrder):
+        await _bring_folder(data, job, order, nodes, max_total_bytes)
+        return Order(encoded, {}, job)
     blobs = dict[str, Blob]()
     if order.hub_bytes > max_total_bytes:
         raise RemoteError(

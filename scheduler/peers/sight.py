@@ -20,7 +20,7 @@ from ..presence.split import PartitionDetector
 from ..wire.wire import Wire
 from .known import KnownPeers
 from .model_details import ModelDetails, without_details
-from .versions import is_outdated
+from .versions import is_outdated, knows_scripts
 
 RegistryReader = Callable[[bytes], Awaitable[tuple[frozenset[NodeId], int]]]
 log = structlog.get_logger()
@@ -187,6 +187,10 @@ class PeerView:
             self.wire.outdated_peers[node] = release
         else:
             self.wire.outdated_peers.pop(node, None)
+        if knows_scripts(release):
+            self.wire.script_peers[node] = None
+        else:
+            self.wire.script_peers.pop(node, None)
 
     def _was_set_back(self, node: NodeId, record: Heartbeat | Capability) -> bool:
         """Return whether a node has restarted after its fast clock was set, so that its sequence numbers fell."""

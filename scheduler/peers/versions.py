@@ -25,9 +25,11 @@ from ...protocol.limits.presence import OBSERVER_FORGETS_MS, PROBE_TIMEOUT_S
 from ...protocol.phrases.refusals import may_be_version_1, refuser_version
 from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId, base58
+from ..wire.protocols import QUEUE, QUEUE_WITH_SCRIPTS
 from ..wire.wire import PEERS, Wire
 
 MIN_PEER_RELEASE = "0.6.0"
+SCRIPTS_RELEASE = "0.7.0"
 UPDATE_FIX = "ask its owner to update cyxnode"
 _VERSION_1_REQUEST = msgspec.msgpack.encode({"capability": b"", "heartbeat": b"", "execution_class": b"", "wanted": []})
 _RELEASES = {1: "0.2.0", 2: "0.3.0"}  # by protocol version
@@ -36,10 +38,23 @@ _ENVELOPE_MAX_BYTES = 8 * 1024  # Several must fit into one peer exchange respon
 
 
 @lru_cache(maxsize=64)
-def is_outdated(release: str) -> bool:
-    """Return whether a release is older than MIN_PEER_RELEASE. A text that is no release number is not."""
+def _is_older(release: str, other_release: str) -> bool:
+    """Compare two releases. A text that is no release number is not older."""
     match = re.match(r"([0-9]+)\.([0-9]+)\.([0-9]+)", release)
-    return match is not None and [*map(int, match.groups())] < [*map(int, MIN_PEER_RELEASE.split("."))]
+    return match is not None and [*map(int, match.groups())] < [*map(int, other_release.split("."))]
+
+
+def is_outdated(release: str) -> bool:
+    return _is_older(release, MIN_PEER_RELEASE)
+
+
+def knows_scripts(release: str) -> bool:
+    return not _is_older(release, SCRIPTS_RELEASE)
+
+
+def queue_protocol(wire: Wire, node: NodeId) -> str:
+    """Return the protocol on which to ask a node for its queue."""
+    return QUEUE_WITH_SCRIPTS if node in wire.script_peers else QUEUE
 
 
 def too_old_text(subject: str, release: str) -> str:

@@ -67,6 +67,8 @@ class Wire:
     time: NetworkTime = field(init=False)
     outdated_peers: BoundedDict[NodeId, str] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX), init=False)
     """The release of each peer whose latest capability record names one that is too old to trade with."""
+    script_peers: BoundedDict[NodeId, None] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX), init=False)
+    """The peers whose latest capability record names a release that knows script jobs."""
     _pending: dict[str, list[bytes]] = field(default_factory=dict)  # Records waiting to be batched, by topic.
 
     def __post_init__(self) -> None:

@@ -19,6 +19,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Close
 from ...protocol.contract.money import first_claim_units
 from ...protocol.errors import ChainReset, CyxError, DiskFull, SlotLost
+from ...protocol.job_kinds import traits
 from ...protocol.limits import deal as limits
 from ...protocol.messages.queue import QueueEnding, QueueState
 from ...protocol.order import AnswerOrder
@@ -39,7 +40,7 @@ from .training.faults import Faults, is_device_error, is_fault
 from .training.metrics_log import MetricsLog
 from .training.progress import ProgressReporter
 from .training.runner import InstalmentRunner, NotReproduced, WorkPaused
-from .training.session import SessionHandle
+from .training.session import BeginWork, SessionHandle
 
 Step: TypeAlias = Instalment | DeviceRequest
 OVERDUE = "no new step for a while; its process is restarted if that lasts"
@@ -64,6 +65,7 @@ class ContractRun:
         session: SessionHandle | None,
         nursery: trio.Nursery,
         compute: Compute,
+        begin_work: BeginWork,
         queue: JobQueue,
         policy: WorkerPolicy,
         why_paused: Callable[[str], str],
@@ -82,9 +84,10 @@ class ContractRun:
         self.is_closing = False  # The worker has given up, so an acceptance comes too late.
         self.followed = FollowedContract(self._chain, contract, self._on_change)
         self.backlog = Backlog(records, self.followed)
+        self.traits = traits(self.backlog.order.kind)
         mode = max(policy.compute_mode, records.of(self.job).mode if session is None else session.mode)
         self.faults = Faults(self.job, ComputeMode.PLAIN if isinstance(self.backlog.order, AnswerOrder) else mode)
-        self.runner = InstalmentRunner(compute, nursery, queue, self.followed, self.faults, session)
+        self.runner = InstalmentRunner(compute, begin_work, nursery, queue, self.followed, self.faults, session)
         self.turn = DeviceTurn(contract, self.runner, queue, why_paused)
         self.progress = ProgressReporter(self._chain, contract, self.backlog.order)
         self.unpaid = UnpaidWork(records, self.followed, self.backlog, self.progress, self._changes)
@@ -152,7 +155,7 @@ class ContractRun:
 
     def stop(self, reason: str, *, immediately: bool = False) -> None:
         """Stop computing, claim the finished work, and close the contract."""
-        self._computation.stop(reason, immediately=immediately)
+        self._computation.stop(reason, immediately=immediately or self.traits.counts_seconds)
         self.update()
 
     def hand_over(self, reason: str) -> None:
@@ -257,6 +260,9 @@ class ContractRun:
             return None
         has_fault = self.faults.error is not None
         is_claim = isinstance(step, DeviceRequest)
+        if self._is_script_ending:
+            await trio.sleep_until(self.faults.retry_at_s)
+            return step  # Only its files are left to collect, which needs no slot.
         is_optional = not is_claim and self.backlog.stop_reason and not self.turn.is_handing_over
         with trio.move_on_after(limits.STOPPED_TURN_WAIT_S if is_optional else math.inf):
             if has_fault and (self._is_claim_urgent or not self.turn.is_paused):
@@ -269,6 +275,14 @@ class ContractRun:
             return step
         self._drop_unfinished(self.backlog.stop_reason)
         return None
+
+    @property
+    def _is_script_ending(self) -> bool:
+        """Whether this is a script that will not be started again, so that no pause concerns it any more."""
+        if not self.traits.counts_seconds or (script := self._queue.records.of(self.job).script) is None:
+            return False
+        has_crashed = script.is_running and not self.runner.has_session and not self.backlog.order.survives_pause
+        return bool(self.backlog.stop_reason) or script.exit is not None or has_crashed
 
     def _next_instalment(self) -> Instalment | None:
         """Return the instalment to compute now. One may always be computed while the one before it is verified."""
@@ -318,7 +332,8 @@ class ContractRun:
     def _interrupt_if_due(self) -> None:
         """End the current step if the owner or a jury needs the device, or if nobody waits for the step any more."""
         if self.is_computing:
-            is_due = self.turn.is_paused or self.claims.stage is ClaimStage.DRAWN or self.unpaid.state == "refused"
+            is_paused = self.turn.is_paused and not self._is_script_ending
+            is_due = is_paused or self.claims.stage is ClaimStage.DRAWN or self.unpaid.state == "refused"
         else:
             is_due = self._step is not self.claims.request or (self.turn.is_paused and not self._is_claim_urgent)
         if is_due:

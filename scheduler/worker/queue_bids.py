@@ -53,7 +53,7 @@ class QueueBidder:
         announce = signed.message
         buyer = signed.sender
         is_member = wire.policy.queues_jobs and wire.members.admits(buyer)
-        if not is_member or not traits(announce.kind).has_instalments or repetition < state.next_queue_repetition:
+        if not is_member or not traits(announce.kind).is_queued or repetition < state.next_queue_repetition:
             return False
         responses = await self._quotes(job, announce, buyer)
         if not responses:
@@ -148,7 +148,7 @@ def suitable_slots(bidder: Bidder, announce: Announce, work_ms: int, slots: Sequ
 
     def fits(slot: DeviceSlot) -> bool:
         has_hardware = announce.device in ("", slot.kind) and announce.memory_mb <= slot.idle_memory_mb
-        return has_hardware and announce.pool in bidder.pools_of(slot)
+        return has_hardware and bidder.can_work_in(announce.pool, slot)
 
     if len(bidder.compute.pools) > 1:  # Language models run on the first slot, so it is taken last.
         slots = slots[::-1]
@@ -156,7 +156,8 @@ def suitable_slots(bidder: Bidder, announce: Announce, work_ms: int, slots: Sequ
     groups = bidder.leases.groups(fitting_slots, slots_needed(announce))
     if not groups:
         return []
-    limit_ms = SLOWER_SLOT_FACTOR * max(work_ms, min(duration_ms(group[0]) for group in groups))
+    bid_ms = 0 if traits(announce.kind).counts_seconds else work_ms  # A script's bid is its time limit on any slot.
+    limit_ms = SLOWER_SLOT_FACTOR * max(bid_ms, min(duration_ms(group[0]) for group in groups))
     return [slot for slot in fitting_slots if duration_ms(slot) <= limit_ms]
 
 

@@ -11,6 +11,7 @@ from ...protocol.causes import shortened
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import Refusal
 from ...protocol.evidence.ranking import MB, AwardAudit
+from ...protocol.job_kinds import traits
 from ...protocol.limits import trade as limits
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.queue import QueueEntry, QueueList, QueueRequest, QueueState
@@ -51,6 +52,14 @@ class QueueListing:
         if entry is None or not self.wire.policy.is_same_party(signed.sender, NodeId(entry.buyer)):
             return self._list(())
         return self._list((entry,))
+
+    async def serve_without_scripts(self, signed: Signed[QueueRequest]) -> QueueList:
+        """Answer a peer that may not know script jobs. Whoever asks for one by its id does know them."""
+        listing = await self.serve(signed)
+        if signed.message.job is not None:
+            return listing
+        entries = (replace(entry, kind="train") if entry.kind == "script" else entry for entry in listing.entries)
+        return replace(listing, entries=tuple(entries))
 
     def entry_of(self, job: JobId, turns: Mapping[JobId, ExpectedTurn] | None = None) -> QueueEntry | None:
         """Return a job's status, or None if it is unknown or its contract has ended as agreed.
@@ -121,7 +130,8 @@ class QueueListing:
         if faults.error is not None:
             return replace(entry, reason=shortened(faults.reason), waits_for=faults.waits_for)
         if award.job in self.queue.leases.by_job:
-            return replace(entry, state="running", reason="trying the first step")
+            activity = "trying the first step" if traits(entry.kind).is_tried_first else "starting"
+            return replace(entry, state="running", reason=activity)
         if queued_job.state == "uploading":
             return replace(entry, state="uploading")
         if (download := self._download_of(award.job)) is not None:
@@ -136,7 +146,7 @@ class QueueListing:
         job = JobId(entry.job)
         if (lease := self.queue.leases.by_job.get(job)) is not None:
             start = self._unknown() if entry.state == "paused" else self._now()
-            end = after_work(start, self._remaining_ms(job), self.queue.working_period)
+            end = after_work(start, self._remaining_ms(job), self.queue.working_period, self._has_known_end(job))
             started_at_ms = None if entry.state == "paused" else lease.granted_at_ms or None
             return replace(entry, slots=lease.slots, starts_at_ms=started_at_ms, ends_at_ms=end.known_ms)
         if (turn := (self.expected_turns() if turns is None else turns).get(job)) is None:
@@ -165,7 +175,9 @@ class QueueListing:
             work_ms = ticket.work_ms or self._remaining_ms(ticket.job)
             delay_ms = None if queue.lacks_memory(ticket, candidates) else self._download_ms(ticket)
             ready = self._unknown() if delay_ms is None else ExpectedTime(now.at_ms + delay_ms)
-            demands[ticket] = Demand([slot.name for slot in candidates], count, work_ms, ready)
+            demands[ticket] = Demand(
+                [slot.name for slot in candidates], count, work_ms, ready, self._has_known_end(ticket.job, ticket)
+            )
         free_times = {slot.name: self.free_time(slot) for slot in slots}
         return forecast(demands, queue.store.last_turns, free_times, queue.working_period)
 
@@ -195,7 +207,15 @@ class QueueListing:
             return self._unknown()
         jobs = [job for job, lease in self.queue.leases.on(slot).items() if not lease.is_conversation]
         remaining_ms = max(map(self._remaining_ms, jobs), default=0)
-        return after_work(self._resumption(slot), remaining_ms, self.queue.working_period)
+        is_known = all(map(self._has_known_end, jobs))
+        return after_work(self._resumption(slot), remaining_ms, self.queue.working_period, is_known)
+
+    def _has_known_end(self, job: JobId, ticket: Ticket | None = None) -> bool:
+        """Return whether a job's remaining time is an estimate. That of a script is only its limit."""
+        if (run := self.runs.get(job)) is not None:
+            return not run.traits.counts_seconds
+        ticket = ticket or self.queue.tickets.get(job)
+        return ticket is None or ticket.announce is None or not traits(ticket.announce.kind).counts_seconds
 
     def _resumption(self, slot: DeviceSlot) -> ExpectedTime:
         """Return when the owner allows work on a slot."""

@@ -60,7 +60,8 @@ class SlotSharing:
         # Another model could evict that of a batch of completions between two of its sessions.
         orders = [run.progress.order for run in runs]
         has_other_model = any(isinstance(order, AnswerOrder) and model_pool(order.model) != pool for order in orders)
-        if not self.queue.policy.waits_for_peers or has_other_model:
+        has_script = any(run.traits.counts_seconds for run in runs)  # Nothing tells how much memory it will take.
+        if not self.queue.policy.waits_for_peers or has_other_model or has_script:
             cause = f"another job is using the {device}"
         elif not self.model_fits(pool, None):
             work = "a training" if traits(orders[0].kind).has_weights else "another job"

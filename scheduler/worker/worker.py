@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Mapping
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -11,11 +12,11 @@ import trio
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Close
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import CyxError, DamagedRecord, DiskFull, NotReady, Refusal
+from ...protocol.errors import CyxError, DamagedRecord, DiskFull, LocalError, NotReady, Refusal
 from ...protocol.limits.deal import LEAVING_S, RELEASE_POLL_S
 from ...protocol.messages.deal import AcceptRequest, Cancel, Unpaid, UnpaidRequest
-from ...protocol.order import AnswerOrder
-from ...protocol.ports.compute import Compute, Order
+from ...protocol.order import ScriptOrder, decode_order
+from ...protocol.ports.compute import Compute, Order, WorkSession
 from ...protocol.units import JobId, NodeId, base58
 from ..contract.records import ContractStore
 from ..contract.state_transfer import StateLookup, serve_states
@@ -30,6 +31,8 @@ from .claims.prefetch import request_prefetches
 from .claims.unpaid import prune_unpaid_records, read_unpaid_record
 from .contract_run import NOTICE, ContractRun
 from .queue.queue import JobQueue
+from .scripts.service import ScriptService
+from .scripts.session import RESTART_FIX, StopRequest
 from .training.drawn_states import discard_drawn_states
 from .training.faults import when_disk_has_room
 from .training.metrics_log import serve_metrics
@@ -38,6 +41,11 @@ from .training.session import SessionHandle
 PAUSED = "the worker's owner paused it"
 CANCELLED = "the buyer cancelled"
 NO_RECORD = "this node has no record of the contract"
+
+
+def _ending_by_pause(run: ContractRun, cause: str) -> str:
+    """Return why a pause ends a job, with what the buyer of a script can do about that."""
+    return f"{cause}; {RESTART_FIX}" if run.traits.counts_seconds else cause
 
 
 @dataclass(slots=True)
@@ -55,6 +63,7 @@ class Worker:
     queued: QueuedContracts
     computed: Callable[[JobId, int], None]
     is_sleeping: bool = False  # The machine is about to sleep, so it could not serve the jurors of a hand-over.
+    scripts: ScriptService | None = None
     runs: dict[JobId, ContractRun] = field(default_factory=dict)
     _paused: Mapping[str, str] = field(default_factory=dict)
     _resuming: set[JobId] = field(default_factory=set)
@@ -120,9 +129,9 @@ class Worker:
             turn.was_interrupted |= turn.is_frozen
             is_newly_paused = not turn.pause_reason and any(name in paused for name in turn.slots)
             can_move = not self.queue.policy.queues_jobs and run.progress.is_buyer_following and not self.is_sleeping
-            must_end = run.backlog.stop_reason or isinstance(run.backlog.order, AnswerOrder)  # It has no checkpoints.
+            must_end = run.backlog.stop_reason or not run.backlog.order.survives_pause
             if is_newly_paused and turn.holds_device and (can_move or must_end):
-                run.hand_over(PAUSED)
+                run.hand_over(_ending_by_pause(run, PAUSED))
         self._set_paused(paused)
 
     def _set_paused(self, paused: Mapping[str, str]) -> None:
@@ -138,14 +147,32 @@ class Worker:
                 run.hand_over(reason)
 
     def evict(self, job: JobId) -> None:
-        """End a running or queued job for the node's owner. Its finished work is claimed."""
+        """End a running or queued job for the node's owner, and decline its order from now on."""
         if (record := self.records.get(job)) is not None:
             remember_eviction(self.chain.party, record.requester, record.order)
-        if self.queued.close(job, "evicted", EVICTED) or record is None:
+        self.end_for_owner(job, EVICTED)
+
+    def end_for_owner(self, job: JobId, reason: str) -> None:
+        """End a running or queued job. Its finished work is claimed."""
+        if self.queued.close(job, "evicted", reason) or (record := self.records.get(job)) is None:
             return
-        self.queue.record_ending(job, NodeId(record.requester), "evicted", EVICTED)
+        self.queue.record_ending(job, NodeId(record.requester), "evicted", reason)
         if (run := self.runs.get(job)) is not None:
-            run.hand_over(EVICTED)
+            run.hand_over(reason)
+
+    def stop_request(self, job: JobId) -> StopRequest:
+        """Return why a contract's session has been told to stop."""
+        run = self.runs[job]
+        if run.backlog.stop_reason:
+            return StopRequest(run.backlog.stop_reason, is_pause=False)
+        return StopRequest(f"the node was paused: {run.turn.pause_reason or PAUSED}", is_pause=True)
+
+    def _begin_work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]:
+        if not isinstance(decoded_order := decode_order(order.encoded), ScriptOrder):
+            return self.compute.work(order)
+        if self.scripts is None:
+            raise LocalError("this node no longer runs scripts", field="job", fix="submit it again")
+        return self.scripts.work(order, decoded_order)
 
     @property
     def has_work(self) -> bool:
@@ -176,6 +203,8 @@ class Worker:
         """
         for run in self.runs.values():
             run.turn.is_handing_over &= may_claim
+            if run.traits.counts_seconds and run.is_computing and not run.backlog.order.survives_pause:
+                run.hand_over(_ending_by_pause(run, "its node was shut down"))
         self._set_paused({slot.name: reason for slot in self.compute.slots})
         with trio.move_on_after(LEAVING_S):
             await self.wait_until_idle()
@@ -216,7 +245,15 @@ class Worker:
             async with plain_nursery() as nursery:
                 on_computed = partial(self.computed, job)
                 run = self.runs[job] = ContractRun(
-                    contract, session, nursery, self.compute, self.queue, self.policy, self._why_paused, on_computed
+                    contract,
+                    session,
+                    nursery,
+                    self.compute,
+                    self._begin_work,
+                    self.queue,
+                    self.policy,
+                    self._why_paused,
+                    on_computed,
                 )
                 self.records.data.weights.watch_jury(job, partial(self._waits_for_jurors, job))
                 nursery.start_soon(supervised, job, request_prefetches, self.records, contract)

@@ -18,6 +18,7 @@ from ....protocol.contract.money import min_deposit
 from ....protocol.envelope.envelope import Signed
 from ....protocol.evidence.bid_limits import within_limits
 from ....protocol.evidence.ranking import cost, counts, rank, terms_of
+from ....protocol.job_kinds import traits
 from ....protocol.limits import trade as limits
 from ....protocol.messages.queue import QueueBid
 from ....protocol.messages.trade import Announce, Bid
@@ -99,6 +100,8 @@ class BidBook:
 
         It does on a market too if the best bid has to wait, or a whole sweep would queue at the cheapest node.
         """
+        if traits(self.announce.kind).counts_seconds:  # A script's price is only a limit.
+            return True
         return not self.announce.worth_micro_per_s and (not self.ranks_by_price or self.best_must_wait)
 
     def _ends_in_ms(self, entry: BidEntry) -> int:

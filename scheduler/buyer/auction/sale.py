@@ -33,6 +33,7 @@ from ....protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, SLOT_MS
 from ....protocol.limits.trade import BID_MAX_BYTES, CHAIN_REREAD_S, OPEN_AWARDS_MAX
 from ....protocol.messages.deal import OrderAnswer, OrderRequest, Started
 from ....protocol.messages.queue import QueueBid, QueueEntry
+from ....protocol.messages.scripts import CredentialsRequest, ScriptCredentials
 from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId, base58
 from ...contract.decline_text import counted, decline_text
@@ -43,7 +44,7 @@ from ...contract.stage_facts import StageFacts
 from ...contract.watcher import backoff
 from ...peers.versions import outdated_text
 from ...wire.party import Party
-from ...wire.protocols import ORDER, QUEUE_BID, STARTED
+from ...wire.protocols import ORDER, QUEUE_BID, SCRIPT_CREDENTIALS, STARTED
 from ...wire.supervision import plain_nursery, supervised
 from ..queues import ask_queue
 from .auction import Auction, PublishAnnounce, PublishAward, ReadPurse, Sold, Unsold, VoidAwards, initial_invitees
@@ -71,6 +72,7 @@ class Sales:
 
     def start(self) -> None:
         self.party.wire.serve(ORDER, OrderRequest, self._serve_order)
+        self.party.wire.serve(SCRIPT_CREDENTIALS, CredentialsRequest, self._serve_credentials)
         self.party.wire.serve(STARTED, Started, self._on_started)
         self.party.wire.serve(QUEUE_BID, QueueBid, self._on_queue_bid)
 
@@ -108,6 +110,12 @@ class Sales:
         sale.admit(node)
         log.info("order sent to worker", job=base58(job), peer=base58(node))
         return OrderAnswer(order=sale.order)
+
+    async def _serve_credentials(self, request: Signed[CredentialsRequest]) -> ScriptCredentials:
+        sale = self.sales.get(JobId(request.message.job))
+        if sale is None or sale.credentials is None or request.sender not in sale.admitted:
+            raise Refusal("this node is not offering you this script, or no longer", peer=request.sender)
+        return sale.credentials
 
     async def _on_queue_bid(self, signed: Signed[QueueBid]) -> None:
         """Take a member's direct response. After a refusal, the node responds as it would without a queue."""
@@ -148,6 +156,8 @@ class Sale:
     on_download: Callable[[QueueEntry], None] = lambda entry: None  # Called with the hub download that is furthest.
     model_nodes: frozenset[NodeId] = frozenset()  # see `Auction`
     judge_only_nodes: frozenset[NodeId] = frozenset()  # see `Auction`
+    known_sellers: frozenset[NodeId] = frozenset()  # The nodes to wait for in a pool that has no registry.
+    credentials: ScriptCredentials | None = field(default=None, repr=False)  # What a script's winners also get.
     admitted: set[NodeId] = field(default_factory=set)  # Winners that may fetch the order and its data.
     started: dict[NodeId, str] = field(default_factory=dict)  # The start transaction that each winner reported.
     start_reported: trio.Event = field(default_factory=trio.Event)
@@ -187,6 +197,7 @@ class Sale:
             self.announce = replace(self.announce, slot_ms=slot_ms)
         invited_nodes = frozenset(filter(self.sellers.is_wanted, initial_invitees(self.job, registry, slot)))
         invited_nodes = invited_nodes or self.model_nodes & self.sellers.only  # Not every model has a registry.
+        invited_nodes = invited_nodes or frozenset(filter(self.sellers.is_wanted, self.known_sellers))
         bid_book = BidBook(self.job, self.announce, config, self.sellers, backlogs_ms=self.backlogs_ms)
         auction = self._auction = Auction(
             bid_book, slot, self._now_ms(), invited=invited_nodes - {self.party.me}, is_patient=self.is_patient

@@ -60,7 +60,7 @@ class Purchase:
         self._records = records
         self._save = save
         self._options = options
-        self._counts_tokens = traits(decode_order(records.of(contract.job).order).kind).counts_tokens
+        self._may_end_early = traits(decode_order(records.of(contract.job).order).kind).may_end_early
         self.followed = FollowedContract(self.chain, contract, self._on_change, freezes_if_undone=True)
         self.link = WorkerLink(self.chain, contract.job, contract.worker, AwakeClock(self.chain.party.wire.clock))
         self.status = WorkerStatus(self.link, self.followed, options.on_status, options.delay, options.payment_blocker)
@@ -182,7 +182,7 @@ class Purchase:
         return StageFacts(
             done_units=done_units,
             total_units=contract.terms.units,
-            is_total_a_limit=self._counts_tokens,
+            is_total_a_limit=self._may_end_early,
             approvals=approvals,
         )
 

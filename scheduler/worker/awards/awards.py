@@ -34,6 +34,7 @@ from ....protocol.job_kinds import traits
 from ....protocol.limits.trade import BID_MAX_BYTES, CHAIN_REREAD_S, JOBS_HEARD_MAX, START_RESEND_S, VOID_SLOTS
 from ....protocol.messages.deal import Started
 from ....protocol.messages.trade import Announce, Award, Bid, Reason
+from ....protocol.pool_ids import SCRIPT_POOL
 from ....protocol.ports.compute import Order
 from ....protocol.units import JobId, base58
 from ...contract.market import MarketTopics
@@ -59,7 +60,7 @@ class AwardHandler:
     """Listens to market topics, and admits the jobs that are awarded to this node.
 
     `engage` is called to carry out each started contract. It may close the trial's session, which otherwise stays open
-    until it returns. A conversation has no trial, because it is paid by the token at any speed.
+    until it returns. A conversation and a script have no trial, because they are paid at any speed.
     """
 
     bidder: Bidder
@@ -115,7 +116,8 @@ class AwardHandler:
         if not traits(audited.announce.kind).is_interactive and precision_of(audited.announce.pool):
             self.bidder.compute.prepare()  # PyTorch loads while the order downloads.
         faults = Faults(job, self.bidder.compute_mode)
-        awarded_job = AwardedJob(audited, faults, self.bidder.has_offered_queue(job), self.bidder.now_ms())
+        is_queued = self.bidder.has_offered_queue(job) or audited.announce.pool == SCRIPT_POOL
+        awarded_job = AwardedJob(audited, faults, is_queued, self.bidder.now_ms())
         party.nursery.start_soon(supervised, job, self.serve, awarded_job)
 
     async def serve(self, job: AwardedJob) -> None:

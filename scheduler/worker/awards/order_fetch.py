@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Awaitable, Callable
 
 import trio
 
@@ -12,7 +13,7 @@ from ....protocol.hub import access_proof
 from ....protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ....protocol.limits.trade import QUEUED_UPLOAD_MIN_BYTES_PER_S
 from ....protocol.messages.trade import Reason
-from ....protocol.order import ConversationOrder, decode_order
+from ....protocol.order import AnyOrder, ConversationOrder, decode_order
 from ....protocol.ports.compute import Order
 from ...contract.instalments import pool_of_order
 from ...data.hub import stored_access_key
@@ -24,9 +25,11 @@ from .awarded_job import AwardedJob
 from .evictions import check_not_evicted
 
 NO_DATA = "the worker could not download your data"
+CheckOrder = Callable[[AnyOrder], Awaitable[None]]
+"""Checks an order before its data is downloaded."""
 
 
-async def fetch_order(party: Party, data: DataService, job: AwardedJob) -> Order:
+async def fetch_order(party: Party, data: DataService, job: AwardedJob, check_order: CheckOrder | None = None) -> Order:
     """Download and validate an awarded order with its blobs, within the time limit and the announced size.
 
     A queued job holds no slot, so it has no time limit. Hub files are left for later. Raises Unfit.
@@ -60,6 +63,8 @@ async def fetch_order(party: Party, data: DataService, job: AwardedJob) -> Order
             if bool(order.gated_files) != bool(announce.access):
                 raise RemoteError("the order and its announcement disagree on whether the weights are gated")
             check_not_evicted(party, award.requester, encoded)
+            if check_order is not None:
+                await check_order(order)
             job.set_order(encoded)
             return await gather_order(
                 data.of_buyer(award.requester),

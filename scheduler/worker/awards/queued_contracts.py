@@ -36,6 +36,8 @@ from ..bidding.bidding import Bidder
 from ..queue.queue import JobQueue, working_disk_mb
 from ..queue.queue_store import StoredJob
 from ..queue.turn_order import Ticket
+from ..scripts.admission import ScriptAdmission
+from ..scripts.service import ScriptService
 from ..training.faults import Faults
 from .awarded_job import AwardedJob
 from .order_fetch import fetch_order
@@ -55,6 +57,7 @@ class QueuedContracts:
         self._party = bidder.party
         self._is_watching = False
         self.data = queue.records.data
+        self.scripts: ScriptService | None = None
         self.jobs = dict[JobId, AwardedJob]()
         self.jobs_by_hub_mb = BoundedDict[int, JobId](limits.QUEUED_JOBS_MAX)  # The latest job of each model size.
         self._restored_jobs = self._load()
@@ -93,11 +96,14 @@ class QueuedContracts:
         await self._check_award(award)
         ticket = self._add(entry)
         entry.arriving_until_s = trio.current_time() + limits.ARRIVING_S
-        order = await fetch_order(self._party, self.data, entry)
+        admission = None if self.scripts is None else ScriptAdmission(self.scripts, award)
+        order = await fetch_order(self._party, self.data, entry, None if admission is None else admission.check)
         entry.arriving_until_s = trio.current_time() + limits.ARRIVING_S
         self._records.open(award.job, award.requester, award.worker, order=order.encoded)
         self._measure_blobs(entry)
-        for cid in order.blobs:
+        if admission is not None:
+            await admission.complete()
+        for cid in decode_order(order.encoded).blobs:
             await self.data.of_buyer(award.requester).blobs.sync(cid)
         self._queue.store.save(award.job, StoredJob(award.raw, ticket.arrival))
 

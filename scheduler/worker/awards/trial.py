@@ -30,10 +30,10 @@ async def run_trial(
 ) -> SessionHandle | None:
     """Run the trial on the job's slots, `confirm` it, and return its session. Any failure closes the session.
 
-    Each of the job's earlier timeouts doubles the time limit. A conversation has no trial, and so no session.
+    Each of the job's earlier timeouts doubles the time limit. A kind that is not tried first gets no session.
     """
     award = job.award
-    if traits(award.announce.kind).is_interactive:
+    if not traits(award.announce.kind).is_tried_first:
         _check_still_served(bidder, award)
         confirm(job)
         return None
@@ -45,7 +45,7 @@ async def run_trial(
     timeout_s = max(attempt_ms(award.announce, bid_without_wait) / 1_000, UNSOLD_AFTER_S) * 2**job.timeouts
     runs = perturbed_runs(award.terms, bidder.config)
     with trio.move_on_after(timeout_s) as timeout:
-        handle = await open_session(nursery, bidder.compute, order)
+        handle = await open_session(nursery, bidder.compute.work, order)
         try:
             attempt = await handle.session.attempt(runs if policy.guards_worker else min(1, runs))
             timeout.deadline = math.inf

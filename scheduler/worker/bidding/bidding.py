@@ -23,7 +23,7 @@ from ....protocol.causes import shortened
 from ....protocol.contract.accounts import Config, JurorRegistry, Purse, Terms
 from ....protocol.contract.footprint import disk_mb
 from ....protocol.contract.money import largest_deposit
-from ....protocol.contract.pools import PROGRAM_POOLS, pools_for, precision_of
+from ....protocol.contract.pools import PROGRAM_POOLS, pools_for, precision_of, runs_on_slots
 from ....protocol.contract.statements import job_id
 from ....protocol.envelope.envelope import Signed
 from ....protocol.envelope.gossip import trade_topic
@@ -34,6 +34,7 @@ from ....protocol.limits.deal import LEAVING_S
 from ....protocol.limits.shared import AMOUNT_MAX, SLOT_MS
 from ....protocol.messages.trade import Announce, Bid, DeclineCause, NoBid, Reason
 from ....protocol.phrases.hints import decline_cause
+from ....protocol.pool_ids import SCRIPT_POOL
 from ....protocol.ports.compute import Compute, ComputeMode
 from ....protocol.precision import PRECISIONS
 from ....protocol.slots import DeviceSlot, SlotKind, main_slot
@@ -108,6 +109,8 @@ class Bidder:
     seconds_left: Callable[[], float] = lambda: math.inf  # Returns the time until the node's working hours end.
     respond_with_queue: Callable[[JobId, Signed[Announce], AnnounceState, int], Awaitable[bool]] | None = None
     """Answers an announce directly, and returns False if the job cannot be queued: see `queue_bids.py`."""
+    script_obstacle: Callable[[NodeId, Announce], str] | None = None
+    """Returns why a buyer's script is declined, or an empty string. None if this node cannot run any script."""
     sharing_obstacle: Callable[[bytes], str] = lambda pool: ""  # see `SlotSharing.obstacle`
     leases: Leases = field(default_factory=Leases)
     private_pools: dict[bytes, Container[NodeId]] = field(default_factory=dict)
@@ -143,6 +146,8 @@ class Bidder:
     def pools(self) -> tuple[bytes, ...]:
         """The pools in which this node can work now: float32, its models' pools, and those its slots qualify for."""
         base_pools = self.compute.pools
+        if self.script_obstacle is not None and self.party.policy.runs_scripts:
+            base_pools += (SCRIPT_POOL,)
         if PROGRAM_POOLS.keys().isdisjoint(base_pools):
             return base_pools
         qualified = {pool for slot in self.compute.slots if not slot.failure for pool in self.pools_of(slot)}
@@ -169,6 +174,10 @@ class Bidder:
         """Return the pools in which a slot works. In a group, it need only be fast enough for a valid bid."""
         return self.juror_pools_of(slot, 1 if self.party.policy.limits_speed else limits.SLOWEST)
 
+    def can_work_in(self, pool: bytes, slot: DeviceSlot) -> bool:
+        """Return whether a slot takes a pool's jobs. A script runs only on this machine."""
+        return not slot.host if pool == SCRIPT_POOL else pool in self.pools_of(slot)
+
     def juror_pools_of(self, slot: DeviceSlot, speedup: int = 1) -> tuple[bytes, ...]:
         throughput = self.throughput_of(slot)
         return pools_for({name: speedup * throughput.baseline(name) for name in PRECISIONS if name in slot.precisions})
@@ -181,10 +190,10 @@ class Bidder:
         Language models run on the main slot, so other jobs take that slot last.
         """
         slots = self.compute.slots
-        precision = precision_of(pool)
-        if precision is None:
+        if not runs_on_slots(pool):
             return [(main_slot(slots),)]
-        capable_slots = [slot for slot in slots if not slot.failure and pool in self.pools_of(slot)]
+        precision = precision_of(pool) or "float32"
+        capable_slots = [slot for slot in slots if not slot.failure and self.can_work_in(pool, slot)]
         groups = self.leases.groups(capable_slots, count)
         model_slot = main_slot(slots) if len(self.compute.pools) > 1 else None
 
@@ -325,6 +334,8 @@ class Bidder:
             return
         if self.respond_with_queue is not None and await self.respond_with_queue(job, signed, state, repetition):
             return
+        if announce.pool == SCRIPT_POOL:  # Only the queue keeps a script's credentials, so a gossiped bid cannot do.
+            return
         response = await self.quote(job, announce, signed.sender)
         if response is None:
             log.info(
@@ -430,6 +441,8 @@ class Bidder:
             free_in_s = max(0, self.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000
             situation = Situation(purse, own_purse, self.config, jurors, self.judges_least, False, ignored_s, free_in_s)
             situation = replace(situation, cooldown_s=self.cooldown_s(buyer), is_queued=is_queued)
+            if self.script_obstacle is not None and announce.pool == SCRIPT_POOL:
+                situation = replace(situation, script_obstacle=self.script_obstacle(buyer, announce))
             reserved_stake = max(reserved_stake, stake_of_earlier_jobs())
             responses = [
                 self._quote_on(job, announce, group, offer, situation, reserved_stake) for group, offer in offers

@@ -13,6 +13,7 @@ from ....protocol.limits.shared import MICRO
 from ....protocol.limits.trade import POOL_MIN_JURORS, REFERENCE_MFLOP_PER_S, UPLINK_DEFAULT_BYTES_PER_S
 from ....protocol.messages.fields import COUNT_MAX
 from ....protocol.messages.presence import Capability, ModelOffer, SlotGroup
+from ....protocol.pool_ids import SCRIPT_POOL
 from ....protocol.ports.compute import ComputeMode
 from ....protocol.slots import DeviceSlot, SlotKind, SlotStatus, device_text, judging_mb, main_slot
 from ....protocol.units import NodeId, base58
@@ -66,12 +67,13 @@ class OfferSource:
     def offer(self, pool: bytes, group: Group) -> Offer:
         """Return what a group of slots currently offers in a pool."""
         slot = group[0]
-        precision = precision_of(pool)
+        precision = "float32" if pool == SCRIPT_POOL else precision_of(pool)
         hubs = self.data.hub.hubs
         offers = self.bidder.compute.offers() if self.serves_models else ()
         model = next((model_offer for model_offer in offers if pool in model_offer.pools), None)
+        kinds = ("train", "predict") if precision else ("infer", *(("converse",) if model else ()))
         return Offer(
-            kinds=frozenset(("train", "predict") if precision else ("infer", *(("converse",) if model else ()))),
+            kinds=frozenset(("script",) if pool == SCRIPT_POOL else kinds),
             memory_mb=min(member.memory_mb for member in group) if precision else slot.judging_mb,
             disk_mb=self._disk_for(group),
             away=self.pause_reason(group) or self.shortage(),

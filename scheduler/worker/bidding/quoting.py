@@ -75,6 +75,7 @@ class Situation:
     starts_small: bool = False  # the first claims may be shorter, until their pay covers a whole instalment's deposit
     cooldown_s: int = 0  # How much longer this buyer's verified jobs are declined: see `cooldown.py`.
     is_queued: bool = False  # The job would wait for its turn, when the deposits of earlier claims are back.
+    script_obstacle: str = ""  # Why this node does not run the script.
 
 
 class Unfit(CyxError):
@@ -93,8 +94,8 @@ def quote(job: JobId, announce: Announce, offer: Offer, situation: Situation) ->
     The price covers the time for which the job holds its slots (downloading and computing), plus the upload of saved
     checkpoints. The bid's duration also includes all uploads, although the next job can run during them.
     """
-    compute_ms = footprint.computing_ms(
-        announce.work_mflop, announce.units, offer.mflop_per_s, offer.device, announce.ranks
+    compute_ms = footprint.working_ms(
+        announce.kind, announce.work_mflop, announce.units, offer.mflop_per_s, offer.device, announce.ranks
     )
     lease_ms = compute_ms + 1_000 * footprint.fetch_s(announce.data_mb + (announce.saved_mb or 0))
     upload_ms = _upload_ms(announce, offer, split=False)
@@ -106,6 +107,7 @@ def quote(job: JobId, announce: Announce, offer: Offer, situation: Situation) ->
         price = offer.model.cost(announce.units if traits(announce.kind).is_interactive else announce.tokens)
     starts_in_ms = GPU_STARTS_IN_MS if offer.device == "cuda" and offer.model is None else 0
     starts_in_ms += RANKS_START_MS if announce.ranks > 1 else 0
+    starts_in_ms *= traits(announce.kind).is_tried_first  # Both delays are those of a trial.
     done, failed = (0, 0) if situation.own is None else (situation.own.done, situation.own.failed)
     bid = Bid(job, price, starts_in_ms, lease_ms + upload_ms, done, failed, upload_ms)
     decline = _decline_reason(announce, offer, situation, bid)
@@ -147,6 +149,7 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
     available = "are free when the node is idle" if situation.is_queued else "are free"
     for_minutes = f", for about {-(-situation.free_in_s // 60)} minutes" if situation.free_in_s else ""
     checks = (
+        (bool(situation.script_obstacle), Reason.CONSENT, situation.script_obstacle),
         (bool(offer.away), Reason.DRAINING, offer.away),
         (
             situation.ignored_s > 0,
@@ -225,7 +228,7 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
             f"a claim's deposit is {format_cyx(deposit)} CYX, and this node has {format_cyx(stake)} CYX of free stake",
         ),
         (
-            not traits(announce.kind).is_interactive and (jurors.live < needed or not jurors.can_approve(terms)),
+            traits(announce.kind).is_verifiable and (jurors.live < needed or not jurors.can_approve(terms)),
             Reason.ROLL,
             f"{jurors}, but {needed} and a majority are required" + f": {missing} missing" * (missing > 0),
         ),

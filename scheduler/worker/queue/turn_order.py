@@ -90,6 +90,7 @@ class Demand:
     slot_count: int
     work_ms: int
     ready: ExpectedTime
+    is_work_known: bool = True  # False if `work_ms` is only a limit.
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +103,9 @@ class ExpectedTurn:
     slots: tuple[str, ...] = ()
 
 
-def after_work(start: ExpectedTime, work_ms: int, working_period: WorkingPeriod) -> ExpectedTime:
+def after_work(
+    start: ExpectedTime, work_ms: int, working_period: WorkingPeriod, is_work_known: bool = True
+) -> ExpectedTime:
     """Return when work ends that proceeds only in working hours. Without any work, that is when it could begin."""
     at_ms = start.at_ms
     for _ in range(PERIODS_MAX):
@@ -112,7 +115,7 @@ def after_work(start: ExpectedTime, work_ms: int, working_period: WorkingPeriod)
             break
         work_ms -= int(end_ms) - at_ms
         at_ms = int(end_ms)
-    return ExpectedTime(at_ms + work_ms, start.is_known)
+    return ExpectedTime(at_ms + work_ms, start.is_known and is_work_known)
 
 
 def forecast(
@@ -143,7 +146,7 @@ def forecast(
         conditions = [demand.ready, *(free_times[name] for name in names)]
         earliest = ExpectedTime(max(conditions).at_ms, all(condition.is_known for condition in conditions))
         start = after_work(earliest, 0, working_period)
-        end = after_work(start, demand.work_ms, working_period)
+        end = after_work(start, demand.work_ms, working_period, demand.is_work_known)
         free_times.update(dict.fromkeys(names, end))
         turns[ticket.job] = ExpectedTurn(len(turns) + 1, start, end, tuple(names))
     return turns

@@ -10,8 +10,9 @@ from msgspec import structs
 
 from ....protocol.contract.accounts import Terms
 from ....protocol.contract.draw import drawn_units
+from ....protocol.job_kinds import traits
 from ....protocol.limits.verification import STALL_BACKOFF
-from ....protocol.order import AnswerOrder, TrainOrder
+from ....protocol.order import TrainOrder
 from ....protocol.ports.compute import BatchDone, WorkDone
 from ....protocol.units import base58
 from ...contract.records import ContractStore
@@ -68,9 +69,10 @@ class Computation:
         chain = self.records.chain
         job = instalment.job
         self.backlog.has_unfinished = True
-        self.activity = LOADING
+        is_script = traits(instalment.order.kind).counts_seconds
+        self.activity = "unpacking its files" if is_script else LOADING
         done = await self._work(instalment)
-        self.activity = "saving a checkpoint"
+        self.activity = "" if is_script else "saving a checkpoint"
         total = instalment.done + done.units
         if done.ended or total == self.backlog.order.units:
             self.on_computed(0 if instalment.done or self.turn.was_interrupted else done.units)
@@ -99,7 +101,7 @@ class Computation:
         try:
             async with plain_nursery() as nursery:
                 nursery.start_soon(self._meter.run)
-                if not isinstance(instalment.order, AnswerOrder):  # Responses differ in length.
+                if traits(instalment.order.kind).has_steady_steps:
                     nursery.start_soon(self._stop_at_overrun, instalment)
                     nursery.start_soon(self._fail_at_stall, instalment)
                 done = await self.runner.work(instalment, partial(self._report, instalment))

@@ -19,7 +19,7 @@ from ...data.service import gather_order
 from ..queue.queue import JobQueue
 from .backlog import Instalment
 from .faults import Faults, is_device_error
-from .session import SessionHandle, open_session
+from .session import BeginWork, SessionHandle, open_session
 
 T = TypeVar("T")
 SAME_HARDWARE = "restart with the GPU, driver, PyTorch, --device, --instructions and --threads of the claim"
@@ -42,6 +42,7 @@ class InstalmentRunner:
     def __init__(
         self,
         compute: Compute,
+        begin_work: BeginWork,
         nursery: trio.Nursery,
         queue: JobQueue,
         followed: FollowedContract,
@@ -49,6 +50,7 @@ class InstalmentRunner:
         handle: SessionHandle | None,
     ) -> None:
         self.compute = compute
+        self._begin_work = begin_work
         self._nursery = nursery
         self._queue = queue
         self._records = queue.records
@@ -183,7 +185,7 @@ class InstalmentRunner:
             self.placement = self.place()
             order = replace(order, has_jury=bool(contract.terms.min_jury), limits_speed=self._queue.policy.limits_speed)
             order = replace(order, job=instalment.checkpoints, placement=self.placement, mode=mode)
-            self.handle = await open_session(self._nursery, self.compute, order)
+            self.handle = await open_session(self._nursery, self._begin_work, order)
 
     async def _restore_weights(self) -> None:
         """Download the job's hub files again if they are gone, and leave its slots to others meanwhile."""

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Any
 
 import trio
 
 from ....protocol.errors import CyxError
-from ....protocol.ports.compute import Compute, ComputeMode, Order, WorkSession
+from ....protocol.ports.compute import ComputeMode, Order, WorkSession
 from ...wire.supervision import plain_nursery
+
+BeginWork = Callable[[Order], AbstractAsyncContextManager[WorkSession]]
 
 
 @dataclass(slots=True)
@@ -27,17 +31,17 @@ class SessionHandle:
         await self._closed.wait()
 
 
-async def open_session(nursery: trio.Nursery, compute: Compute, order: Order) -> SessionHandle:
+async def open_session(nursery: trio.Nursery, begin_work: BeginWork, order: Order) -> SessionHandle:
     """Open a session that lasts until it is closed or `nursery` is cancelled. Errors during opening propagate."""
-    handle: SessionHandle = await nursery.start(_hold, compute, order)
+    handle: SessionHandle = await nursery.start(_hold, begin_work, order)
     return handle
 
 
-async def _hold(compute: Compute, order: Order, task_status: Any) -> None:
+async def _hold(begin_work: BeginWork, order: Order, task_status: Any) -> None:
     handle: SessionHandle | None = None
     try:
         with trio.CancelScope() as scope:
-            async with plain_nursery(), compute.work(order) as session:
+            async with plain_nursery(), begin_work(order) as session:
                 handle = SessionHandle(session, order.mode, scope)
                 task_status.started(handle)
                 await trio.sleep_forever()

@@ -1,0 +1,1 @@
+"""Runs a member's own script as the work of a contract, where the node's owner allows it."""

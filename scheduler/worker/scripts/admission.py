@@ -1,0 +1,57 @@
+"""Checks an awarded script's voucher before its folder is downloaded, and then stores its credentials."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from ....protocol.errors import RemoteError
+from ....protocol.evidence.ranking import AwardAudit
+from ....protocol.messages.scripts import CredentialsRequest, ScriptCredentials
+from ....protocol.messages.trade import Reason
+from ....protocol.order import AnyOrder, ScriptOrder
+from ...contract.stored_script import StoredScript
+from ...wire.protocols import SCRIPT_CREDENTIALS
+from ..bidding.quoting import Unfit
+from .service import ScriptService
+from .session import NO_VOUCHER, read_inputs
+
+
+@dataclass(slots=True)
+class ScriptAdmission:
+    """The two steps that a script adds to the admission of a job. Both raise Unfit, and do nothing for other kinds."""
+
+    scripts: ScriptService
+    award: AwardAudit
+    _order: ScriptOrder | None = None
+    _credentials: ScriptCredentials | None = field(default=None, repr=False)
+
+    async def check(self, order: AnyOrder) -> None:
+        """Fetch the voucher and the secrets from the buyer."""
+        if not isinstance(order, ScriptOrder):
+            return
+        buyer = self.award.requester
+        wire = self.scripts.records.chain.party.wire
+        request = CredentialsRequest(self.award.job)
+        credentials = (await wire.ask(buyer, SCRIPT_CREDENTIALS, request, ScriptCredentials)).message
+        if not self.scripts.host.consent.is_vouched(buyer, credentials.voucher):
+            raise Unfit(Reason.CONSENT, NO_VOUCHER)
+        if dict(credentials.secrets).keys() != set(order.secret_names):
+            raise Unfit(Reason.ORDER, "the buyer has sent other secrets than the order names")
+        self._order = order
+        self._credentials = credentials
+
+    async def complete(self) -> None:
+        """Check the list of the uploaded files, and store the credentials. The job must have its record."""
+        if self._order is None or self._credentials is None or self._credentials.voucher is None:
+            return
+        job = self.award.job
+        buyer = self.award.requester
+        records = self.scripts.records
+        try:
+            await read_inputs(self._order, records.data.of_buyer(buyer).blobs)
+        except RemoteError as error:
+            raise Unfit(Reason.ORDER, str(error)) from None
+        script = StoredScript(voucher=self._credentials.voucher)
+        records.update(job, script=script)
+        self.scripts.watch(job, buyer, script)
+        self.scripts.host.sandbox.keep_secrets(job, dict(self._credentials.secrets))

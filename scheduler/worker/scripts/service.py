@@ -1,0 +1,124 @@
+"""Decides which scripts a node bids for, opens their sessions, and ends them if the owner's consent is withdrawn."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from functools import partial
+
+import trio
+
+from ....common.text import duration_text
+from ....protocol.errors import LocalError
+from ....protocol.limits import scripts as limits
+from ....protocol.messages.trade import Announce
+from ....protocol.order import ScriptOrder
+from ....protocol.ports.compute import Order, WorkSession
+from ....protocol.slots import DeviceSlot
+from ....protocol.units import JobId, NodeId
+from ...contract.records import ContractStore
+from ...contract.stored_script import StoredScript
+from ...contract.watcher import NO_JOB
+from ...wire.supervision import supervised
+from .host import ScriptHost
+from .output import OutputServer
+from .session import ScriptSession, StopRequest
+
+WITHDRAWN = "the worker's owner no longer allows this member's scripts"
+
+
+async def _keep_models(slots: Sequence[str]) -> None:
+    """The default of `ScriptService.make_room`, for a node without language models."""
+
+
+@dataclass(slots=True)
+class ScriptService:
+    """A node's script jobs. `evict` ends one with a reason, and `stop_request` says why one is being stopped."""
+
+    host: ScriptHost
+    records: ContractStore
+    slots: Callable[[], Sequence[DeviceSlot]]
+    evict: Callable[[JobId, str], None]
+    stop_request: Callable[[JobId], StopRequest]
+    make_room: Callable[[Sequence[str]], Awaitable[None]] = _keep_models  # Unloads the models from these slots.
+    _output: OutputServer = field(init=False)
+    _open_jobs: dict[JobId, tuple[NodeId, StoredScript]] = field(default_factory=dict)
+    _sessions: dict[JobId, ScriptSession] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self._output = OutputServer(self.records, self.host.sandbox)
+
+    def start(self) -> None:
+        """Begin to serve, and delete what the jobs that ended before a restart have left."""
+        self._output.start()
+        for job in self.records.open_jobs():
+            if (record := self.records.get(job)) is not None and record.script is not None:
+                self.watch(job, NodeId(record.requester), record.script)
+        self.host.sandbox.discard(lambda job: job not in self._open_jobs)
+
+    def why_declined(self, buyer: NodeId, announce: Announce) -> str:
+        """Return why this node does not bid for a script, or an empty string.
+
+        A job with the default time limit accepts a lower one, since its buyer has not said how long it needs.
+        """
+        consent = self.host.consent
+        if not self.records.chain.party.policy.runs_scripts:
+            return "scripts run only on a network with a closed member list"
+        if announce.min_jury:
+            return "no juror can verify a script"
+        if refusal := consent.why_refused(buyer) or self.host.sandbox.obstacle:
+            return refusal
+        if consent.time_limit_s < announce.units != limits.TIME_LIMIT_DEFAULT_S:
+            time_limit = duration_text(consent.time_limit_s)
+            return f"its owner limits a script to {time_limit}: lower --timeout, or ask for a --script-time-limit"
+        return ""
+
+    def watch(self, job: JobId, buyer: NodeId, script: StoredScript) -> None:
+        """Keep an open job under the owner's consent until it ends."""
+        if not self._open_jobs:
+            self.records.chain.party.nursery.start_soon(supervised, NO_JOB, self._watch_open_jobs)
+        self._open_jobs[job] = buyer, script
+
+    async def _watch_open_jobs(self) -> None:
+        """End the jobs that have lost the owner's consent, and delete the folders and secrets of those that ended."""
+        consent = self.host.consent
+        while self._open_jobs:
+            await trio.sleep(limits.CONSENT_POLL_S)
+            for job, (buyer, script) in list(self._open_jobs.items()):
+                if not self.records.holds_inputs(job):
+                    del self._open_jobs[job]
+                    self.host.sandbox.discard(job.__eq__)
+                elif consent.why_refused(buyer) or not consent.is_vouched(buyer, script.voucher):
+                    self.evict(job, WITHDRAWN)
+
+    # running ----------------------------------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def work(self, order: Order, script_order: ScriptOrder) -> AsyncIterator[WorkSession]:
+        """Open a script's session on the slots of `order.placement`."""
+        job = JobId(order.job)
+        if self.records.of(job).script is None:
+            raise LocalError("this node has lost the job's voucher and secrets", field="job", fix="submit it again")
+        names = order.placement.slots
+        session = self._sessions[job] = ScriptSession(
+            job,
+            script_order,
+            lambda: [slot for slot in self.slots() if slot.name in names],
+            self.host,
+            self.records,
+            partial(self.stop_request, job),
+            partial(self.make_room, names),
+            partial(self._output.announce_end, job),
+        )
+        try:
+            yield session
+        finally:
+            del self._sessions[job]
+
+    def suspend(self, slot: str, is_suspended: bool) -> None:
+        """Freeze or thaw the script that runs on a slot, if there is one."""
+        for job, session in self._sessions.items():
+            if any(job_slot.name == slot for job_slot in session.slots()):
+                session.is_suspended = is_suspended
+                self.host.sandbox.suspend(job, is_suspended)

@@ -1,0 +1,247 @@
+"""Runs a script as the one instalment of its contract.
+
+    start ──▶ running ──▶ exit is stored ──▶ files and log are stored ──▶ claim
+      ▲          │
+      └──────────┘ a pause or a crash, if the order has `restart`
+
+A session continues from wherever the contract's record stands. So a script that has ended never runs twice, even if
+the node crashes, or its disk is full, while the files are collected.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import Any, NoReturn
+
+import trio
+from msgspec.structs import replace
+
+from ....common.text import duration_text
+from ....protocol.causes import shortened
+from ....protocol.envelope import codec
+from ....protocol.envelope.cid import CHUNK_BYTES
+from ....protocol.errors import DiskFull, ExecutionFailed, RemoteError
+from ....protocol.limits import scripts as limits
+from ....protocol.order import ScriptOrder
+from ....protocol.ports.compute import BatchDone, WorkDone
+from ....protocol.ports.machine import Blobs
+from ....protocol.ports.scripts import ScriptLaunch
+from ....protocol.scripts import Manifest, ScriptExit, ScriptResult, read_manifest, read_script_result
+from ....protocol.slots import DeviceSlot
+from ....protocol.units import JobId, NodeId
+from ...contract.records import ContractStore
+from ...contract.stored_script import StoredScript
+from ...wire.supervision import plain_nursery
+from ..training.faults import when_disk_has_room
+from .host import ScriptHost
+
+TERMINATED = 128 + 15  # the exit code after SIGTERM
+KILLED = 128 + 9
+RESTART_FIX = "with --restart, a job starts again afterwards"
+CRASH = "the node has crashed or was switched off"
+NO_VOUCHER = "the buyer has not proved that it belongs to a home whose scripts this node runs"
+
+
+@dataclass(frozen=True, slots=True)
+class StopRequest:
+    """Why a script has to stop. If it `is_pause`, it may be started again."""
+
+    reason: str
+    is_pause: bool
+
+
+async def read_inputs(order: ScriptOrder, blobs: Blobs) -> Manifest:
+    """Return the manifest of an order's folder. Raises RemoteError if it is invalid, or names other blobs."""
+    size = blobs.size(order.manifest) or 0
+    if size > limits.MANIFEST_MAX_BYTES or (data := await blobs.read(order.manifest)) is None:
+        raise RemoteError("the list of the job's files is too large, or no longer on this node")
+    manifest = read_manifest(data)
+    if not {entry.cid for entry in manifest.files} <= set(order.contents):
+        raise RemoteError("the list of the job's files names data that was not uploaded")
+    return manifest
+
+
+@dataclass(slots=True)
+class ScriptSession:
+    """The `WorkSession` of a script. Its units are seconds, and it has no states that a juror could ask for."""
+
+    job: JobId
+    order: ScriptOrder
+    slots: Callable[[], Sequence[DeviceSlot]]
+    host: ScriptHost
+    records: ContractStore
+    stop_request: Callable[[], StopRequest]
+    make_room: Callable[[], Awaitable[None]]  # Unloads the language models from the job's slots.
+    on_result: Callable[[], None]
+    is_suspended: bool = False
+    _stopping: trio.Event = field(default_factory=trio.Event)
+
+    @property
+    def _stored(self) -> StoredScript:
+        script = self.records.of(self.job).script
+        assert script is not None, "a script's voucher is stored before its contract starts"
+        return script
+
+    @property
+    def _blobs(self) -> Blobs:
+        return self.records.data_for(self.records.of(self.job)).blobs
+
+    def _store(self, **changes: Any) -> None:
+        self.records.update(self.job, script=replace(self._stored, **changes))
+
+    def stop(self) -> None:
+        self._stopping.set()
+
+    async def work(self, emit: Callable[[BatchDone], Awaitable[None]], units: int = 0) -> WorkDone:
+        """Bring the job to its end. Without any units, it is paused or has never started."""
+        if self._stored.is_running:
+            self._note_interruption(ScriptExit(cause="interrupted", code=KILLED, detail=CRASH))
+        if self._stored.exit is None and not self._stopping.is_set():
+            await self._run(emit)
+        if self._stored.exit is None:
+            request = self.stop_request()
+            if request.is_pause or not self._stored.starts:
+                return WorkDone(units=0, root=bytes(32), losses=b"", result=b"", fault=False, ended=request.reason)
+            self._note_exit(ScriptExit(cause="stopped", code=TERMINATED, detail=shortened(request.reason)))
+        encoded = await self._stored_result()
+        result = read_script_result(encoded)
+        return WorkDone(
+            units=result.seconds,
+            root=sha256(encoded).digest(),
+            losses=b"",
+            result=encoded,
+            fault=True,  # No further claim follows, however many of the contract's seconds are left.
+            ended=result.exit.failure,
+        )
+
+    async def _run(self, emit: Callable[[BatchDone], Awaitable[None]]) -> None:
+        """Start the script once, and store how it has ended."""
+        sandbox = self.host.sandbox
+        with trio.CancelScope() as preparation:
+            async with plain_nursery() as nursery:
+                nursery.start_soon(self._cancel_at_stop, preparation)
+                await sandbox.unpack(self.job, await read_inputs(self.order, self._blobs), self._blobs)
+                await self.make_room()
+                nursery.cancel_scope.cancel()
+        if self._stopping.is_set():
+            return
+        launch = self._launch()
+        self._store(starts=launch.restarts + 1, is_running=True)
+        async with plain_nursery() as nursery:
+            nursery.start_soon(self._count_seconds, emit)
+            script_exit = await sandbox.run(launch, self._stopping.wait)
+            nursery.cancel_scope.cancel()
+        await self._store_end(script_exit)
+
+    async def _cancel_at_stop(self, scope: trio.CancelScope) -> None:
+        await self._stopping.wait()
+        scope.cancel()
+
+    def _launch(self) -> ScriptLaunch:
+        """Return the next start, after checking the owner's consent once more."""
+        stored = self._stored
+        consent = self.host.consent
+        buyer = NodeId(self.records.of(self.job).requester)
+        if refusal := consent.why_refused(buyer) or ("" if consent.is_vouched(buyer, stored.voucher) else NO_VOUCHER):
+            raise RemoteError(refusal)
+        time_limit_s = min(self.order.time_limit_s, consent.time_limit_s)
+        if time_limit_s < self.order.time_limit_s and not stored.starts:
+            self.host.sandbox.note(self.job, f"this node's owner limits a script to {duration_text(time_limit_s)}")
+        if stored.starts:
+            self.host.sandbox.note(self.job, f"restart {stored.starts} of at most {limits.RESTARTS_MAX}")
+        return ScriptLaunch(
+            job=self.job,
+            home=stored.voucher.home,
+            order=self.order,
+            slots=tuple(self.slots()),
+            time_limit_s=max(1.0, time_limit_s - stored.seconds),
+            restarts=stored.starts,
+        )
+
+    async def _count_seconds(self, emit: Callable[[BatchDone], Awaitable[None]]) -> None:
+        """Count and report the running time. Only ticks count, so a suspended script or machine costs nothing."""
+        seconds = self._stored.seconds
+        try:
+            while True:
+                step = self._charged(seconds)
+                await emit(BatchDone(step=step, epoch=0, metrics_micro=(), step_time_us=0, learning_rate_nano=0))
+                for _ in range(limits.TICKS_PER_REPORT):
+                    await trio.sleep(limits.TICK_S)
+                    seconds += 0 if self.is_suspended else limits.TICK_S
+                with suppress(DiskFull):
+                    self._store(seconds=seconds)
+        finally:
+            with suppress(DiskFull):
+                self._store(seconds=seconds)
+
+    def _charged(self, seconds: float) -> int:
+        return min(self.order.units, max(1, math.ceil(seconds)))
+
+    async def _store_end(self, script_exit: ScriptExit) -> None:
+        """Store a script's end, waiting for disk space if necessary, since a lost exit could run it again."""
+        if script_exit.cause != "stopped":
+            return await when_disk_has_room(lambda: self._note_exit(script_exit))
+        request = self.stop_request()
+        script_exit = replace(script_exit, detail=shortened(request.reason))
+        note = self._note_interruption if request.is_pause else self._note_exit
+        await when_disk_has_room(lambda: note(script_exit))
+
+    def _note_interruption(self, script_exit: ScriptExit) -> None:
+        """End the job after a pause or a crash, unless it may start again."""
+        if not self.order.restart:
+            self._note_exit(replace(script_exit, detail=shortened(f"{script_exit.detail}; {RESTART_FIX}")))
+        elif self._stored.starts > limits.RESTARTS_MAX:
+            detail = f"{script_exit.detail}, and the job has had its {limits.RESTARTS_MAX} restarts"
+            self._note_exit(replace(script_exit, detail=shortened(detail)))
+        else:
+            self._store(is_running=False)
+            self.host.sandbox.note(self.job, f"interrupted: {script_exit.detail}")
+
+    def _note_exit(self, script_exit: ScriptExit) -> None:
+        self._store(is_running=False, exit=script_exit)
+        if script_exit.detail:
+            self.host.sandbox.note(self.job, script_exit.detail)
+
+    async def _stored_result(self) -> bytes:
+        """Return the encoded result, after collecting the files and the log unless that is done."""
+        if not self._stored.result:
+            await self._collect()
+            self.on_result()
+        self.host.sandbox.discard(lambda job: job == self.job)
+        if (encoded := await self._blobs.read(self._stored.result)) is None:
+            raise RemoteError("the script's result is no longer on this node's disk")
+        return encoded
+
+    async def _collect(self) -> None:
+        stored = self._stored
+        assert stored.exit is not None
+        sandbox = self.host.sandbox
+        blobs = self._blobs
+        until_ms = self.records.kept_until_ms()
+        files = await sandbox.collect(self.job, await read_inputs(self.order, blobs), blobs, until_ms=until_ms)
+        log_bytes = sandbox.log_bytes(self.job)
+        result = ScriptResult(
+            exit=stored.exit,
+            files=files,
+            log=await blobs.put(self._log_pieces(log_bytes), until_ms=until_ms),
+            log_bytes=log_bytes,
+            seconds=self._charged(stored.seconds),
+            restarts=stored.starts - 1,
+        )
+        cid = await blobs.put(codec.encode(result), until_ms=until_ms)
+        record = self.records.of(self.job)
+        parties = NodeId(record.requester), NodeId(record.worker)
+        self.records.open(self.job, *parties, saved=(cid, *result.blobs), script=replace(stored, result=cid))
+
+    def _log_pieces(self, size: int) -> Iterator[bytes]:
+        for offset in range(0, size, CHUNK_BYTES):
+            yield self.host.sandbox.read_log(self.job, offset, min(CHUNK_BYTES, size - offset))
+
+    async def _refuse(self, *_: object) -> NoReturn:
+        raise ExecutionFailed("a script has no trial and no jurors")
+
+    attempt = repeat = recheck = probes = show = copy = _refuse
