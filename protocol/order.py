@@ -31,13 +31,11 @@ from .limits.compute import (
 )
 from .limits.conversation import TOKEN_UNITS_MAX
 from .limits.shared import SPEC_MAX_BYTES
+from .script_text import ScriptText, VariableName, Variables
 from .units import Bytes32, CidText, JobKind, Precision
 
 OptimizerName = Literal["adamw", "adam", "sgd"]  # see `executor/optimizers/`
 TokenUnits = Annotated[int, Meta(ge=1, le=TOKEN_UNITS_MAX)]
-ScriptText = Annotated[str, Meta(max_length=script_limits.VALUE_MAX_CHARS, pattern=r"^[^\x00]*\Z")]
-VariableName = Annotated[str, Meta(max_length=128, pattern=r"^[A-Za-z_][A-Za-z0-9_]*\Z")]
-Variables = Annotated[tuple[tuple[VariableName, ScriptText], ...], Meta(max_length=script_limits.VARIABLES_MAX)]
 
 
 class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="kind"):

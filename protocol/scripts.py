@@ -6,15 +6,18 @@ the files that the script has written. Each side treats the other's paths as unt
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, TypeVar
 
+import msgspec
 from msgspec import Meta
 
-from .envelope import codec
+from .causes import cause_of
+from .errors import RemoteError
 from .limits import scripts as limits
 from .messages.fields import Count, Message, Text, UInt53
 from .units import Buffer, CidText
 
+T = TypeVar("T", bound=Message)
 EndCause = Literal[
     "exited",  # The script has ended by itself, with any exit code.
     "setup",  # Its environment could not be installed, or the sandbox could not start.
@@ -107,9 +110,19 @@ class ScriptResult(Message, frozen=True, kw_only=True):
 
 def read_manifest(data: Buffer) -> Manifest:
     """Decode an untrusted manifest. Raises RemoteError."""
-    return codec.decode(bytes(data), Manifest, max_bytes=limits.MANIFEST_MAX_BYTES)
+    return _decode(data, Manifest)
 
 
 def read_script_result(data: Buffer) -> ScriptResult:
     """Decode an untrusted result. Raises RemoteError."""
-    return codec.decode(bytes(data), ScriptResult, max_bytes=limits.MANIFEST_MAX_BYTES)
+    return _decode(data, ScriptResult)
+
+
+def _decode(data: Buffer, kind: type[T]) -> T:
+    """Decode a list of files, which may be far longer than a list in a message."""
+    if len(data) > limits.MANIFEST_MAX_BYTES:
+        raise RemoteError(f"a list of files has {len(data)} bytes, at most {limits.MANIFEST_MAX_BYTES} are allowed")
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise RemoteError(f"a list of files cannot be read: {cause_of(error, 200)}") from None

@@ -12,9 +12,10 @@ from ...common.commands import cyxnode_command
 from ...ledger.client.routes import token_of
 from ...p2p.members.gate import GatedTransport, MemberGate
 from ...protocol.errors import CyxError, LocalError
-from ...protocol.members.greeting import Greeting, Voucher, vouch
+from ...protocol.members.greeting import Greeting, vouch
 from ...protocol.members.member_list import SignedList
 from ...protocol.members.roster import Roster
+from ...protocol.messages.members import Voucher
 from ...protocol.ports.members import PUBLIC, Members
 from ...protocol.units import NodeId, parse_id
 from ..world import SystemClock

@@ -27,6 +27,7 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError, Refusal, RemoteError
 from ...protocol.limits.members import HOMES_MAX
 from ...protocol.members.enrolment import INVITE_REVOKED, EnrolResponse, ListChange, decode_change, decode_request
+from ...protocol.members.greeting import is_valid_voucher
 from ...protocol.members.member_list import Home, MemberList, SignedList, open_list, sign_list
 from ...protocol.members.roster import Roster
 from ...protocol.units import NodeId, base58, parse_id
@@ -128,7 +129,7 @@ class MemberRegistry:
     async def answer_enrolment(self, peer: NodeId, payload: bytes) -> bytes:
         """Handle a request on ENROL_PROTOCOL. A stranger's request costs at most three signature checks."""
         request = decode_request(payload)
-        if not request.voucher.is_valid(peer, self.roster.signer):
+        if not is_valid_voucher(request.voucher, peer, self.roster.signer):
             raise Refusal("the request is not signed by its home")
         if request.member_list:
             with suppress(RemoteError):

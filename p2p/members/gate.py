@@ -17,9 +17,10 @@ import trio
 from ...protocol.envelope.gossip import claimed_sender
 from ...protocol.errors import CyxError, PeerUnreachable
 from ...protocol.limits import members as limits
-from ...protocol.members.greeting import ENROL_PROTOCOL, MEMBERS_PROTOCOL, Greeting, Voucher
+from ...protocol.members.greeting import ENROL_PROTOCOL, MEMBERS_PROTOCOL, Greeting
 from ...protocol.members.member_list import SignedList
 from ...protocol.members.roster import Roster
+from ...protocol.messages.members import Voucher
 from ...protocol.ports.machine import Clock
 from ...protocol.ports.transport import GossipMessage, GossipValidator, GossipVerdict, Transport
 from ...protocol.units import NodeId, base58

@@ -9,8 +9,8 @@ from msgspec import Meta
 from ..envelope import codec
 from ..limits.members import HOME_NAME_MAX_CHARS, MEMBER_LIST_MAX_BYTES
 from ..messages.fields import Message
+from ..messages.members import Voucher
 from ..units import Bytes32
-from .greeting import Voucher
 
 MANAGE_PROTOCOL = "/cyx/1/manage"
 INVITE_REVOKED = "this invite was revoked"

@@ -10,7 +10,8 @@ from ..envelope import codec
 from ..envelope.identity import KeyPair, verify
 from ..limits.members import MEMBER_LIST_MAX_BYTES
 from ..messages.fields import Message, Sig, UInt53
-from ..units import Bytes32, NodeId
+from ..messages.members import Voucher
+from ..units import NodeId
 
 MEMBERS_PROTOCOL = "/cyx/1/members"
 ENROL_PROTOCOL = "/cyx/1/enrol"
@@ -18,18 +19,6 @@ GREETING_MAX_BYTES = MEMBER_LIST_MAX_BYTES + 1024
 _SIGNATURE_DOMAIN = b"cyx/voucher/1"
 
 Standing = Literal["admitted", "unlisted", "removed"]
-
-
-class Voucher(Message, frozen=True, kw_only=True):
-    """A home's signature over one of its keys. A `temporary` key, such as an observer's, is never listed."""
-
-    home: Bytes32
-    temporary: bool
-    signature: Sig
-
-    def is_valid(self, node: NodeId, signer: NodeId) -> bool:
-        """Return whether the home signed this for `node`, on the network whose list `signer` signs."""
-        return verify(self.home, _signed_bytes(node, signer, self.temporary), self.signature)
 
 
 class Greeting(Message, frozen=True, kw_only=True):
@@ -49,6 +38,11 @@ def vouch(home_key: KeyPair, node: NodeId, signer: NodeId, *, temporary: bool = 
     """Sign that `node` belongs to this home, on the network whose list `signer` signs."""
     signature = home_key.sign(_signed_bytes(node, signer, temporary))
     return Voucher(home=home_key.node_id, temporary=temporary, signature=signature)
+
+
+def is_valid_voucher(voucher: Voucher, node: NodeId, signer: NodeId) -> bool:
+    """Return whether the voucher's home signed it for `node`, on the network whose list `signer` signs."""
+    return verify(voucher.home, _signed_bytes(node, signer, voucher.temporary), voucher.signature)
 
 
 def decode_greeting(raw: bytes) -> Greeting:

@@ -8,8 +8,9 @@ from msgspec.structs import replace
 
 from ..envelope.identity import KeyPair
 from ..limits.members import KEYS_PER_HOME_MAX, VOUCHED_PER_HOME_MAX
+from ..messages.members import Voucher
 from ..units import NodeId
-from .greeting import Standing, Voucher
+from .greeting import Standing, is_valid_voucher
 from .member_list import Home, MemberList, SignedList, sign_list
 
 
@@ -117,7 +118,7 @@ class Roster:
 
         `node` itself must have presented the voucher, so that no home can claim another's key.
         """
-        if not self._may_vouch(voucher.home, node) or not voucher.is_valid(node, self.signer):
+        if not self._may_vouch(voucher.home, node) or not is_valid_voucher(voucher, node, self.signer):
             return
         home = self._homes[voucher.home]
         if self.signed and self._signing_key and not voucher.temporary and len(home.keys) < KEYS_PER_HOME_MAX:

@@ -7,10 +7,10 @@ from typing import Annotated
 from msgspec import Meta
 
 from ..limits import scripts as limits
-from ..members.greeting import Voucher
-from ..order import Variables
+from ..script_text import Variables
 from ..units import CidText
 from .fields import JobMessage, UInt53
+from .members import Voucher
 
 
 class CredentialsRequest(JobMessage, frozen=True):

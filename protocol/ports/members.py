@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from ..members.greeting import Voucher
+from ..messages.members import Voucher
 from ..units import NodeId
 
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from ..members.greeting import Voucher
+from ..messages.members import Voucher
 from ..order import ScriptOrder
 from ..scripts import FileEntry, Manifest, ScriptExit
 from ..slots import DeviceSlot

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from ...protocol.members.greeting import Voucher
+from ...protocol.messages.members import Voucher
 from ...protocol.scripts import ScriptExit
 
 

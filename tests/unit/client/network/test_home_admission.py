@@ -17,7 +17,7 @@ from cyxnode.node.network.state import CURRENT_INVITE, NetworkFolder, NetworkSta
 from cyxnode.p2p.members.gate import MemberGate
 from cyxnode.protocol.limits.members import ROUND_S
 from cyxnode.protocol.members.enrolment import ListChange
-from cyxnode.protocol.members.greeting import ENROL_PROTOCOL
+from cyxnode.protocol.members.greeting import ENROL_PROTOCOL, is_valid_voucher
 from cyxnode.protocol.units import parse_id
 from cyxnode.simulation.world.clock import VirtualClock
 from support.network.invite_world import SAMPLE, write_invite
@@ -70,7 +70,7 @@ async def test_an_upgraded_home_enrols_by_itself_and_its_other_processes_follow(
 async def test_the_members_port_has_the_voucher_of_its_process_before_any_greeting(network):
     voucher = gate_of(network.home, NODE, PROGRAM, is_buyer=True).roster.own_voucher
     assert voucher.home == home_key(network.home).node_id
-    assert voucher.is_valid(NODE, network.registry.roster.signer)
+    assert is_valid_voucher(voucher, NODE, network.registry.roster.signer)
 
 
 async def test_a_latecomer_with_a_revoked_invite_is_told_at_startup(network, autojump_clock):
