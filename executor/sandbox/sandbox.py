@@ -105,8 +105,7 @@ def worker_command(
     """
     python = [_python(), "-s", "-P", "-B", "-m", module, *arguments]
     if gpu:
-        inherited = {name: os.environ[name] for name in _GPU_VARIABLES if name in os.environ}
-        environment = {**inherited, **environment, **_NO_KERNEL_CACHES}
+        environment = {**gpu_variables(), **environment, **_NO_KERNEL_CACHES}
     if sandbox == "bubblewrap":
         sandbox_environment = {
             **environment,
@@ -171,6 +170,11 @@ def bubblewrap(
     for name, value in environment.items():
         argv += ["--setenv", name, value]
     return [*argv, "--remount-ro", "/", "--chdir", "/tmp", "--", *command]
+
+
+def gpu_variables() -> dict[str, str]:
+    """Return those of the node's variables that a sandbox needs to find the GPU and its driver."""
+    return {name: os.environ[name] for name in _GPU_VARIABLES if name in os.environ}
 
 
 def gpu_files(visible: str, *, all_gpus: bool = False) -> list[str]:

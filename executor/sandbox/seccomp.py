@@ -9,6 +9,8 @@ The CUDA driver opens its Unix sockets when it starts, so a GPU worker takes the
 So do ranks on gloo, which has all its connections by then. NCCL connects while it runs, so ranks on GPUs keep sockets;
 bubblewrap leaves them no network but their own loopback, and no socket files. llama.cpp's server `listens` while it
 starts, and takes the whole filter before its first request.
+
+A script job has a milder filter, `script_program`, which bubblewrap installs.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import platform
+import socket
 import struct
 
 _ARCH_X86_64 = 0xC000003E
@@ -86,6 +89,15 @@ _DENIED = {
     "setxattrat": 463,
 }
 _SOCKETS = ("socket", "socketpair", "connect", "bind", "listen", "accept", "accept4")
+_ALLOWED_IN_SCRIPTS = (
+    *_SOCKETS,
+    *("fork", "vfork", "execve", "execveat", "chmod", "fchmod", "fchmodat", "fchmodat2"),
+    *("setxattr", "lsetxattr", "fsetxattr", "setxattrat"),
+)
+_DENIED_IN_SCRIPTS = {"syslog": 103, "fsconfig": 431, "fsmount": 432, "fspick": 433, "pidfd_getfd": 438}
+_NAMESPACE_FLAGS = 0x7E020000  # all CLONE_NEW* flags that `clone` takes
+_AF_UNIX = 1
+_AF_NETLINK = 16
 _PRCTL = 157
 _PR_SET_PDEATHSIG = 1
 _LOAD = 0x20
@@ -99,6 +111,7 @@ _ERROR = 0x00050000
 _NUMBER_OFFSET = 0
 _ARCH_OFFSET = 4
 _FIRST_ARGUMENT_OFFSET = 16
+_THIRD_ARGUMENT_OFFSET = 32
 _PR_SET_NO_NEW_PRIVS = 38
 _SECCOMP_CALL = 317
 _SET_MODE_FILTER = 1
@@ -109,11 +122,8 @@ def _instruction(code: int, value: int, if_true: int = 0, if_false: int = 0) -> 
     return struct.pack("<HBBI", code, if_true, if_false, value)
 
 
-def program(*, gpu: bool = False, ranks: bool = False, listens: bool = False) -> bytes:
-    """Assemble the filter as classic BPF, with eight bytes per instruction."""
-    keeps_sockets = listens or (gpu and ranks)
-    calls = [number for name, number in _DENIED.items() if not (keeps_sockets and name in _SOCKETS)]
-    denied_calls = sorted([*calls, *(() if gpu else (_MEMFD_CREATE,))])
+def _denying(denied_calls: list[int]) -> list[bytes]:
+    """Return the start of a filter, which refuses other architectures and these calls, and loads the call's number."""
     body = [
         _instruction(_LOAD, _ARCH_OFFSET),
         _instruction(_JUMP_EQUAL, _ARCH_X86_64, 1, 0),
@@ -127,6 +137,15 @@ def program(*, gpu: bool = False, ranks: bool = False, listens: bool = False) ->
     ]
     for number in denied_calls:
         body += [_instruction(_JUMP_EQUAL, number, 0, 1), _instruction(_RETURN, _ERROR | errno.EPERM)]
+    return body
+
+
+def program(*, gpu: bool = False, ranks: bool = False, listens: bool = False) -> bytes:
+    """Assemble the filter as classic BPF, with eight bytes per instruction."""
+    keeps_sockets = listens or (gpu and ranks)
+    calls = [number for name, number in _DENIED.items() if not (keeps_sockets and name in _SOCKETS)]
+    denied_calls = sorted([*calls, *(() if gpu else (_MEMFD_CREATE,))])
+    body = _denying(denied_calls)
     if ranks:  # A rank must not clear its parent-death signal and outlive rank 0.
         body += [
             _instruction(_JUMP_EQUAL, _PRCTL, 0, 4),
@@ -141,6 +160,38 @@ def program(*, gpu: bool = False, ranks: bool = False, listens: bool = False) ->
         _instruction(_JUMP_ANY_BIT, _CLONE_THREAD, 1, 0),
         _instruction(_RETURN, _ERROR | errno.EPERM),
         _instruction(_RETURN, _ALLOW),
+    ]
+    return b"".join(body)
+
+
+def script_program() -> bytes:
+    """Assemble the filter of a script job, which may start processes but create no namespace.
+
+    It may open only sockets that its network namespace confines. AF_VSOCK, for one, would reach the host of a virtual
+    machine. Of netlink it gets only the routing protocol, with which programs list the network interfaces.
+    """
+    calls = [number for name, number in _DENIED.items() if name not in _ALLOWED_IN_SCRIPTS]
+    allow = _instruction(_RETURN, _ALLOW)
+    body = _denying(sorted([*calls, *_DENIED_IN_SCRIPTS.values()]))
+    body += [
+        _instruction(_JUMP_EQUAL, _CLONE, 0, 4),
+        _instruction(_LOAD, _FIRST_ARGUMENT_OFFSET),
+        _instruction(_JUMP_ANY_BIT, _NAMESPACE_FLAGS, 0, 1),
+        _instruction(_RETURN, _ERROR | errno.EPERM),
+        allow,
+        _instruction(_JUMP_EQUAL, _DENIED["socket"], 2, 0),
+        _instruction(_JUMP_EQUAL, _DENIED["socketpair"], 1, 0),
+        allow,
+        _instruction(_LOAD, _FIRST_ARGUMENT_OFFSET),
+    ]
+    for family in (_AF_UNIX, socket.AF_INET, socket.AF_INET6):
+        body += [_instruction(_JUMP_EQUAL, family, 0, 1), allow]
+    body += [
+        _instruction(_JUMP_EQUAL, _AF_NETLINK, 0, 3),
+        _instruction(_LOAD, _THIRD_ARGUMENT_OFFSET),
+        _instruction(_JUMP_EQUAL, 0, 0, 1),
+        allow,
+        _instruction(_RETURN, _ERROR | errno.EAFNOSUPPORT),
     ]
     return b"".join(body)
 

@@ -1,0 +1,1 @@
+"""Runs script jobs, which are members' own programs, in a bubblewrap sandbox (docs/internals/script-sandbox.md)."""

@@ -1,0 +1,7 @@
+"""The code that runs inside a script's sandbox. It imports nothing else of cyxnode, which is not mounted there."""
+
+JOB_FOLDER = "/job"
+HOME = "/home/job"
+CACHE = "/cache"
+JOB_ENVIRONMENT = f"{HOME}/.venv"
+MESSAGE_MAX_BYTES = 65_536  # between the node and a program inside

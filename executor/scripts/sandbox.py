@@ -1,0 +1,213 @@
+"""The real adapter of `ScriptSandbox`."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import platform
+import shutil
+import subprocess
+import sys
+import sysconfig
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+import trio
+
+from ...common.disk_space import ignoring_full_disk, is_disk_full
+from ...common.files import write_atomically
+from ...common.hints import bubblewrap_fix
+from ...common.text import size_text
+from ...install import system_install_command
+from ...protocol.causes import shortened
+from ...protocol.errors import DiskFull, with_fix
+from ...protocol.ports.machine import Blobs
+from ...protocol.ports.scripts import ScriptLaunch
+from ...protocol.scripts import FileEntry, Manifest, ScriptExit
+from ...protocol.units import JobId
+from ..sandbox.seccomp import script_program
+from . import limits
+from .files import collect_files, unpack_files
+from .job_log import JobLog
+from .mounts import bubblewrap, interpreter
+from .process import memory_file
+from .script_run import ScriptRun
+from .settings import SandboxSettings
+from .storage import Storage
+
+_SECRETS = "secrets.json"
+_DISK_MARKER = "filled-the-disk"
+
+
+class BubblewrapScripts:
+    """Runs script jobs under bubblewrap, and keeps their folders, logs and caches in `folder`.
+
+    `settings` is called whenever a setting is needed, so a change of the hosts or of the disk limit reaches running jobs.
+    """
+
+    def __init__(self, folder: Path, settings: Callable[[], SandboxSettings]) -> None:
+        self._storage = Storage(folder)
+        self._settings = settings
+        self._logs = dict[JobId, JobLog]()
+        self._runs = dict[JobId, ScriptRun]()
+        self._suspended_jobs = set[JobId]()
+        self._obstacle = ""
+        self._next_probe_s = -math.inf
+
+    @property
+    def obstacle(self) -> str:
+        if time.monotonic() >= self._next_probe_s:
+            self._obstacle = _probe(self._storage.folder)
+            self._next_probe_s = time.monotonic() + limits.PROBE_RETRY_S if self._obstacle else math.inf
+        return self._obstacle
+
+    @staticmethod
+    def missing_tools() -> list[str]:
+        """Return a sentence with the fix for each tool that Triton needs to compile kernels and this machine lacks."""
+        problems = []
+        if not any(shutil.which(name, path="/usr/local/bin:/usr/bin:/bin") for name in ("gcc", "clang")):
+            problem = "Triton and torch.compile need a C compiler, and this machine has none"
+            problems.append(with_fix(problem, system_install_command("build-essential", "gcc gcc-c++", "gcc")))
+        if not Path(sysconfig.get_path("include"), "Python.h").exists():
+            package = f"python3.{sys.version_info.minor}"
+            problem = "Triton and torch.compile need Python.h, and this Python has none"
+            problems.append(with_fix(problem, system_install_command(f"{package}-dev", f"{package}-devel", "python")))
+        return problems
+
+    def keep_secrets(self, job: JobId, secrets: Mapping[str, str]) -> None:
+        with _disk_errors():
+            write_atomically(self._storage.create(job) / _SECRETS, json.dumps(dict(secrets)).encode(), mode=0o600)
+
+    async def unpack(self, job: JobId, manifest: Manifest, blobs: Blobs) -> None:
+        with _disk_errors():
+            folder = self._storage.create(job)
+            if (folder / "files").exists():
+                return
+            size = sum(entry.size for entry in manifest.files)
+            limit_bytes = self._settings().disk_bytes
+            if limit_bytes is not None and size > limit_bytes:
+                problem = (
+                    f"the script's folder has {size_text(size)}, and scripts may use {size_text(limit_bytes)} here"
+                )
+                raise DiskFull(problem, fix="send fewer files, or ask the node's owner to raise --max-disk")
+            while size > max(0, self._storage.free_bytes()):
+                if not await self._storage.evict_cache():
+                    raise DiskFull(f"the node has no room for the script's folder of {size_text(size)}")
+            await unpack_files(folder, manifest, blobs)
+
+    async def run(self, launch: ScriptLaunch, wait_for_stop: Callable[[], Awaitable[object]]) -> ScriptExit:
+        if any(slot.host for slot in launch.slots):
+            return ScriptExit(cause="setup", code=1, detail="scripts run only on the node's own machine, not on Ray")
+        folder = self._storage.job_folder(launch.job)
+        script_run = self._runs[launch.job] = ScriptRun(launch, self._storage, self._log(launch.job), self._settings)
+        script_run.suspend(launch.job in self._suspended_jobs)
+        try:
+            secrets = json.loads((folder / _SECRETS).read_bytes()) if (folder / _SECRETS).exists() else {}
+            script_exit = await script_run.run(secrets, wait_for_stop)
+        except OSError as error:
+            detail = shortened(self.obstacle or f"the sandbox cannot start: {error.strerror}")
+            script_exit = ScriptExit(cause="disk" if is_disk_full(error) else "setup", code=1, detail=detail)
+        finally:
+            del self._runs[launch.job]
+            self._suspended_jobs.discard(launch.job)
+        if script_exit.cause == "disk" and folder.exists():
+            # The result needs room, and a cache that is too large would end each later job of this home too.
+            caches = set(self._storage.idle_caches()) & {self._storage.cache(launch.home)}
+            self._storage.delete(folder / "tmp", folder / "home", *caches)
+            await trio.to_thread.run_sync(self._storage.empty_trash, abandon_on_cancel=True)
+            with ignoring_full_disk():
+                (folder / _DISK_MARKER).touch()
+        return script_exit
+
+    def suspend(self, job: JobId, is_suspended: bool) -> None:
+        if is_suspended:
+            self._suspended_jobs.add(job)
+        else:
+            self._suspended_jobs.discard(job)
+        if job in self._runs:
+            self._runs[job].suspend(is_suspended)
+
+    async def collect(self, job: JobId, inputs: Manifest, blobs: Blobs, *, until_ms: int) -> tuple[FileEntry, ...]:
+        """Compare with the digests that `unpack` has recorded of `inputs`, whose blobs may have expired since."""
+        folder = self._storage.job_folder(job)
+        waits_for_room = not (folder / _DISK_MARKER).exists()  # Otherwise the job's own files are what takes the room.
+        with _disk_errors():
+            return await collect_files(
+                folder, blobs, self._log(job).note, until_ms=until_ms, waits_for_room=waits_for_room
+            )
+
+    def note(self, job: JobId, line: str) -> None:
+        with ignoring_full_disk():
+            self._storage.create(job)
+            self._log(job).note(line)
+
+    def log_bytes(self, job: JobId) -> int:
+        return JobLog(self._log_path(job)).size
+
+    def read_log(self, job: JobId, offset: int, count: int) -> bytes:
+        return JobLog(self._log_path(job)).read(offset, count)
+
+    async def wait_for_output(self, job: JobId, offset: int) -> None:
+        await self._log(job).wait_beyond(offset)
+
+    def discard(self, is_obsolete: Callable[[JobId], bool]) -> None:
+        for job in filter(is_obsolete, {*self._storage.jobs(), *self._logs}):
+            if job in self._runs:
+                self._runs[job].kill("stopped", "the job was erased")
+            self._logs.pop(job, None)
+            self._suspended_jobs.discard(job)
+            (self._storage.job_folder(job) / _SECRETS).unlink(missing_ok=True)
+            self._storage.delete(self._storage.job_folder(job))
+
+    def discard_cache(self, home: bytes) -> None:
+        """Delete a home's cache, without blocking the caller."""
+        self._storage.delete(self._storage.cache(home))
+
+    async def run_upkeep(self) -> None:
+        """Delete expired caches, and what an earlier process has left in the trash, until cancelled."""
+        while True:
+            self._storage.expire_caches()
+            await trio.sleep(limits.UPKEEP_INTERVAL_S)
+
+    def _log(self, job: JobId) -> JobLog:
+        return self._logs.setdefault(job, JobLog(self._log_path(job)))
+
+    def _log_path(self, job: JobId) -> Path:
+        return self._storage.job_folder(job) / "log"
+
+
+missing_tools = BubblewrapScripts.missing_tools
+
+
+def _probe(folder: Path) -> str:
+    """Start Python in a sandbox, and return why that fails, with the fix."""
+    if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
+        return "scripts need Linux on x86-64, for which their system call filter is written"
+    if shutil.which("bwrap") is None:
+        return with_fix("scripts need bubblewrap, which is not installed", bubblewrap_fix())
+    with memory_file(script_program()) as seccomp:
+        mounts = ["--seccomp", str(seccomp), "--proc", "/proc", "--size", "4096", "--tmpfs", "/dev/shm"]
+        command = bubblewrap(folder, mounts, [interpreter(), "-I", "-S", "-c", ""])
+        try:
+            process = subprocess.run(
+                command, capture_output=True, pass_fds=[seccomp], timeout=limits.PROBE_TIMEOUT_S, check=False
+            )
+            cause = os.fsdecode(process.stderr).strip() or f"exit code {process.returncode}"
+            if not process.returncode:
+                return ""
+        except (OSError, subprocess.TimeoutExpired) as error:
+            cause = str(error)
+    return with_fix(f"scripts need bubblewrap, which does not run: {shortened(cause, 200)}", bubblewrap_fix())
+
+
+@contextmanager
+def _disk_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        if is_disk_full(error):
+            raise DiskFull("the node's disk has no room for a script's files") from None
+        raise

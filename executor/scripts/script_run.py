@@ -1,0 +1,266 @@
+"""One start of a script: its sandbox, its output, and the limits that can end it.
+
+The supervisor (`inside/supervisor.py`) reports the script's exit and then waits to be killed. So the node can still
+measure the sandbox, and tell a script that has failed at a limit from one that has failed by itself.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import signal
+import socket
+import termios
+import tty
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import trio
+
+from ...common.commands import cyxnode_command
+from ...common.text import duration_text, size_text
+from ...protocol.causes import shortened
+from ...protocol.limits import scripts as script_limits
+from ...protocol.limits.shared import MICRO
+from ...protocol.ports.scripts import ScriptLaunch
+from ...protocol.scripts import EndCause, ScriptExit
+from ..limits import WORKER_NICENESS
+from ..sandbox.sandbox import gpu_files
+from ..sandbox.seccomp import script_program
+from . import limits
+from .job_log import JobLog
+from .mounts import bubblewrap, inside_command, package_folders, script_mounts
+from .process import SandboxProcess, memory_file, open_sandbox
+from .proxy import Proxy
+from .scope import has_run_out_of_memory, scope_command
+from .settings import SandboxSettings
+from .storage import Storage
+from .usage import UsageMeter
+from .variables import script_variables
+
+KILLED_CODE = 128 + signal.SIGKILL
+_KERNEL_HEADROOM = (
+    2  # The kernel's limit on tasks is this multiple of ours, so that polling sees a fork bomb exceed it.
+)
+
+
+class ScriptRun:
+    """Runs a script once. The first cause of its end is the one that is reported."""
+
+    def __init__(
+        self, launch: ScriptLaunch, storage: Storage, job_log: JobLog, settings: Callable[[], SandboxSettings]
+    ) -> None:
+        self._launch = launch
+        self._storage = storage
+        self._log = job_log
+        self._settings = settings
+        self._folder = storage.job_folder(launch.job)
+        self._cores = sorted({core for slot in launch.slots for core in slot.cores} or os.sched_getaffinity(0))
+        self._memory_bytes = settings().memory_bytes or max(1, sum(slot.ram_mb for slot in launch.slots)) * MICRO
+        self._tasks_max = max(limits.TASKS_MIN, limits.TASKS_PER_CORE * len(self._cores))
+        self._sandbox: SandboxProcess | None = None
+        self._has_scope = False
+        self._is_suspended = False
+        self._ending: tuple[EndCause, str] | None = None
+        self._deleted_bytes = 0
+        self._own_disk_bytes = 0
+        self._lifetime = trio.CancelScope()
+
+    async def run(self, secrets: Mapping[str, str], wait_for_stop: Callable[[], Awaitable[object]]) -> ScriptExit:
+        """Run the script until none of its processes is left. Raises OSError if its sandbox cannot be prepared."""
+        code: int = KILLED_CODE
+        with ExitStack() as resources:
+            cache = resources.enter_context(self._storage.using_cache(self._launch.home))
+            seccomp = resources.enter_context(memory_file(script_program()))
+            command = await trio.to_thread.run_sync(self._command, cache, seccomp)
+            request = resources.enter_context(memory_file(self._request(secrets)))
+            terminal, script_terminal = _open_terminal(resources)
+            async with open_sandbox(command, script_terminal, [seccomp]) as sandbox, trio.open_nursery() as nursery:
+                sandbox.send("start", [request])
+                nursery.start_soon(self._copy_output, terminal)
+                nursery.start_soon(self._stop_on_request, wait_for_stop)
+                with self._lifetime:
+                    code = await self._supervise(sandbox, resources, nursery)
+                nursery.cancel_scope.cancel()
+            while self._read_output(terminal):
+                await trio.lowlevel.checkpoint()
+        cause, detail = self._ending or ("exited", "")
+        return ScriptExit(cause=cause, code=code, detail=shortened(detail))
+
+    def suspend(self, is_suspended: bool) -> None:
+        self._is_suspended = is_suspended and self._ending is None  # A script that is stopping needs its grace period.
+        if self._sandbox is not None:
+            self._sandbox.send("suspend" if self._is_suspended else "resume")
+
+    def kill(self, cause: EndCause, detail: str) -> None:
+        self._ending = self._ending or (cause, detail)
+        self._lifetime.cancel()
+        if self._sandbox is not None:
+            self._sandbox.kill()
+
+    def _terminate(self, cause: EndCause, detail: str) -> None:
+        if self._ending is None:
+            self._ending = cause, detail
+            self._lifetime.deadline = trio.current_time() + script_limits.STOP_GRACE_S
+            self.suspend(False)
+            if self._sandbox is not None:
+                self._sandbox.send("terminate")
+
+    def _command(self, cache: Path, seccomp: int) -> list[str]:
+        gpus = [slot.gpu_id for slot in self._launch.slots if slot.kind == "cuda"]
+        devices = gpu_files(",".join(gpus)) if gpus else []
+        mounts = ["--seccomp", str(seccomp), *script_mounts(self._folder, cache, self._memory_bytes, devices)]
+        scope = scope_command(self._memory_bytes, _KERNEL_HEADROOM * self._tasks_max)
+        self._has_scope = bool(scope)
+        return [*scope, *bubblewrap(self._storage.folder, mounts, inside_command("supervisor"))]
+
+    def _request(self, secrets: Mapping[str, str]) -> bytes:
+        order = self._launch.order
+        request = {
+            "runs": order.runs,
+            "command": order.command,
+            "packages": order.packages,
+            "package_folders": package_folders(),
+            "variables": script_variables(self._launch, self._cores) | dict(secrets),
+            "cores": self._cores,
+            "niceness": WORKER_NICENESS,
+            "tasks_max": _KERNEL_HEADROOM * self._tasks_max,
+        }
+        return json.dumps(request).encode()
+
+    async def _supervise(self, sandbox: SandboxProcess, resources: ExitStack, nursery: trio.Nursery) -> int:
+        """Serve and watch the script until it has exited, and return its exit code."""
+        greeting, descriptors = await sandbox.receive(resources)
+        if not greeting:
+            fix = f"the node's owner can test it with `{cyxnode_command('doctor')} --gpu`"
+            self._ending = self._ending or ("setup", f"the sandbox did not start, and the log says why; {fix}")
+            return 1
+        if self._ending is not None:
+            return KILLED_CODE
+        self._sandbox = sandbox
+        listener, proc, shared_memory = descriptors
+        meter = UsageMeter(proc, shared_memory, self._folder.stat().st_dev)
+        proxy = Proxy(lambda: self._settings().hosts, self._log.note)
+        nursery.start_soon(proxy.serve, resources.enter_context(socket.socket(fileno=os.dup(listener))))
+        async with trio.open_nursery() as watchers:
+            watchers.start_soon(self._watch_time_and_processes, meter)
+            watchers.start_soon(self._watch_usage, meter, sandbox)
+            watchers.start_soon(self._watch_disk)
+            report, _ = await sandbox.receive(resources)
+            watchers.cancel_scope.cancel()
+        code = int(report.get("code", KILLED_CODE))
+        with trio.CancelScope(shield=True):
+            if code and self._ending is None:
+                await self._check_usage(meter, sandbox)
+                await self._check_disk()
+        if report.get("problem"):
+            self._ending = self._ending or ("setup", report["problem"])
+        elif not report:
+            self._ending = self._ending or ("interrupted", "the sandbox was killed from outside the job")
+        return code
+
+    async def _stop_on_request(self, wait_for_stop: Callable[[], Awaitable[object]]) -> None:
+        await wait_for_stop()
+        self._terminate("stopped", "the script was stopped")
+
+    async def _copy_output(self, terminal: int) -> None:
+        while True:
+            await trio.lowlevel.wait_readable(terminal)
+            self._read_output(terminal)
+
+    def _read_output(self, terminal: int) -> bool:
+        """Move the waiting output to the log, and return whether there was any."""
+        output = b""
+        with suppress(BlockingIOError):
+            while len(output) < limits.PIECE_BYTES and (piece := os.read(terminal, limits.PIECE_BYTES)):
+                output += piece
+        room_bytes = max(0, script_limits.LOG_MAX_BYTES - self._log.size)
+        self._log.append(output[:room_bytes])
+        if len(output) > room_bytes:
+            limit = size_text(script_limits.LOG_MAX_BYTES)
+            self.kill("output", f"the script printed more than {limit}; print less, or write to a file")
+        return bool(output)
+
+    async def _watch_time_and_processes(self, meter: UsageMeter) -> None:
+        running_s = 0.0
+        while True:
+            if self._is_suspended:
+                self.suspend(True)  # again, because a script can have a timer send it SIGCONT
+            polled_at_s = trio.current_time()  # This clock stands still while the machine sleeps.
+            await trio.sleep(limits.QUICK_POLL_S)
+            running_s += 0 if self._is_suspended else trio.current_time() - polled_at_s
+            self._check_tasks(len(meter.processes()))
+            if running_s >= self._launch.time_limit_s:
+                limit = duration_text(self._launch.order.time_limit_s)
+                fix = f"ask for more, up to the cap that the owner sets with `{cyxnode_command('up')} --script-time-limit`"
+                self._terminate("timeout", f"the script reached its time limit of {limit}; {fix}")
+
+    async def _watch_usage(self, meter: UsageMeter, sandbox: SandboxProcess) -> None:
+        while True:
+            await trio.sleep(limits.USAGE_POLL_S)
+            await self._check_usage(meter, sandbox)
+
+    async def _check_usage(self, meter: UsageMeter, sandbox: SandboxProcess) -> None:
+        usage = await trio.to_thread.run_sync(meter.measure, self._memory_bytes)
+        self._deleted_bytes = usage.deleted_bytes
+        self._check_tasks(usage.tasks)
+        if usage.memory_bytes > self._memory_bytes or (self._has_scope and has_run_out_of_memory(sandbox.pid)):
+            fix = "use a smaller batch or fewer loader processes, or a node with more RAM"
+            self.kill("memory", f"the script used more than its {size_text(self._memory_bytes)} of RAM; {fix}")
+
+    def _check_tasks(self, count: int) -> None:
+        if count > self._tasks_max:
+            self.kill("processes", f"the script had more than {self._tasks_max} processes and threads; start fewer")
+
+    async def _watch_disk(self) -> None:
+        """Measure the folders now and then, and as soon as the disk has lost as much space as the job had left."""
+        while True:
+            free_bytes = self._storage.free_bytes()
+            started_at_s = trio.current_time()
+            room_bytes = await self._check_disk()
+            interval_s = max(limits.DISK_POLL_S, (trio.current_time() - started_at_s) / limits.DISK_POLL_SHARE)
+            with trio.move_on_after(interval_s):
+                await trio.sleep(limits.QUICK_POLL_S)
+                while free_bytes - self._storage.free_bytes() <= room_bytes:  # noqa: ASYNC110
+                    await trio.sleep(limits.QUICK_POLL_S)
+
+    async def _check_disk(self) -> float:
+        """End the job if it takes too much disk space although no idle cache is left. Return the room that it has."""
+        while True:
+            room_bytes: float = self._storage.free_bytes()
+            reserve = size_text(limits.DISK_RESERVE_BYTES)
+            problem = f"the node's disk has less than {reserve} free; write less, or ask its owner to free some space"
+            limit_bytes = self._settings().disk_bytes
+            has_grown = True
+            if room_bytes >= 0 and limit_bytes is not None:
+                sizes = await self._storage.measure()
+                own_sizes = [sizes.get(path, 0) for path in (self._folder, self._storage.cache(self._launch.home))]
+                if None in own_sizes:
+                    self.kill("disk", "the script keeps a folder unreadable, so that its size cannot be measured")
+                own_bytes = sum(filter(None, own_sizes)) + self._deleted_bytes
+                has_grown = own_bytes > self._own_disk_bytes  # Otherwise another job has taken the space.
+                room_bytes = min(room_bytes, limit_bytes - sum(filter(None, sizes.values())) - self._deleted_bytes)
+                problem = (
+                    f"scripts may use {size_text(limit_bytes)} of this node's disk, and this one with its cache took "
+                    f"{size_text(own_bytes)}; write less, or ask the owner to raise `--max-disk`"
+                )
+                self._own_disk_bytes = own_bytes if room_bytes >= 0 else self._own_disk_bytes
+            if room_bytes >= 0:
+                return room_bytes
+            if not await self._storage.evict_cache():
+                if has_grown:
+                    self.kill("disk", problem)
+                return math.inf
+
+
+def _open_terminal(resources: ExitStack) -> tuple[int, int]:
+    """Return the node's and the script's end of a pseudo-terminal, on which programs flush lines and draw their bars."""
+    terminal, script_terminal = os.openpty()
+    resources.callback(os.close, terminal)
+    resources.callback(os.close, script_terminal)
+    tty.setraw(script_terminal)  # The log gets the bytes as they were written.
+    termios.tcsetwinsize(script_terminal, limits.TERMINAL_SIZE)
+    os.set_blocking(terminal, False)
+    return terminal, script_terminal

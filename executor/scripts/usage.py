@@ -1,0 +1,76 @@
+"""Measures what the processes of one sandbox use, through that sandbox's own /proc and /dev/shm."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from contextlib import suppress
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptUsage:
+    """A sandbox's use of the machine at one moment."""
+
+    tasks: int  # processes and threads
+    memory_bytes: int  # without mapped files, which the kernel can reclaim
+    deleted_bytes: int  # of files on disk that are deleted but still open, which `du` cannot see
+
+
+class UsageMeter:
+    """Reads through open descriptors of the two folders, which the caller owns."""
+
+    def __init__(self, proc_descriptor: int, shared_memory_descriptor: int, disk_device: int) -> None:
+        self._proc = f"/proc/self/fd/{proc_descriptor}"
+        self._shared_memory_descriptor = shared_memory_descriptor
+        self._disk_device = disk_device
+
+    def processes(self) -> list[str]:
+        return [name for name in os.listdir(self._proc) if name.isdigit()]
+
+    def measure(self, exact_above_bytes: int) -> ScriptUsage:
+        """Measure all processes. The quick sum counts pages that they share repeatedly, so a high one is checked."""
+        statuses = {pid: self._read_figures(pid, "status") for pid in self.processes()}
+        deleted_files = {file: size for pid in statuses for file, size in self._deleted_files(pid).items()}
+        shared_memory = os.fstatvfs(self._shared_memory_descriptor)
+        skipped_devices = (self._disk_device, os.fstat(self._shared_memory_descriptor).st_dev)
+        file_bytes = (shared_memory.f_blocks - shared_memory.f_bfree) * shared_memory.f_frsize
+        file_bytes += sum(size for (device, _), size in deleted_files.items() if device not in skipped_devices)
+
+        def memory_bytes(figures: list[dict[str, int]], private: str, shared: str) -> int:
+            private_bytes = 1_024 * sum(process.get(private, 0) for process in figures)
+            return private_bytes + max(file_bytes, 1_024 * sum(process.get(shared, 0) for process in figures))
+
+        used_bytes = memory_bytes(list(statuses.values()), "RssAnon", "RssShmem")
+        if used_bytes > exact_above_bytes:
+            used_bytes = memory_bytes([self._read_shares(pid) for pid in statuses], "Pss_Anon", "Pss_Shmem")
+        return ScriptUsage(
+            tasks=sum(status.get("Threads", 0) for status in statuses.values()),
+            memory_bytes=used_bytes,
+            deleted_bytes=sum(size for (device, _), size in deleted_files.items() if device == self._disk_device),
+        )
+
+    def _read_shares(self, pid: str) -> dict[str, int]:
+        """Return a process's proportional shares of its pages, or all its pages if it hides those."""
+        shares = self._read_figures(pid, "smaps_rollup")
+        if "Pss_Anon" in shares:
+            return shares
+        status = self._read_figures(pid, "status")
+        return {"Pss_Anon": status.get("RssAnon", 0), "Pss_Shmem": status.get("RssShmem", 0)}
+
+    def _read_figures(self, pid: str, name: str) -> dict[str, int]:
+        with suppress(OSError), open(f"{self._proc}/{pid}/{name}", encoding="latin-1", newline="") as file:
+            return {key: int(value) for key, value in re.findall(r"^(\w+):\s+([0-9]+)", file.read(), re.MULTILINE)}
+        return {}
+
+    def _deleted_files(self, pid: str) -> dict[tuple[int, int], int]:
+        """Return the sizes of a process's open files that have no name, by device and inode. These include memfds."""
+        sizes = {}
+        with suppress(OSError):
+            for descriptor in os.listdir(f"{self._proc}/{pid}/fd"):
+                with suppress(OSError):
+                    file = os.stat(f"{self._proc}/{pid}/fd/{descriptor}")
+                    if stat.S_ISREG(file.st_mode) and not file.st_nlink:
+                        sizes[file.st_dev, file.st_ino] = 512 * file.st_blocks
+        return sizes
