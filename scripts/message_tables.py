@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import msgspec
 
-from cyxnode.protocol import inference, order
+from cyxnode.protocol import inference, order, scripts
 from cyxnode.protocol.envelope.envelope import KINDS, Envelope
 from cyxnode.protocol.evidence import replies
 from cyxnode.protocol.evidence.frozen import receipt3
 from cyxnode.protocol.messages import deal, hosting, metrics, presence, queue
+from cyxnode.protocol.messages.members import Voucher
 from cyxnode.scheduler.wire import protocols, wire
 from cyxnode.scheduler.wire.protocols import CONVERSATION, ORDER, STARTED
 
@@ -34,7 +35,7 @@ ROUTES: dict[str, str] = {
     "Started": f"`{STARTED}`, worker to buyer",
     "Progress": f"`{protocols.PROGRESS}`, worker to buyer; {JOBS}",
     "QueueBid": f"`{protocols.QUEUE_BID}`, provider to buyer",
-    "QueueRequest": f"`{protocols.QUEUE}`, member to provider",
+    "QueueRequest": f"`{protocols.QUEUE}` or `{protocols.QUEUE_WITH_SCRIPTS}`, member to provider",
     "QueueList": "answer to QueueRequest",
     "HostRequest": f"`{protocols.HOSTING}`, buyer to provider",
     "HostStatus": "answer to HostRequest",
@@ -43,6 +44,12 @@ ROUTES: dict[str, str] = {
     "Unpaid": f"answer to `{protocols.UNPAID}` and `{protocols.ACCEPT}`",
     "ComputedRequest": f"`{protocols.COMPUTED}`, buyer's home to worker",
     "Computed": "answer to ComputedRequest",
+    "CredentialsRequest": f"`{protocols.SCRIPT_CREDENTIALS}`, winner to buyer",
+    "ScriptCredentials": "answer to CredentialsRequest",
+    "OutputRequest": f"`{protocols.SCRIPT_OUTPUT}`, buyer's home to worker",
+    "ScriptOutput": "answer to OutputRequest",
+    "SnapshotRequest": f"`{protocols.SCRIPT_SNAPSHOT}`, buyer's home to worker",
+    "Snapshot": "answer to SnapshotRequest",
     "Cancel": f"`{protocols.CANCEL}`, buyer to worker",
     "Update": f"`{protocols.UPDATE}`, worker to buyer",
     "ClaimRequest": f"`{protocols.CLAIM_FILE}`, buyer to worker or juror",
@@ -68,6 +75,12 @@ NESTED_TYPES: dict[str, tuple[type[msgspec.Struct], str]] = {
     "PredictOrder": (order.PredictOrder, "encoded, inside OrderAnswer"),
     "AnswerOrder": (order.AnswerOrder, "encoded, inside OrderAnswer"),
     "ConversationOrder": (order.ConversationOrder, "encoded, inside OrderAnswer"),
+    "ScriptOrder": (order.ScriptOrder, "encoded, inside OrderAnswer"),
+    "Manifest": (scripts.Manifest, "encoded: the blob that a ScriptOrder or a Snapshot names"),
+    "ScriptResult": (scripts.ScriptResult, "encoded: the blob that the ClaimFile of a script names"),
+    "FileEntry": (scripts.FileEntry, "inside Manifest and ScriptResult"),
+    "ScriptExit": (scripts.ScriptExit, "inside ScriptResult"),
+    "Voucher": (Voucher, "inside ScriptCredentials, and the greeting between members"),
     "InferTask": (inference.InferTask, "inside AnswerOrder and Prompt"),
     "Turn": (inference.Turn, "inside InferTask"),
     "Tool": (inference.Tool, "inside InferTask"),

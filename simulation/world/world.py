@@ -42,6 +42,7 @@ from ...scheduler.buyer.service import BuyerService, open_requester
 from ...scheduler.contract.records import ContractStore
 from ...scheduler.node import Node, NodeSettings, Ports, open_node, open_presence
 from ...scheduler.wire.wire import Wire
+from ...scheduler.worker.scripts.host import ScriptHost
 from ..geography import Geography
 from ..plan import MFLOP_PER_STEP, PROFILES, Machine, Plan, place
 from .answers import AnsweringCompute, SimulatedModel
@@ -96,6 +97,7 @@ class Peer:
     """Lets a cheating buyer modify each training job before ordering it."""
     act: Callable[[], Awaitable[None]] | None = None  # A cheater's background task.
     other_keys: list[NodeId] = field(default_factory=list)  # other keys of the same owner
+    scripts: ScriptHost | None = None
     node: Node | None = None
     records: ContractStore | None = None  # Those of its latest node, which stay readable after a crash.
     service: BuyerService | None = None
@@ -286,10 +288,11 @@ class World:
         assert isinstance(ports.transport, MemoryTransport)
         transport = cast(Transport, UplinkTransport(ports.transport, peer.compute, lambda: peer.node))
         timed_ports = ports if peer.compute.times_uploads else replace(ports, transport=transport)
+        node_ports = peer.wrap_ports(timed_ports)
         with trio.CancelScope() as peer.scope:
             async with (
                 ports.transport.run(),
-                open_node(peer.wrap_ports(timed_ports), self._compute(peer), peer.settings) as peer.node,
+                open_node(node_ports, self._compute(peer), peer.settings, scripts=peer.scripts) as peer.node,
             ):
                 peer.records = peer.node.records
                 peer.node.worker.policy.is_audit = peer.compute.decoys.__contains__

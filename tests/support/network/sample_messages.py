@@ -5,7 +5,7 @@ from __future__ import annotations
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.messages import conversation, deal, hosting, queue, trade
+from cyxnode.protocol.messages import conversation, deal, hosting, members, queue, scripts, trade
 from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.messages.presence import Capability, Heartbeat, ModelOffer, PeersAnswer, PeersRequest, SlotGroup
 
@@ -86,6 +86,16 @@ MESSAGES: tuple[Message, ...] = (
     deal.Shown(40_000, (run(4), run(5), run(6), run(7)), (run(8), run(9)), gradient=run(10), loss=run(11, 4)),
     deal.AcceptAnswer(job=JOB, units=1_000, signature=run(27, 64)),
     deal.UnpaidRequest(job=JOB),
+    scripts.CredentialsRequest(job=JOB),
+    scripts.ScriptCredentials(
+        job=JOB,
+        voucher=members.Voucher(home=JOB, temporary=False, signature=bytes(64)),
+        secrets=(("HF_TOKEN", "hf_1"),),
+    ),
+    scripts.OutputRequest(job=JOB, offset=4_096, waits=True),
+    scripts.ScriptOutput(job=JOB, data=b"step 1\n", log_bytes=4_103, result=CID),
+    scripts.SnapshotRequest(job=JOB, number=1),
+    scripts.Snapshot(job=JOB, manifest=CID),
     deal.ComputedRequest(job=JOB),
     deal.Computed(job=JOB, units=20, result=CID, result_bytes=4_096),
     deal.PrefetchRequest(job=JOB),

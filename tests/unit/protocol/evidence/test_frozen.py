@@ -24,7 +24,7 @@ from support.network.sample_messages import GENESIS, KEY, MESSAGES
 
 RULES = NEWEST.protocols[-1]
 MIRROR = "repeat the change in protocol/evidence/frozen/ for the version in development (docs/internals/releases.md)"
-KINDS = st.sampled_from(["train", "predict", "infer", "converse"])
+KINDS = st.sampled_from(["train", "predict", "infer", "converse", "script"])
 POOLS = st.sampled_from([*PROGRAM_POOLS, bytes(32), inference_pool(bytes(32), "llama.cpp/1/1")])
 NUMBERS = st.integers(1, 30).flatmap(lambda bits: st.integers(1, 2**bits))
 

@@ -1,0 +1,134 @@
+"""A simulated group whose providers run scripts in virtual time. Only the sandbox and the consent are stand-ins."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+
+import trio
+
+from cyxnode.protocol.envelope import codec
+from cyxnode.protocol.envelope.cid import cid_of
+from cyxnode.protocol.errors import DiskFull
+from cyxnode.protocol.members.greeting import is_valid_voucher
+from cyxnode.protocol.order import ScriptOrder
+from cyxnode.protocol.scripts import FileEntry, Manifest, ScriptExit
+from cyxnode.scheduler.buyer.scripts.request import script_request
+from cyxnode.scheduler.buyer.terms import JobTerms
+from cyxnode.scheduler.worker.scripts.host import ScriptHost
+from cyxnode.simulation.invariants import Auditor
+from cyxnode.simulation.world.world import REAL_BALANCE, open_world, stake_of
+from support.market.group_world import Group
+from support.market.node_world import MACHINE, PLAN
+
+SOURCE = b"print('training')"
+OUTPUT = b"weights" * 1_000
+
+
+def sleeping_script(seconds, exit_code=0, *, terms=None, secrets=None, **order_fields):
+    """Return the request for a script that runs for `seconds` from each start, and then exits with `exit_code`."""
+    manifest = codec.encode(Manifest(files=(FileEntry(path="train.py", size=len(SOURCE), cid=cid_of(SOURCE)),)))
+    order = ScriptOrder(
+        runs="script",
+        command=("train.py", str(seconds), str(exit_code)),
+        manifest=cid_of(manifest),
+        contents=(cid_of(SOURCE),),
+        secret_names=tuple(secrets or ()),
+        secret=bytes(32),
+        **order_fields,
+    )
+    blobs = {cid_of(blob): blob for blob in (manifest, SOURCE)}
+    return script_request(order, blobs, terms or JobTerms(), secrets or {})
+
+
+@dataclass
+class ListedConsent:
+    """Allows the homes in `homes`, whose vouchers are checked for real."""
+
+    roster: object
+    homes: set = field(default_factory=lambda: {"buyer"})
+    time_limit_s: int = 12 * 3_600
+
+    def why_refused(self, buyer):
+        return "" if self.roster.home_of(buyer) in self.homes else "its owner has not allowed your scripts"
+
+    def is_vouched(self, buyer, voucher):
+        return voucher is not None and is_valid_voucher(voucher, buyer, self.roster.signer)
+
+
+@dataclass
+class SleepingSandbox:
+    """Runs `sleeping_script`s. Its state outlives a node's process, as a disk does."""
+
+    obstacle: str = ""
+    is_disk_full: bool = False
+    launches: list = field(default_factory=list)
+    running: set = field(default_factory=set)
+    secrets: dict = field(default_factory=dict)
+    logs: dict = field(default_factory=lambda: defaultdict(bytes))
+
+    def keep_secrets(self, job, secrets):
+        self.secrets[job] = dict(secrets)
+
+    async def unpack(self, job, manifest, blobs):
+        assert await blobs.read(manifest.files[0].cid) == SOURCE
+
+    async def run(self, launch, wait_for_stop):
+        seconds, exit_code = map(int, launch.order.command[1:])
+        self.launches.append(launch)
+        self.logs[launch.job] += b"training\n"
+        self.running.add(launch.job)
+        try:
+            with trio.move_on_after(min(seconds, launch.time_limit_s)):
+                await wait_for_stop()
+                await trio.sleep(1)
+                return ScriptExit(cause="stopped", code=143)
+        finally:
+            self.running.remove(launch.job)
+        if seconds > launch.time_limit_s:
+            return ScriptExit(cause="timeout", code=143, detail="the time limit is over")
+        return ScriptExit(cause="exited", code=exit_code)
+
+    def suspend(self, job, is_suspended):
+        """The script's timer runs on."""
+
+    async def collect(self, job, inputs, blobs, *, until_ms):
+        if self.is_disk_full:
+            raise DiskFull("the disk is full", field="disk", fix="free some space")
+        return (FileEntry(path="out/model.bin", size=len(OUTPUT), cid=await blobs.put(OUTPUT, until_ms=until_ms)),)
+
+    def note(self, job, line):
+        self.logs[job] += f"{line}\n".encode()
+
+    def log_bytes(self, job):
+        return len(self.logs.get(job, b""))
+
+    def read_log(self, job, offset, count):
+        return self.logs.get(job, b"")[offset : offset + count]
+
+    async def wait_for_output(self, job, offset):
+        while self.log_bytes(job) <= offset:  # noqa: ASYNC110 -- the time is virtual
+            await trio.sleep(0.25)
+
+    def discard(self, is_obsolete):
+        for records in (self.secrets, self.logs):
+            for job in list(filter(is_obsolete, records)):
+                del records[job]
+
+
+@asynccontextmanager
+async def open_script_group(*machines):
+    """Yield a group and its providers, which all allow the scripts of its buyer."""
+    async with open_world(replace(PLAN, private=True)) as world:
+        for number, machine in enumerate(machines or (MACHINE,)):
+            peer = world.new_peer(f"pc{number}", machine, micro_cyx=stake_of(machine))
+            peer.scripts = ScriptHost(ListedConsent(world.founder.roster), SleepingSandbox())
+            world.peers.append(peer)
+        buyer = world.new_peer("buyer", micro_cyx=REAL_BALANCE)
+        auditor = Auditor(world, await world.ledger(buyer.key).config())
+        for peer in world.peers:
+            await world.start(peer)
+        await trio.sleep(5)
+        yield Group(world, buyer, auditor), *world.peers
+        assert auditor.violations == []
