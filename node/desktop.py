@@ -39,6 +39,13 @@ class Devices:
         if self.models is not None and self.model_slot is not None:
             self.model_slot.demand = partial(node.sharing.demand, self.model_slot.capacity.slot().name)
             node.sharing.model_fits = self.models.fits
+        if node.scripts is not None:
+            node.scripts.make_room = self._unload_models
+
+    async def _unload_models(self, slot_names: Sequence[str]) -> None:
+        for runner in self.runners:
+            if runner.slot.name in slot_names and runner.capacity.models is not None:
+                await runner.capacity.models.make_room_for_job()
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,6 +57,8 @@ class RuleEnforcer:
                 self._node.bidder.seconds_left = rule.seconds_left
                 self._node.queue.working_period = rule.working_period
         self._node.queue.resumes_at_ms = self._resumes_at_ms
+        if self._node.scripts is not None:
+            self._node.scripts.pause_occasions = lambda: [rule.occasion for rule in self._rules if rule.occasion]
         self._apply(quiet=True)
         try:
             async with plain_nursery() as nursery:

@@ -56,6 +56,11 @@ class Rule:
     interval_s = POLL_INTERVAL_S
     blocking = False
 
+    @property
+    def occasion(self) -> str:
+        """When the rule stops work by itself, as in "on battery power", or an empty string if it never does."""
+        return ""
+
     def check(self, now_s: float) -> list[StopReason]:
         """Return the current reasons to stop work. `now_s` is the time on a monotonic clock."""
         raise NotImplementedError
@@ -89,6 +94,10 @@ class HoursRule(Rule):
     def __post_init__(self) -> None:
         self.hours = self.configured_hours
 
+    @property
+    def occasion(self) -> str:
+        return "" if self.hours is None else f"outside its working hours ({self.hours})"
+
     def check(self, now_s: float) -> list[StopReason]:
         if self.folder is not None:
             try:
@@ -120,6 +129,7 @@ class BatteryRule(Rule):
 
     sensors: Sensors
     blocking = True
+    occasion = "on battery power"
 
     def check(self, now_s: float) -> list[StopReason]:
         return [StopReason("running on battery (--allow-battery)", brief=True)] if self.sensors.on_battery() else []
@@ -134,6 +144,7 @@ class TemperatureRule(Rule):
     read: Callable[[], float | None]
     slot: str | None = None
     blocking = True
+    occasion = "when it is too hot"
     _hot: bool = False
 
     def check(self, now_s: float) -> list[StopReason]:
@@ -151,6 +162,7 @@ class PowerRule(Rule):
     limit: float
     meters: Sequence[Callable[[], float | None]]
     blocking = True
+    occasion = "when it draws too much power"
     _over: bool = False
     _recent: deque[float] = field(default_factory=lambda: deque(maxlen=round(POWER_MEAN_S / POLL_INTERVAL_S)))
 
@@ -172,6 +184,7 @@ class MemoryRule(Rule):
     read: Callable[[int], int] = family_memory_bytes
     interval_s = 1.0
     blocking = True
+    occasion = "when it uses too much RAM"
     _over: bool = False
 
     def check(self, now_s: float) -> list[StopReason]:
@@ -191,6 +204,7 @@ class IdleRule(Rule):
     read_usage: Callable[[], Usage]
     interval_s = IDLE_CHECK_S
     blocking = True
+    occasion = "when its owner uses the machine"
     _in_use: bool = True
     _used_checks: int = 0
     _used_s: float = math.nan

@@ -9,12 +9,14 @@ from msgspec import Meta
 from ..limits import scripts as limits
 from ..script_text import Variables
 from ..units import CidText
-from .fields import JobMessage, UInt53
+from .fields import JobMessage, Text, UInt53
 from .members import Voucher
 
 
 class CredentialsRequest(JobMessage, frozen=True):
     """An awarded worker's request to the buyer. The answer is ScriptCredentials."""
+
+    pauses: Text = ""  # when the owner's rules pause the node, as in "on battery power"
 
 
 class ScriptCredentials(JobMessage, frozen=True):

@@ -310,6 +310,8 @@ class JobSeller:
         sale.model_nodes = quote.model_nodes
         if isinstance(request.order, ScriptOrder):
             sale.credentials = ScriptCredentials(job, party.wire.members.own_voucher, tuple(request.secrets.items()))
+            effect = "start the script again afterwards" if request.order.restart else "end the job (see --restart)"
+            sale.on_pause_rules = lambda pauses: recorder.warn(f"its node pauses {pauses}, which would {effect}")
             sale.known_sellers = frozenset(providers.online(request))
         sale.judge_only_nodes = providers.judge_only_nodes()
         sale.on_download = self._show_download

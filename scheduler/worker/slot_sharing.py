@@ -41,6 +41,9 @@ class SlotSharing:
             if (run := self.listing.runs.get(job)) is None:
                 memory_mb += lease.memory_mb
                 is_starting |= bool(lease.memory_mb)
+            elif run.traits.counts_seconds:  # A script's memory is never measured, so no model may stay beside it.
+                memory_mb += run.contract.terms.memory_mb
+                is_starting = True
             elif precision_of(run.contract.terms.pool):
                 memory_mb += max(lease.memory_mb, run.contract.terms.memory_mb)
         return JobDemand(memory_mb, is_starting, self.queue.is_waiting_for_memory)

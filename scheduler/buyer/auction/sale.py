@@ -115,6 +115,8 @@ class Sales:
         sale = self.sales.get(JobId(request.message.job))
         if sale is None or sale.credentials is None or request.sender not in sale.admitted:
             raise Refusal("this node is not offering you this script, or no longer", peer=request.sender)
+        if request.message.pauses:
+            sale.on_pause_rules(request.message.pauses)
         return sale.credentials
 
     async def _on_queue_bid(self, signed: Signed[QueueBid]) -> None:
@@ -158,6 +160,7 @@ class Sale:
     judge_only_nodes: frozenset[NodeId] = frozenset()  # see `Auction`
     known_sellers: frozenset[NodeId] = frozenset()  # The nodes to wait for in a pool that has no registry.
     credentials: ScriptCredentials | None = field(default=None, repr=False)  # What a script's winners also get.
+    on_pause_rules: Callable[[str], None] = lambda pauses: None  # Called with the occasions on which a winner pauses.
     admitted: set[NodeId] = field(default_factory=set)  # Winners that may fetch the order and its data.
     started: dict[NodeId, str] = field(default_factory=dict)  # The start transaction that each winner reported.
     start_reported: trio.Event = field(default_factory=trio.Event)

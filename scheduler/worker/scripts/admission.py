@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from ....protocol.causes import shortened
 from ....protocol.errors import RemoteError
 from ....protocol.evidence.ranking import AwardAudit
 from ....protocol.messages.scripts import CredentialsRequest, ScriptCredentials
@@ -31,7 +32,9 @@ class ScriptAdmission:
             return
         buyer = self.award.requester
         wire = self.scripts.records.chain.party.wire
-        request = CredentialsRequest(self.award.job)
+        request = CredentialsRequest(
+            self.award.job, shortened(", and ".join(dict.fromkeys(self.scripts.pause_occasions())))
+        )
         credentials = (await wire.ask(buyer, SCRIPT_CREDENTIALS, request, ScriptCredentials)).message
         if not self.scripts.host.consent.is_vouched(buyer, credentials.voucher):
             raise Unfit(Reason.CONSENT, NO_VOUCHER)

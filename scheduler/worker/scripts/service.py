@@ -42,6 +42,7 @@ class ScriptService:
     evict: Callable[[JobId, str], None]
     stop_request: Callable[[JobId], StopRequest]
     make_room: Callable[[Sequence[str]], Awaitable[None]] = _keep_models  # Unloads the models from these slots.
+    pause_occasions: Callable[[], list[str]] = list  # Returns when the owner's rules pause the node.
     _output: OutputServer = field(init=False)
     _open_jobs: dict[JobId, tuple[NodeId, StoredScript]] = field(default_factory=dict)
     _sessions: dict[JobId, ScriptSession] = field(default_factory=dict)

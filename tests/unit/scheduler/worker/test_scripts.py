@@ -6,6 +6,9 @@ from dataclasses import replace
 import pytest
 import trio
 
+from cyxnode.executor.device.usage import Usage
+from cyxnode.node.owner.enforcer import RuleEnforcer
+from cyxnode.node.owner.rules import HoursRule, IdleRule
 from cyxnode.protocol.errors import LocalError, Refusal
 from cyxnode.protocol.evidence.receipt import VERSION_6, load_receipt, verify_receipt
 from cyxnode.protocol.limits.scripts import RESTARTS_MAX
@@ -14,6 +17,7 @@ from cyxnode.protocol.messages.scripts import OutputRequest, ScriptOutput
 from cyxnode.protocol.scripts import read_script_result
 from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.buyer.queues import ask_queue
+from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.scheduler.data.source import NotFetched
 from cyxnode.scheduler.wire.protocols import QUEUE, SCRIPT_OUTPUT
 from support.market.group_world import until
@@ -164,6 +168,24 @@ async def test_with_restart_the_script_starts_again_and_knows_it(autojump_clock,
         result = read_script_result((await job.result()).result)
         assert (result.exit.has_succeeded, result.restarts) == (True, 1) and 50 <= result.seconds < 60
         assert [launch.restarts for launch in peer.scripts.sandbox.launches] == [0, 1]
+
+
+async def test_the_buyer_hears_at_the_award_which_rules_could_end_its_script(autojump_clock):
+    async with open_script_group() as (group, peer):
+        rules = [HoursRule(None), IdleRule(0, lambda: Usage(0.0, 0.0))]
+        rules[1].blocking = False
+        async with RuleEnforcer(peer.node, None, rules, print).running():
+            await trio.sleep(30)
+            await group.detach(sleeping_script(5))
+        details = [event.detail for event in group.events if isinstance(event, Stage)]
+        assert "its node pauses when its owner uses the machine, which would end the job (see --restart)" in details
+
+
+async def test_no_model_stays_or_responds_beside_a_script(autojump_clock):
+    async with open_script_group() as (group, peer):
+        await start(group, sleeping_script(50))
+        assert peer.node.sharing.demand(peer.compute.slots[0].name).is_starting
+        assert peer.node.sharing.obstacle(bytes(32)) == "another job is using the CPU"
 
 
 async def test_restarts_are_bounded(autojump_clock):
