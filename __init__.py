@@ -17,6 +17,7 @@ _HOMES = {
     "Predictions": "client.training.predict",
     "Recipe": "prepare.jobs.order",
     "Run": "client.training.run",
+    "ScriptJob": "client.scripts.job",
     "chat": "client.chat.chat",
     "estimate": "client.training.estimate",
     "evaluate": "client.evaluation.evaluate",
@@ -28,6 +29,7 @@ _HOMES = {
     "local_network": "client.local.context",
     "predict": "client.training.predict",
     "push_to_hub": "client.training.hub_push",
+    "run_script": "client.run_script",
     "train": "client.training.train",
     # Errors and warnings
     "ChainRejected": "protocol.errors",

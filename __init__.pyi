@@ -23,6 +23,8 @@ from .client.requester.queue import QueuedJob as QueuedJob
 from .client.requester.result import Result as Result
 from .client.requester.session import Balance as Balance
 from .client.requester.summary import JobSummary as JobSummary
+from .client.run_script import run_script as run_script
+from .client.scripts.job import ScriptJob as ScriptJob
 from .client.training.estimate import estimate as estimate
 from .client.training.finetune import finetune as finetune
 from .client.training.hub_push import push_to_hub as push_to_hub

@@ -45,7 +45,7 @@ COMMAND_GROUPS = {
     },
     "Buy compute": {
         "finetune": ("submit.finetune:finetune", "Fine-tune a language model on conversations, with LoRA."),
-        "submit": ("submit.train:submit", "Submit a training, prediction or inference job."),
+        "submit": ("submit.train:submit", "Submit a training, prediction, inference or script job."),
         "job": ("job.job:job", "List, watch and cancel jobs, and download their results."),
         "queue": ("job.queue:queue", "Show whose job runs where, who is next, and when."),
         "export": ("models.export:export", "Merge an adapter into its model, for transformers or GGUF."),

@@ -39,3 +39,9 @@ HOST_PREPARATION_MAX_S = 12 * 3_600.0  # A node could report false progress for 
 HOST_READY_TTL_S = 10.0  # how long a node's offer is used without asking again
 ADAPTER_STORED_S = 2 * HOST_PREPARATION_MAX_S  # how long the blob store keeps an adapter after its last use
 FAILED_WORKERS_MAX = 3  # A chat gives up after this many workers have failed without a response.
+# Script jobs
+LARGE_UPLOAD_BYTES = 10**9  # a larger folder is sent only after a confirmation
+LARGE_UPLOAD_FILES = 20_000  # and so is one with more files
+LOG_POLL_S = 0.05  # between two requests at the end of a log, so that many short lines share a response
+LOG_RETRY_S = 1.0  # after a request for the log has failed
+LOG_END_TIMEOUT_S = 3.0  # for the rest of the log of a job that has ended without a result

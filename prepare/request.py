@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from ..common.screen import print_notes
 from ..common.text import plain
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .jobs.job import Job, PreparedJob
     from .jobs.predictions import PredictJob
 
-    Orderable = JobRequest | Job | PredictJob | str | PathLike[str]
+    Orderable: TypeAlias = JobRequest | Job | PredictJob | str | PathLike[str]
 
 
 def prepare_request(job: Orderable, **overrides: Any) -> JobRequest:

@@ -16,6 +16,7 @@ from ...client.profile import DEFAULT_RPC, Profile
 from ...client.seeds import SeedSources
 from ...common.options import option
 from ...common.text import plain
+from ...protocol.job_kinds import traits
 from ...protocol.units import base58
 from ..options.paying import send_policy
 from ..options.settings import Command, program_option
@@ -95,7 +96,9 @@ def account_for(profile: Profile, bootstrap: SeedSources, job_log: JobLog) -> Ac
     return Account(replace(profile, program=program), bootstrap, policy=send_policy())
 
 
-def wait_for_chain(account: Account) -> None:
+def wait_for_chain(
+    account: Account, advice: str = "`cyxnode job checkpoint` saves the unverified weights meanwhile"
+) -> None:
     """Wait while the PC that runs a group's chain is off, and say whose it is."""
     from ...client.network.outage import joined_policy
     from ...client.requester.network_wait import wait_for_network
@@ -103,7 +106,6 @@ def wait_for_chain(account: Account) -> None:
     from ...scheduler.buyer.terms import JobTerms
 
     def report(_: str) -> None:
-        advice = "`cyxnode job checkpoint` saves the unverified weights meanwhile"
         click.echo(f"waiting: {plain(policy.chain_outage)}; {advice}", err=True)
 
     policy = joined_policy(account.profile.home, account.profile.rpc)
@@ -121,6 +123,7 @@ def show_session(account: Account, work: Callable[[JobSession], Awaitable[T]], j
     async def run_with_view() -> T:
         view = JobView()
         view.progress.job = job_log.name[:ID_SHOWN]
+        view.progress.counts_seconds = traits(job_log.kind).counts_seconds
         async with plain_nursery(), view.live_display(), open_session(account, view.observe) as session:
             return await work(session)
 

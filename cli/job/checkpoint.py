@@ -18,6 +18,7 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from .accounts import account_for
 from .result import WITHOUT_RESULT
+from .script_files import save_script_files
 
 if TYPE_CHECKING:
     from ...client.requester.checkpoint import Checkpoint
@@ -36,14 +37,16 @@ checkpoint that it last saved at --output, and renames any other file to NAME.pr
     "--output",
     type=click.Path(path_type=Path),
     required=True,
-    help="Safetensors file to write or replace; for a fine-tuning, the folder for its PEFT adapter.",
+    help="Safetensors file to write or replace; for a fine-tuning, the folder for its PEFT adapter; for a script, a "
+    "new folder.",
 )
 @profile_options("requester")
 @seed_options(IN_HOME)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSources, as_json: bool) -> int:
     """Save the weights (or predictions) of the last paid instalment of the running job JOB_ID. The job continues.
-    While a group's chain is off, or after its restore, you get the newest computed ones, unverified."""
+    While a group's chain is off, or after its restore, you get the newest computed ones, unverified. For a script,
+    save the files that it has written so far."""
     from ...client.network.outage import joined_policy
     from ...client.requester.adapter import plan_of_job
     from ...client.requester.checkpoint import last_checkpoint
@@ -56,6 +59,8 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
 
     with open_job_index(profile.home, profile.name) as job_index:
         job_log = job_index.find(job_id)
+    if traits(job_log.kind).counts_seconds:
+        return save_script_files(profile, bootstrap, job_index.script(job_log), output, as_json=as_json)
     policy = joined_policy(profile.home, profile.rpc)
     has_ended = LocalError(
         f"has ended: {job_log.phase.value}", field="job_id", fix=f"cyxnode job result {job_log.name}"

@@ -11,6 +11,7 @@ import click
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...protocol.errors import LocalError
+from ...protocol.job_kinds import traits
 from ...protocol.units import format_cyx
 from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
@@ -29,6 +30,9 @@ def _find_open_job(profile: Profile, job_id: str) -> JobLog:
 
     with open_job_index(profile.home, profile.name) as job_index:
         job_log = job_index.find(job_id)
+    if traits(job_log.kind).counts_seconds:
+        fix = f"see cyxnode job logs {job_log.name}, or submit it again"
+        raise LocalError("is a script job, which has no jury and never moves to another node", field="job_id", fix=fix)
     if job_log.ended or job_log.job is None:
         message = f"has ended: {job_log.phase.value}" if job_log.ended else "has no contract on this network"
         raise LocalError(message, field="job_id", fix=f"see cyxnode job explain {job_log.name}")

@@ -9,6 +9,7 @@ from .audit import audit
 from .cancel import cancel
 from .checkpoint import checkpoint
 from .decide import accept, retry
+from .logs import logs
 from .look import explain, list_jobs, status, trace
 from .metrics import metrics
 from .rerun import rerun
@@ -27,6 +28,7 @@ def job() -> None:
 for command in (
     list_jobs,
     status,
+    logs,
     metrics,
     explain,
     trace,

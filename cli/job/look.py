@@ -89,7 +89,9 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
     from ...client.record.entries import RunLink
     from ...client.record.views import record_json
     from ...client.requester.job_index import RESULT_FILES
+    from ...client.requester.result import logged_result
     from ...client.requester.summary import summarise
+    from ..submit.script_view import script_fields
     from .record_text import record_lines
     from .text import status_lines
 
@@ -112,11 +114,15 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
     summary = summarise(job_log, running=running, record=record, report=report)
     if as_json:
         paths = {label: files.get(label, "") for label in RESULT_FILES}
+        if traits(summary.kind).counts_seconds:
+            run_fields |= script_fields(logged_result(job_log, files))
         click.echo(json.dumps({**with_standard_keys(asdict(summary)), **paths, **run_fields}))
     else:
         lines = status_lines(summary, files, current_display())
         if traits(summary.kind).has_weights:
             lines += record_lines(record, summary.job_id)
+        if "manifest" in files:
+            lines.append(f"exit code     {logged_result(job_log, files).exit_code}")
         click.echo("\n".join(lines))
 
 

@@ -12,6 +12,7 @@ import click
 
 from ...common.text import plain
 from ...protocol.errors import LocalError
+from ...protocol.job_kinds import traits
 from ...protocol.loss_curve import metric_text
 from .look import job_options
 
@@ -34,6 +35,9 @@ def metrics(job_id: str, home: Path, name: str, as_json: bool, as_csv: bool) -> 
         raise LocalError("cannot be combined with --json", field="csv", fix="give one of them")
     with open_job_index(home, name) as job_index:
         job_log = job_index.find(job_id, whole_run=True)
+    if traits(job_log.kind).counts_seconds:
+        fix = f"see its output with cyxnode job logs {job_log.name}"
+        raise LocalError("is a script job, which reports no metrics", field="job_id", fix=fix)
     record = job_index.record(job_log)
     curves = journal_curves(job_log) if record is None else record.curves()
     if record is None:

@@ -6,6 +6,7 @@ import json
 import sys
 from collections.abc import Mapping
 from dataclasses import asdict, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -13,11 +14,13 @@ import click
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.text import plain
+from ...protocol.errors import LocalError
 from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from ..submit.options import pin_option
 from .accounts import account_for, given_rpc, show_session, updated_job_index, wait_for_chain
+from .script_files import script_result
 
 if TYPE_CHECKING:
     from ...client.requester.job_index import JobIndex
@@ -39,14 +42,18 @@ NAME.previous, or to NAME.damaged if they no longer match the receipt.
 @profile_options("requester")
 @seed_options(IN_HOME)
 @pin_option
+@click.option("--checkpoints", is_flag=True, help="Also download the checkpoint-N folders that a script has written.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool, pin: bool = False) -> int:
+def result(
+    job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool, pin: bool = False, checkpoints: bool = False
+) -> int:
     """Print the paths of the result and receipt of JOB_ID, and download them if needed. If the job is
     detached or its `submit` has exited, wait for it to end first; Ctrl-C leaves it running."""
     from ...client.requester.integrity import set_aside_damaged
     from ...client.requester.pinning import check_pin
     from ...client.requester.progress import comparison_lines, loss_lines
     from ...client.requester.saved_checkpoints import read_index
+    from ...client.scripts.stored import is_script
     from ...scheduler.buyer.log.phases import JobPhase
 
     check_pin(pin)
@@ -64,6 +71,13 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
         files = job_index.results(job_log)
     for note in damage:
         click.echo(f"warning: {plain(note)}, and is fetched again", err=True)
+    if is_script(job_log.kind):
+        if pin:
+            raise LocalError("does not apply to a script job", field="pin", fix="add its folder with `ipfs add -r`")
+        find_account = partial(account_for, profile, bootstrap, job_log)
+        return script_result(find_account, job_log, files, running=running, checkpoints=checkpoints, as_json=as_json)
+    if checkpoints:
+        raise LocalError("applies only to script jobs", field="checkpoints", fix="leave it out")
     has_result = "receipt" in files and len(files) > 1 and (running or not read_index(folder, job_log.name).missing)
     can_fetch = not (running or has_result or job_log.is_deleted or job_log.archived or job_log.job is None)
     if can_fetch and (not job_log.ended or job_log.phase is JobPhase.SETTLED or damage or "receipt" in files):

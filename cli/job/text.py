@@ -141,7 +141,7 @@ def status_lines(summary: JobSummary, files: dict[str, str], display: Display = 
     lines.append(f"order         {summary.what}, submitted {format_time(summary.submitted_at_ms)}")
     if display.shows_prices and worker and summary.price_micro_cyx is not None:
         lines.append(f"worker        {worker} for at most {format_cyx(summary.price_micro_cyx)} CYX")
-    lines += [f"{name:13} {files[name]}" for name in RESULTS if name in files]
+    lines += [f"{name:13} {files[name]}" for name in (*RESULTS, "folder", "log") if name in files]
     if summary.training_metrics:
         metrics = (f"{name} {metric_text(value, 'g')}" for name, value in summary.training_metrics.items())
         lines.append(f"metrics       {', '.join(metrics)}")

@@ -78,9 +78,12 @@ class JobView:
     async def _refresh_periodically(self) -> None:
         while True:
             if self._bar is None:
-                self._print(self.progress.due_lines(self._now_s()))
+                self._print_due_lines()
             self._update_bar()
             await trio.sleep(TICK_S)
+
+    def _print_due_lines(self) -> None:
+        self._print(self.progress.due_lines(self._now_s()))
 
     def observe(self, event: JobUpdate) -> None:
         """Show the job's next event."""

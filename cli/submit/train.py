@@ -22,6 +22,7 @@ from .infer import submit_infer
 from .options import SubmitOptions, detach_option
 from .placing import conclude, estimate_job, show_run
 from .predict import submit_predict
+from .script import submit_script
 from .startup import importing, show_phases
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ loss, seed and an optimizer or scheduler object.
 
 @click.group()
 def submit() -> None:
-    """Submit a training, prediction or inference job."""
+    """Submit a training, prediction, inference or script job."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,3 +233,4 @@ def submit_training(
 
 submit.add_command(submit_predict)
 submit.add_command(submit_infer)
+submit.add_command(submit_script)

@@ -79,6 +79,8 @@ def job_activity(job_log: JobLog, now_ms: int, *, running: bool, report: JobActi
         activity = _followed_activity(job_log, now_ms)
     else:
         activity = _detached_activity(job_log, now_ms, report)
+    if traits(job_log.kind).counts_seconds and activity.state == JobState.RUNNING:
+        activity = replace(activity, progress=None, next_command="cyxnode job logs {job} --follow")
     return with_next_command(activity, job_log.name)
 
 

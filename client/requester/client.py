@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from datetime import timedelta
 from os import PathLike
 from pathlib import Path
@@ -22,6 +22,7 @@ from ...prepare.request import capture_request, prepare_request
 from ...protocol.evidence.verification import NOT_VERIFIED
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 from ...scheduler.buyer.request import JobRequest, JobUpdate
+from ...scheduler.buyer.terms import terms_of
 from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.wire.supervision import supervised
 from ..account import find_account
@@ -31,6 +32,8 @@ from ..loop import OpenContext, call, call_async, share
 from ..record.describing import prepared_settings
 from ..record.reader import RecordedRun
 from ..record.store import RunRecord
+from ..scripts.job import ScriptJob, script_job_request
+from ..scripts.logs import LogReader
 from .estimate import Estimate
 from .finishing import warn_if_worse, warn_of, warn_of_errors
 from .job_index import open_job_index
@@ -46,7 +49,16 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _request_for(order: Orderable, identity: Path, **terms: object) -> JobRequest:
+def _estimated_request(order: Orderable | ScriptJob, identity: Path, budget: str | float | None) -> JobRequest:
+    if isinstance(order, ScriptJob):
+        return script_job_request(order, terms_of({"budget": budget}), identity, is_estimate=True)
+    with datasets_in(identity.parent):
+        return prepare_request(order, budget=budget)
+
+
+def _request_for(order: Orderable | ScriptJob, identity: Path, **terms: object) -> JobRequest:
+    if isinstance(order, ScriptJob):
+        return script_job_request(order, terms_of(terms), identity)
     with datasets_in(identity.parent):
         request, prepared = capture_request(order, **terms)
         if isinstance(order, str | PathLike) and request.terms.report_to not in (None, (), ("none",)):
@@ -134,16 +146,15 @@ class Client(BaseClient):
         """Disconnect. Unfinished jobs are detached, and `result` resumes them later."""
         call(self._leave)
 
-    def estimate(self, order: Orderable, *, budget: str | float | None = None) -> Estimate:
-        """Estimate the price and duration of a `Job`, a `PredictJob` or a job file on the live nodes. It is free."""
+    def estimate(self, order: Orderable | ScriptJob, *, budget: str | float | None = None) -> Estimate:
+        """Estimate the price and duration of anything that `submit` takes, on the live nodes. It is free."""
         self._check_before_capture(order)
-        with datasets_in(home_of(self)):
-            request = prepare_request(order, budget=budget)
+        request = _estimated_request(order, self.account.folder, budget)
         return self._call_session(JobSession.estimate, request)
 
     def submit(
         self,
-        order: Orderable,
+        order: Orderable | ScriptJob,
         *,
         budget: str | float | None = None,
         max_cost: str | float | None = None,
@@ -153,7 +164,7 @@ class Client(BaseClient):
         min_jurors: int | None = None,
         wait: bool | str | timedelta = True,
     ) -> str:
-        """Submit a `Job`, a `PredictJob` or the path of a job file, and return the job's id.
+        """Submit a `Job`, a `PredictJob`, a `ScriptJob` or the path of a job file, and return the job's id.
 
         `budget` limits the total price of the job's contracts and `max_cost` its total cost with fees, both in CYX.
         `instalment`, such as "10m", is the work between two payments and checkpoints. `node` limits the workers to the
@@ -201,6 +212,16 @@ class Client(BaseClient):
             yield from events
             cursor, events = self._call_session(JobSession.events, job, cursor)
 
+    def logs(self, job: str, *, follow: bool = False) -> Iterator[str]:
+        """Yield a script's output so far in pieces of text, or with `follow` until the script ends.
+
+        Control codes are removed, except for colours and those that progress bars need.
+        """
+        reader = LogReader(job, follows=follow)
+        while not reader.is_finished:
+            if text := self._call_session(JobSession.read_log, reader):
+                yield text
+
     def cancel(self, job: str) -> None:
         """Cancel a job. Completed work is paid, and `result` returns the partial result.
 
@@ -223,19 +244,20 @@ class Client(BaseClient):
         """
         self._call_session(JobSession.retry, job, same_workers=same_workers, no_jury=no_jury)
 
-    def result(self, job: str) -> Result:
+    def result(self, job: str, *, checkpoints: bool = False) -> Result:
         """Wait for a job to end and return its result.
 
         This also works for jobs that an earlier process submitted. For a fine-tuning, `result.files["adapter"]` is the
-        adapter's folder.
+        adapter's folder. For a script, `result.files["folder"]` has its files, and with `checkpoints` also its
+        `checkpoint-N` folders.
         """
-        return warn_if_worse(warn_of_errors(self._call_session(JobSession.result, job)))
+        return warn_if_worse(warn_of_errors(self._call_session(JobSession.result, job, checkpoints=checkpoints)))
 
     def balance(self) -> Balance:
         """Return the funds that this identity can spend."""
         return self._call_session(JobSession.balance)
 
-    def _check_before_capture(self, order: Orderable) -> None:
+    def _check_before_capture(self, order: Orderable | ScriptJob) -> None:
         if not isinstance(order, JobRequest):
             check_reachable(self)
 
@@ -264,8 +286,13 @@ def in_session(
     client: Client, method: Callable[Concatenate[JobSession, P], Awaitable[T]], *args: P.args, **options: P.kwargs
 ) -> T:
     """Run a method of the client's session. A client that was not connected is disconnected again."""
-    with client if client._session is None else nullcontext():
+    with connected(client):
         return client._call_session(method, *args, **options)
+
+
+def connected(client: Client) -> AbstractContextManager[object]:
+    """Return a context in which a client is connected, and after which it is as it was before."""
+    return client if client._session is None else nullcontext()
 
 
 class AsyncClient(BaseClient):
@@ -282,16 +309,15 @@ class AsyncClient(BaseClient):
         """Disconnect. Unfinished jobs are detached, and `result` resumes them later."""
         await call_async(self._leave)
 
-    async def estimate(self, order: Orderable, *, budget: str | float | None = None) -> Estimate:
+    async def estimate(self, order: Orderable | ScriptJob, *, budget: str | float | None = None) -> Estimate:
         """Estimate a job's price and duration, like `Client.estimate`. Capturing the model blocks the event loop."""
         await call_async(self._join)  # a missing network is reported before the capture
-        with datasets_in(home_of(self)):
-            request = prepare_request(order, budget=budget)
+        request = _estimated_request(order, self.account.folder, budget)
         return await self._call_session(JobSession.estimate, request)
 
     async def submit(
         self,
-        order: Orderable,
+        order: Orderable | ScriptJob,
         *,
         budget: str | float | None = None,
         max_cost: str | float | None = None,
@@ -335,6 +361,13 @@ class AsyncClient(BaseClient):
                 yield event
             cursor, events = await self._call_session(JobSession.events, job, cursor)
 
+    async def logs(self, job: str, *, follow: bool = False) -> AsyncIterator[str]:
+        """Yield a script's output in pieces of text, like `Client.logs`."""
+        reader = LogReader(job, follows=follow)
+        while not reader.is_finished:
+            if text := await self._call_session(JobSession.read_log, reader):
+                yield text
+
     async def cancel(self, job: str) -> None:
         """Cancel a job. Completed work is paid, and `result` returns the partial result.
 
@@ -350,9 +383,9 @@ class AsyncClient(BaseClient):
         """Offer the rest of a job again after a refused or failed claim, like `Client.retry`."""
         await self._call_session(JobSession.retry, job, same_workers=same_workers, no_jury=no_jury)
 
-    async def result(self, job: str) -> Result:
+    async def result(self, job: str, *, checkpoints: bool = False) -> Result:
         """Wait for a job to end and return its result, like `Client.result`."""
-        return warn_if_worse(warn_of_errors(await self._call_session(JobSession.result, job)))
+        return warn_if_worse(warn_of_errors(await self._call_session(JobSession.result, job, checkpoints=checkpoints)))
 
     async def balance(self) -> Balance:
         """Return the funds that this identity can spend."""

@@ -10,6 +10,7 @@ from typing import Any
 from ...common.files import read_or_map, set_aside
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
+from ..scripts.stored import read_stored_result
 from .saved_checkpoints import read_index
 
 DAMAGED_SUFFIX = ".damaged"
@@ -27,6 +28,10 @@ def set_aside_damaged(files: Mapping[str, str]) -> list[str]:
         try:
             if kind in ("receipt", "answers"):
                 problem = "" if json_object(path) is not None else "is not complete JSON"
+            elif kind in ("folder", "log"):  # The user may edit a script's files.
+                problem = ""
+            elif kind == "manifest":
+                problem = "" if read_stored_result(path) is not None else "is not a script's result"
             else:
                 best = read_index(path.parent, path.name.partition(".")[0]).best
                 problem = _tensors_problem(path, best or (result if isinstance(result, dict) else {}))

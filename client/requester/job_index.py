@@ -29,6 +29,7 @@ from ..programs import ProgramFiles
 from ..record.entries import RunLink
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
+from ..scripts.stored import SCRIPT_FILES, StoredScript
 from .locations import resolve_location
 
 FIX_ID = "see cyxnode job list; --home and --name select the buyer; job watch takes the full id of anybody's job"
@@ -111,8 +112,12 @@ class JobIndex:
         return resolve_location(location, self.folder, lambda folder: bool(_files_in(folder, job_log.name)))
 
     def results(self, job_log: JobLog) -> dict[str, str]:
-        """Return the paths of a job's existing files, keyed as in RESULT_FILES."""
+        """Return the paths of a job's existing files, keyed as in RESULT_FILES and SCRIPT_FILES."""
         return _files_in(self.results_folder(job_log), job_log.name)
+
+    def script(self, job_log: JobLog) -> StoredScript:
+        """Return a script job with the places of its log and files. Raises LocalError for another kind of job."""
+        return StoredScript(job_log, self.results_folder(job_log))
 
 
 def _names_one_run(journal: Journal, name: str) -> bool:
@@ -122,8 +127,10 @@ def _names_one_run(journal: Journal, name: str) -> bool:
 
 
 def _files_in(folder: Path, job: str) -> dict[str, str]:
-    paths = {kind: folder / f"{job}.{suffix}" for kind, suffix in RESULT_FILES.items()}
-    return {kind: str(path) for kind, path in paths.items() if os.path.isfile(path)}
+    paths = {kind: folder / f"{job}.{suffix}" for kind, suffix in {**SCRIPT_FILES, **RESULT_FILES}.items()}
+    return {
+        kind: str(path) for kind, path in paths.items() if (os.path.isdir if kind == "folder" else os.path.isfile)(path)
+    }
 
 
 RESULTS = {"weights": "safetensors", "outputs": "outputs.safetensors", "answers": "answers.json"}

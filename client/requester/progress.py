@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 
 from ...common.text import duration_text, plain, size_text
 from ...protocol.causes import shortened
-from ...protocol.job_kinds import unit_word
+from ...protocol.job_kinds import traits, unit_word
 from ...protocol.limits.deal import ALIVE_INTERVAL_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
@@ -131,6 +131,7 @@ class JobProgress:
     validation_step: int | None = None
     job: str = "JOB"  # The id to use in suggested commands.
     display: Display = MARKET
+    counts_seconds: bool = False  # A script reports no steps. Its own output shows its progress.
     _blocker: Blocker | None = None
     _delay: Delay | None = None
     _delay_s: float = 0.0  # when that delay was reported
@@ -149,13 +150,16 @@ class JobProgress:
         self.display = self.display.for_terms(request.terms)
         self.total = request.units
         self.units = unit_word(request.kind)
+        self.counts_seconds = traits(request.kind).counts_seconds
         self.instalment_s = request.terms.instalment_s
         sizes = {"this machine": request.data_bytes - request.hub_bytes, "the hub": request.hub_bytes}
         self._download = ", ".join(f"{size_text(size)} from {source}" for source, size in sizes.items() if size)
 
     def update(self, event: JobUpdate, now_s: float) -> list[Line]:
         """Take the next event, and return the lines that a log gets for it immediately."""
-        return self._on_stage(event, now_s) if isinstance(event, Stage) else self._on_report(event, now_s)
+        if isinstance(event, Stage):
+            return self._on_stage(event, now_s)
+        return [] if self.counts_seconds else self._on_report(event, now_s)
 
     def due_lines(self, now_s: float) -> list[Line]:
         """Return the line that keeps a log current, if it is time for one."""
@@ -234,6 +238,8 @@ class JobProgress:
         """Return whether the job waits for people or other jobs, so that a log has nothing new to say."""
         if self._delay is not None:
             return self._delay.state != "downloading"
+        if self.counts_seconds and self.stage == "started":
+            return True
         is_computing = self.is_working and now_s - self._step_s <= self._late_s
         return self._blocker is not None and not is_computing
 
@@ -270,6 +276,8 @@ class JobProgress:
         late_s = self._late_s
         if (blocker := self._blocker) is not None and not self.has_ended:
             return _DECISION_ACTIVITIES.get(blocker.cause, "").format(job=self.job) or plain(str(blocker))
+        if self.counts_seconds and activity == WORKING:
+            return plain(self._task) or "the script is running"
         if (activity == WORKING or self.is_working) and now_s - self._report_s > late_s:
             return f"the worker has been silent for {duration_text(now_s - self._report_s)}"
         if self._task and (activity == WORKING or self.is_working):

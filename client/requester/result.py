@@ -21,6 +21,8 @@ from ..record.activity import JobActivity
 from ..record.comparison import comparison_of
 from ..record.run_view import RunView, step_counts
 from ..record.states import JobState
+from ..scripts.download import missing_checkpoints
+from ..scripts.stored import read_stored_result
 from ..world import SystemClock
 from .pinning import ANSWERS_FIX, pin_result
 from .saved_checkpoints import checkpoint_files, read_index
@@ -47,7 +49,8 @@ class Result:
     money: Money = Money()  # noqa: RUF009 - frozen
     """The cost breakdown, including funds that are still locked."""
     files: Mapping[str, str] = field(default_factory=dict)
-    """The paths of the job's files by kind: weights, outputs, answers, receipt or adapter."""
+    """The paths of the job's files by kind: weights, outputs, answers, receipt or adapter, and a script's folder,
+    log and manifest."""
     training_metrics: Mapping[str, float] = field(default_factory=dict)
     """The last metrics that the worker reported, such as final_loss. They are not verified."""
     validation_metrics: Mapping[str, float] = field(default_factory=dict)
@@ -79,6 +82,10 @@ class Result:
     steps_ordered: int | None = None
     fix: str = ""
     """What to do about `reason`, if that names a fix."""
+    exit_code: int | None = None
+    """A script's exit code as a shell reports it, or None if no script has run. `outcome` says whether it succeeded."""
+    remote_checkpoints: Mapping[str, int] = field(default_factory=dict)
+    """The size in bytes of each `checkpoint-N` folder of a script that is not downloaded, by its path."""
 
     def __post_init__(self) -> None:
         if self.cost_micro_cyx and self.money == Money():  # callers from before `money` existed pass only the cost
@@ -96,7 +103,7 @@ class Result:
     @property
     def is_there(self) -> bool:
         """Whether the job produced a result, in full or in part."""
-        return self.weights is not None or self.outputs is not None or bool(self.answers)
+        return self.weights is not None or self.outputs is not None or bool(self.answers) or "folder" in self.files
 
     @property
     def worse_than_start(self) -> bool | None:
@@ -120,6 +127,7 @@ def logged_result(job_log: JobLog, files: Mapping[str, str], *, running: bool = 
     """Return a job's result without the content of its `files`. `running` is whether a process follows the job."""
     view = RunView.of(job_log, SystemClock().unix_ms(), running=running)
     steps_done, steps_ordered = step_counts(job_log)
+    script_result = read_stored_result(files.get("manifest"))
     return Result(
         job_log.name,
         job_log.phase.value,
@@ -140,6 +148,8 @@ def logged_result(job_log: JobLog, files: Mapping[str, str], *, running: bool = 
         steps_done=steps_done,
         steps_ordered=steps_ordered,
         fix="" if job_log.is_deleted else plain(job_log.cause_facts.fix),
+        exit_code=None if script_result is None else script_result.exit.code,
+        remote_checkpoints=missing_checkpoints(script_result, files.get("folder")),
     )
 
 

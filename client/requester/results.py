@@ -24,6 +24,7 @@ from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.request import JobResult
 from ...scheduler.contract.start_comparison import comparison_json
 from ..json_keys import with_standard_keys
+from ..scripts.stored import SCRIPT_FILES
 from .delivery import deliver
 from .integrity import json_object
 from .job_index import RESULT_FILES, RESULTS
@@ -35,8 +36,9 @@ RESULT_KINDS: Mapping[JobKind, str] = {
     "predict": "outputs",
     "infer": "answers",
     "converse": "answers",
+    "script": "manifest",
 }
-"""The key in RESULTS that each kind of job produces."""
+"""The key in RESULTS or SCRIPT_FILES that each kind of job produces."""
 
 
 def ensure_writable(folder: Path) -> Path:
@@ -80,7 +82,7 @@ def save_result(result: JobResult, folder: Path) -> dict[str, str]:
         if result.result is not None:
             staging_path = _staging_path(folder, result.result)
             kind = RESULT_KINDS[result.kind]
-            path = folder / f"{result.name}.{RESULT_FILES[kind]}"
+            path = folder / f"{result.name}.{(RESULT_FILES | SCRIPT_FILES)[kind]}"
             if kind == "answers":
                 # With the token ids, `receipt verify` can rebuild the bytes that the receipt's hash covers.
                 token_ids = [reply.token_ids for reply in open_replies(bytes(result.result))]

@@ -15,7 +15,7 @@ import trio
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
 from ...protocol.job_kinds import traits
-from ...protocol.order import ProgramOrder, TrainOrder
+from ...protocol.order import SlotOrder, TrainOrder
 from ...protocol.units import Precision, base58, format_cyx, format_sol
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
@@ -46,6 +46,9 @@ from ..record.run_view import RunView, needs_report
 from ..record.states import DELAYS
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
+from ..scripts.download import download_result
+from ..scripts.logs import LogReader
+from ..scripts.stored import StoredScript, is_script
 from .adapter import plan_of_job, with_home
 from .estimate import Estimate, estimate_of
 from .finishing import finish, keep_checkpoint, warn_of
@@ -61,6 +64,7 @@ from .summary import JobSummary, summarise
 from .worker_reports import ask_workers
 
 OTHER_PROGRAM_POLL_S = 0.2  # poll interval while another process of the identity follows a job
+FILES = "files"  # the stage in which a script's files are downloaded
 ESTIMATE_WAIT_S = 5.0
 ESTIMATE_QUIET_S = 0.5
 log = structlog.get_logger()
@@ -109,7 +113,7 @@ class JobSession:
             return Estimate(reason=str(error), fix=error.fix)
         if (absence := await service.find_named(request)) is not None:
             return Estimate(reason=str(absence), fix=absence.fix)
-        is_program = isinstance(request.order, ProgramOrder)
+        is_program = isinstance(request.order, SlotOrder)
         exchange = service.presence.exchange
         execution_class = FLOAT32 if is_program else b""
         with trio.move_on_after(ESTIMATE_WAIT_S):
@@ -130,7 +134,7 @@ class JobSession:
         """Estimate a job that has its jury, without waiting for further nodes to appear."""
         service = self.service
         estimate = estimate_of(service, quote)
-        is_program = isinstance(quote.request.order, ProgramOrder)
+        is_program = isinstance(quote.request.order, SlotOrder)
         if is_program and service.party.policy.queues_jobs and service.providers.online(quote.request):
             starts_in_s = await service.providers.starts_in_s(quote.request)
             return replace(estimate, starts_in_s=starts_in_s, is_paused=starts_in_s is None)
@@ -324,11 +328,13 @@ class JobSession:
             await job.wait_finished()
         return self.job_index.find(name)
 
-    async def result(self, name: str, *, adapter: str = "", pin: bool = False, fetch_again: bool = False) -> Result:
+    async def result(
+        self, name: str, *, adapter: str = "", pin: bool = False, fetch_again: bool = False, checkpoints: bool = False
+    ) -> Result:
         """Wait for a job to end, and return its result after exporting and pinning it as requested.
 
         `adapter` replaces the job's own `AdapterPlan`. With `fetch_again`, the files of an already finished job are
-        downloaded again.
+        downloaded again. `checkpoints` adds a script's intermediate checkpoints to its folder.
         """
         name = self.job_index.find(name).name  # A later job may get the same run name.
         fetch_again = fetch_again and self.job_index.find(name).ended
@@ -337,10 +343,13 @@ class JobSession:
         for note in damage:
             log.warning("a result is fetched again", cause=note)
         files = self.job_index.results(job_log)
-        is_missing = RESULTS.keys().isdisjoint(files) and (job_log.phase is JobPhase.SETTLED or "receipt" in files)
+        is_stored = "manifest" in files or not RESULTS.keys().isdisjoint(files)
+        is_missing = not is_stored and (job_log.phase is JobPhase.SETTLED or "receipt" in files)
         can_fetch = not (traits(job_log.kind).is_interactive or job_log.is_deleted) and job_log.archived is None
-        if can_fetch and (damage or is_missing or fetch_again):
+        if can_fetch and (damage or is_missing or (fetch_again and "manifest" not in files)):
             await self._resume(job_log).wait_finished()
+        if can_fetch and is_script(job_log.kind):
+            await self._download_files(self.job_index.script(job_log), self.observe, checkpoints=checkpoints)
         if not job_log.account.is_final:
             await self.service.funds.bookkeeper.try_update(job_log.number)
             job_log.read_costs()
@@ -355,6 +364,23 @@ class JobSession:
         if (writer := self.job_index.record_writer(job_log)) is not None:
             writer.finish(result.files)
         return result
+
+    def script(self, name: str) -> StoredScript:
+        """Return the current state of a script job. Raises LocalError for another kind of job."""
+        return self.job_index.script(self.job_index.find(name))
+
+    async def read_log(self, reader: LogReader) -> str:
+        """Return the next text of a script's log."""
+        return await reader.read(self.service.party.wire, self.script)
+
+    async def _download_files(
+        self, script: StoredScript, observe: Callable[[JobUpdate], None] | None, *, checkpoints: bool = False
+    ) -> None:
+        def report(detail: str) -> None:
+            if observe is not None:
+                observe(Stage(FILES, self.service.party.wire.clock.unix_ms(), detail))
+
+        await download_result(self.service.purchases.records.data, script, report, checkpoints=checkpoints)
 
     async def balance(self) -> Balance:
         """Read the identity's funds from the chain."""
@@ -377,6 +403,8 @@ class JobSession:
         """
         job_log = self.job_index.find(name)
         job = self._find_followed(job_log)
+        if job is not None and job.failure is not None and "manifest" in self.job_index.results(job_log):
+            return None  # Only a script's download has failed, which `result` resumes.
         if job is not None and (job_log.ended or job.failure is None):  # An error may have ended that attempt.
             return job
         if job_log.ended or traits(job_log.kind).is_interactive:
@@ -448,6 +476,8 @@ class JobSession:
             with job.scope, self.service.routing_events(job.run):
                 result = await work(job.run)
                 save_result(result, results)
+                if is_script(result.kind):
+                    await self._download_files(StoredScript(job.run.job.log, results), job.run.recorder.observe)
                 job.encoded_answers = result.result if result.kind == "infer" else None
                 failure = None
         except Exception as error:

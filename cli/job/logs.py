@@ -1,0 +1,70 @@
+"""`cyxnode job logs`: prints the output of a script job."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING
+
+import click
+import trio
+
+from ...client.profile import Profile
+from ...client.seeds import SeedSources
+from ...common.screen import print_notes
+from ...common.text import plain
+from ...protocol.errors import LocalError
+from ..options.seeding import IN_HOME, seed_options
+from ..options.settings import profile_options
+from .accounts import account_for
+from .script_files import open_wire
+
+if TYPE_CHECKING:
+    from ...client.scripts.stored import StoredScript
+
+
+@click.command()
+@click.argument("job_id")
+@click.option("--follow", "-f", is_flag=True, help="Keep printing new output until the script ends.")
+@profile_options("requester")
+@seed_options(IN_HOME)
+def logs(job_id: str, follow: bool, profile: Profile, bootstrap: SeedSources) -> None:
+    """Print the output of the script job JOB_ID. This also works while a group's chain is off. Ctrl-C leaves the job
+    running."""
+    from ...client.requester.job_index import open_job_index
+    from ...client.scripts.logs import LogReader, needs_worker
+    from ..submit.script_view import OutputStream
+
+    reader = LogReader(job_id, follows=follow)
+    output = OutputStream(sys.stdout, reader.filter)
+
+    def find(name: str) -> StoredScript:
+        with open_job_index(profile.home, profile.name) as job_index:
+            script = job_index.script(job_log := job_index.find(name))
+            if script.contract is None and not (job_log.ended or job_index.running(job_log)):
+                fix = f"cyxnode job result {job_log.name} resumes it"
+                raise LocalError("has no worker on record, and its `submit` has exited", field="job_id", fix=fix)
+        return script
+
+    async def print_log() -> bool:
+        has_output = False
+        wire = None
+        async with AsyncExitStack() as stack:
+            while not (reader.is_finished or output.is_closed):
+                if wire is None and needs_worker(script := find(reader.name)):
+                    wire = await stack.enter_async_context(open_wire(account_for(profile, bootstrap, script.job_log)))
+                had_problem = bool(reader.problem)
+                if text := await reader.read(wire, find):
+                    has_output = True
+                    await output.write(text)
+                elif reader.problem and not had_problem and wire is not None:
+                    output.interrupt()
+                    print_notes([plain(f"waiting for the worker, which does not answer: {reader.problem}")])
+        return has_output
+
+    try:
+        has_output = trio.run(print_log)
+    finally:
+        output.interrupt()
+    if not has_output:
+        print_notes([f"there is no output so far: see cyxnode job status {reader.name}"])

@@ -1,0 +1,232 @@
+"""`cyxnode submit script`: runs a member's own program on a node whose owner allows that."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+import trio
+
+from ...common.options import Heading, option
+from ...common.screen import elapsed_s, log_line
+from ...protocol.limits.compute import GPUS_MAX
+from ...scheduler.buyer.terms import terms_of
+from ..options.seeding import IN_HOME, seed_options
+from ..options.settings import bundled, faucet_option, profile_options
+from .options import SubmitOptions, detach_option, term_options
+from .placing import estimate_job
+from .startup import show_phases
+
+if TYPE_CHECKING:
+    from ...client.requester.result import Result
+    from ...client.scripts.job import CheckedScript
+    from ...scheduler.buyer.request import JobRequest
+
+DETAILS = """
+The exit code is the script's own. It is 7 if the script has not run, or was stopped without one. Ignored files,
+environments, .git and .env are not uploaded. The node's owner can read the folder, the secrets and the output.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptOptions(SubmitOptions):
+    """The options of `cyxnode submit script` that are no settings of a `ScriptJob`."""
+
+    dry_run: bool
+    yes: bool
+
+
+@click.command("script", epilog=DETAILS)
+@click.argument("script")
+@click.argument("args", nargs=-1)
+@click.option("--with", "packages", multiple=True, metavar="PACKAGE", help="Install this package first; repeatable.")
+@click.option(
+    "--env",
+    "-e",
+    multiple=True,
+    metavar="NAME[=VALUE]",
+    help="Set a variable, without VALUE from your environment; repeatable.",
+)
+@click.option("--env-file", type=click.Path(path_type=Path), help="File of variables, with lines of NAME=VALUE.")
+@click.option(
+    "--secret",
+    "--secrets",
+    "-s",
+    "secrets",
+    multiple=True,
+    metavar="NAME[=VALUE]",
+    help="Like --env, but no record or receipt has the value, and the worker deletes it when the job ends.",
+)
+@click.option("--secrets-file", type=click.Path(path_type=Path), help="File of secrets, like --env-file.")
+@option(
+    "--folder",
+    type=click.Path(path_type=Path),
+    show_default="the script's own, or for a command the current one",
+    help="Folder that is uploaded, and in which the script starts.",
+    group=Heading.DATA,
+)
+@option(
+    "--include",
+    multiple=True,
+    metavar="PATH",
+    help="Also upload this ignored path, link or glob, relative to the folder; repeatable.",
+    group=Heading.DATA,
+)
+@option(
+    "--exclude",
+    multiple=True,
+    metavar="PATTERN",
+    help="Do not upload what matches this pattern, written as in .gitignore; repeatable.",
+    group=Heading.DATA,
+)
+@option("--yes", "-y", is_flag=True, help="Upload over 1 GB or 20,000 files without asking.", group=Heading.DATA)
+@option("--vram", metavar="SIZE", help="Require a GPU with this much memory, such as 12G.", group=Heading.HARDWARE)
+@option("--gpus", type=click.IntRange(1, GPUS_MAX), help="Require this many GPUs on one node.", group=Heading.HARDWARE)
+@profile_options("requester")
+@seed_options(IN_HOME)
+@term_options("run_name", "budget", "max_cost", "memory_mb", "region", "required_device", "node", "wait")
+@option(
+    "--timeout",
+    metavar="DURATION",
+    show_default="12h, or the owner's lower limit",
+    help="Stop the script after this running time, such as 30m or 2d.",
+    group=Heading.JOB,
+)
+@option(
+    "--restart",
+    is_flag=True,
+    help="Start the script again in the same folder after a pause, a crash or a reboot of the node.",
+    group=Heading.JOB,
+)
+@detach_option
+@option("--dry-run", is_flag=True, help="Check the job and list what it would upload, and stop.", group=Heading.JOB)
+@option("--estimate", is_flag=True, help="Print who could run the job and when, and stop.", group=Heading.PRICE)
+@click.option(
+    "--output",
+    type=click.Path(path_type=Path),
+    help="Folder in which the new folder of the script's files, its log and the receipt are saved.",
+)
+@faucet_option
+@click.option(
+    "--json", "as_json", is_flag=True, help="Print one JSON object at the end; the output goes to standard error."
+)
+@bundled("options", ScriptOptions)
+def submit_script(options: ScriptOptions, **settings: Any) -> int:
+    """Run a script, a notebook or a command on a member's node. The job is not verified.
+
+    SCRIPT is a Python file, a notebook, an executable file or a program's name. Write its ARGS after `--`. Its folder
+    is uploaded, its output appears here, and the files that it writes arrive in a new folder. Inline script metadata,
+    requirements.txt and --with name the packages that it needs.
+    """
+    from ...client.scripts.job import ScriptJob, check_script
+
+    show_phases()
+    checked = check_script(ScriptJob(**settings), terms_of(options.terms), options.profile.home)
+    if options.dry_run:
+        return _print_dry_run(checked, as_json=options.as_json)
+    log_line(elapsed_s(), "folder" if options.estimate else "sending", checked.upload_text())
+    for note in checked.notes():
+        log_line(elapsed_s(), "note", note)
+    if checked.is_large and not (options.yes or options.estimate):
+        if not (sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()):
+            raise checked.large_upload_error("add --yes, or leave files out with --exclude or .gitignore")
+        click.confirm("This upload is large. Send it?", abort=True, err=True)
+    options = options.check_network()
+    request = checked.request(options.account.folder).with_terms(
+        waits_for_provider=options.waits_for_provider, is_script=options.is_script, start_by_ms=options.start_by_ms
+    )
+    if options.estimate:
+        return estimate_job(options, request)
+    return _conclude(_run(options, request), options)
+
+
+def _print_dry_run(checked: CheckedScript, *, as_json: bool) -> int:
+    from ...common.text import plain, size_text
+    from ...install import shell_line
+
+    order = checked.order
+    selection = checked.selection
+    if as_json:
+        fields = {
+            "runs": order.runs,
+            "command": order.command,
+            "folder": str(selection.folder),
+            "files": selection.sizes,
+            "upload_bytes": checked.upload_bytes,
+            "left_out": selection.left_out,
+            "secret_names": order.secret_names,
+            "time_limit_s": order.time_limit_s,
+        }
+        click.echo(json.dumps(fields))
+        return 0
+    lines = [f"{size_text(size):>10}  {path}" for path, size in sorted(selection.sizes.items())]
+    lines += [f"it would send {checked.upload_text()}", *checked.notes(), f"it would run {shell_line(*order.command)}"]
+    click.echo("\n".join(map(plain, [*lines, "The job would not be verified. Nothing was sent"])))
+    return 0
+
+
+def _run(options: ScriptOptions, request: JobRequest) -> Result:
+    """Submit the job, and show its events and its output until it ends or is handed over."""
+    from ...client.requester.estimate import estimate_of
+    from ...client.requester.script_output import wait_with_output
+    from ...client.requester.session import open_session
+    from ...client.runs.driver import Driver
+    from ...client.runs.events import Estimated, Note
+    from ...client.runs.hosts import SessionHost
+    from ...client.runs.plan import RunPlan
+    from ...client.scripts.job import interruption_text
+    from ...client.scripts.logs import LogReader
+    from .cancelling import cancelling
+    from .script_view import OutputStream, ScriptView
+
+    results = options.results_folder()
+    reader = LogReader(follows=True)
+    output = OutputStream(sys.stderr if options.as_json else sys.stdout, reader.filter)
+    view = ScriptView(output)
+
+    async def run() -> Result:
+        async with view.live_display(), open_session(options.account, view.observe) as session:
+
+            async def place(request: JobRequest) -> str:
+                quote = await session.service.priced(request)  # `session.estimate` would wait for further nodes.
+                view.observe_run(Estimated(estimate_of(session.service, quote), request))
+                view.observe_run(Note(interruption_text(request)))
+                reader.name = await session.submit(quote, results, detach=options.detach)
+                return reader.name
+
+            driver = Driver(SessionHost(session, place), view.observe_run)
+
+            async def cancel() -> None:
+                if not driver.running_jobs:  # A job without an id is stopped before it is announced.
+                    await session.service.cancel()
+                await driver.cancel()
+
+            async def wait_for_result() -> Result:
+                return (await driver.start(RunPlan(request))).result
+
+            async with cancelling(cancel, view.console):
+                if options.detach:
+                    return await wait_for_result()
+                return await wait_with_output(session, reader, wait_for_result, view.show_output)
+
+    try:
+        return trio.run(run)
+    finally:
+        output.interrupt()
+
+
+def _conclude(result: Result, options: ScriptOptions) -> int:
+    from ...client.requester.results import summary
+    from ..options.display import current_display
+    from .script_view import exit_code_of, script_fields, script_lines
+
+    if options.as_json:
+        click.echo(json.dumps(summary(result) | script_fields(result)))
+    else:
+        display = current_display().for_terms(terms_of(options.terms))
+        click.echo("\n".join(script_lines(result, display)), err=not options.detach)
+    return 0 if result.outcome is None else exit_code_of(result)

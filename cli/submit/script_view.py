@@ -1,0 +1,123 @@
+"""Shows a script job on a terminal: its output between our own lines, and its summary."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, TextIO
+
+import trio
+
+from ...client.network.display import Display
+from ...client.requester.progress import Line
+from ...client.requester.result import Result
+from ...client.requester.status_words import status_text
+from ...client.requester.summary import cost_rows
+from ...client.scripts.download import file_places
+from ...client.scripts.job import shortened_list
+from ...client.scripts.stored import SCRIPT_FILES, read_stored_result
+from ...client.scripts.terminal import OutputFilter
+from ...common.text import plain, size_text
+from ...install import shell_line
+from ...prepare.finetuning.settings import CONFIG, WEIGHTS
+from ...scheduler.buyer.log.phases import Outcome
+from .placing import WITHOUT_RESULT
+from .render import JobView
+
+INTERRUPTED = 130
+ADAPTERS_SHOWN_MAX = 3
+
+
+class OutputStream:
+    """Writes filtered output to a stream. It goes on without it if its reader is gone, as after `| head`."""
+
+    def __init__(self, stream: TextIO, output_filter: OutputFilter) -> None:
+        self.is_closed = False
+        self._stream = stream
+        self._filter = output_filter
+
+    async def write(self, text: str) -> None:
+        await trio.to_thread.run_sync(self._write, text)  # A pager may block it for hours.
+
+    def interrupt(self) -> None:
+        """Prepare a terminal for a line of our own. A file or a pipe gets only what the script has written."""
+        if self._stream.isatty() or self._stream is sys.stderr:
+            self._write(self._filter.interrupt())
+
+    def _write(self, text: str) -> None:
+        try:
+            self._stream.write(text)
+            self._stream.flush()
+        except BrokenPipeError:
+            self.is_closed = True
+            with open(os.devnull, "w") as nowhere, suppress(OSError):
+                os.dup2(nowhere.fileno(), self._stream.fileno())  # Python flushes it again at exit.
+
+
+class ScriptView(JobView):
+    """A job's view that gives way to the script's output, since its bar and the script's would share a line."""
+
+    def __init__(self, output: OutputStream) -> None:
+        super().__init__()
+        self._output = output
+        self._has_output = False
+
+    async def show_output(self, text: str) -> None:
+        self._has_output = True
+        self._draws_bar = False
+        self._update_bar()
+        await self._output.write(text)
+
+    def _print_due_lines(self) -> None:
+        if not self._has_output:
+            super()._print_due_lines()
+
+    def _print(self, lines: list[Line], colour: str = "") -> None:
+        if lines:
+            self._output.interrupt()
+        super()._print(lines, colour)
+
+
+def script_fields(result: Result) -> dict[str, Any]:
+    """Return the keys that a script job adds to a command's JSON."""
+    paths = {kind: result.files.get(kind, "") for kind in SCRIPT_FILES}
+    return {"exit_code": result.exit_code, **paths, "remote_checkpoints": dict(result.remote_checkpoints)}
+
+
+def script_lines(result: Result, display: Display) -> list[str]:
+    """Return a script job's summary: how it has ended, where its files are, and what can be done next."""
+    files = result.files
+    rows = [("job id", result.job), ("status", status_text(result.view, result.reason))]
+    if result.exit_code is not None:
+        rows.append(("exit code", str(result.exit_code)))
+    rows += [(kind, files[kind]) for kind in ("folder", "log", "receipt") if kind in files]
+    if sizes := result.remote_checkpoints:
+        names = f"{shortened_list(list(sizes))} ({size_text(sum(sizes.values()))})"
+        rows.append(("not fetched", f"{names}: cyxnode job result {result.job} --checkpoints"))
+    rows += [*cost_rows(result.money, display), ("verification", str(result.verification))]
+    if result.outcome is None:
+        rows.append(("to see it", f"cyxnode job logs {result.job} --follow"))
+        rows.append(("to fetch it", f"cyxnode job result {result.job}"))
+    elif result.exit_code is None:
+        rows.append(("more", f"cyxnode job explain {result.job}"))
+    rows += [("to chat", f"cyxnode chat --model {shell_line(str(folder))}") for folder in _adapters(result)]
+    return [plain(f"{label:13} {text}") for label, text in rows]
+
+
+def _adapters(result: Result) -> list[Path]:
+    """Return the folders of a result that hold a PEFT adapter in safetensors format, the outermost first."""
+    script_result = read_stored_result(result.files.get("manifest"))
+    if script_result is None or "folder" not in result.files:
+        return []
+    paths = file_places(Path(result.files["folder"]).absolute(), script_result.files).values()
+    folders = [path.parent for path in paths if path.name == CONFIG and os.path.isfile(path.with_name(WEIGHTS))]
+    return sorted(folders, key=lambda folder: len(folder.parts))[:ADAPTERS_SHOWN_MAX]
+
+
+def exit_code_of(result: Result) -> int:
+    """Return a command's exit code for a script job that has ended. It is 0 only if the script has succeeded."""
+    if result.outcome is Outcome.COMPLETED and result.exit_code == 0:
+        return 0
+    return result.exit_code or (INTERRUPTED if result.outcome is Outcome.CANCELLED else WITHOUT_RESULT)

@@ -1,0 +1,230 @@
+"""Downloads a script's files into a folder that none of their names can leave. Nothing in them is loaded or run."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import sys
+import unicodedata
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+
+import trio
+
+from ...common.files import move_durably, replace_file, set_aside, write_atomically
+from ...common.text import size_text
+from ...protocol.envelope.cid import chunks_in
+from ...protocol.errors import DiskFull, LocalError, RemoteError, TransientError, file_errors
+from ...protocol.limits.data import RESULT_MIN_BYTES_PER_S, SERVED_PER_PEER_MAX
+from ...protocol.scripts import FileEntry, ScriptExit, ScriptResult
+from ...protocol.units import JobId, NodeId
+from ...scheduler.buyer.scripts.output import fetch_script_result, fetch_snapshot
+from ...scheduler.data.service import DataService
+from ...scheduler.wire.supervision import plain_nursery
+from .stored import StoredScript, checkpoint_folder, checkpoint_sizes
+
+PARTIAL_SUFFIX = ".partial"
+NAME_MAX_BYTES = 255
+_WINDOWS_CHARACTERS = re.compile(r'[<>:"|?*]|[. ]$|~(?=[0-9])')  # "NAME~1" is the short form of another name.
+_WINDOWS_DEVICES = re.compile(r"(?i)(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[0-9¹²³]) *(?:\..*)?")
+_DISK_FIX = "free some disk space, and run the command again"
+
+
+def local_paths(paths: Iterable[str], *, folds_case: bool) -> dict[str, str]:
+    """Return where each file of a manifest is stored, relative to its folder. No two paths get the same place.
+
+    A name changes only if it has to. `folds_case` stands for the file systems of Windows and macOS, on which it must
+    also differ from others by more than case, and must not be a device or a drive.
+    """
+    places = {"": ""}
+    taken = set[str]()
+
+    def key_of(path: str) -> str:
+        return unicodedata.normalize("NFKC", path.upper()).casefold() if folds_case else path
+
+    def place(path: str) -> str:
+        if path not in places:
+            parent, _, name = path.rpartition("/")
+            prefix = f"{places[parent]}/" if parent else ""
+            name = _safe_name(name, folds_case=folds_case)
+            while key_of(prefix + name) in taken or len(name.encode()) > NAME_MAX_BYTES:
+                name = f"{sha256((path + name).encode()).hexdigest()[:8]}-{name[-50:]}"
+            taken.add(key_of(prefix + name))
+            places[path] = prefix + name
+        return places[path]
+
+    ordered_paths = sorted(paths)
+    for path in ordered_paths:
+        for separator in re.finditer("/", path):
+            place(path[: separator.start()])
+    return {path: place(path) for path in ordered_paths}
+
+
+def _safe_name(name: str, *, folds_case: bool) -> str:
+    if folds_case:
+        name = _WINDOWS_CHARACTERS.sub("_", name)
+    # The settings in .git name programs, which a shell's prompt or an editor would run.
+    is_reserved = name.lower() == ".git" or (folds_case and _WINDOWS_DEVICES.fullmatch(name))
+    return f"_{name}" if is_reserved else name
+
+
+def file_places(folder: Path, files: Iterable[FileEntry]) -> dict[str, Path]:
+    """Return the place of each file in an existing folder, by its path in the manifest."""
+    twin = folder.with_name(folder.name.swapcase())
+    folds_case = sys.platform == "win32" or (twin != folder and twin.exists())
+    paths = local_paths((entry.path for entry in files), folds_case=folds_case)
+    return {path: folder / local_path for path, local_path in paths.items()}
+
+
+def missing_checkpoints(result: ScriptResult | None, folder: str | None) -> dict[str, int]:
+    """Return the size of each intermediate checkpoint that is not complete in a result's folder, by its path."""
+    if result is None or folder is None:
+        return {}
+    places = file_places(Path(folder), result.files)
+    return checkpoint_sizes(entry for entry in result.files if not os.path.lexists(places[entry.path]))
+
+
+def _missing_files(folder: Path, files: Sequence[FileEntry], checkpoints: bool) -> tuple[Path, dict[Path, FileEntry]]:
+    """Return the folder that a download fills, and what it lacks. What a user has edited or deleted stays so."""
+    is_new = not folder.is_dir()
+    target = folder.with_name(folder.name + PARTIAL_SUFFIX) if is_new else folder
+    target.mkdir(parents=True, exist_ok=True)
+    places = file_places(target, files)
+    wanted = [entry for entry in files if (checkpoints if checkpoint_folder(entry) else is_new)]
+    missing = {places[entry.path]: entry for entry in wanted if not os.path.lexists(places[entry.path])}
+    for path in missing:
+        if not path.parent.resolve().is_relative_to(target.resolve()):
+            raise LocalError(f"a link leads {path} out of the folder", field="output", fix="remove the link")
+    return target, missing
+
+
+@dataclass(frozen=True, slots=True)
+class FileDownload:
+    """Downloads one job's blobs from its worker. Each is in the blob store only until it is copied to its file."""
+
+    data: DataService
+    worker: NodeId
+    job: JobId
+    report: Callable[[str], None] = lambda text: None
+
+    async def into_folder(self, folder: Path, files: Sequence[FileEntry], *, checkpoints: bool) -> None:
+        """Create `folder` with the files, or add only the missing checkpoints if it exists.
+
+        A later call resumes an interrupted one. Raises CyxError.
+        """
+        with file_errors(folder, field="output", fix=_DISK_FIX):
+            target, missing = await trio.to_thread.run_sync(_missing_files, folder, files, checkpoints)
+            await self._download_all(missing, target)
+            if target != folder:
+                replace_file(target, folder)
+
+    async def into_file(self, path: Path, cid: str, size: int) -> None:
+        """Write one blob to a file. Raises CyxError."""
+        with file_errors(path, field="output", fix=_DISK_FIX):
+            await self._download(cid, [(path, size)], path)
+
+    async def _download_all(self, files: Mapping[Path, FileEntry], folder: Path) -> None:
+        if not files:
+            return
+        total_bytes = sum(entry.size for entry in files.values())
+        free_bytes = shutil.disk_usage(folder).free
+        if total_bytes > free_bytes:
+            message = f"{folder.parent}: the files take {size_text(total_bytes)}, and {size_text(free_bytes)} are free"
+            raise DiskFull(message, field="output", fix=_DISK_FIX)
+        self.report(f"{len(files):,} file{'s' * (len(files) > 1)}, {size_text(total_bytes)}")
+        targets = defaultdict[str, list[tuple[Path, int]]](list)
+        for path, entry in files.items():
+            targets[entry.cid].append((path, entry.size))
+        remaining = iter(targets.items())
+
+        async def download_remaining() -> None:
+            for cid, blob_targets in remaining:
+                await self._download(cid, blob_targets, folder)
+
+        async with plain_nursery() as nursery:
+            for _ in range(SERVED_PER_PEER_MAX):
+                nursery.start_soon(download_remaining)
+
+    async def _download(self, cid: str, targets: Sequence[tuple[Path, int]], neighbour: Path) -> None:
+        """Write a blob to each of its files. These appear whole, from a temporary file beside `neighbour`."""
+        data = self.data.of_buyer(b"script-files/" + self.job)  # In this namespace, no other job needs the blob.
+        size = await data.bring(
+            cid, (self.worker,), job=self.job, max_bytes=targets[0][1], min_bytes_per_s=RESULT_MIN_BYTES_PER_S
+        )
+        if any(stated_size != size for _, stated_size in targets):
+            raise RemoteError("a file does not have the size that the worker has stated", peer=self.worker)
+        temporary_path = neighbour.with_name(f"{neighbour.name}.{cid[-12:]}.{os.urandom(4).hex()}.tmp")
+        try:
+            for path, _ in targets:
+                with temporary_path.open("xb") as file:
+                    for index in range(chunks_in(size)):
+                        if (chunk := data.blobs.chunk(cid, index)) is None:
+                            raise TransientError(f"{path.name} was damaged on this machine's disk")
+                        file.write(chunk)
+                        await trio.lowlevel.checkpoint()
+                path.parent.mkdir(parents=True, exist_ok=True)
+                await trio.to_thread.run_sync(move_durably, temporary_path, path)
+        finally:
+            temporary_path.unlink(missing_ok=True)
+        data.blobs.drop(cid)
+
+
+async def download_result(
+    data: DataService, script: StoredScript, report: Callable[[str], None], *, checkpoints: bool = False
+) -> None:
+    """Download what is missing of the log and the files that a job's stored manifest names. Raises CyxError."""
+    result = script.result()
+    if result is None or script.contract is None:
+        return
+    download = FileDownload(data, *script.contract, report)
+    try:
+        await _download_log(download, script, result)
+        await download.into_folder(script.folder, result.files, checkpoints=checkpoints)
+    except TransientError as error:
+        fix = f"when its worker is online, cyxnode job result {script.job_log.name} resumes the download"
+        outcome = result.exit.failure or "the script has succeeded"
+        raise TransientError(f"{outcome}, but not all its files are here: {error.message}", fix=fix) from None
+
+
+async def _download_log(download: FileDownload, script: StoredScript, result: ScriptResult) -> None:
+    if not script.log.is_file():
+        with file_errors(script.results, field="output", fix=_DISK_FIX):
+            write_atomically(script.path("exit-code"), b"%d\n" % result.exit.code)
+        await download.into_file(script.log, result.log, result.log_bytes)
+
+
+@dataclass(frozen=True, slots=True)
+class CurrentFiles:
+    """The number and total size of the files in a download. `exit` and `log` are set if the script has ended."""
+
+    count: int
+    size: int
+    exit: ScriptExit | None = None
+    log: Path | None = None
+
+
+async def download_current_files(download: FileDownload, scratch: Path, folder: Path) -> CurrentFiles:
+    """Download all files of a script that is running or not claimed yet, and the log if it has ended.
+
+    They are gathered in `scratch`, and then become `folder`, which must be missing or empty. Raises CyxError.
+    """
+    result = await fetch_script_result(download.data, download.worker, download.job)
+    files = (result or await fetch_snapshot(download.data, download.worker, download.job)).files
+    await download.into_folder(scratch / "files", files, checkpoints=True)
+    log = None
+    with file_errors(folder, field="output", fix="name a new folder"):
+        if result is not None:
+            await download.into_file(scratch / "log", result.log, result.log_bytes)
+            log = folder.with_name(f"{folder.name}.log")
+            with suppress(FileNotFoundError):
+                set_aside(log, ".previous")
+            replace_file(scratch / "log", log)
+        with suppress(FileNotFoundError):
+            os.rmdir(folder)
+        replace_file(scratch / "files", folder)
+    return CurrentFiles(len(files), sum(entry.size for entry in files), None if result is None else result.exit, log)

@@ -1,0 +1,231 @@
+"""`ScriptJob`, which describes a program and its folder, and the request that is made from it."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Sequence
+from dataclasses import KW_ONLY, dataclass, field, replace
+from datetime import timedelta
+from os import PathLike
+from pathlib import Path
+
+from msgspec import UNSET, structs
+
+from ...common.files import default_home
+from ...common.screen import print_notes
+from ...common.text import plain, size_text
+from ...protocol.errors import LocalError, file_errors
+from ...protocol.limits import scripts as limits
+from ...protocol.limits.compute import GPUS_MAX
+from ...protocol.limits.shared import SPEC_MAX_BYTES
+from ...protocol.order import ScriptOrder, encode_order
+from ...scheduler.buyer.request import JobRequest, in_mb
+from ...scheduler.buyer.scripts.request import script_request
+from ...scheduler.buyer.terms import JobTerms, parse_duration
+from ..limits import LARGE_UPLOAD_BYTES, LARGE_UPLOAD_FILES
+from .packing import pack_folder
+from .program import Program, find_program
+from .selection import IGNORED, LINKS, Selection, is_identity, parse_patterns
+from .variables import Variables, check_text, read_variables
+
+PATHS_SHOWN_MAX = 5
+_SIZE = re.compile(r"(?i)([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([MG])(I?)B?")
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptJob:
+    """A script, a notebook or a command that runs with its folder on a member's node. It is not verified.
+
+    `script` is a path or a program's name, and `args` are its arguments. `folder` is uploaded, by default the script's
+    own; `include` adds ignored paths and `exclude` takes patterns as in .gitignore. `packages` are installed first.
+    `env` and `secrets` are a dict, or a list of names whose values come from this process's environment. `timeout` is
+    a duration such as "2h", and `vram` a size such as "12G". With `restart`, the script is started again after a pause
+    or a crash of the node. An upload above 1 GB or 20,000 files needs `allow_large_upload`.
+    """
+
+    script: str | PathLike[str]
+    args: Sequence[str | PathLike[str]] = ()
+    _: KW_ONLY
+    folder: str | PathLike[str] | None = None
+    include: Sequence[str] = ()
+    exclude: Sequence[str] = ()
+    packages: Sequence[str] = ()
+    env: Variables = ()
+    env_file: str | PathLike[str] | None = None
+    secrets: Variables = field(default=(), repr=False)
+    secrets_file: str | PathLike[str] | None = None
+    timeout: str | timedelta | None = None
+    restart: bool = False
+    vram: str | None = None
+    gpus: int | None = None
+    allow_large_upload: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CheckedScript:
+    """A script job whose settings are valid and whose files are chosen, but not read yet."""
+
+    program: Program
+    order: ScriptOrder  # without its blobs
+    terms: JobTerms
+    secrets: dict[str, str] = field(repr=False)
+    selection: Selection
+
+    @property
+    def upload_bytes(self) -> int:
+        return sum(self.selection.sizes.values())
+
+    @property
+    def is_large(self) -> bool:
+        return self.upload_bytes > LARGE_UPLOAD_BYTES or len(self.selection.sizes) > LARGE_UPLOAD_FILES
+
+    def upload_text(self) -> str:
+        """Say how much is sent, and which of the folder's entries are the largest."""
+        count = len(self.selection.sizes)
+        totals = dict[str, int]()
+        for path, size in self.selection.sizes.items():
+            name = "".join(path.partition("/")[:2])
+            totals[name] = totals.get(name, 0) + size
+        largest = [f"{name} ({size_text(totals[name])})" for name in sorted(totals, key=lambda name: -totals[name])]
+        text = f"{count:,} file{'s' * (count != 1)}, {size_text(self.upload_bytes)}, from {self.program.folder}"
+        return plain(f"{text}: {shortened_list(largest)}" if largest else text)
+
+    def notes(self) -> list[str]:
+        """Say what is left out, and which arguments name files that the worker will lack."""
+        paths_by_reason = dict[str, list[str]]()
+        for path, reason in self.selection.left_out.items():
+            paths_by_reason.setdefault(reason, []).append(path)
+        notes = [
+            f"not sent ({reason}): {shortened_list(paths)}"
+            + "; --include PATH sends one" * (reason in (IGNORED, LINKS))
+            for reason, paths in sorted(paths_by_reason.items())
+        ]
+        for word in self.order.command[len(self.program.words) :]:
+            text = word.partition("=")[2] if word.startswith("-") else word
+            is_local_file = os.path.isfile(text) or os.path.isfile(self.program.folder / text)
+            if is_local_file and Path(os.path.normpath(text)).as_posix() not in self.selection.sizes:
+                fix = f"it starts in a copy of {self.program.folder}; see --include and --folder"
+                notes.append(f"the script will not find its argument {text}: {fix}")
+        return [plain(note) for note in notes]
+
+    def large_upload_error(self, fix: str) -> LocalError:
+        return LocalError(f"the upload is large: {self.upload_text()}", field="folder", fix=fix)
+
+    def request(self, identity: Path) -> JobRequest:
+        """Read the files, and return the job's request. `identity` is the buyer's folder. Raises LocalError."""
+        with file_errors(identity, field="home", fix="make it writable"):
+            identity.mkdir(mode=0o700, parents=True, exist_ok=True)
+        executables = [self.program.words[0].removeprefix("./")] if self.program.runs == "command" else []
+        packed = pack_folder(self.selection, identity, executables)
+        contents = tuple(cid for cid in packed.blobs if cid != packed.manifest)
+        order = structs.replace(self.order, manifest=packed.manifest, contents=contents)
+        if len(encode_order(order)) + sum(len(value.encode()) for value in self.secrets.values()) > SPEC_MAX_BYTES:
+            raise LocalError("the arguments and variables are too long", field="args", fix="put them into a file")
+        return script_request(order, packed.blobs, self.terms, self.secrets)
+
+
+def shortened_list(texts: Sequence[str]) -> str:
+    more = f" and {len(texts) - PATHS_SHOWN_MAX:,} more" if len(texts) > PATHS_SHOWN_MAX else ""
+    return ", ".join(texts[:PATHS_SHOWN_MAX]) + more
+
+
+def check_script(job: ScriptJob, terms: JobTerms, home: Path) -> CheckedScript:
+    """Check a job's settings, and choose its files. `home` is the cyxnode home. Raises LocalError."""
+    program = find_program(os.fspath(job.script), _path_of(job.folder))
+    if isinstance(job.args, str):
+        raise LocalError("is one string", field="args", fix='give a list, such as ["--lr", "1e-4"]')
+    arguments = _texts(job.args, "args", limits.ARGUMENTS_MAX - len(program.words))
+    if arguments and program.runs == "notebook":
+        raise LocalError("a notebook takes none", field="args", fix="pass values with --env, and read os.environ")
+    packages = _texts(job.packages, "packages", limits.VARIABLES_MAX)
+    for package in packages:
+        if not package.strip() or package.lstrip().startswith("-") or not package.isprintable():
+            fix = "give one requirement, such as trl or 'transformers<5'; options belong in requirements.txt"
+            raise LocalError(f"{package!r:.80} is not a package", field="packages", fix=fix)
+    variables = read_variables(job.env, _path_of(job.env_file), "env")
+    secrets = read_variables(job.secrets, _path_of(job.secrets_file), "secret")
+    if shared_names := sorted(variables.keys() & secrets.keys()):
+        raise LocalError(f"{shared_names[0]} is also a plain variable", field="secret", fix="give it only as a secret")
+    if job.gpus is not None and not (type(job.gpus) is int and 1 <= job.gpus <= GPUS_MAX):
+        raise LocalError(f"{job.gpus!r:.60} is not allowed", field="gpus", fix=f"a whole number from 1 to {GPUS_MAX}")
+    time_limit_s = limits.TIME_LIMIT_DEFAULT_S
+    if job.timeout is not None:
+        examples = f"{limits.TIME_LIMIT_MAX_S // 86_400}d, such as 30m or 2h"
+        time_limit_s = parse_duration(limits.TIME_LIMIT_MAX_S, examples, "timeout", job.timeout)
+    order = ScriptOrder(
+        runs=program.runs,
+        command=(*program.words, *arguments),
+        manifest="",
+        contents=(),
+        packages=packages,
+        variables=tuple(variables.items()),
+        secret_names=tuple(secrets),
+        time_limit_s=time_limit_s,
+        restart=bool(job.restart),
+        secret=os.urandom(32),
+        gpus=job.gpus if job.gpus is not None and job.gpus > 1 else UNSET,
+    )
+    return CheckedScript(program, order, _with_device(terms, job), secrets, _select(job, program, home))
+
+
+def script_job_request(job: ScriptJob, terms: JobTerms, identity: Path, *, is_estimate: bool = False) -> JobRequest:
+    """Return the request for a job of a Python program, and say on standard error what it sends."""
+    checked = check_script(job, terms, identity.parent)
+    if checked.is_large and not (job.allow_large_upload or is_estimate):
+        raise checked.large_upload_error("pass allow_large_upload=True, or leave files out with exclude")
+    if not is_estimate:
+        print_notes([f"sending {checked.upload_text()}", *checked.notes()])
+    return checked.request(identity)
+
+
+def interruption_text(request: JobRequest) -> str:
+    """Say what happens to a script if its node is paused, by its owner or by a rule such as --hours."""
+    assert isinstance(request.order, ScriptOrder)
+    cause = "a pause of the node, by its owner or its rules,"
+    if request.order.restart:
+        return f"{cause} stops the script, which is then started again up to {limits.RESTARTS_MAX} times"
+    return f"{cause} ends the job; with --restart the script is started again"
+
+
+def _select(job: ScriptJob, program: Program, home: Path) -> Selection:
+    folder = program.folder
+    private_paths = {Path(path).resolve() for path in (home, default_home(), job.secrets_file) if path is not None}
+    if folder in private_paths or is_identity(folder):
+        raise LocalError(f"{folder} holds your keys", field="folder", fix="move the script into a folder of its own")
+    selection = Selection(folder, private_paths, parse_patterns(_texts(job.exclude, "exclude"), "exclude"))
+    selection.add_folder()
+    for pattern in _texts(job.include, "include"):
+        selection.include(pattern)
+    if program.file is not None:
+        selection.add_file(program.file)
+    return selection
+
+
+def _with_device(terms: JobTerms, job: ScriptJob) -> JobTerms:
+    """Return the terms with the GPU that `vram` or `gpus` asks for."""
+    if job.vram is None and job.gpus is None:
+        return terms
+    if terms.device == "cpu":
+        raise LocalError("conflicts with vram and gpus", field="required_device", fix="give only one of them")
+    if job.vram is None:
+        return replace(terms, device="cuda")
+    match = _SIZE.fullmatch(str(job.vram).strip())
+    if match is None or not float(match[1]):
+        raise LocalError(f"{job.vram!r:.60} is not a size", field="vram", fix="give it with its unit, such as 12G")
+    unit_bytes = (1_024 if match[3] else 1_000) ** (3 if match[2] in "gG" else 2)
+    return replace(terms, device="cuda", min_memory_mb=in_mb(round(float(match[1]) * unit_bytes)))
+
+
+def _texts(values: Sequence[str | PathLike[str]], field: str, count_max: int = limits.ARGUMENTS_MAX) -> tuple[str, ...]:
+    items = [values] if isinstance(values, str | PathLike) else values
+    texts = tuple(os.fspath(item) if isinstance(item, PathLike) else item for item in items)
+    for number, text in enumerate(texts, 1):
+        check_text(text, field, f"number {number}")
+    if len(texts) > count_max:
+        raise LocalError(f"there are more than {count_max:,}", field=field, fix="put them into a file")
+    return texts
+
+
+def _path_of(path: str | PathLike[str] | None) -> Path | None:
+    return None if path is None else Path(path)

@@ -1,0 +1,89 @@
+"""Makes a script's output harmless for a terminal or a page. Its worker may be hostile.
+
+Progress bars need a few control codes, so these pass: line breaks, tabs, backspace, colours, erasing within a line,
+and moving the cursor up over lines that the script itself has written. All other codes are dropped, since they can
+change the window's title or the clipboard, overwrite our own lines, or make the terminal type a reply.
+"""
+
+from __future__ import annotations
+
+import codecs
+import re
+
+CURSOR_UP_MAX = 64  # lines; more than any stack of progress bars
+RESET_COLOURS = "\x1b[0m"
+_CSI = r"\x1b\[[0-?]{0,64}[ -/]{0,8}"
+_STRING = r"\x1b[\]PX^_][^\x07\x1b\n\x9c]{0,4096}"  # such as OSC; one that is never closed hides one line at most
+_ESCAPE = r"\x1b[ -/]{0,8}"
+_CONTROL = r"[\x00-\x07\x0a-\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
+_CODE = re.compile(rf"(?P<unfinished>(?:{_CSI}|{_STRING}|{_ESCAPE})\Z)|{_CSI}[@-~]|{_STRING}|{_ESCAPE}[0-~]|{_CONTROL}")
+_COLOUR = re.compile(r"\x1b\[[0-9;:]*m")
+_ERASE_LINE = re.compile(r"\x1b\[[012]?K")
+_CURSOR_UP = re.compile(r"\x1b\[([0-9]{0,4})A")
+
+
+class OutputFilter:
+    """Decodes a log piece by piece. The text is the same wherever the pieces end, also within a code or a character."""
+
+    def __init__(self) -> None:
+        self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
+        self._unfinished_code = ""
+        self._own_lines = 0  # the script's lines above the cursor
+        self._has_colours = False
+        self._is_line_open = False
+
+    def feed(self, data: bytes) -> str:
+        """Return the text that the next piece adds."""
+        text = self._unfinished_code + self._decoder.decode(data)
+        self._unfinished_code = ""
+        text = _CODE.sub(self._replace, text)
+        if visible_text := _COLOUR.sub("", text):
+            self._is_line_open = not visible_text.endswith("\n")
+        return text
+
+    def interrupt(self) -> str:
+        """Return what a terminal needs before a line of our own, which the script then cannot move back to."""
+        text = RESET_COLOURS * self._has_colours + "\n" * self._is_line_open
+        self._own_lines = 0
+        self._has_colours = False
+        self._is_line_open = False
+        return text
+
+    def _replace(self, match: re.Match[str]) -> str:
+        code = match[0]
+        if match["unfinished"]:
+            self._unfinished_code = code
+        elif code == "\n":
+            self._own_lines = min(self._own_lines + 1, CURSOR_UP_MAX)
+            return code
+        elif _COLOUR.fullmatch(code):
+            self._has_colours = True
+            return code
+        elif _ERASE_LINE.fullmatch(code):
+            return code
+        elif cursor_up := _CURSOR_UP.fullmatch(code):
+            lines = min(int(cursor_up[1] or 1) or 1, self._own_lines)
+            self._own_lines -= lines
+            return "\x1b[A" * lines
+        return ""
+
+
+def page_text(data: bytes) -> str:
+    """Return a log as plain lines for a page: without colours, and with only the last state of each progress bar."""
+    lines = [""]
+    row = 0
+    is_overwriting = False
+    text = _ERASE_LINE.sub("", _COLOUR.sub("", OutputFilter().feed(data))).replace("\b", "")
+    for part in filter(None, re.split(r"(\n|\r|\x1b\[A)", text)):
+        if part == "\n":
+            row += 1
+            lines += [""] * (row == len(lines))
+            is_overwriting = True
+        elif part == "\x1b[A":
+            row -= 1
+        elif part == "\r":
+            is_overwriting = True
+        else:
+            lines[row] = part if is_overwriting else lines[row] + part
+            is_overwriting = False
+    return "\n".join(lines)

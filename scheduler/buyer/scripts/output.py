@@ -1,0 +1,36 @@
+"""Asks a worker for a script job's log and files. Any key of the buyer's home may ask, and none needs the chain."""
+
+from __future__ import annotations
+
+from ....protocol.limits import scripts as limits
+from ....protocol.limits.shared import REQUEST_TIMEOUT_S
+from ....protocol.messages.scripts import OutputRequest, ScriptOutput, Snapshot, SnapshotRequest
+from ....protocol.scripts import Manifest, ScriptResult, read_manifest, read_script_result
+from ....protocol.units import JobId, NodeId
+from ...data.service import DataService
+from ...wire.protocols import SCRIPT_OUTPUT, SCRIPT_SNAPSHOT
+from ...wire.wire import Wire
+
+SNAPSHOT_TIMEOUT_S = 1_800.0  # for a worker to copy and hash all that a running script has written
+
+
+async def ask_output(wire: Wire, worker: NodeId, job: JobId, offset: int, *, waits: bool = False) -> ScriptOutput:
+    """Return the next piece of a script's log. Raises TransientError or RemoteError."""
+    request = OutputRequest(job=job, offset=offset, waits=waits)
+    timeout_s = REQUEST_TIMEOUT_S + (limits.LOG_WAIT_S if waits else 0)
+    return (await wire.ask(worker, SCRIPT_OUTPUT, request, ScriptOutput, within_s=timeout_s)).message
+
+
+async def fetch_script_result(data: DataService, worker: NodeId, job: JobId) -> ScriptResult | None:
+    """Return the result of a script that has ended, whether or not it is claimed, or None while it has not."""
+    cid = (await ask_output(data.wire, worker, job, 0)).result
+    if cid is None:
+        return None
+    return read_script_result(await data.fetch(cid, (worker,), job=job, max_bytes=limits.MANIFEST_MAX_BYTES))
+
+
+async def fetch_snapshot(data: DataService, worker: NodeId, job: JobId) -> Manifest:
+    """Let the worker collect the files that a running script has written so far, and return their manifest."""
+    request = SnapshotRequest(job=job, number=data.wire.clock.unix_ms())
+    snapshot = (await data.wire.ask(worker, SCRIPT_SNAPSHOT, request, Snapshot, within_s=SNAPSHOT_TIMEOUT_S)).message
+    return read_manifest(await data.fetch(snapshot.manifest, (worker,), job=job, max_bytes=limits.MANIFEST_MAX_BYTES))
