@@ -44,30 +44,59 @@ class ForeignUsage:
         self._sampled_at_s = time.monotonic()
         self._sampled_at_us = _unix_us()
         self._spent_s = _spent_s()
-        self._own_cpu_s = self._read_own_cpu_s()
+        self._own_cpu_s, self._exited_cpu_s = self._read_own_cpu_s()
 
     def look(self) -> Usage:
         """Return the load since the previous call, or since construction. This blocks for a few milliseconds."""
         now_s = time.monotonic()
         now_us = _unix_us()
         total_cpu_s = _spent_s()
-        own_cpu_s = self._read_own_cpu_s()
+        own_cpu_s, exited_cpu_s = self._read_own_cpu_s()
         own_delta_s = sum(cpu_s - self._own_cpu_s.get(process, 0.0) for process, cpu_s in own_cpu_s.items())
+        # What an exited process had used by the previous call is not new. It is lost if no parent of ours waited.
+        counted_s = sum(cpu_s for pid, cpu_s in self._own_cpu_s.items() if pid not in own_cpu_s)
+        own_delta_s += max(0.0, exited_cpu_s - self._exited_cpu_s - counted_s)
         server_cpu_s = _cpu_s(
             process for process in server_processes(self._used_servers()) if process.pid not in own_cpu_s
         )
         own_delta_s += sum(cpu_s - self._server_cpu_s.get(pid, cpu_s) for pid, cpu_s in server_cpu_s.items())
         self._server_cpu_s = server_cpu_s
         cores = max(0.0, total_cpu_s - self._spent_s - own_delta_s) / max(1e-3, now_s - self._sampled_at_s)
-        card = self._read_gpu_usage(own_cpu_s | server_cpu_s, self._sampled_at_us)
+        own_pids = frozenset(own_cpu_s | server_cpu_s)
+        if exited_cpu_s != self._exited_cpu_s:
+            own_pids = _WithExitedPids(own_pids)
+        card = self._read_gpu_usage(own_pids, self._sampled_at_us)
         self._sampled_at_s = now_s
         self._sampled_at_us = now_us
         self._spent_s = total_cpu_s
         self._own_cpu_s = own_cpu_s
+        self._exited_cpu_s = exited_cpu_s
         return Usage(cores, card)
 
-    def _read_own_cpu_s(self) -> dict[int, float]:
-        return _cpu_s((self._process, *self._process.children(recursive=True)))
+    def _read_own_cpu_s(self) -> tuple[dict[int, float], float]:
+        """Return the CPU seconds of each of our live processes, and the sum for those that have exited."""
+        family = (self._process, *self._process.children(recursive=True))
+        return _cpu_s(family), _exited_children_cpu_s(family)
+
+
+class _WithExitedPids(frozenset[int]):
+    """Also contains each pid that no longer exists, since the GPU's samples do not say whose child it was."""
+
+    def __contains__(self, pid: object) -> bool:
+        return super().__contains__(pid) or (isinstance(pid, int) and not psutil.pid_exists(pid))
+
+
+def _exited_children_cpu_s(parents: Iterable[psutil.Process]) -> float:
+    """Return the CPU seconds of the children for which these processes have waited, excluding low-priority user time.
+
+    A script's children, such as pip and gcc, can start and end between two samples.
+    """
+    seconds = 0.0
+    for parent in parents:
+        with suppress(psutil.Error):
+            times = parent.cpu_times()
+            seconds += times.children_system + (times.children_user if parent.nice() <= 0 else 0.0)
+    return seconds
 
 
 def _cpu_s(processes: Iterable[psutil.Process]) -> dict[int, float]:

@@ -26,7 +26,7 @@ def test_a_server_is_exempt_only_while_the_node_uses_it():
         entry = ServedModel(SimpleNamespace(record=record), None)
         servers = UsedServers(SimpleNamespace(served=(entry,)))
         usage = ForeignUsage(lambda own_pids, since_us: float(server_pid not in own_pids), servers.since_last_call)
-        usage._read_own_cpu_s = dict  # This process plays the server, and not the node.
+        usage._read_own_cpu_s = lambda: ({}, 0.0)  # This process plays the server, and not the node.
         assert usage.look().card == 1
         entry.users = 1
         assert usage.look().card == 0

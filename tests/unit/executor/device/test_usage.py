@@ -41,6 +41,41 @@ def test_usage_by_others_excludes_our_own_processes(monkeypatch: pytest.MonkeyPa
     assert {child.pid, psutil.Process().pid} <= set(ours) and since_us < later_us
 
 
+_COMPILING_SCRIPT = """
+import subprocess, sys
+compiler = "import os, time\\nwhile time.process_time() < 0.2: pass\\nprint(os.getpid(), flush=True)"
+for _ in sys.stdin:
+    subprocess.run([sys.executable, "-S", "-c", compiler])
+    print("waited", flush=True)
+"""
+
+
+@pytest.mark.slow
+def test_children_that_start_and_exit_between_two_samples_are_ours(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A real script runs real children. Only the machine's total CPU time and the GPU's samples are faked."""
+    whole_s = [1_000.0]
+    gpu_pids = list[int]()
+    monkeypatch.setattr(usage, "_spent_s", lambda: whole_s[0])
+    monkeypatch.setattr(psutil.Process, "nice", lambda _: 0)
+    command = [sys.executable, "-S", "-c", _COMPILING_SCRIPT]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as script:
+        others = usage.ForeignUsage(lambda ours, _: float(any(pid not in ours for pid in gpu_pids)))
+
+        def compile_once() -> None:
+            script.stdin.write("\n")
+            gpu_pids[:] = [int(script.stdout.readline())]
+            assert script.stdout.readline() == "waited\n"
+            whole_s[0] += 0.17  # The kernel rounds each time down to its ticks.
+
+        compile_once()
+        assert others.look() == (0.0, 0.0)
+        compile_once()
+        gpu_pids.append(psutil.Process().ppid())
+        whole_s[0] += 1_000
+        cores, gpu = others.look()
+        assert cores > 1 and gpu == 1.0, "the owner's own programs still count"
+
+
 class Nvml:
     """A fake NVML driver. Only its first GPU supports all queries."""
 
