@@ -15,7 +15,7 @@ from .openapi import build_openapi
 from .page import answers, metrics, network, page
 from .routes.declaration import declared_in, route
 from .runs import serving as runs
-from .studio import graph_data, graphs, group, hub, manual, workspace
+from .studio import graph_data, graphs, group, hub, manual, script_jobs, workspace
 from .studio.chat import routes as chats
 from .studio.finetune import routes as forms
 from .studio.runs import routes as trainings
@@ -40,7 +40,9 @@ SECTIONS = {
     "Ollama": declared_in([ollama]),
     "OpenAI's files, batches and fine-tuning": declared_in([files, batches, tunings]),
     "Jobs and runs": declared_in([submitting, looking, deciding, receipts, runs]),
-    "Studio": declared_in([workspace, forms, trainings, chats, graphs, graph_data, group, hub, setup, manual]),
+    "Studio": declared_in(
+        [workspace, forms, trainings, script_jobs, chats, graphs, graph_data, group, hub, setup, manual]
+    ),
     "Status": declared_in([page, network, answers, metrics, sys.modules[__name__]]),
 }
 """The routes by their heading in the manual, in the order in which they are matched."""

@@ -79,3 +79,4 @@ CHOICES_MAX = 32  # responses per request, over all its prompts
 TEXTS_MAX = 2_048  # texts per embedding request
 EMBEDDING_BATCH_BYTES = 32 * 1024
 """The most text that a worker embeds at a time, unless one text is longer. A contract must cover a token per byte."""
+SCRIPT_LOG_TIMEOUT_S = 10.0  # how long the studio waits for the log of a script that is on its worker

@@ -15,6 +15,7 @@ from ...client.requester.session import JobSession
 from ...common.records import reporting_damage
 from ...protocol.errors import DamagedRecord
 from ...protocol.limits.job import ACCOUNTS_RETRY_S, DEFAULT_BUDGET_PRICES
+from ...protocol.order import ScriptOrder
 from ...protocol.units import JobId, MicroCyx, format_cyx, parse_id
 from ...scheduler.buyer.log.blocker import JobPaused
 from ...scheduler.buyer.request import JobRequest
@@ -25,6 +26,13 @@ from .keys import Key
 
 FAILOVER_SHARE = 4
 """A job's allowance for replacing workers is limited to the key's remaining budget divided by this number."""
+
+
+def refuse_script(kind: str) -> None:
+    """Raise Refused for a script job. To a worker, every key of this gateway looks like the home that it allows."""
+    if kind == ScriptOrder.kind:
+        fix = "run `cyxnode submit script` in the gateway's home"
+        raise Refused(403, "the gateway neither submits nor reruns a script", field="job_id", fix=fix)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +52,7 @@ class Orders:
 
         `job_count` is the number of jobs in its run, which share the key's remaining budget.
         """
+        refuse_script(request.order.kind)
         quote = await self.session.service.priced(request)
         max_cost = request.terms.max_cost
         reserved = quote.cost_limit

@@ -10,6 +10,7 @@ from starlette.requests import Request
 
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
+from ..auth.orders import refuse_script
 from ..refusals import Refused
 from ..routes.body import Body, read_object
 from ..routes.declaration import route
@@ -40,6 +41,7 @@ async def accept_job(visible_jobs: VisibleJobs, request: Request) -> AcceptedWor
 async def retry_job(visible_jobs: VisibleJobs, request: Request) -> None:
     """Offer the rest of a job again after a refused or failed claim."""
     summary = await visible_jobs.find(request)
+    refuse_script(summary.kind)
     body = RETRY.parse(await read_object(request))
     with _state_conflicts():
         await visible_jobs.session.retry(summary.job_id, same_workers=body.same_workers, no_jury=body.no_jury)

@@ -140,7 +140,11 @@ async def fetch_result(visible_jobs: VisibleJobs, request: Request) -> Response:
 
     The header `x-cyxnode-verification` says whether it was verified.
     """
-    name = (await visible_jobs.find(request)).job_id
+    summary = await visible_jobs.find(request)
+    name = summary.job_id
+    if summary.kind == "script":
+        fix = "run `cyxnode job result` in the gateway's home"
+        raise Refused(404, "is a script job, whose files the gateway does not serve", field="job_id", fix=fix)
     job_index = visible_jobs.session.job_index
     job_log = await visible_jobs.session.ended(name)
     path = next((path for kind, path in job_index.results(job_log).items() if kind in RESULTS), None)
